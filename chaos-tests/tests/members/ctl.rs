@@ -203,9 +203,9 @@ async fn metrics(member: &Member, leads: bool) -> anyhow::Result<()> {
     assert!(told.contains("pg_stat_database_xact_commit"), "{told:?}");
     let kinds = metrics.iter().map(|(name, metric)| (name, &metric.kind));
     // These members have none.
-    documented.remove("pgha_certificate_end_timestamp_seconds");
     let absent = [
         "pgha_backup_",
+        "pgha_certificate_",
         "pgha_client_sessions",
         "pgha_pool_",
         "pgha_last_change_",
