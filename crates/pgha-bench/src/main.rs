@@ -6,7 +6,6 @@ mod figures;
 mod idle;
 mod modes;
 mod report;
-mod rows;
 mod scale;
 mod throughput;
 
@@ -21,8 +20,7 @@ use pgha_chaos::wait::unless_interrupted;
 
 use demo::{FailoverDemo, show_failover};
 use figures::{Figure, Unit};
-use report::Report;
-use rows::RowName;
+use report::{Report, RowName};
 
 /// Measures pgha, and shows what it does.
 #[derive(Parser)]
@@ -81,7 +79,7 @@ pub(crate) async fn run(plan: &Plan) -> anyhow::Result<Report> {
     let mut report = Report::begin(plan.rounds, plan.lease_ms)?;
     for row in &plan.rows {
         eprintln!("measuring {row:?} ...");
-        match rows::measure(*row, plan).await {
+        match report::measure(*row, plan).await {
             Ok(figures) => figures.into_iter().for_each(|figure| report.add(figure)),
             Err(error) => report.fail(*row, &error),
         }

@@ -1,25 +1,23 @@
 //! pgha's promises, as functions over plain views. The simulator checks them after every step, and any other code that
 //! sees the same facts may do so too.
 
-mod bound;
 mod data;
-mod gates;
 mod loss;
 mod order;
-mod promotion;
-mod quiet;
 
 use std::time::Duration;
 
 use crate::{Epoch, Generation, Lsn, MemberName, RaftId};
 
-pub use bound::{LossBound, loss_bounded};
-pub use data::{new_enough, one_history, one_line_read, started_whole};
-pub use gates::{GateView, one_gate, one_promise};
-pub use loss::{MissingWrite, kept_in_place, loss_reported};
-pub use order::{StartView, obeyed, order, quorum, start};
-pub use promotion::{promoted, synchronous_kept, synchronous_kept_by};
-pub use quiet::{no_endless_wait, role_kept};
+pub use data::{
+    new_enough, one_history, one_line_read, promoted, started_whole, synchronous_kept,
+    synchronous_kept_by,
+};
+pub use loss::{LossBound, MissingWrite, kept_in_place, loss_bounded, loss_reported};
+pub use order::{
+    GateView, StartView, no_endless_wait, obeyed, one_gate, one_promise, order, quorum, role_kept,
+    start,
+};
 
 /// A promise that was broken.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

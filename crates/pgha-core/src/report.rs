@@ -1,6 +1,5 @@
 //! What a member reports to the others about itself.
 
-mod backup;
 mod facts;
 mod words;
 
@@ -18,8 +17,10 @@ use crate::{
     Reason, StoreId, SystemIdentifier, TimelineId,
 };
 
-pub use backup::{BackupReport, KeptBackups, Proof, Restored};
-pub use facts::{Disk, Facts, LeftOut, OwnOrder, PoolReport, Trouble, WaitingValue};
+pub use facts::{
+    BackupReport, Disk, Facts, KeptBackups, LeftOut, OwnOrder, PoolReport, Proof, Restored,
+    Trouble, WaitingValue,
+};
 pub use words::{MemberState, Reading, Role};
 
 /// A member's answer to a Revoke, given only when the member can receive no more WAL.

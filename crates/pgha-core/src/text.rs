@@ -1,4 +1,9 @@
-//! Text as it comes from people's editors, and as programs print it in one line.
+//! Text as it comes from people's editors, as programs print it in one line, and text that must not be printed.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroize;
 
 /// Reads UTF-8, or the UTF-16 that Windows calls Unicode; a mark at the beginning says which, and is no text. `None` for
 /// anything else.
@@ -30,4 +35,34 @@ pub fn usage_mistake(parser_error: &str) -> String {
         .map(|part| part.split_whitespace().collect::<Vec<_>>().join(" "))
         .collect::<Vec<_>>()
         .join("; ")
+}
+
+/// A secret of the cluster. Serialised into the Raft log, never into a message for people. Wiped from memory when it is
+/// dropped: each copy of the replicated state has one.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Secret(String);
+
+impl Secret {
+    /// Wraps the clear text.
+    pub const fn new(text: String) -> Self {
+        Self(text)
+    }
+
+    /// The clear text, for the code that has to present it.
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+}
+
+impl Drop for Secret {
+    fn drop(&mut self) {
+        self.0.zeroize();
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("<secret>")
+    }
 }

@@ -9,7 +9,6 @@ mod metrics;
 mod output;
 mod proof;
 mod session;
-mod table;
 
 use std::process::ExitCode;
 

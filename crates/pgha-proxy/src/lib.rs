@@ -27,7 +27,6 @@ mod runtime;
 mod shared;
 mod socket;
 mod stats;
-mod supervisor;
 mod unreachable;
 mod visits;
 

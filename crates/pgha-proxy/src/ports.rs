@@ -13,10 +13,9 @@ use crate::accept::accept_loop;
 use crate::limits::Limits;
 use crate::preamble::PortKind;
 use crate::runtime::ProxyRuntime;
-use crate::shared::{Shared, Wiring};
+use crate::shared::{Shared, Wiring, supervise};
 use crate::socket;
 use crate::stats::Stats;
-use crate::supervisor::supervise;
 use crate::visits::Visits;
 
 /// How often a stopping port checks whether its sessions have ended.

@@ -1,23 +1,25 @@
-//! What all connections of both ports share.
+//! What all connections of both ports share, and the one task that wakes them at a change and ends sessions at the gate's deadline.
+//!
+//! That task is a convenience, not the safeguard: the check before each write keeps bytes from passing. The task makes silent
+//! sessions end at once as well.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use pgha_core::Epoch;
+use pgha_core::{Epoch, Mono};
 use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
 
 use crate::admission::ReadOnlyAdmission;
 use crate::balance::Balancer;
-use crate::gate::BootClock;
-use crate::gate::{Cell, Gate, Pass};
-use crate::limits::Limits;
-use crate::limits::StartupLimit;
+use crate::gate::{BootClock, Cell, Gate, Pass};
+use crate::limits::{Limits, StartupLimit};
 use crate::lock;
 use crate::preamble::ClusterTag;
-use crate::resolve::HostNames;
-use crate::resolve::Resolver;
+use crate::resolve::{HostNames, Resolver};
 use crate::routes::{Route, Routes};
+use crate::runtime::ProxyRuntime;
 use crate::stats::Stats;
 use crate::unreachable::Unreachable;
 use crate::visits::Visits;
@@ -206,4 +208,68 @@ impl Drop for Room {
             self.shared.freed.notify_waiters();
         }
     }
+}
+
+/// How often the state is checked when no deadline is ahead.
+const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Runs until `shutdown`.
+pub(crate) async fn supervise(
+    shared: &Arc<Shared>,
+    runtime: &ProxyRuntime,
+    shutdown: &CancellationToken,
+) {
+    let mut routes = shared.routes.clone();
+    let mut routes_live = true;
+    let mut seen = None;
+    loop {
+        // Mark the routes as seen before acting on them: a change in between comes round again.
+        let current = Arc::clone(&routes.borrow_and_update());
+        shared.follow_routes(&current);
+        shared.gate.cell().lapse();
+        shared.tick();
+        // New lag figures in the routes are no reason to wake thousands of sessions.
+        let orders = orders(shared);
+        if seen.replace(orders) != Some(orders) {
+            runtime.wake_sessions();
+        }
+        loop {
+            tokio::select! {
+                () = shutdown.cancelled() => return,
+                () = shared.gate.changed() => break,
+                () = shared.admission.changed() => break,
+                changed = routes.changed(), if routes_live => {
+                    // The last routes stay in force when their sender is gone.
+                    routes_live = changed.is_ok();
+                    break;
+                }
+                () = tokio::time::sleep(until_deadline(shared)) => {
+                    if lapsed_just_now(shared) {
+                        break;
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Everything that an established session obeys: epoch, over, draining, silent.
+fn orders(shared: &Shared) -> [(Epoch, [bool; 3]); 4] {
+    shared.cells().map(|cell| {
+        let orders = [cell.is_over(), cell.is_draining(), cell.is_silent()];
+        (cell.epoch, orders)
+    })
+}
+
+fn until_deadline(shared: &Shared) -> Duration {
+    let close_at = shared.gate.setting().close_at;
+    if close_at == Mono::ZERO {
+        return LOOK_INTERVAL;
+    }
+    close_at.since(shared.gate.now()).min(LOOK_INTERVAL)
+}
+
+fn lapsed_just_now(shared: &Shared) -> bool {
+    let cell = shared.gate.cell();
+    !cell.is_over() && cell.lapse()
 }

@@ -1,6 +1,7 @@
 //! Memory of idle and of blocked sessions. Sockets of this process are the kernel's memory, so
 //! what grows here is the proxy's.
 
+#[path = "ports/common/mod.rs"]
 mod common;
 
 use std::io::{Read, Write};

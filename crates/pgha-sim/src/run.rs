@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::faults::plan::Planned;
+use crate::faults::profile::Planned;
 use crate::judges::failure::Failure;
 use crate::judges::trial::Trial;
 use crate::model::{Options, Shape};

@@ -3,7 +3,6 @@
 
 mod noter;
 mod sender;
-mod words;
 
 use std::path::Path;
 use std::sync::Arc;

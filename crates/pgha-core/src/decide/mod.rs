@@ -4,19 +4,18 @@
 //! reconciles its PostgreSQL with the replicated state, and the Raft leader plans what to propose.
 
 mod action;
-mod bootstrap;
 mod clones;
 mod copies;
 mod declared;
 mod elect;
 mod fence;
 mod follow;
+mod handover;
 mod input;
 mod local;
 mod maintenance;
 mod noticed;
 mod plan;
-mod pools;
 mod primary;
 mod raft_view;
 mod read;
@@ -34,6 +33,7 @@ use std::time::Duration;
 
 pub use action::{Action, Decision, Why};
 pub use declared::troubled_slots;
+pub use handover::paused_for;
 pub use input::{Fresh, Heard, Input, Me, Since};
 pub use local::{
     Compared, Copies, Data, DataCluster, Failures, Job, JobDone, JobFailure, JobKind, LeaseView,
@@ -41,7 +41,6 @@ pub use local::{
     Synchronized, Tree, Unreplayed, Upstream, UserSlot,
 };
 pub use noticed::Noticed;
-pub use pools::paused_for;
 pub use raft_view::{RaftFacts, RaftView};
 pub use read::{Arrives, READ_ON_MAX, Readers, arrives, reading};
 pub use report::{CATCHES_UP_WITHIN, report};
@@ -91,7 +90,7 @@ fn reconcile(input: &Input<'_>, decision: &mut Decision) {
     match &input.state.phase {
         Phase::Empty => decision.is(Role::None, MemberState::Starting, Reason::Forming),
         Phase::Bootstrap { node, adopted } => {
-            bootstrap::bootstrap(input, node, adopted.as_ref(), decision);
+            primary::bootstrap(input, node, adopted.as_ref(), decision);
         }
         Phase::Revoked(revoked) => match &input.state.source {
             Some(source) => standby_cluster::follow(input, source, decision),

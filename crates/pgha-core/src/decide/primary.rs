@@ -1,16 +1,15 @@
-//! This process is named primary: collect the lease, start or promote, serve, hand over.
-
-use std::time::Duration;
+//! This process is named primary, or is to make the first data: collect the lease, start or promote, serve.
 
 use super::local::{DataCluster, JobKind, StopMode};
 use super::revoked::{former_life, settle};
 use super::{
-    Action, Data, Decision, Input, Tree, begin, clones, declared, pools, refuse_data, slots,
+    Action, Data, Decision, Input, Tree, begin, clones, declared, handover, refuse_data, slots,
     start_pause, start_standby, stop, synchronous,
 };
+use crate::command::Adopted;
 use crate::lease::Hold;
 use crate::report::{MemberState, Role};
-use crate::state::{Handover, PrimaryRecord};
+use crate::state::PrimaryRecord;
 use crate::{MemberName, Reason, StartKind};
 
 const DATA_GONE: &str = "its data directory is gone, or cannot be used";
@@ -196,7 +195,7 @@ fn running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
         .as_ref()
         .filter(|h| h.epoch == record.epoch);
     match handover {
-        Some(handover) if hands_over(input, record, handover, decision) => {}
+        Some(handover) if handover::hands_over(input, record, handover, decision) => {}
         // The time for a checkpoint before it is over.
         _ if input.state.source.is_some() => {
             decision.act(Action::DrainGate(record.epoch));
@@ -263,67 +262,6 @@ fn serve(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     }
 }
 
-/// Carries out a planned change of primary. False where it is too late to begin.
-fn hands_over(
-    input: &Input<'_>,
-    record: &PrimaryRecord,
-    handover: &Handover,
-    decision: &mut Decision,
-) -> bool {
-    let local = input.local;
-    let deadline = input.since.handover + Duration::from_millis(handover.deadline_ms);
-    decision.wake(input.now, deadline);
-    if local.prepared != Some(handover.index) {
-        if input.now >= deadline {
-            return false;
-        }
-        let kind = JobKind::Checkpoint {
-            handover: Some(handover.index),
-        };
-        let other = local.job.as_ref().is_some_and(|job| job.kind != kind);
-        if other {
-            decision.act(Action::CancelJob);
-        }
-        begin(input, kind, decision);
-        decision.is(Role::Primary, MemberState::Running, Reason::Handover);
-        return local.gate_open == Some(handover.epoch);
-    }
-    if local.stopping.is_none() {
-        if input.now >= deadline {
-            return false;
-        }
-        if !local.shutting_down && !has_successor(input, record, handover) {
-            decision.is(Role::Primary, MemberState::Running, Reason::Handover);
-            decision.why.detail = Some("no replica answers that could take over now".to_owned());
-            return local.gate_open == Some(handover.epoch);
-        }
-        if pools::are_busy(input, handover, decision) {
-            decision.is(Role::Primary, MemberState::Running, Reason::Handover);
-            return local.gate_open == Some(handover.epoch);
-        }
-    }
-    decision.act(Action::DrainGate(handover.epoch));
-    stop(input, StopMode::Fast, decision);
-    decision.is(Role::Primary, MemberState::Stopping, Reason::Handover);
-    true
-}
-
-/// Whether this member hears a replica that may take over. Without this check the primary could stop although no
-/// replica answers the election in time, and would be elected again after a gap.
-fn has_successor(input: &Input<'_>, record: &PrimaryRecord, handover: &Handover) -> bool {
-    if handover.target.as_ref() == Some(&input.me.name) || input.state.source.is_some() {
-        // An operator ordered a restart in place, or the cluster is to have no primary.
-        return true;
-    }
-    let may = |name: &MemberName| handover.target.as_ref().is_none_or(|target| target == name);
-    let mut others = input.peers.keys().filter_map(|name| input.fresh(name));
-    others.any(|report| {
-        let follows =
-            report.state == MemberState::Streaming && report.timeline == Some(record.timeline);
-        follows && may(&report.name)
-    })
-}
-
 /// Gives up an epoch that this process cannot serve. Its tree is empty or a standby.
 fn give_up(input: &Input<'_>, record: &PrimaryRecord, why: &str, decision: &mut Decision) {
     decision.act(Action::DropLease);
@@ -332,5 +270,38 @@ fn give_up(input: &Input<'_>, record: &PrimaryRecord, why: &str, decision: &mut 
             epoch: record.epoch,
             why: why.to_owned(),
         });
+    }
+}
+
+pub(super) fn bootstrap(
+    input: &Input<'_>,
+    node: &MemberName,
+    adopted: Option<&Adopted>,
+    decision: &mut Decision,
+) {
+    if *node != input.me.name {
+        decision.is(Role::None, MemberState::Starting, Reason::WaitingForPrimary);
+        return;
+    }
+    decision.is(Role::None, MemberState::Starting, Reason::Initializing);
+    match (&input.local.data, adopted) {
+        (Data::Unusable(reason), _) => decision.is(Role::None, MemberState::Failed, *reason),
+        (Data::Unknown, _) | (Data::Cluster(_), None) => {}
+        (Data::Cluster(data), Some(wanted))
+            if data.system_identifier == wanted.system_identifier =>
+        {
+            decision.is(Role::None, MemberState::Starting, Reason::LeaseWait);
+        }
+        // The data was taken away since the cluster was formed. No other member has it, and a new directory would
+        // make that look as if it had been empty.
+        (Data::Missing | Data::Unfinished | Data::Cluster(_), Some(wanted)) => {
+            decision.why.detail = Some(format!(
+                "the data that the cluster begins with, of system identifier {}, is not in postgres.data_dir any more: \
+                 put it back",
+                wanted.system_identifier
+            ));
+            decision.is(Role::None, MemberState::Failed, Reason::NoCandidate);
+        }
+        (Data::Missing | Data::Unfinished, None) => begin(input, JobKind::Initialize, decision),
     }
 }

@@ -1,11 +1,69 @@
-//! How sidecars with one peer list become a cluster, and how one that lost its store finds back.
+//! How sidecars with one peer list become a cluster, by what they report of themselves, and how one that lost its store finds back.
 
-mod data;
-mod hello;
 mod next;
-mod obstacle;
 #[cfg(test)]
 mod tests;
 
-pub use hello::{Found, Hello, Standing};
+use std::collections::BTreeMap;
+
+use crate::{ClusterId, Generation, Level, Lsn, MemberName, StoreId, SystemIdentifier, TimelineId};
+
 pub use next::{Next, next};
+
+/// What a member reports of its store and its data directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// An empty store, and a data directory without the mark of a cluster.
+    Nothing,
+    /// Bound to a cluster by a Form, without any committed entry.
+    Bound(ClusterId),
+    /// Has committed entries of this cluster.
+    Member {
+        /// The id of that cluster.
+        cluster_id: ClusterId,
+        /// Whether a quorum confirmed it within this very answer.
+        confirmed: bool,
+    },
+    /// Its store was quarantined.
+    Damaged,
+    /// Its data directory carries the mark of a cluster, its store is gone.
+    Lost,
+}
+
+/// A member's answer to a Hello, or this member's own facts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Hello {
+    /// Name of the cluster it is for.
+    pub cluster: String,
+    /// The member that answers.
+    pub name: MemberName,
+    /// Its store.
+    pub store_id: StoreId,
+    /// Its peer list, name to address.
+    pub peers: BTreeMap<MemberName, String>,
+    /// What it reports of its store and its data directory.
+    pub standing: Standing,
+    /// The generation of the cluster that it is bound to. Where a recovery of the quorum ruled its store out, the
+    /// generation that it was told of; 0 otherwise.
+    pub generation: Generation,
+    /// The data that it has.
+    pub data: Option<Found>,
+    /// The feature level that its program knows.
+    pub knows: Level,
+    /// Of the member that decides: the setting among those that it would begin a cluster with that needs the highest
+    /// feature level.
+    pub newest_setting: Option<(Level, String)>,
+}
+
+/// The data of a PostgreSQL that does not run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Found {
+    /// Its system identifier.
+    pub system_identifier: SystemIdentifier,
+    /// Its timeline.
+    pub timeline: TimelineId,
+    /// How far its WAL is known to go.
+    pub end: Lsn,
+    /// PostgreSQL ran on it as a primary last, and would again.
+    pub is_primary: bool,
+}

@@ -1,13 +1,11 @@
-//! What to do next.
+//! The next step of a formation: what is in its way, and which data the cluster begins with.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::data::first_data;
-use super::obstacle::{contradiction, impostor, lost_store, too_new};
-use super::{Hello, Standing};
+use super::{Found, Hello, Standing};
 use crate::command::Adopted;
-use crate::{ClusterId, Generation, MemberName, Reason};
+use crate::{ClusterId, Generation, Level, MemberName, Reason};
 
 /// What to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -168,4 +166,130 @@ fn bind(me: &Hello, answers: &[&Hello], adopted: Option<Adopted>) -> Next {
             Next::Wait(Reason::Forming, text)
         }
     }
+}
+
+/// Chooses the data of the most advanced former primary. `None` where no member has any: then the cluster makes its
+/// own. An error says what has to be done first.
+pub(super) fn first_data(
+    me: &Hello,
+    answers: &[&Hello],
+) -> Result<Option<Adopted>, (Reason, String)> {
+    let mut members: Vec<&Hello> = answers.iter().copied().chain([me]).collect();
+    members.sort_by_key(|member| &member.name);
+    let with_data = members
+        .iter()
+        .filter_map(|member| Some((*member, member.data?)));
+    let mut with_data: Vec<(&Hello, Found)> = with_data.collect();
+    let Some((one, found)) = with_data.first().copied() else {
+        return Ok(None);
+    };
+    let differs = |other: &&(&Hello, Found)| other.1.system_identifier != found.system_identifier;
+    if let Some((other, theirs)) = with_data.iter().find(differs) {
+        let text = format!(
+            "{} has the data of system identifier {}, {} that of {}: keep one of them, and move the other data directory \
+             away",
+            one.name, found.system_identifier, other.name, theirs.system_identifier
+        );
+        return Err((Reason::SystemIdentifiersDiffer, text));
+    }
+    // Release 0.1.0 would make new data on a member that has none.
+    if let Some(old) = members.iter().find(|member| member.knows < Level::SECOND) {
+        let text = format!(
+            "{} has data, and the program of {} is too old to begin a cluster with it: install this version there",
+            one.name, old.name
+        );
+        return Err((Reason::VersionTooOld, text));
+    }
+    // Where two are equal, a former primary is taken, and the first by name.
+    let reach = |found: &Found| Reverse((found.timeline, found.end, found.is_primary));
+    with_data.sort_by_key(|(_, found)| reach(found));
+    let (best, found) = with_data[0];
+    if !found.is_primary {
+        let text = format!(
+            "{} has the data of a standby, and no member has all of it as its former primary: list the member that \
+             does, or have PostgreSQL promoted and stopped by hand on {}",
+            best.name, best.name
+        );
+        return Err((Reason::NoCandidate, text));
+    }
+    Ok(Some(Adopted {
+        node: best.name.clone(),
+        system_identifier: found.system_identifier,
+        timeline: found.timeline,
+    }))
+}
+
+/// Whether this member's own address leads to another sidecar: all other members would be sent to that one.
+pub(super) fn impostor(me: &Hello, own: Option<&Hello>) -> Option<(Reason, String)> {
+    let other = own.filter(|answer| answer.store_id != me.store_id)?;
+    let address = me.peers.get(&me.name).map_or("", String::as_str);
+    let text = format!(
+        "{address} is listed for {} and leads to another sidecar, which calls itself {}",
+        me.name, other.name
+    );
+    Some((Reason::NameTaken, text))
+}
+
+pub(super) fn contradiction(
+    me: &Hello,
+    peers: &BTreeMap<MemberName, Option<Hello>>,
+) -> Option<(Reason, String)> {
+    for (name, answer) in peers {
+        let Some(answer) = answer else { continue };
+        let address = me.peers.get(name).map_or("", String::as_str);
+        if answer.cluster != me.cluster {
+            let text = format!(
+                "{address} belongs to cluster {:?}, this member to {:?}",
+                answer.cluster, me.cluster
+            );
+            return Some((Reason::ForeignCluster, text));
+        }
+        if answer.name != *name {
+            let text = format!(
+                "{address} is listed as {name} and calls itself {}",
+                answer.name
+            );
+            return Some((Reason::PeerListsDiffer, text));
+        }
+        let forming = matches!(answer.standing, Standing::Nothing | Standing::Bound(_));
+        if forming && answer.peers != me.peers {
+            let text = format!(
+                "{name} has {}, this member {}",
+                list(&answer.peers),
+                list(&me.peers)
+            );
+            return Some((Reason::PeerListsDiffer, text));
+        }
+    }
+    None
+}
+
+pub(super) fn lost_store(answers: &[&Hello]) -> Option<(Reason, String)> {
+    let lost = |answer: &&&Hello| matches!(answer.standing, Standing::Damaged | Standing::Lost);
+    let lost = answers.iter().find(lost)?;
+    let text = format!(
+        "{} has lost its store; no member of its cluster answers",
+        lost.name
+    );
+    Some((Reason::StoreDamaged, text))
+}
+
+/// A program that does not know a setting would lose it from its state.
+pub(super) fn too_new(me: &Hello, answers: &[&Hello]) -> Option<(Reason, String)> {
+    let (level, key) = me.newest_setting.as_ref()?;
+    let old = answers.iter().find(|answer| answer.knows < *level)?;
+    let text = format!(
+        "initial has {key}, and the program of {} is too old for it: install this version there, or leave {key} out until \
+         every member has it",
+        old.name
+    );
+    Some((Reason::VersionTooOld, text))
+}
+
+fn list(peers: &BTreeMap<MemberName, String>) -> String {
+    let entries: Vec<String> = peers
+        .iter()
+        .map(|(name, at)| format!("{name}={at}"))
+        .collect();
+    entries.join(",")
 }

@@ -1,7 +1,11 @@
-//! P6 and P9: epochs and timelines only grow, and a member that was ruled out does not vote.
+//! Epochs: one gate and one promise at a time (P1, P5), numbers that only grow and voters that belong (P6, P9), waits that end and
+//! epochs that do not begin (P10, P11).
+
+use std::time::Duration;
 
 use super::Violation;
-use crate::{ClusterState, Epoch, MemberName, RaftId};
+use crate::gate::GateSetting;
+use crate::{ClusterState, Epoch, MemberName, Mono, RaftId};
 
 /// P6: between two states of one member's state machine epochs grow, and a timeline that was
 /// assigned keeps its parent and its fork id.
@@ -82,5 +86,102 @@ pub fn quorum<'a>(
             generation: state.generation,
         }),
         None => Ok(()),
+    }
+}
+
+/// A gate and the reading of its own member's clock.
+#[derive(Clone, Debug)]
+pub struct GateView<'a> {
+    /// The member whose gate it is.
+    pub member: &'a MemberName,
+    /// What it is set to.
+    pub setting: GateSetting,
+    /// That member's clock, read at the same instant as the clocks of all others.
+    pub now: Mono,
+}
+
+impl GateView<'_> {
+    /// Whether a byte may pass.
+    pub fn is_open(&self) -> bool {
+        self.setting.epoch > Epoch::NONE && self.setting.may_pass(self.setting.epoch, self.now)
+    }
+}
+
+/// P1: at most one member's gate is open.
+pub fn one_gate<'a>(gates: impl IntoIterator<Item = GateView<'a>>) -> Result<(), Violation> {
+    let mut open = gates.into_iter().filter(GateView::is_open);
+    let (Some(first), Some(second)) = (open.next(), open.next()) else {
+        return Ok(());
+    };
+    Err(Violation::TwoGates {
+        first: first.member.clone(),
+        first_epoch: first.setting.epoch,
+        second: second.member.clone(),
+        second_epoch: second.setting.epoch,
+    })
+}
+
+/// P5: while a quorum has granted `held` to `holder`, no other member's gate is open for an earlier epoch.
+pub fn one_promise<'a>(
+    holder: &MemberName,
+    held: Epoch,
+    gates: impl IntoIterator<Item = GateView<'a>>,
+) -> Result<(), Violation> {
+    gates
+        .into_iter()
+        .find(|gate| gate.member != holder && gate.setting.epoch < held && gate.is_open())
+        .map_or(Ok(()), |gate| {
+            Err(Violation::TwoPromises {
+                holder: holder.clone(),
+                held,
+                other: gate.member.clone(),
+                does: "has its gate open",
+                epoch: gate.setting.epoch,
+            })
+        })
+}
+
+/// P10: no wait lasts longer than `most`. `what` says what has not come, if anything.
+pub fn no_endless_wait(
+    what: Option<&str>,
+    waited: Duration,
+    most: Duration,
+) -> Result<(), Violation> {
+    match what {
+        Some(what) if waited > most => Err(Violation::EndlessWait {
+            what: what.to_owned(),
+            waited,
+            most,
+        }),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// P11: while the Raft leader changes, dies or is slow, and nothing is taken from the primary, no epoch begins. `begun`
+/// are the epochs that did.
+pub fn role_kept(begun: impl IntoIterator<Item = Epoch>) -> Result<(), Violation> {
+    match begun.into_iter().next() {
+        Some(epoch) => Err(Violation::RoleChanged { epoch }),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_is_endless_once_it_is_longer_than_it_may_be() {
+        let second = Duration::from_secs(1);
+        assert!(no_endless_wait(Some("n1 streams"), second, second).is_ok());
+        assert!(no_endless_wait(Some("n1 streams"), second * 2, second).is_err());
+        assert!(no_endless_wait(None, second * 2, second).is_ok());
+    }
+
+    #[test]
+    fn an_epoch_that_nothing_asked_for_is_seen() {
+        assert!(role_kept([]).is_ok());
+        let broken = role_kept([Epoch(4), Epoch(5)]);
+        assert_eq!(broken, Err(Violation::RoleChanged { epoch: Epoch(4) }));
     }
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::lines::is_line;
 use super::scoped::is_scoped;
 use super::{
-    HBA_PREFIX, IDENT_PREFIX, KEYS, MEMBER_PREFIX, ROLE_PREFIX, SLOT_PREFIX, Settings, words,
+    HBA_PREFIX, IDENT_PREFIX, KEYS, MEMBER_PREFIX, ROLE_PREFIX, SLOT_PREFIX, Settings, kind,
 };
 
 /// A setting was refused; nothing was changed.
@@ -48,7 +48,7 @@ impl Settings {
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), SettingError> {
         let known = KEYS.iter().find(|known| known.name == key);
         let done = if let Some(known) = known {
-            (known.read)(self, words::number(key, value.trim()))
+            (known.read)(self, kind::number(key, value.trim()))
         } else if let Some(name) = key.strip_prefix(PARAMETER_PREFIX) {
             self.set_parameter(name, value)
         } else if let Some(name) = key.strip_prefix(SLOT_PREFIX) {

@@ -11,7 +11,6 @@ mod slots;
 mod table;
 #[cfg(test)]
 mod tests;
-mod words;
 
 use std::time::Duration;
 
@@ -21,13 +20,12 @@ use crate::lease::{LEASE_MS_MAX, LeaseTiming};
 
 pub use change::{SettingsChange, ValueChange};
 pub use keys::{PARAMETER_PREFIX, SettingError, split_pair};
+pub use kind::{for_people, format_size, parse_size};
 pub use lines::{HBA_PREFIX, IDENT_PREFIX};
 pub use parameters::{ParameterNameError, parameter_name, switch};
 pub use scoped::{MEMBER_PREFIX, ROLE_PREFIX, members_meant};
 pub use slots::SLOT_PREFIX;
 pub use table::{KEYS, Key, Settings};
-pub use words::for_people;
-pub use words::{format_size, parse_size};
 
 /// What to do when the primary's PostgreSQL ends by itself while its node lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::kind::{
     Kind, LeaseTime, LongSpan, Milliseconds, Number, ShortSpan, Size, SizeOrNone, Switch, Word,
 };
-use super::{DeclaredSlot, OnPrimaryCrash, ReadMode, SyncMode, SyncSite, words};
+use super::{DeclaredSlot, OnPrimaryCrash, ReadMode, SyncMode, SyncSite, kind};
 use crate::Level;
 use crate::member::{is_false, is_zero};
 use crate::sync::Method;
@@ -83,7 +83,7 @@ impl Key {
 
     /// The accepted values, in words.
     pub fn accepted(&self) -> String {
-        let words = words::of(self.name).into_iter().map(str::to_owned);
+        let words = kind::of(self.name).into_iter().map(str::to_owned);
         words
             .chain([(self.accepted)()])
             .collect::<Vec<_>>()

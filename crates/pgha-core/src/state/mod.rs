@@ -1,8 +1,7 @@
-//! The replicated state: what the cluster is and which member is primary.
+//! The replicated state: what the cluster is, which member is primary, and whose data may be a primary's (P4, P7).
 
 mod apply;
 mod change;
-mod fitness;
 mod loss;
 mod notices;
 mod order;
@@ -11,7 +10,6 @@ mod recover;
 mod refusal;
 mod standby_cluster;
 mod synchronous;
-mod taken_back;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::Adopted;
 use crate::journal::{Cause, JournalEntry};
-use crate::lineage::Lineage;
+use crate::lineage::{Lineage, Position, Verdict};
 use crate::notice::Notices;
 use crate::order::{Event, Removed, Scheduled, SlotMade};
 use crate::{
@@ -27,7 +25,6 @@ use crate::{
     Source, StartKind, SystemIdentifier, TimelineId,
 };
 
-pub use fitness::Fitness;
 pub use refusal::{Applied, Refusal};
 pub use synchronous::Synchronous;
 
@@ -253,5 +250,51 @@ impl ClusterState {
     /// The members with a PostgreSQL.
     pub fn data_members(&self) -> impl Iterator<Item = (&MemberName, &Member)> {
         self.members.iter().filter(|(_, member)| member.has_data())
+    }
+}
+
+/// Whether the data at a position may be a primary's.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Fitness {
+    /// It is on the cluster's line.
+    OnLine,
+    /// It left the line, on a timeline that the cluster assigned: only an operator who accepts the loss may choose it.
+    Left {
+        /// The last position that it shares with the line.
+        at: Lsn,
+    },
+    /// It cannot prove its timeline, and must not serve.
+    Unfit {
+        /// Why.
+        why: String,
+    },
+}
+
+impl ClusterState {
+    /// Whether the data of `member` may be a primary's.
+    pub fn fitness(&self, member: &MemberName, position: &Position) -> Fitness {
+        let timeline = position.timeline;
+        match self.lineage.may_lead(position) {
+            Verdict::OnLine => Fitness::OnLine,
+            Verdict::Diverged { at } if self.lineage.path_to(timeline).is_some() => {
+                Fitness::Left { at }
+            }
+            Verdict::Diverged { .. } => Fitness::Unfit {
+                why: format!(
+                    "the cluster never assigned its timeline {timeline}: it was promoted by hand"
+                ),
+            },
+            Verdict::Impostor { .. } if self.is_own_attempt(member, position) => Fitness::OnLine,
+            Verdict::Impostor { why } => Fitness::Unfit { why },
+        }
+    }
+
+    /// Whether the member's own promotion was interrupted after PostgreSQL's, and before the row with the fork id was
+    /// stored. No other member was ever to be on that timeline, so the data is its own. Otherwise the last copy would
+    /// be refused for ever.
+    fn is_own_attempt(&self, member: &MemberName, position: &Position) -> bool {
+        let fork = self.lineage.forks.get(&position.timeline);
+        let is_its = fork.is_some_and(|fork| fork.node.as_ref() == Some(member));
+        is_its && self.lineage.lacks_only_own_row(position)
     }
 }

@@ -1,8 +1,6 @@
 //! The command line.
 
-pub(crate) mod backup;
 mod foreign;
-mod help;
 mod look;
 pub(crate) mod operate;
 mod proof;
@@ -16,11 +14,10 @@ use clap_complete::Shell;
 
 use crate::endpoint::Endpoint;
 use crate::output::Output;
-use backup::{BackupCommand, RestoreArgs};
 use foreign::Typed;
 use operate::{
-    DemoteArgs, MemberCommand, NameArgs, NamesArgs, PauseArgs, PlanArgs, PromoteArgs, ReinitArgs,
-    RestartArgs, WorkCommand,
+    BackupCommand, DemoteArgs, MemberCommand, NameArgs, NamesArgs, PauseArgs, PlanArgs,
+    PromoteArgs, ReinitArgs, RestartArgs, RestoreArgs, WorkCommand,
 };
 
 pub(crate) use look::{

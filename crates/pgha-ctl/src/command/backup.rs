@@ -9,12 +9,12 @@ use serde::Serialize;
 
 use super::change::{TO_THE_END, print, watch};
 use crate::cli::WaitArgs;
-use crate::cli::backup::{BackupArgs, BackupCommand};
+use crate::cli::operate::{BackupArgs, BackupCommand};
 use crate::confirm::Permission;
 use crate::error::{CtlError, Result};
+use crate::output;
+use crate::output::human_bytes;
 use crate::session::Session;
-use crate::table;
-use crate::table::human_bytes;
 
 /// A large cluster takes hours.
 const ENDS_WITHIN: Duration = Duration::from_secs(24 * 3600);
@@ -161,7 +161,7 @@ fn text(all: &Backups) -> String {
                 ]
             };
             let headings = ["LABEL", "KIND", "ENDED", "TOOK", "DATA", "STORED"];
-            let table = table::of(&headings, all.backups.iter().map(row));
+            let table = output::of(&headings, all.backups.iter().map(row));
             let until = all.archived_at.as_deref().unwrap_or("the last WAL file");
             format!(
                 "{table}\n{repository} can bring the data back to any time from {from} until {until}\n"

@@ -12,9 +12,8 @@ use serde::Serialize;
 use super::doctor;
 use crate::cli::CheckArgs;
 use crate::error::{CtlError, Result};
-use crate::output::{Output, on_one_line};
+use crate::output::{Output, human_bytes, on_one_line};
 use crate::session::Session;
-use crate::table::human_bytes;
 
 /// Monitoring ends a plugin after ten seconds, and then knows nothing.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(8);

@@ -10,8 +10,8 @@ use tokio::time::{Instant, timeout_at};
 use super::status;
 use crate::endpoint::Endpoint;
 use crate::error::{CtlError, Result};
+use crate::output;
 use crate::session::{Answer, Client, Contact, Failure, Session, greet};
-use crate::table;
 
 /// The level that makes the command fail.
 const PROBLEM: &str = "problem";
@@ -240,7 +240,7 @@ fn matrix(reaches: &[v1::Reach]) -> String {
         let cells: Vec<&str> = [*from].into_iter().chain(names.iter().map(cell)).collect();
         cells
     });
-    table::of(&headings, rows)
+    output::of(&headings, rows)
 }
 
 #[cfg(test)]

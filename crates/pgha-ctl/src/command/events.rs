@@ -7,9 +7,9 @@ use pgha_proto::v1;
 
 use crate::command::watch::{POLL, repeat};
 use crate::error::Result;
+use crate::output;
 use crate::output::{note, on_one_line};
 use crate::session::{Contact, Session};
-use crate::table;
 
 pub(crate) async fn run(session: &Session) -> Result {
     let events = ask(session).await?.into_iter().map(Event::from);
@@ -36,7 +36,7 @@ fn text(events: &[Event]) -> String {
     let rows = events
         .iter()
         .map(|event| [&event.at, &event.by, &event.text]);
-    table::of(&["AT", "BY", "ORDER"], rows)
+    output::of(&["AT", "BY", "ORDER"], rows)
 }
 
 /// More than a member remembers: 100 orders, and as many changes of settings.

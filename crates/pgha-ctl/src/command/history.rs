@@ -7,9 +7,9 @@ use pgha_proto::v1::HistoryEntry;
 
 use super::status;
 use crate::error::Result;
+use crate::output;
+use crate::output::human_bytes;
 use crate::session::{Client, Session};
-use crate::table;
-use crate::table::human_bytes;
 
 pub(crate) async fn run(session: &Session) -> Result {
     session.print(&ask(session).await?, |entries| text(entries))
@@ -38,21 +38,21 @@ pub(crate) fn table_of(entries: &[HistoryEntry]) -> String {
             entry.epoch.to_string(),
             entry.timeline.to_string(),
             entry.primary.clone(),
-            table::cell(entry.previous_primary.as_ref()),
+            output::cell(entry.previous_primary.as_ref()),
             entry.cause.clone(),
             entry.at.clone(),
             took(entry),
             lost(entry),
-            table::cell(entry.by.as_ref()),
+            output::cell(entry.by.as_ref()),
         ]
     };
-    table::of(&headings, entries.iter().map(row))
+    output::of(&headings, entries.iter().map(row))
 }
 
 /// Each step counts from the fault, so the longest is the whole.
 fn took(entry: &HistoryEntry) -> String {
     let longest = entry.steps.iter().map(|step| step.ms).max();
-    table::cell(longest.map(|ms| format!("{ms} ms")))
+    output::cell(longest.map(|ms| format!("{ms} ms")))
 }
 
 fn lost(entry: &HistoryEntry) -> String {

@@ -8,9 +8,9 @@ use super::{change, operate, status};
 use crate::cli::operate::{MemberCommand, RemoveArgs, TagArgs};
 use crate::confirm::Permission;
 use crate::error::Result;
+use crate::output;
 use crate::output::note;
 use crate::session::{Contact, Session};
-use crate::table;
 
 pub(crate) async fn run(session: &Session, command: MemberCommand) -> Result {
     match command {
@@ -108,11 +108,11 @@ fn list(members: &[Member]) -> String {
             member.kind.clone(),
             member.role.clone(),
             member.state.clone(),
-            table::cell(Some(tags).filter(|tags| !tags.is_empty())),
+            output::cell(Some(tags).filter(|tags| !tags.is_empty())),
         ]
     };
     let headings = ["MEMBER", "KIND", "ROLE", "STATE", "TAGS"];
-    table::of(&headings, members.iter().map(row))
+    output::of(&headings, members.iter().map(row))
 }
 
 #[cfg(test)]

@@ -6,8 +6,8 @@ use serde::Serialize;
 
 use super::status;
 use crate::error::Result;
+use crate::output;
 use crate::session::Session;
-use crate::table;
 
 #[derive(Serialize)]
 struct PoolOfMember {
@@ -69,5 +69,5 @@ fn text(pools: &[PoolOfMember], troubles: &str) -> String {
             if pool.paused { "paused" } else { "running" }.to_owned(),
         ]
     };
-    table::of(&headings, pools.iter().map(row)) + troubles
+    output::of(&headings, pools.iter().map(row)) + troubles
 }

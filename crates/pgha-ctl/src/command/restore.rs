@@ -11,7 +11,7 @@ use super::backup::{list, request, run_by_member};
 use super::change::{self, TO_THE_END, done, print, watch};
 use super::operate::{data_names, order};
 use super::{status, wait};
-use crate::cli::backup::{RestoreArgs, RestoreCommand};
+use crate::cli::operate::{RestoreArgs, RestoreCommand};
 use crate::cli::{DryRun, WaitArgs};
 use crate::confirm::Permission;
 use crate::error::{CtlError, Result};

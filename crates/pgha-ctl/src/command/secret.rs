@@ -19,7 +19,7 @@ use crate::confirm::Permission;
 use crate::error::{CtlError, Result};
 use crate::proof::by;
 use crate::session::Session;
-use crate::{proof, table};
+use crate::{output, proof};
 
 /// Writing a file takes moments, also where a disk is slow.
 const ROTATION_MAX: Duration = Duration::from_secs(120);
@@ -87,11 +87,11 @@ fn text(secrets: &Secrets) -> String {
     let row = |member: &Member| {
         [
             member.name.clone(),
-            table::cell(member.own.as_ref()),
-            table::cell(member.also_accepted.as_ref()),
+            output::cell(member.own.as_ref()),
+            output::cell(member.also_accepted.as_ref()),
         ]
     };
-    let table = table::of(
+    let table = output::of(
         &["MEMBER", "OWN", "ALSO ACCEPTED"],
         secrets.members.iter().map(row),
     );

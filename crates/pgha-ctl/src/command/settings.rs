@@ -17,9 +17,9 @@ use super::events;
 use crate::cli::{ApplyArgs, EditArgs, SetArgs};
 use crate::confirm::Permission;
 use crate::error::{CtlError, Result};
+use crate::output;
 use crate::proof::by;
 use crate::session::{Answer, Client, Failure, Session, change_failed, is_for_later, too_late};
-use crate::table;
 
 /// An election is over long before the last try.
 const TRIES_MAX: u32 = 10;
@@ -183,7 +183,7 @@ fn text(settings: &Settings) -> String {
         let by = if is_changed { "by you" } else { "default" };
         [key.as_str(), for_people(key, value), by]
     });
-    let table = table::of(&["KEY", "VALUE", "SET"], rows);
+    let table = output::of(&["KEY", "VALUE", "SET"], rows);
     let (version, own, pending) = (settings.version, own(settings), pending(settings));
     format!("{table}version {version}\n{own}{pending}")
 }
@@ -308,8 +308,8 @@ fn past(entries: &[SettingsEntry]) -> String {
         let mut of_entry = [version.to_string(), at.clone(), by.clone()];
         for change in changes {
             let (from, to) = (
-                table::cell(change.from.as_ref()),
-                table::cell(change.to.as_ref()),
+                output::cell(change.from.as_ref()),
+                output::cell(change.to.as_ref()),
             );
             if let Some(why) = &change.why {
                 let key = &change.key;
@@ -327,7 +327,7 @@ fn past(entries: &[SettingsEntry]) -> String {
             );
         }
     }
-    table::of(&["VERSION", "AT", "BY", "KEY", "FROM", "TO"], rows) + &refused
+    output::of(&["VERSION", "AT", "BY", "KEY", "FROM", "TO"], rows) + &refused
 }
 
 #[cfg(test)]

@@ -7,10 +7,9 @@ use pgha_proto::json::status::{Member, Status};
 use pgha_proto::v1::Trouble;
 
 use crate::error::Result;
-use crate::output::on_one_line;
+use crate::output;
+use crate::output::{human_bytes, on_one_line};
 use crate::session::Session;
-use crate::table;
-use crate::table::human_bytes;
 
 /// The output mentions the age of an answer that is older than this.
 const STALE_MS_MAX: u64 = 3000;
@@ -53,7 +52,7 @@ pub(crate) fn text(status: &Status) -> String {
 fn header(status: &Status) -> String {
     let quorum = if status.quorum { "yes" } else { "NO" };
     let mode = Some(&status.sync.mode).filter(|mode| !mode.is_empty());
-    let mut sync = table::cell(mode);
+    let mut sync = output::cell(mode);
     if !status.sync.standbys.is_empty() {
         let _ = write!(sync, " ({})", status.sync.standbys.join(", "));
     }
@@ -74,9 +73,9 @@ fn header(status: &Status) -> String {
         "cluster {}  primary {}  epoch {}  timeline {}  quorum {quorum}  sync {sync}{paused}\n\
          as of {} ms ago, answered by {}, feature level {}{open}{planned}",
         status.cluster,
-        table::cell(status.primary.as_ref()),
-        table::cell(status.epoch),
-        table::cell(status.timeline),
+        output::cell(status.primary.as_ref()),
+        output::cell(status.epoch),
+        output::cell(status.timeline),
         status.stale_ms,
         status.answered_by,
         status.feature_level.unwrap_or(1),
@@ -89,14 +88,14 @@ fn members(status: &Status) -> String {
             member.name.clone(),
             member.role.clone(),
             member.state.clone(),
-            table::cell(member.lag_bytes.map(human_bytes)),
-            table::cell(member.timeline),
+            output::cell(member.lag_bytes.map(human_bytes)),
+            output::cell(member.timeline),
             raft_role(status, &member.name).to_owned(),
             addresses(member),
         ]
     };
     let headings = ["MEMBER", "ROLE", "STATE", "LAG", "TL", "RAFT", "ADDRESSES"];
-    table::of(&headings, status.members.iter().map(row))
+    output::of(&headings, status.members.iter().map(row))
 }
 
 fn raft_role(status: &Status, name: &str) -> &'static str {

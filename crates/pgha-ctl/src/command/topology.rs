@@ -6,10 +6,9 @@ use pgha_proto::v1;
 use serde::Serialize;
 
 use crate::error::Result;
-use crate::output::on_one_line;
+use crate::output;
+use crate::output::{human_bytes, on_one_line};
 use crate::session::Session;
-use crate::table;
-use crate::table::human_bytes;
 
 /// The role of the server that a standby cluster follows.
 const SOURCE: &str = "source";
@@ -123,7 +122,7 @@ fn text(topology: &Topology) -> String {
         rows.push(row("", node));
         branches("", &node.replicas, &mut rows);
     }
-    table::of(&["MEMBER", "ROLE", "STATE", "LAG", "SITE"], rows)
+    output::of(&["MEMBER", "ROLE", "STATE", "LAG", "SITE"], rows)
 }
 
 /// In ASCII, so that it survives whatever it is pasted into.
@@ -143,9 +142,9 @@ fn row(branch: &str, node: &Node) -> Vec<String> {
     vec![
         format!("{branch}{}", node.name),
         node.role.clone(),
-        table::cell(node.state.as_ref()),
-        table::cell(node.lag_bytes.map(human_bytes)),
-        table::cell(node.site.as_deref().map(on_one_line)),
+        output::cell(node.state.as_ref()),
+        output::cell(node.lag_bytes.map(human_bytes)),
+        output::cell(node.site.as_deref().map(on_one_line)),
     ]
 }
 

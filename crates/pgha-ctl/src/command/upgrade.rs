@@ -9,8 +9,8 @@ use semver::Version;
 use super::member;
 use super::status::{self, answers, version};
 use crate::error::{CtlError, Result};
+use crate::output;
 use crate::session::Session;
-use crate::table;
 
 pub(crate) async fn run(session: &Session) -> Result {
     let status = ask(session).await?;
@@ -126,11 +126,11 @@ fn replacements(status: &Status) -> String {
 
 fn text(rollout: &Rollout) -> String {
     let row = |member: &Runs| {
-        let version = table::cell(member.version.as_ref());
+        let version = output::cell(member.version.as_ref());
         [member.name.clone(), member.role.clone(), version]
     };
     let rows = rollout.members.iter().map(row);
-    let mut text = table::of(&["MEMBER", "ROLE", "VERSION"], rows);
+    let mut text = output::of(&["MEMBER", "ROLE", "VERSION"], rows);
     let target = &rollout.target;
     text += &match (&rollout.next, rollout.next_is_primary) {
         _ if !rollout.obstacles.is_empty() => {

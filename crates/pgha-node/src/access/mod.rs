@@ -2,7 +2,6 @@
 
 mod calls;
 pub mod closing;
-pub mod distrust;
 mod own;
 mod ports;
 
@@ -14,12 +13,10 @@ use pgha_core::MemberName;
 use pgha_tls::{Caller, Dialer, Keyring, OwnCertificate, ProvenNames, Role};
 use tonic::{Request, Status};
 
-pub use calls::Checked;
-pub use calls::needed_for;
+pub use calls::{Checked, needed_for};
 pub use closing::follow;
 pub use own::SecretFile;
-pub use ports::Link;
-pub use ports::{serve_this_host, take};
+pub use ports::{Link, serve_this_host, take};
 
 use calls::Needs;
 use pgha_process::config::Config;

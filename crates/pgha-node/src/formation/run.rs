@@ -13,7 +13,7 @@ use super::Formation;
 use super::discover::Found;
 use super::join::Refusal;
 use super::wire::hello;
-use crate::access::distrust;
+use crate::access::closing;
 use crate::lock;
 use crate::peers::{ANSWER_MAX, Doors, ask_peers};
 use crate::store_rollback::WentBack;
@@ -170,7 +170,7 @@ impl Formation {
     async fn wait(&self, waiting: &watch::Sender<(Reason, String)>, refusal: Refusal) {
         let Refusal { reason, mut text } = refusal;
         for address in self.me().peers.values().chain(self.doors().values()) {
-            if let Some(why) = distrust::of(address) {
+            if let Some(why) = closing::of(address) {
                 text = format!("{text}; {address}: {why}");
             }
         }

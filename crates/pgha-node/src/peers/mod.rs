@@ -16,7 +16,7 @@ use pgha_raft::{RaftNode, StateView};
 use tokio::task::JoinHandle;
 use tonic::Response;
 
-use crate::access::distrust;
+use crate::access::closing;
 use crate::lock;
 use crate::store_rollback::{OwnStore, Written};
 
@@ -149,7 +149,7 @@ pub async fn ask_peers(peers: &Doors, request: &v1::HelloRequest, within: Durati
             let channel = pgha_process::net::channel(address)?;
             let mut client = v1::member_client::MemberClient::new(channel);
             let answer = client.hello(request.clone()).await;
-            distrust::note(address, &answer);
+            closing::note(address, &answer);
             answer.ok()
         };
         let answer = tokio::time::timeout(within, ask).await.ok().flatten();

@@ -14,7 +14,7 @@ use pgha_process::wake::Wake;
 use pgha_proto::{Parties, v1};
 use pgha_raft::RaftNode;
 
-use crate::access::distrust;
+use crate::access::closing;
 use crate::lock;
 use crate::store_rollback::{self, OwnStore, Written};
 
@@ -106,7 +106,7 @@ impl Watch {
             your_nonce,
         };
         let reports = tokio::time::timeout(OPEN_MAX, client.watch(request)).await?;
-        distrust::note(&self.target.address, &reports);
+        closing::note(&self.target.address, &reports);
         let reports = reports?;
         let mut reports = reports.into_inner();
         while let Some(report) = tokio::time::timeout(SILENT_MAX, reports.message()).await?? {
@@ -148,7 +148,7 @@ impl Watch {
         let answer = status.filter(|status| std::error::Error::source(*status).is_none());
         let address = &self.target.address;
         let answer = answer.map(|status| format!("{address} answers: {}", status.message()));
-        let answer = distrust::of(address).map_or(answer, |why| Some(format!("{address}: {why}")));
+        let answer = closing::of(address).map_or(answer, |why| Some(format!("{address}: {why}")));
         let mut table = lock(&self.table);
         table.entry(self.name.clone()).or_default().answer = answer;
     }

@@ -8,6 +8,7 @@ mod logins;
 mod parameters;
 mod people;
 mod quoting;
+mod released;
 mod sessions;
 mod statistics;
 mod wal;

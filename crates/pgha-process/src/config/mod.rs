@@ -7,7 +7,6 @@ mod backup;
 mod error;
 mod file;
 mod flags;
-mod hba;
 mod http;
 mod initial;
 mod keys;

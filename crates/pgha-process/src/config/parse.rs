@@ -15,8 +15,8 @@ use super::names::{parse_cluster, parse_member};
 use super::peers::PeerList;
 use super::resolver::{GivenItems, Resolver, parse_bool, parse_path};
 use super::{
-    Config, NAME_FILE, RAFT_DIR, backup, hba, http, initial, keys, listeners, paths, pooler,
-    postgres, secret, virtual_ip, warning,
+    Config, NAME_FILE, RAFT_DIR, backup, http, initial, keys, listeners, paths, pooler, postgres,
+    secret, virtual_ip, warning,
 };
 use crate::scripts::{self, Scripts};
 
@@ -86,13 +86,13 @@ pub(super) fn parse(
         |door| around.address_towards(door, listeners.grpc.ip()),
     )?;
     let virtual_ip = virtual_ip::parse(resolver, &peers, &join, &advertised, &listeners, witness)?;
-    let members = hba::members(&peers, &advertised)?;
+    let members = postgres::members(&peers, &advertised)?;
     let initial = initial::parse(resolver);
     let client_addresses = initial::client_addresses(resolver, &initial);
     let by_address = client_addresses != Some(false);
     let members = (is_new && !by_address).then_some(members.as_slice());
-    hba::check(&postgres.hba, &postgres.server_hba, members)?;
-    let initial = initial.and_then(|new| hba::check_initial(&new, members).map(|()| new));
+    postgres::check(&postgres.hba, &postgres.server_hba, members)?;
+    let initial = initial.and_then(|new| postgres::check_initial(&new, members).map(|()| new));
     let (initial, refused_initial) = initial::unless_formed(initial, &data_dir.join(RAFT_DIR))?;
     let (secrets, secret_file) = secret::of_cluster(resolver)?;
     let tls = parse_certificate(resolver, &name)?;

@@ -1,18 +1,23 @@
-//! Keys of this member's PostgreSQL.
+//! Keys of this member's PostgreSQL, with the user's own lines for `pg_hba.conf`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use pgha_core::Secret;
-use pgha_core::settings::split_pair;
-use pgha_postgres::config::{ClientAuth, UserParameters};
+use pgha_core::settings::{HBA_PREFIX, IDENT_PREFIX, split_pair};
+use pgha_core::{Secret, Settings};
+use pgha_postgres::config::{
+    ClientAuth, HbaAddress, HbaAddressError, HbaError, UserParameters, check_shared_hba,
+    check_shared_ident, lint_hba,
+};
 use pgha_postgres::existing::by_password;
 
 use super::error::ConfigError;
+use super::listeners::Advertised;
 use super::names::parse_role;
+use super::peers::PeerList;
 use super::resolver::{Resolver, parse_bool, parse_path};
-use super::{RAFT_DIR, RUN_DIR, address, hba, overlaps, secret};
+use super::{RAFT_DIR, RUN_DIR, address, overlaps, secret};
 
 /// The PostgreSQL of this member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +61,7 @@ pub(super) fn parse(
         let what = "it is the superuser too; replicas need a role of their own";
         return Err(resolver.refusal("postgres.replication_user", what));
     }
-    let server_hba = hba::parse(resolver, hba::OF_SERVER)?;
+    let server_hba = own_rules(resolver, OF_SERVER)?;
     Ok(PostgresConfig {
         listen,
         direct,
@@ -66,7 +71,7 @@ pub(super) fn parse(
         superuser,
         superuser_password: secret::password(resolver)?,
         replication_user,
-        hba: hba::parse(resolver, hba::OWN)?,
+        hba: own_rules(resolver, OWN)?,
         server_hba: server_hba.iter().map(|line| by_password(line)).collect(),
         parameters: parse_parameters(resolver)?,
         client_auth: resolver.required("postgres.client_auth", str::parse)?,
@@ -211,6 +216,64 @@ fn parse_database(text: &str) -> Result<String, String> {
     Err(format!(
         "expected the name of a database: 1 to {DATABASE_LENGTH_MAX} bytes"
     ))
+}
+
+pub(super) const OWN: &str = "postgres.hba";
+pub(super) const OF_SERVER: &str = "postgres.server_hba";
+
+/// The lines as they were given.
+fn own_rules(resolver: &mut Resolver, key: &'static str) -> Result<Vec<String>, ConfigError> {
+    let lines = resolver.items(key).to_vec();
+    // A line break inside an item would smuggle in an unchecked line.
+    let bad = |line: &&String| line.chars().any(|c| c.is_control() && c != '\t');
+    if let Some(line) = lines.iter().find(bad) {
+        let what = format!("the item {line:?} has control characters; give one line an item");
+        return Err(ConfigError::refused(key, what));
+    }
+    resolver.note(key, lines.join(" | "));
+    Ok(lines)
+}
+
+/// In a cluster that judges clients by their own addresses a line may say what PostgreSQL accepts. In others all clients of the
+/// ports have a member's address, so no line may trust such an address. `members` are given where the cluster will be one of these.
+pub(super) fn check(
+    own: &[String],
+    of_server: &[String],
+    members: Option<&[HbaAddress]>,
+) -> Result<(), ConfigError> {
+    for (key, lines, members) in [(OWN, own, members), (OF_SERVER, of_server, None)] {
+        let refused = |error: HbaError| ConfigError::refused(key, error.to_string());
+        lint_hba(lines, members).map_err(refused)?;
+    }
+    Ok(())
+}
+
+/// The same for lines of a new cluster.
+pub(super) fn check_initial(
+    initial: &Settings,
+    members: Option<&[HbaAddress]>,
+) -> Result<(), ConfigError> {
+    let hba = initial.lines_of(HBA_PREFIX);
+    let hba = hba.map(|(key, line)| (key, line, check_shared_hba(line, members)));
+    let ident = initial.lines_of(IDENT_PREFIX);
+    let ident = ident.map(|(key, line)| (key, line, check_shared_ident(line)));
+    for (key, line, checked) in hba.chain(ident) {
+        let refused = |why| ConfigError::refused("initial", format!("{key} = {line:?}: {why}"));
+        checked.map_err(refused)?;
+    }
+    Ok(())
+}
+
+/// The hosts that members will have.
+pub(super) fn members(
+    peers: &PeerList,
+    advertised: &Advertised,
+) -> Result<Vec<HbaAddress>, ConfigError> {
+    let own = [&advertised.raft, &advertised.postgres];
+    let members = peers.iter().map(|(_, address)| address).chain(own);
+    let members = members.map(|address| address.host().parse::<HbaAddress>());
+    let members: Result<_, _> = members.collect();
+    members.map_err(|error: HbaAddressError| ConfigError::refused(OWN, error.to_string()))
 }
 
 #[cfg(test)]

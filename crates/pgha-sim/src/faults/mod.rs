@@ -1,5 +1,4 @@
 //! What can break in a run, and what is planned to break in it.
 
 pub mod fault;
-pub mod plan;
 pub mod profile;

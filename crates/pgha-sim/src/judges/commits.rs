@@ -1,11 +1,12 @@
-//! Checks what each committed entry makes of the cluster's state.
+//! Checks the log: each Raft leader has everything that is committed, every member knows what it is sent, and each entry leaves a
+//! sound state.
 
 use pgha_core::command::Primary;
-use pgha_core::invariant;
 use pgha_core::journal::{Cause, JournalEntry};
-use pgha_core::{ClusterState, Command, Epoch, Phase};
+use pgha_core::{ClusterState, Command, Epoch, Level, Phase, invariant};
 
 use crate::judges::Judges;
+use crate::judges::failure::Failure;
 use crate::kinds::Kind;
 use crate::model::World;
 use crate::model::raft::Entry;
@@ -69,4 +70,39 @@ impl Judges {
 pub(super) fn entry_of(world: &World, epoch: Epoch) -> Option<&JournalEntry> {
     let mut entries = world.truth.journal.iter().rev();
     entries.find(|entry| entry.epoch == epoch)
+}
+
+impl Judges {
+    /// `node` has won an election.
+    pub(super) fn check_leader(&mut self, world: &World, node: usize) {
+        self.count("raft leader elected");
+        if world.profile.spares_primary() {
+            self.count("raft leader elected beside a spared primary");
+        }
+        let n = &world.nodes[node];
+        let member = n.name.to_string();
+        let (has, committed) = (n.disk.stored, world.raft.log.len());
+        let generation = n.disk.generation;
+        if generation < world.raft.generation {
+            self.fail(world, Failure::OldGenerationLeads { member, generation });
+        } else if has < committed {
+            let lost = Failure::LogLost {
+                member,
+                has,
+                committed,
+            };
+            self.fail(world, lost);
+        }
+    }
+
+    /// The program of `node` does not know the entry that it is to apply, although no older one was installed there.
+    pub(super) fn fail_unknown(&mut self, world: &World, node: usize, level: Level) {
+        let n = &world.nodes[node];
+        let unknown = Failure::UnknownCommand {
+            member: n.name.to_string(),
+            knows: n.knows,
+            level,
+        };
+        self.fail(world, unknown);
+    }
 }

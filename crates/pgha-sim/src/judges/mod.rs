@@ -3,21 +3,17 @@
 //! The judges see the world by a shared reference, and learn from [`Observation`]s what happens in it. What they
 //! remember is private to this module: neither the model nor the faults can know or change it.
 
-mod actions;
 mod commits;
 pub mod coverage;
 pub mod failure;
 mod flush_positions;
 mod leases;
-mod line;
 mod loss_bound;
 mod orders;
 mod promotion_choice;
 mod promotions;
-mod raft;
 mod reads;
 mod recovery;
-mod synchronous;
 pub mod trial;
 mod whole;
 mod writes;
@@ -28,13 +24,13 @@ use pgha_core::invariant::{self, Violation};
 
 use crate::judges::failure::Failure;
 use crate::judges::flush_positions::HeardPositions;
-use crate::judges::line::Openings;
 use crate::judges::orders::Orders;
 use crate::judges::reads::Reads;
 use crate::judges::recovery::Recovery;
 use crate::judges::writes::Acknowledged;
 use crate::model::World;
 use crate::model::observation::{Observation, Observer};
+use promotions::Openings;
 
 /// The judges of one run, and what they remember of it.
 #[derive(Default)]

@@ -13,17 +13,16 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::{Options, Shape, World};
-use crate::faults::plan;
+use crate::faults::profile;
 use crate::faults::profile::Profile;
 use crate::model::event::{Event, NodeEvent, Queue};
 use crate::model::line::Line;
 use crate::model::node::{Disk, Node};
 use crate::model::observation::Observer;
 use crate::model::raft::{Entry, Raft};
-use crate::model::synchronous;
 use crate::model::tree::Guard;
 use crate::model::wal::{DataDirectory, RecordKind};
-use crate::model::{users, versions};
+use crate::model::{synchronous, users, versions};
 use crate::mutant::Mutant;
 use crate::time::{Clock, MS, SECOND};
 
@@ -66,7 +65,7 @@ impl World {
             };
         }
         world.begin();
-        world.plan = plan::draw(seed, &world.profile);
+        world.plan = profile::draw(seed, &world.profile);
         for (number, planned) in world.plan.iter().enumerate() {
             if only.as_ref().is_none_or(|only| only.contains(&number)) {
                 world.queue.push(planned.at, Event::Planned(number));

@@ -1,14 +1,15 @@
-//! The model PostgreSQL: a process tree over a data directory.
+//! The model PostgreSQL: a process tree over a data directory. On a stalled disk it answers queries, and all that has to reach the
+//! disk waits.
 
 use std::collections::BTreeMap;
 
-use pgha_core::Epoch;
-use pgha_core::Lsn;
-use pgha_core::decide::{StopMode, Tree};
+use pgha_core::decide::{JobKind, StopMode, Tree};
+use pgha_core::{Epoch, Lsn};
 
-use crate::faults::fault::Trouble;
+use crate::faults::fault::{Mend, Trouble};
 use crate::model::World;
 use crate::model::event::NodeEvent;
+use crate::model::job::CANCELLED;
 use crate::model::observation::Observation;
 use crate::model::tree::Postgres;
 use crate::model::wal::RecordKind;
@@ -215,5 +216,60 @@ impl World {
         let delay = self.span(3, 30);
         self.sidecar_in(node, delay, NodeEvent::Job(nonce, job, 2));
         self.written(node);
+    }
+}
+
+impl World {
+    /// Whether this cannot complete before the disk accepts writes again. A process that is
+    /// killed meanwhile does nothing more, even if the kernel still lists it.
+    pub(crate) fn waits_for_disk(&self, node: usize, what: &NodeEvent) -> bool {
+        self.nodes[node].data_disk_stalls
+            && match what {
+                // Recovery ends with a checkpoint, a promotion with a record, an orderly stop with both.
+                NodeEvent::PostgresReady(_)
+                | NodeEvent::PostgresPromotes(..)
+                | NodeEvent::PostgresEnds(_, StopMode::Fast, _)
+                | NodeEvent::PromotedByHand
+                | NodeEvent::Stream(_) => true,
+                NodeEvent::Job(_, _, step) => *step != CANCELLED && self.job_writes(node, *step),
+                _ => false,
+            }
+    }
+
+    fn job_writes(&self, node: usize, step: u8) -> bool {
+        let sidecar = self.nodes[node].sidecar.as_ref();
+        let job = sidecar.and_then(|sidecar| sidecar.job.as_ref());
+        job.is_some_and(|job| match job.kind {
+            JobKind::Initialize
+            | JobKind::Clone { .. }
+            | JobKind::Rewind { .. }
+            | JobKind::Checkpoint { .. } => true,
+            // Only the row that names the new timeline waits: the wait for the promotion has its own end.
+            JobKind::Promote { .. } => step == 2,
+            JobKind::DetachAndReadEnd => false,
+        })
+    }
+
+    /// What waited for the disk happens now.
+    pub(crate) fn data_disk_goes_on(&mut self, node: usize) {
+        let n = &mut self.nodes[node];
+        n.data_disk_stalls = false;
+        for event in std::mem::take(&mut n.waiting_for_disk) {
+            self.queue.push(self.now, event);
+        }
+    }
+    /// The disk accepts no writes for a random time in this range.
+    pub(crate) fn data_disk_stalls(&mut self, node: usize, from_ms: u64, to_ms: u64) {
+        self.nodes[node].data_disk_stalls = true;
+        self.mend_in(from_ms, to_ms, Mend::DataDisk(node));
+    }
+
+    /// A primary that is started in place replays its WAL on a stalled disk.
+    pub(crate) fn recovery_stalls(&mut self) {
+        let primary = self.truth.primary().map(|record| record.node.clone());
+        if let Some(primary) = primary.and_then(|name| self.index_of(&name)) {
+            self.data_disk_stalls(primary, 130_000, 190_000);
+            self.signal(primary, StopMode::Kill, "killed by somebody");
+        }
     }
 }

@@ -1,5 +1,8 @@
-//! Commits wait for standbys by `synchronous_standby_names`, which the postmaster, each walsender and the checkpointer
-//! read when they get to it. What a confirmation then releases is PostgreSQL's rule, as [`pgha_core::sync`] has it.
+//! Commits wait for standbys, and for a receiver outside of the cluster, by `synchronous_standby_names`, which the postmaster, each
+//! walsender and the checkpointer read when they get to it. What a confirmation then releases is PostgreSQL's rule, as
+//! [`pgha_core::sync`] has it.
+
+use std::sync::LazyLock;
 
 use pgha_core::decide::{Sender, Tree};
 use pgha_core::settings::{DeclaredSlot, SyncMode};
@@ -8,7 +11,6 @@ use pgha_core::{ClusterState, Lsn, MemberName, Settings};
 
 use crate::model::World;
 use crate::model::event::NodeEvent;
-use crate::model::outside;
 use crate::mutant::Mutant;
 use crate::time::Nanos;
 
@@ -69,7 +71,7 @@ pub(crate) fn drawn(seed: u64, data: usize, may_block: bool, settings: Settings)
     };
     let slot = DeclaredSlot::Synchronous;
     let receives = (seed / 32).is_multiple_of(2).then_some(Some(slot));
-    let slots = receives.map(|slot| (outside::NAME.0.clone(), slot));
+    let slots = receives.map(|slot| (NAME.0.clone(), slot));
     Settings {
         slots: slots.into_iter().collect(),
         sync_mode: match may_block && (seed / 16).is_multiple_of(2) {
@@ -206,9 +208,9 @@ impl World {
             sidecar.local.synchronous.reconnects(standbys, now);
         }
         if let Some(postgres) = &mut self.nodes[node].postgres
-            && standbys.contains(&outside::NAME)
+            && standbys.contains(&NAME)
         {
-            postgres.senders.remove(&outside::OUTSIDE);
+            postgres.senders.remove(&OUTSIDE);
             postgres.outside = Lsn::ZERO;
         }
         let standbys: Vec<_> = standbys
@@ -231,8 +233,8 @@ impl World {
         };
         let senders = postgres.senders.iter();
         let sending = senders.filter_map(|(standby, sender)| {
-            if *standby == outside::OUTSIDE {
-                let name = &*outside::NAME;
+            if *standby == OUTSIDE {
+                let name = &*NAME;
                 return Some((name, &sender.told.set, postgres.outside, sender.since));
             }
             let standby = &self.nodes[*standby];
@@ -281,5 +283,55 @@ impl World {
         }
         let mut judges = (0..walsenders.len()).filter_map(|one| released_by(one, &walsenders));
         judges.any(|released| released >= end)
+    }
+}
+
+/// Its walsender, among those of the nodes.
+pub(crate) const OUTSIDE: usize = usize::MAX;
+
+/// It calls itself by the name of its slot.
+pub(crate) static NAME: LazyLock<MemberName> = LazyLock::new(|| MemberName::from("outside"));
+
+impl World {
+    /// It connects through the gate of this node, receives, stands still, or goes away.
+    pub(crate) fn receive_outside(&mut self, node: usize) {
+        if self.truth.receiver().is_none() {
+            return;
+        }
+        let admits = self.admits(node);
+        let n = &self.nodes[node];
+        let data = n.disk.data.as_ref();
+        let has_slot = data.is_some_and(|data| data.declared.contains_key(&NAME.0));
+        let is_there = n.writable()
+            && n.postgres
+                .as_ref()
+                .is_some_and(|postgres| postgres.senders.contains_key(&OUTSIDE));
+        if !is_there {
+            if admits && has_slot && self.chance(30) {
+                self.count("receiver outside connected");
+                self.sender_begins(node, OUTSIDE, 0);
+            }
+            return;
+        }
+        let goes = self.fault_chance(3);
+        let stands_still = self.fault_chance(10);
+        let n = &mut self.nodes[node];
+        let (Some(postgres), Some(data)) = (&mut n.postgres, &mut n.disk.data) else {
+            return;
+        };
+        if goes {
+            postgres.senders.remove(&OUTSIDE);
+            postgres.outside = Lsn::ZERO;
+        } else if !stands_still {
+            // PostgreSQL sends what is on its disk.
+            if !n.data_disk_stalls {
+                data.flush_to(data.end());
+            }
+            postgres.outside = data.flushed;
+            if let Some(slot) = data.declared.get_mut(&NAME.0) {
+                slot.from = slot.from.max(data.flushed);
+            }
+        }
+        self.probe_soon(node);
     }
 }

@@ -4,8 +4,8 @@ use pgha_core::decide::StopMode;
 
 use crate::faults::fault::Mend;
 use crate::model::wal::RecordKind;
-use crate::script::order::{Order, Part, Work};
 use crate::script::play::{Stage, Told};
+use crate::script::{Order, Part, Work};
 
 impl Stage {
     pub(super) fn damage(&mut self, order: Order) -> Told {

@@ -1,7 +1,7 @@
 //! From text to orders.
 
 use crate::model::Shape;
-use crate::script::order::{Goal, Order, Part, Work};
+use crate::script::{Goal, Order, Part, Work};
 use crate::time::{MS, Nanos, SECOND};
 
 pub(super) enum Line {

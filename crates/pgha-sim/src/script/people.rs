@@ -9,8 +9,8 @@ use pgha_core::{Command, Tags};
 
 use crate::model::World;
 use crate::model::operator::orders::ordered;
-use crate::script::order::{Order, Who};
 use crate::script::play::{Stage, Told};
+use crate::script::{Order, Who};
 
 /// How long a switchover may take.
 const HANDOVER_MS: u64 = 10_000;

@@ -10,7 +10,7 @@ use crate::judges::trial::Trial;
 use crate::model::Shape;
 use crate::model::event::NodeEvent;
 use crate::model::node::Node;
-use crate::script::order::{Goal, Order, Who, Work};
+use crate::script::{Goal, Order, Who, Work};
 use crate::time::{MS, Nanos, SECOND};
 
 const FORMED_WITHIN: Nanos = 60 * SECOND;

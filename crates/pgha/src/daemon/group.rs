@@ -1,4 +1,4 @@
-//! Starts the Raft group, and writes the first entry of its cluster.
+//! Starts the Raft group, writes the first entry of its cluster, and starts both sides of the lease, which goes by its voters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,10 @@ use pgha_core::settings::KEYS;
 use pgha_core::{Command, Level, Secret, Settings};
 use pgha_node::context::Context;
 use pgha_node::formation::Entry;
-use pgha_raft::{Binding, InitializeError, RaftNode, RaftService, Store};
+use pgha_node::lease::{
+    ElectorateWatch, Grants, HolderHandle, HolderThread, LeaseService, LeaseSlot,
+};
+use pgha_raft::{Binding, InitializeError, RaftNode, RaftService, RoleView, Store};
 
 const CREATE_MAX: Duration = Duration::from_secs(5);
 const CREATE_PAUSE: Duration = Duration::from_millis(100);
@@ -84,5 +87,64 @@ pub(super) async fn found(raft: Arc<RaftNode>, context: Arc<Context>) {
             }
         }
         let _ = tokio::time::timeout(CREATE_PAUSE, state.changed()).await;
+    }
+}
+
+/// The two sides.
+pub(super) struct Lease {
+    pub(super) grants: Arc<Grants>,
+    pub(super) holder: HolderHandle,
+}
+
+impl Lease {
+    /// Answers renewals, and is ready to send them.
+    pub(super) fn start(
+        context: &Context,
+        store: &Store,
+        group: &Group,
+        slot: &LeaseSlot,
+    ) -> anyhow::Result<Self> {
+        let binding = &group.binding;
+        let electorate = ElectorateWatch::new(store, group.raft.state());
+        let grants = Grants::new(
+            store.clone(),
+            electorate,
+            context.started,
+            context.wake.clone(),
+            (Arc::clone(&context.holder), Arc::clone(&context.gate)),
+        );
+        let grants = Arc::new(grants);
+        tokio::spawn(catch_up(Arc::clone(&group.raft), Arc::clone(&grants)));
+        let _ = slot.0.set(LeaseService {
+            grants: Arc::clone(&grants),
+            raft: Arc::clone(&group.raft),
+        });
+        let thread = HolderThread {
+            name: context.config.name.clone(),
+            nonce: context.nonce,
+            raft_id: binding.raft_id,
+            store_id: store.store_id(),
+            cluster_id: binding.cluster_id.clone(),
+            generation: binding.generation,
+            agent_stall: context.config.agent_stall,
+            grants: Arc::clone(&grants),
+        };
+        let (me, own) = (binding.raft_id, Arc::clone(&grants));
+        store.watch_membership(move |log| {
+            let has_others = log.voters.iter().flatten().any(|id| *id != me);
+            own.note_others(has_others);
+        });
+        let holder = thread.start().context("no thread for the lease")?;
+        Ok(Self { grants, holder })
+    }
+}
+
+/// Tells the grantor once this member has applied what a current Raft leader has committed: before that it
+/// grants nothing. This does not wait for the agent, which may start later.
+async fn catch_up(raft: Arc<RaftNode>, grants: Arc<Grants>) {
+    let mut role = raft.role();
+    if role.wait_for(RoleView::is_caught_up).await.is_ok() {
+        let wait = raft.state().borrow().state.settings.start_wait();
+        grants.set_caught_up(wait);
     }
 }

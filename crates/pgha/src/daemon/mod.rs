@@ -5,7 +5,6 @@ mod claim;
 mod end;
 mod group;
 mod identity;
-mod lease;
 mod leave;
 mod leftovers;
 mod ports;
@@ -40,8 +39,7 @@ use tokio::sync::watch;
 
 use crate::container::secret;
 use claim::Claimed;
-use group::Group;
-use lease::Lease;
+use group::{Group, Lease};
 use ports::Front;
 
 /// Runs the sidecar until it is asked to end, or cannot go on.

@@ -3,7 +3,6 @@
 mod answers;
 mod check;
 mod debian;
-mod next;
 mod places;
 mod plan;
 mod system;

@@ -3,16 +3,21 @@
 mod facts;
 mod replace;
 mod running;
-mod stopped;
 mod upstream;
+
+use std::time::Duration;
 
 use crate::Reason;
 use crate::decide::local::{DataCluster, JobKind};
-use crate::decide::{Action, Data, Decision, Input, Maintenance, Tree, refuse_data};
+use crate::decide::maintenance::was_left_stopped;
+use crate::decide::{
+    Action, Data, Decision, Input, Maintenance, Tree, refuse_data, start_pause, start_standby,
+};
+use crate::lineage::Verdict;
 use crate::report::{MemberState, Role};
 use crate::state::PrimaryRecord;
-use facts::{journaled, knows_its_end};
-use replace::clone;
+use facts::{is_cut_off, journaled, judge, knows_its_end, never_gets_consistent, wanted};
+use replace::{clone, rewind};
 
 pub(super) use upstream::is_circle;
 
@@ -61,7 +66,93 @@ fn with_data(
     }
     match &input.local.tree {
         Tree::Unknown | Tree::Primary { .. } => {}
-        Tree::Empty => stopped::stopped(input, record, decision),
+        Tree::Empty => stopped(input, record, decision),
         Tree::Standby { .. } => running::running(input, record, decision),
+    }
+}
+
+/// Without a quorum, a stopped replica waits this long for one before it starts to serve reads.
+const QUORUM_PATIENCE: Duration = Duration::from_secs(2);
+/// Starts that fail in a row before the data is cloned anew.
+const START_FAILURES_MAX: u32 = 3;
+
+fn stopped(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
+    if !input.raft.quorum && input.now < input.since.phase + QUORUM_PATIENCE {
+        return decision.wake(input.now, input.since.phase + QUORUM_PATIENCE);
+    }
+    if was_left_stopped(input, decision) {
+        return;
+    }
+    let failures = &input.local.start_failures;
+    if failures.count > 0 && failures.elsewhere {
+        decision.is(Role::None, MemberState::Failed, Reason::StartFailed);
+        decision.why.detail = Some(failures.detail.clone());
+        return start_standby(input, None, decision);
+    }
+    if input.raft.quorum && input.local.start_failures.count >= START_FAILURES_MAX {
+        if record.opened && !journaled(input) {
+            return decision.is(Role::None, MemberState::Stopped, Reason::StartFailed);
+        }
+        if is_untouched_copy(input) {
+            decision.is(Role::None, MemberState::Failed, Reason::StartFailed);
+            decision.why.detail = Some(input.local.start_failures.detail.clone());
+            return start_standby(input, None, decision);
+        }
+        return clone(input, record, Reason::StartFailed, decision);
+    }
+    if input.raft.quorum && never_gets_consistent(input) {
+        return clone(input, record, Reason::NotStreaming, decision);
+    }
+    if let Some(epoch) = input.local.rewound {
+        return start_rewound(input, record, epoch, decision);
+    }
+    let verdict = input.settled().map(|p| judge(input, record, p));
+    match verdict {
+        Some(Verdict::Diverged { .. } | Verdict::Impostor { .. }) if !journaled(input) => {
+            decision.is(Role::None, MemberState::Stopped, Reason::Diverged);
+        }
+        Some(Verdict::Diverged { .. }) if input.raft.quorum => rewind(input, record, decision),
+        Some(Verdict::Impostor { why }) if input.raft.quorum => {
+            clone(input, record, Reason::Diverged, decision);
+            decision.why.detail.get_or_insert(why);
+        }
+        Some(Verdict::OnLine) if input.raft.quorum && is_cut_off(input, record) => {
+            clone(input, record, Reason::NotStreaming, decision);
+        }
+        Some(_) | None => {
+            decision.is(Role::None, MemberState::Starting, Reason::Starting);
+            start_standby(input, None, decision);
+        }
+    }
+}
+
+/// Whether the data is an unchanged copy of another member's. If PostgreSQL does not start on that, the data is not the
+/// cause, and another copy would take the place of what was moved aside for this one (P8).
+fn is_untouched_copy(input: &Input<'_>) -> bool {
+    let untouched = |data: &DataCluster| data.never_replayed && data.rewound.is_none();
+    matches!(&input.local.data, Data::Cluster(data) if untouched(data))
+}
+
+/// Rewound data is the primary's up to the end of the rewind, and consistent once it has replayed that far. Only that
+/// primary has the rest of the WAL. If another member is primary by now, no member knows where to go on, so the data is
+/// cloned.
+fn start_rewound(
+    input: &Input<'_>,
+    record: &PrimaryRecord,
+    epoch: crate::Epoch,
+    decision: &mut Decision,
+) {
+    if !input.raft.quorum {
+        // Without an upstream the standby would never become consistent, and serve no reads.
+        return decision.is(Role::None, MemberState::Stopped, Reason::NoQuorum);
+    }
+    let upstream = wanted(input, record).filter(|_| epoch == record.epoch && record.opened);
+    let Some(upstream) = upstream else {
+        return clone(input, record, Reason::Diverged, decision);
+    };
+    decision.is(Role::None, MemberState::Starting, Reason::Starting);
+    match start_pause(input) {
+        Some(until) => decision.wake(input.now, until),
+        None => decision.act(Action::StartAttached(upstream)),
     }
 }

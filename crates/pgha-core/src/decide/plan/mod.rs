@@ -1,7 +1,6 @@
-//! What the Raft leader proposes.
+//! What the Raft leader proposes, from the first data directory of a cluster on.
 
 mod ended;
-mod first;
 mod leadership;
 mod own_orders;
 mod synchronous;
@@ -9,9 +8,10 @@ mod watch;
 
 use std::time::Duration;
 
-use crate::Phase;
+use crate::command::{Adopted, Primary};
 use crate::decide::reports::Reports;
 use crate::decide::{Decision, Input, elect, report, standby_cluster};
+use crate::{Command, MemberName, Phase, Reason};
 
 /// Leadership is not moved before a primary has served this long, nor tried again sooner.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(3);
@@ -24,12 +24,12 @@ pub(super) fn plan(input: &Input<'_>, decision: &mut Decision) {
     let own = report(input, &decision.why);
     let reports = Reports { own, input };
     match &input.state.phase {
-        Phase::Empty => first::bootstrap(input, &reports, None, decision),
+        Phase::Empty => bootstrap(input, &reports, None, decision),
         Phase::Bootstrap {
             adopted: Some(data),
             ..
-        } => first::adopt(input, &reports, data, decision),
-        Phase::Bootstrap { node, .. } => first::initial(input, &reports, node, decision),
+        } => adopt(input, &reports, data, decision),
+        Phase::Bootstrap { node, .. } => initial(input, &reports, node, decision),
         Phase::Revoked(revoked) => match &input.state.source {
             Some(source) => standby_cluster::take_over(input, &reports, source, decision),
             None => elect::elect(input, &reports, revoked, decision),
@@ -38,4 +38,91 @@ pub(super) fn plan(input: &Input<'_>, decision: &mut Decision) {
     }
     leadership::raise_level(input, &reports, decision);
     decision.proposes_one(input.state.level);
+}
+
+/// If the member that was to make the first data directory is not heard for this long, another one gets the order.
+const BOOTSTRAP_PATIENCE: Duration = Duration::from_secs(10);
+/// The same if that member answers, but has not made the directory: what holds up `initdb` there may not affect another
+/// member.
+const INITDB_MAX: Duration = Duration::from_secs(120);
+
+fn bootstrap(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    not: Option<&MemberName>,
+    decision: &mut Decision,
+) {
+    let first = input
+        .state
+        .data_members()
+        .map(|(name, _)| name)
+        .find(|name| Some(*name) != not && reports.fresh(name).is_some());
+    if let Some(node) = first {
+        decision.propose(Command::Bootstrap {
+            expected: input.state.epoch,
+            node: node.clone(),
+        });
+    } else {
+        let text = "no data member answers yet".to_owned();
+        decision.why.cluster = Some((Reason::NoCandidate, text));
+    }
+}
+
+fn initial(input: &Input<'_>, reports: &Reports<'_>, node: &MemberName, decision: &mut Decision) {
+    let Some(report) = reports.fresh(node) else {
+        let overdue = input.since.epoch + BOOTSTRAP_PATIENCE;
+        decision.wake(input.now, overdue);
+        if input.now >= overdue {
+            bootstrap(input, reports, Some(node), decision);
+        }
+        return;
+    };
+    let Some(system_identifier) = report.system_identifier else {
+        let overdue = input.since.epoch + INITDB_MAX;
+        // Scripts take as long as they need. On another member they would run once more.
+        let others = !report.fills_data && input.state.data_members().any(|(name, _)| name != node);
+        if others {
+            decision.wake(input.now, overdue);
+        }
+        if others && input.now >= overdue {
+            return bootstrap(input, reports, Some(node), decision);
+        }
+        let text = match report.fills_data {
+            true => format!("{node} runs the scripts that fill the first data directory"),
+            false => format!("{node} is making the first data directory"),
+        };
+        decision.why.cluster = Some((Reason::Initializing, text));
+        return;
+    };
+    let at = input.fresh.at.clone();
+    let epoch = input.state.epoch;
+    let primary = Primary::initial(epoch, node.clone(), report.nonce, system_identifier, at);
+    decision.propose(Command::Primary(primary));
+}
+
+/// Names the member that has the data as the first primary, and never another one: it would begin with less, or with
+/// nothing.
+fn adopt(input: &Input<'_>, reports: &Reports<'_>, data: &Adopted, decision: &mut Decision) {
+    let node = &data.node;
+    let report = reports.fresh(node);
+    let Some(report) =
+        report.filter(|report| report.system_identifier == Some(data.system_identifier))
+    else {
+        let text = match report.and_then(|report| report.detail.as_ref()) {
+            Some(why) => format!("{node}: {why}"),
+            None => {
+                format!("{node} has the data that the cluster begins with, and does not answer")
+            }
+        };
+        decision.why.cluster = Some((Reason::NoCandidate, text));
+        return;
+    };
+    let at = input.fresh.at.clone();
+    let epoch = input.state.epoch;
+    let identifier = data.system_identifier;
+    decision.propose(Command::Primary(Primary {
+        timeline: data.timeline,
+        parent: data.timeline,
+        ..Primary::initial(epoch, node.clone(), report.nonce, identifier, at)
+    }));
 }

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use super::declared::{declare, kept, replica, user_slot};
-use super::entries::name;
 use super::primary::serving_with;
 use super::scene::{NOW, Scene};
-use super::views::{report_of, serving_primary};
+use super::views::{name, report_of, serving_primary};
 use crate::decide::*;
 use crate::report::{MemberReport, MemberState, SlotReport};
 use crate::{Lsn, Reason, TimelineId};

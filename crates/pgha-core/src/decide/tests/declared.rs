@@ -1,9 +1,8 @@
 //! Slots that the users declared.
 
-use super::entries::name;
 use super::primary::{serving_with, slot};
 use super::scene::{NOW, Scene};
-use super::views::{report_of, serving_primary};
+use super::views::{name, report_of, serving_primary};
 use crate::decide::*;
 use crate::order::{Change, SlotMade};
 use crate::report::{MemberReport, SlotReport};

@@ -1,8 +1,7 @@
 //! Who is elected, and when nobody is.
 
-use super::entries::{name, primary};
 use super::scene::{NOW, Scene};
-use super::views::{at, expired, report_of};
+use super::views::{at, expired, name, primary, report_of};
 use crate::command::{Command, Recover};
 use crate::decide::*;
 use crate::journal::{Cause, LostRange};

@@ -1,8 +1,7 @@
 //! How long an election waits, and for whom.
 
-use super::entries::name;
 use super::scene::{NOW, Scene};
-use super::views::{at, expired, report_of};
+use super::views::{at, expired, name, report_of};
 use crate::decide::*;
 use crate::journal::Cause;
 use crate::report::MemberReport;

@@ -1,8 +1,7 @@
-//! A cluster that begins with data from before.
+//! The first data directory of a cluster: a new one, or data from before.
 
-use super::entries::{IDENTIFIER, create, name};
 use super::scene::Scene;
-use super::views::{begins, cluster, report_of};
+use super::views::{IDENTIFIER, begins, cluster, create, name, report_of};
 use crate::command::{Adopted, Command};
 use crate::decide::*;
 use crate::{ClusterState, Epoch, Level, StartKind, SystemIdentifier, TimelineId};
@@ -77,4 +76,34 @@ fn data_that_is_gone_is_not_made_anew() {
             "{detail}"
         );
     }
+}
+
+/// n2 was to make it long ago, and answers.
+fn overdue(fills_data: bool) -> Scene {
+    let mut scene = Scene::new();
+    scene.state = ClusterState::default();
+    scene.apply(create());
+    scene.apply(Command::Bootstrap {
+        expected: Epoch(0),
+        node: name(2),
+    });
+    scene.local.data = Data::Missing;
+    scene.since.epoch = Mono::ZERO;
+    let mut report = report_of(2);
+    report.system_identifier = None;
+    report.fills_data = fills_data;
+    scene.hears(report);
+    scene
+}
+
+#[test]
+fn another_member_makes_it_unless_scripts_still_run() {
+    let orders = |scene: Scene| {
+        let decision = scene.decide();
+        decision.actions.iter().any(|action| {
+            matches!(action, Action::Propose(command) if matches!(**command, Command::Bootstrap { .. }))
+        })
+    };
+    assert!(orders(overdue(false)));
+    assert!(!orders(overdue(true)), "they would run twice");
 }

@@ -1,8 +1,7 @@
 //! A member that may not lead has the most WAL: the next primary fetches that WAL before its election.
 
-use super::entries::name;
 use super::scene::{NOW, Scene};
-use super::views::{at, expired, followed};
+use super::views::{at, expired, followed, name};
 use crate::decide::*;
 use crate::report::Fetch;
 use crate::{Lsn, StartKind};

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use super::entries::name;
 use super::scene::{NOW, Scene};
-use super::views::{at, begins, cluster, expired, report_of, serving_primary};
+use super::views::{at, begins, cluster, expired, name, report_of, serving_primary};
 use crate::command::Command;
 use crate::decide::*;
 use crate::journal::LostRange;

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use super::entries::name;
 use super::scene::{NOW, Scene};
-use super::views::{report_of, serving_primary};
+use super::views::{name, report_of, serving_primary};
 use crate::decide::*;
 use crate::report::MemberReport;
 use crate::{Command, Level, RaftId};

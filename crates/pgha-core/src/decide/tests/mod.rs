@@ -1,6 +1,5 @@
 //! Scenarios that the simulator found, one decision each.
 
-mod adopted;
 mod clones;
 mod copies;
 mod data;
@@ -8,18 +7,13 @@ mod declared;
 mod elect;
 mod elect_waits;
 mod ended;
-mod entries;
 mod existing;
 mod fetch;
-mod first;
 mod follow;
 mod handover;
-mod leadership;
 mod lets_go;
 mod level;
 mod maintenance;
-mod paused;
-mod pools;
 mod primary;
 mod read;
 mod replacing;
@@ -29,6 +23,5 @@ mod standby_cluster;
 mod synchronous;
 mod tails;
 mod taken_back;
-mod unreplayed;
 mod upstream;
 mod views;

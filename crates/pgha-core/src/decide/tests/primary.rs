@@ -1,8 +1,7 @@
 //! On the way to primary, and as one.
 
-use super::entries::{name, primary};
 use super::scene::{NOW, Scene};
-use super::views::{at, cluster, expired, held};
+use super::views::{at, cluster, expired, held, name, primary};
 use crate::decide::*;
 use crate::lease::Hold;
 use crate::report::SlotReport;

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use super::entries::name;
 use super::scene::{NOW, Scene};
-use super::views::{at, expired, report_of};
+use super::views::{at, expired, name, report_of};
 use crate::decide::*;
 use crate::lineage::Position;
 use crate::report::{MemberReport, Reading, Role};

@@ -1,8 +1,7 @@
 //! While the data is being replaced: no start, no standing, whatever happens to the cluster.
 
-use super::entries::{name, primary};
 use super::scene::{NOW, Scene};
-use super::views::{at, begins, cluster, expired, held, report_of};
+use super::views::{at, begins, cluster, expired, held, name, primary, report_of};
 use crate::decide::*;
 use crate::journal::LostRange;
 use crate::report::SlotReport;

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::entries::{create, name, opened, primary};
-use super::views::{cluster, expired, report_of};
+use super::views::{cluster, create, expired, name, opened, primary, report_of};
 use crate::command::{Command, Primary, Revoke};
 use crate::decide::*;
 use crate::journal::Cause;

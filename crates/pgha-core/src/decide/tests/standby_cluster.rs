@@ -1,8 +1,7 @@
 //! The cluster follows another one: no member becomes primary, and data goes by the line of the source.
 
-use super::entries::{IDENTIFIER, name};
 use super::scene::{NOW, Scene};
-use super::views::{at, begins, expired, followed, held, report_of};
+use super::views::{IDENTIFIER, at, begins, expired, followed, held, name, report_of};
 use crate::command::Command;
 use crate::decide::*;
 use crate::journal::Cause;
@@ -123,8 +122,7 @@ fn the_primary_stops_and_no_other_takes_its_place() {
     scene.settled(at(1, 0x1000, &[]));
     scene.stands(3, at(1, 0x1000, &[]), false);
     assert_eq!(scene.elects(), None);
-    let elected =
-        super::entries::primary(scene.state.epoch.0, 3, StartKind::Promotion, 9, 1, 0x1000);
+    let elected = super::views::primary(scene.state.epoch.0, 3, StartKind::Promotion, 9, 1, 0x1000);
     assert!(
         scene.state.apply(99, &elected).is_err(),
         "a standby cluster has no primary"

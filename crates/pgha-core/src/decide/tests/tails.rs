@@ -1,9 +1,8 @@
 //! What a former primary wrote and the others lack: told, journaled, and kept until then.
 
-use super::entries::name;
 use super::follow::diverged;
 use super::scene::{NOW, Scene};
-use super::views::{at, begins, cluster};
+use super::views::{at, begins, cluster, name};
 use crate::command::Command;
 use crate::decide::*;
 use crate::journal::LostRange;

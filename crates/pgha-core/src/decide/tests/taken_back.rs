@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::entries::name;
 use super::scene::Scene;
-use super::views::{report_of, serving_primary};
+use super::views::{name, report_of, serving_primary};
 use crate::decide::*;
 use crate::order::{Change, Order};
 use crate::report::{LeftOut, MemberReport};

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use super::entries::name;
 use super::scene::{NOW, Scene};
-use super::views::{at, followed, report_of, serving_primary};
+use super::views::{at, followed, name, report_of, serving_primary};
 use crate::decide::*;
 use crate::report::{MemberReport, MemberState, SlotReport};
 use crate::{Epoch, Lsn, MemberName, Reason};

@@ -7,8 +7,8 @@ use pgha_core::Lsn;
 use pgha_proto::json::status::Quorum;
 use pgha_proto::v1::{QuorumMember, QuorumMember as Member};
 
-use crate::table;
-use crate::table::human_bytes;
+use crate::output;
+use crate::output::human_bytes;
 
 /// The member that is asked, then all members, then what speaks against going on with this one.
 pub(super) fn text(quorum: &Quorum) -> String {
@@ -23,7 +23,7 @@ pub(super) fn text(quorum: &Quorum) -> String {
         ]
     };
     let headings = ["MEMBER", "KIND", "VOTES", "RAFT", "ANSWERS"];
-    let table = table::of(&headings, quorum.members.iter().map(row));
+    let table = output::of(&headings, quorum.members.iter().map(row));
     let mut text = format!("{}\n{table}", own(quorum));
     // Writing to a string cannot fail.
     if let Some(better) = furthest(quorum) {
@@ -56,8 +56,8 @@ fn own(quorum: &Quorum) -> String {
         if quorum.quorum { "yes" } else { "NO" },
         quorum.name,
         quorum.state,
-        table::cell(quorum.timeline),
-        table::cell(quorum.end_of_wal),
+        output::cell(quorum.timeline),
+        output::cell(quorum.end_of_wal),
         quorum.epoch,
         quorum.adopted_epoch,
         quorum.last_index,
@@ -72,8 +72,8 @@ pub(super) fn loss(quorum: &Quorum) -> String {
     });
     format!(
         "last primary known here: {}, WAL flushed to {} as it last reported here; {}{left}",
-        table::cell(quorum.last_primary.as_ref()),
-        table::cell(quorum.primary_flush_lsn),
+        output::cell(quorum.last_primary.as_ref()),
+        output::cell(quorum.primary_flush_lsn),
         lacks(quorum)
     )
 }

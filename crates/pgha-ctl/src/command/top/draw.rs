@@ -4,9 +4,8 @@ use comfy_table::{ContentArrangement, Table, presets};
 use pgha_proto::v1::HistoryEntry;
 
 use super::picture::{Picture, Row};
-use crate::output::on_one_line;
-use crate::table;
-use crate::table::human_bytes;
+use crate::output;
+use crate::output::{human_bytes, on_one_line};
 
 /// The columns in their order. A narrow terminal gets the first ones.
 const HEADINGS: [&str; 7] = [
@@ -64,20 +63,20 @@ fn header(picture: &Picture) -> String {
         "{}  cluster {}  primary {}  epoch {}  quorum {quorum}  transactions {}  WAL {}{paused}",
         picture.at,
         picture.cluster,
-        table::cell(picture.primary.as_ref()),
-        table::cell(picture.epoch),
-        table::cell(transactions),
-        table::cell(wal),
+        output::cell(picture.primary.as_ref()),
+        output::cell(picture.epoch),
+        output::cell(transactions),
+        output::cell(wal),
     )
 }
 
 /// With as many columns as fit: a row that goes on in the next line could not be compared with the others.
 fn members(rows: &[Row], width: Option<usize>) -> String {
     let with = |columns: usize| {
-        let mut table = table::new(&HEADINGS[..columns]);
+        let mut table = output::new(&HEADINGS[..columns]);
         table.set_content_arrangement(ContentArrangement::Disabled);
         table.add_rows(rows.iter().map(|row| cells(row).into_iter().take(columns)));
-        table::text(&table)
+        output::text(&table)
     };
     let fits = |text: &String| {
         let widest = text.lines().map(|line| line.chars().count()).max();
@@ -100,9 +99,9 @@ fn cells(row: &Row) -> [String; HEADINGS.len()] {
         row.name.clone(),
         row.role.clone(),
         row.state.clone(),
-        table::cell(row.lag_bytes.map(human_bytes)),
-        table::cell(row.lag_bytes_per_second.filter(|_| is_behind).map(rate)),
-        table::cell(row.sessions),
+        output::cell(row.lag_bytes.map(human_bytes)),
+        output::cell(row.lag_bytes_per_second.filter(|_| is_behind).map(rate)),
+        output::cell(row.sessions),
         pool,
     ]
 }
@@ -138,7 +137,7 @@ fn wrapped(text: &str, width: Option<usize>) -> String {
     for column in lines.column_iter_mut() {
         column.set_padding((0, 0));
     }
-    table::text(&lines)
+    output::text(&lines)
 }
 
 #[cfg(test)]

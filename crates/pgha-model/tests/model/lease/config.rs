@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::rules::Rules;
 
 use super::knows::Tables;
-use super::seen::Seen;
+use super::properties::Seen;
 
 /// Half a promise of the default lease: a promise lapses after exactly two, just after the right ended.
 pub(crate) const HALF: Duration = Duration::from_micros(750_750);

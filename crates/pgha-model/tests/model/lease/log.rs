@@ -8,7 +8,7 @@ use pgha_core::{Epoch, Mono, RaftId};
 use crate::rules::Rules;
 
 use super::LeaseModel;
-use super::seen::Fact;
+use super::properties::Fact;
 use super::world::{Entry, Message, Node, Primary, State};
 
 impl LeaseModel {

@@ -11,7 +11,6 @@ mod possible;
 mod primary;
 mod properties;
 mod reduce;
-mod seen;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -30,7 +29,7 @@ use crate::rules::Rules;
 pub(crate) use config::LeaseModel;
 use knows::BEGIN;
 use primary::INITIAL;
-pub(crate) use seen::Fact;
+pub(crate) use properties::Fact;
 use world::{Entry, Message, Node, Primary, State};
 
 /// What can happen next.

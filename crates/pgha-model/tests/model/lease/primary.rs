@@ -7,8 +7,7 @@ use pgha_core::{ClusterState, ForkId, Lsn, TimelineId};
 use crate::rules::Rules;
 
 use super::LeaseModel;
-use super::properties::NAMES;
-use super::seen::Fact;
+use super::properties::{Fact, NAMES};
 use super::world::{Entry, Primary, State, Wrong};
 
 /// What `initdb` makes.

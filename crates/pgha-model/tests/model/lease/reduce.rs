@@ -28,7 +28,7 @@
 //! - **No clock goes on**, where the ticks are not counted: all times are set back to where they began
 //!   ([`Grantor::rebased`](pgha_core::lease::Grantor::rebased), which has a test of its own that no answer
 //!   changes). So two states that differ only in what has lapsed are one, and time is without end.
-//! - **Facts that should occur somewhere are noted beside the states** ([`Seen`](super::seen::Seen)).
+//! - **Facts that should occur somewhere are noted beside the states** ([`Seen`](super::properties::Seen)).
 //!
 //! Those about messages and reading are not only argued: in a small world everything that shows without
 //! them shows with them, and that is a test.

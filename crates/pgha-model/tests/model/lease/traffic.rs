@@ -11,7 +11,7 @@ use crate::rules::Rules;
 
 use super::LeaseModel;
 use super::log::adopt;
-use super::seen::Fact;
+use super::properties::Fact;
 use super::world::{Answer, Message, Node, Send, Sent, State};
 
 /// What the secrets of the epochs hash to.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::set::{RECEIVER, Set};
+use super::properties::{RECEIVER, Set};
 use super::state::{Change, State};
 use super::{Rules, SyncModel};
 

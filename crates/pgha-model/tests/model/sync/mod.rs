@@ -5,7 +5,6 @@
 mod acts;
 mod properties;
 mod rules;
-mod set;
 mod settle;
 mod state;
 #[cfg(test)]
@@ -15,8 +14,8 @@ use pgha_core::sync::Method;
 use stateright::{Model, Property};
 
 use acts::Action;
+use properties::{RECEIVER, Set};
 pub(crate) use rules::Rules;
-use set::{RECEIVER, Set};
 use state::State;
 
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@ use pgha_core::Lsn;
 use pgha_core::sync::{InForce, SyncReport, may_open, may_promote};
 
 use super::SyncModel;
-use super::set::Set;
+use super::properties::Set;
 use super::state::{Change, Serving, State};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

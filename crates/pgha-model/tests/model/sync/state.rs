@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pgha_core::Lsn;
 use pgha_core::sync::{InForce, Walsender};
 
-use super::set::{MOST_MEMBERS, NAMES, Set};
+use super::properties::{MOST_MEMBERS, NAMES, Set};
 
 const LONGEST: usize = 6;
 const MOST_EPOCHS: usize = 4;

@@ -2,7 +2,6 @@
 
 mod addresses;
 mod any;
-mod backup;
 mod file;
 mod patroni;
 mod reference;

@@ -9,14 +9,13 @@ mod membership;
 mod proposals;
 mod recovery;
 mod removed;
-mod view;
 
 use std::collections::BTreeSet;
 
 use pgha_core::{Command, Generation, RaftId};
 
+pub use apply::Facts;
 pub use membership::{Membership, Tail};
-pub use view::Facts;
 
 use crate::model::World;
 use crate::model::event::{Event, Message};

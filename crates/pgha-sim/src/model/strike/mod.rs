@@ -3,13 +3,12 @@
 pub mod broken_member;
 pub mod death;
 pub mod mend;
-pub(crate) mod stalled_agent;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::faults::fault::{Fault, Mend};
-use crate::faults::plan::Planned;
+use crate::faults::profile::Planned;
 use crate::model::node::Node;
 use crate::model::{DiesDeciding, World};
 

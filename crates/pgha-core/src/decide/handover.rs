@@ -1,0 +1,118 @@
+//! A planned change of primary, as the primary carries it out. Poolers hold their clients meanwhile, so that no statement fails: a
+//! pooler may send one in the very moment in which the primary closes an idle session.
+
+use std::time::Duration;
+
+use super::local::{JobKind, StopMode};
+use super::{Action, Decision, Input, Local, begin, stop};
+use crate::report::{MemberReport, MemberState, PoolReport, Role};
+use crate::state::{Handover, PrimaryRecord};
+use crate::{MemberName, Reason};
+
+/// The primary waits no longer for transactions that go on. They are cut.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// Carries out a planned change of primary. False where it is too late to begin.
+pub(super) fn hands_over(
+    input: &Input<'_>,
+    record: &PrimaryRecord,
+    handover: &Handover,
+    decision: &mut Decision,
+) -> bool {
+    let local = input.local;
+    let deadline = input.since.handover + Duration::from_millis(handover.deadline_ms);
+    decision.wake(input.now, deadline);
+    if local.prepared != Some(handover.index) {
+        if input.now >= deadline {
+            return false;
+        }
+        let kind = JobKind::Checkpoint {
+            handover: Some(handover.index),
+        };
+        let other = local.job.as_ref().is_some_and(|job| job.kind != kind);
+        if other {
+            decision.act(Action::CancelJob);
+        }
+        begin(input, kind, decision);
+        decision.is(Role::Primary, MemberState::Running, Reason::Handover);
+        return local.gate_open == Some(handover.epoch);
+    }
+    if local.stopping.is_none() {
+        if input.now >= deadline {
+            return false;
+        }
+        if !local.shutting_down && !has_successor(input, record, handover) {
+            decision.is(Role::Primary, MemberState::Running, Reason::Handover);
+            decision.why.detail = Some("no replica answers that could take over now".to_owned());
+            return local.gate_open == Some(handover.epoch);
+        }
+        if are_busy(input, handover, decision) {
+            decision.is(Role::Primary, MemberState::Running, Reason::Handover);
+            return local.gate_open == Some(handover.epoch);
+        }
+    }
+    decision.act(Action::DrainGate(handover.epoch));
+    stop(input, StopMode::Fast, decision);
+    decision.is(Role::Primary, MemberState::Stopping, Reason::Handover);
+    true
+}
+
+/// Whether this member hears a replica that may take over. Without this check the primary could stop although no
+/// replica answers the election in time, and would be elected again after a gap.
+fn has_successor(input: &Input<'_>, record: &PrimaryRecord, handover: &Handover) -> bool {
+    if handover.target.as_ref() == Some(&input.me.name) || input.state.source.is_some() {
+        // An operator ordered a restart in place, or the cluster is to have no primary.
+        return true;
+    }
+    let may = |name: &MemberName| handover.target.as_ref().is_none_or(|target| target == name);
+    let mut others = input.peers.keys().filter_map(|name| input.fresh(name));
+    others.any(|report| {
+        let follows =
+            report.state == MemberState::Streaming && report.timeline == Some(record.timeline);
+        follows && may(&report.name)
+    })
+}
+
+impl Local {
+    /// The pooler of one port runs, and does this.
+    pub fn pool_reports(&mut self, report: PoolReport) {
+        self.pool_ended(report.read_only);
+        self.pools.push(report);
+    }
+
+    /// The pooler of one port does not run.
+    pub fn pool_ended(&mut self, read_only: bool) {
+        self.pools.retain(|pool| pool.read_only != read_only);
+    }
+}
+
+/// Whether the primary still waits for a pooler that has not paused for this handover.
+fn are_busy(input: &Input<'_>, handover: &Handover, decision: &mut Decision) -> bool {
+    // A member that does not live has no clients to hold.
+    let living = input.peers.keys().filter_map(|name| input.living(name));
+    let mut pools = living
+        .flat_map(|report| &report.pools)
+        .chain(&input.local.pools);
+    let is_busy = |pool: &PoolReport| !pool.read_only && pool.paused != Some(handover.index);
+    if !pools.any(is_busy) {
+        return false;
+    }
+    let pausing = input.local.pausing.as_ref();
+    let Some((_, since)) = pausing.filter(|(index, _)| *index == handover.index) else {
+        decision.act(Action::PausePools(handover.index));
+        return true;
+    };
+    let until = *since + PAUSE_MAX;
+    decision.wake(input.now, until);
+    input.now < until
+}
+
+/// The handover for which the poolers are to hold their clients, as the primary reports it.
+pub fn paused_for<'a>(
+    state: &crate::ClusterState,
+    mut reports: impl Iterator<Item = &'a MemberReport>,
+) -> Option<u64> {
+    let index = state.handover.as_ref()?.index;
+    let says_so = |report: &MemberReport| report.pauses_pools == Some(index);
+    reports.any(says_so).then_some(index)
+}

@@ -1,0 +1,105 @@
+//! The tables of settings and of reasons in the manual are those that the program uses.
+
+use std::fmt::Write;
+use std::path::Path;
+
+use pgha_core::settings::{
+    HBA_PREFIX, IDENT_PREFIX, KEYS, Key, MEMBER_PREFIX, PARAMETER_PREFIX, ROLE_PREFIX, SLOT_PREFIX,
+};
+use pgha_core::{Reason, Settings};
+
+const BEGIN: &str = "<!-- settings: begin -->\n";
+const END: &str = "<!-- settings: end -->\n";
+/// Each heading, and how the names of its keys begin. The last one has all others.
+const SECTIONS: [(&str, &[&str]); 6] = [
+    (
+        "Failover",
+        &["lease_ms", "max_lag_on_failover", "on_primary_crash"],
+    ),
+    ("Commits that wait for replicas", &["sync."]),
+    ("Reads", &["read."]),
+    ("Ports for applications", &["proxy."]),
+    (
+        "Members that are away",
+        &[
+            "member_ttl",
+            "slot_ttl",
+            "max_slot_wal",
+            "use_slots",
+            "clone.",
+        ],
+    ),
+    ("Security and others", &[]),
+];
+
+/// Compares; `PGHA_UPDATE_GOLDEN=1` writes the table anew, to be reviewed as a diff.
+#[test]
+fn the_manual_has_the_table_of_settings() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/settings.md");
+    let manual = std::fs::read_to_string(&path).expect("the manual");
+    let (before, rest) = manual.split_once(BEGIN).expect("the begin of the table");
+    let (found, after) = rest.split_once(END).expect("the end of the table");
+    let wanted = table();
+    if std::env::var_os("PGHA_UPDATE_GOLDEN").is_some() {
+        let text = format!("{before}{BEGIN}{wanted}{END}{after}");
+        std::fs::write(&path, text).expect("writable");
+        return;
+    }
+    assert_eq!(
+        found, wanted,
+        "docs/reference/settings.md is not what the program does"
+    );
+}
+
+const HEAD: &str = "| key | default | accepted | meaning |\n|---|---|---|---|";
+
+fn section(name: &str) -> usize {
+    let is_in = |(_, begins): &(&str, &[&str])| begins.iter().any(|begin| name.starts_with(begin));
+    let found = SECTIONS.iter().position(is_in);
+    found.unwrap_or(SECTIONS.len() - 1)
+}
+
+fn table() -> String {
+    let defaults = Settings::default().values();
+    let mut keys: Vec<&Key> = KEYS.iter().collect();
+    keys.sort_by_key(|key| key.name);
+    let mut text = String::new();
+    for (index, (heading, _)) in SECTIONS.iter().enumerate() {
+        writeln!(text, "\n## {heading}\n\n{HEAD}").expect("a string");
+        for key in keys.iter().filter(|key| section(key.name) == index) {
+            let (name, default) = (key.name, &defaults[key.name]);
+            let (accepted, help) = (key.accepted(), key.help);
+            writeln!(text, "| `{name}` | {default} | {accepted} | {help} |").expect("a string");
+        }
+    }
+    writeln!(text, "\n## PostgreSQL, slots and logins\n\n{HEAD}").expect("a string");
+    writeln!(
+        text,
+        "| `{SLOT_PREFIX}NAME` | - | physical, synchronous, or logical:DATABASE:PLUGIN | A replication slot that every member keeps |\n\
+         | `{PARAMETER_PREFIX}NAME` | - | see below | A parameter of PostgreSQL on every member |\n\
+         | `{MEMBER_PREFIX}MEMBER.NAME` | - | see below | The same for one member |\n\
+         | `{ROLE_PREFIX}primary.NAME`, `{ROLE_PREFIX}replica.NAME` | - | see below | The same for the primary, or for the replicas |\n\
+         | `{HBA_PREFIX}NAME` | - | a line | A line for `pg_hba.conf` on every member |\n\
+         | `{IDENT_PREFIX}NAME` | - | a line | A line for `pg_ident.conf` on every member |\n"
+    )
+    .expect("a string");
+    text
+}
+
+#[test]
+fn the_document_has_every_reason_and_no_other() {
+    let document = include_str!("../../../docs/reference/reasons.md");
+    let (_, rest) = document
+        .split_once("<!-- reasons: begin")
+        .expect("the list begins");
+    let (list, _) = rest.split_once("<!-- reasons: end").expect("the list ends");
+    let documented: Vec<&str> = list
+        .lines()
+        .filter_map(|line| line.strip_prefix("| `"))
+        .collect();
+    let expected: Vec<String> = Reason::ALL
+        .iter()
+        .map(|reason| format!("{}` | {} |", reason.code(), reason.sentence()))
+        .collect();
+    assert_eq!(documented, expected);
+}

@@ -1,0 +1,151 @@
+//! Any member will do.
+
+use crate::fake::{
+    DEADLINE, Ended, Fake, closed_port, ctl, ended, lines, next, run, without_quorum,
+};
+
+fn named(name: &str) -> Fake {
+    let mut fake = Fake::new();
+    fake.status.answered_by = name.to_owned();
+    fake
+}
+
+fn answered_by(ended: &Ended) -> String {
+    ended.json()["answered_by"]
+        .as_str()
+        .expect("text")
+        .to_owned()
+}
+
+#[tokio::test]
+async fn the_next_one_is_tried_for_questions_and_changes() {
+    let fake = named("n2");
+    let endpoints = format!("{},{}", closed_port().await, fake.clone().serve().await);
+    let ended = run(&endpoints, &["status", "--output", "json"], 0).await;
+    assert_eq!(answered_by(&ended), "n2");
+    run(&endpoints, &["history"], 0).await;
+    run(&endpoints, &["switchover", "--yes"], 0).await;
+    assert_eq!(fake.seen().len(), 1, "submitted once: {:?}", fake.seen());
+}
+
+#[tokio::test]
+async fn the_variable_lists_endpoints_too() {
+    let endpoints = format!("{},{}", closed_port().await, named("n3").serve().await);
+    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_pgha-ctl"));
+    command.args(["status", "-o", "json"]);
+    command.env("PGHA_ENDPOINTS", endpoints);
+    let ended = ended(command).await;
+    assert_eq!((ended.code, &*answered_by(&ended)), (0, "n3"), "{ended:?}");
+}
+
+#[tokio::test]
+async fn a_member_with_a_quorum_is_preferred() {
+    let mut lost = named("n1");
+    lost.status = without_quorum();
+    let (lost, living) = (lost.serve().await, named("n2").serve().await);
+    let both = format!("{lost},{living}");
+    let ended = run(&both, &["status", "--output", "json"], 0).await;
+    assert_eq!(answered_by(&ended), "n2");
+}
+
+/// It would tell of the time before it was cut off as if that were now.
+#[tokio::test]
+async fn a_question_goes_to_a_member_with_a_quorum_first() {
+    let mut lost = named("n1");
+    lost.status = without_quorum();
+    lost.history.clear();
+    let (lost, living) = (lost.serve().await, named("n2").serve().await);
+    let ended = run(&format!("{lost},{living}"), &["history"], 0).await;
+    assert_eq!(ended.out, run(&living, &["history"], 0).await.out);
+    run(&lost, &["history"], 0).await;
+}
+
+#[tokio::test]
+async fn a_member_that_cannot_serve_a_question_passes_it_on() {
+    let mut lost = named("n1");
+    lost.unavailable = Some("no quorum answers");
+    let (lost, living) = (lost.serve().await, named("n2").serve().await);
+    run(&format!("{lost},{living}"), &["history"], 0).await;
+    let ended = run(&lost, &["history"], 1).await;
+    let told = "pgha-ctl: no quorum answers; see `pgha-ctl status`\n";
+    assert_eq!(ended.err, told);
+}
+
+const NEW: &str = env!("CARGO_PKG_VERSION");
+
+/// n1 runs 0.1.0 and does not know what the others run; `others` is where they answer.
+fn of_first_release(others: &str) -> Fake {
+    let mut fake = named("n1");
+    fake.status.feature_level = None;
+    for member in &mut fake.status.members {
+        member.version = None;
+        let addresses = member.addresses.as_mut().expect("listed");
+        addresses.raft = others.to_owned();
+    }
+    fake
+}
+
+fn of_both_releases() -> Fake {
+    let mut fake = named("n2");
+    for member in &mut fake.status.members {
+        member.version = Some(NEW.to_owned()).filter(|_| member.name != "n1");
+    }
+    fake
+}
+
+/// It would name n3 for ever, which was upgraded already.
+#[tokio::test]
+async fn what_is_upgraded_next_is_judged_by_a_member_that_knows_the_versions() {
+    let old = of_first_release(&of_both_releases().serve().await);
+    let ended = old
+        .run(&["upgrade", "--check", "--output", "json"], 0)
+        .await;
+    assert_eq!(ended.json()["next"], "n1", "{ended:?}");
+}
+
+#[tokio::test]
+async fn a_member_of_the_first_release_is_asked_last_as_it_knows_no_versions() {
+    let new = of_both_releases().serve().await;
+    let endpoints = format!("{},{new}", of_first_release(&new).serve().await);
+    let ended = run(&endpoints, &["status"], 0).await;
+    let runs = format!("n1 runs 0.1.0, n2 runs {NEW}, n3 runs {NEW}");
+    assert!(ended.out.contains(&runs), "{ended:?}");
+    let ended = run(&endpoints, &["doctor"], 0).await;
+    let warning = format!("warning  versions: {runs}");
+    assert!(ended.out.contains(&warning), "{ended:?}");
+}
+
+#[tokio::test]
+async fn doctor_names_endpoints_that_are_silent_or_of_another_cluster() {
+    let mut foreign = named("x1");
+    foreign.status.cluster_id = Some("c-2".into());
+    let closed = closed_port().await;
+    let own = named("n1").serve().await;
+    let foreign = foreign.serve().await;
+    let ended = run(&format!("{own},{closed},{foreign}"), &["doctor"], 1).await;
+    for words in [
+        format!("{closed} does not answer"),
+        format!("{foreign} to c-2"),
+    ] {
+        assert!(ended.out.contains(&words), "{ended:?}");
+    }
+}
+
+#[tokio::test]
+async fn watch_shows_a_change_as_one_more_line_and_nothing_in_between() {
+    let fake = named("n1");
+    let member = fake.clone().serve().await;
+    let watch = ["status", "--watch", "--output", "json"];
+    let mut child = ctl(&member, &watch).spawn().expect("starts");
+    let mut lines = lines(&mut child);
+    let status: serde_json::Value = serde_json::from_str(&next(&mut lines).await).expect("json");
+    assert_eq!(status["answered_by"], "n1");
+    // Two more answers that differ in nothing but the age of the view.
+    let mut asked = fake.asked.subscribe();
+    let thrice = asked.wait_for(|times| *times >= 3);
+    let thrice = tokio::time::timeout(DEADLINE, thrice).await;
+    thrice.expect("in time").expect("serving");
+    *fake.later.lock().expect("no panic while held") = Some(without_quorum());
+    let status: serde_json::Value = serde_json::from_str(&next(&mut lines).await).expect("json");
+    assert_eq!(status["quorum"], false);
+}

@@ -1,0 +1,271 @@
+//! The exit codes are what scripts act on: each one from its real cause.
+
+use std::time::{Duration, Instant};
+
+use crate::fake::{Change, Ended, Fake, closed_port, ctl, ended, run, without_quorum};
+use pgha_proto::v1;
+use pgha_proto::v1::outcome::Kind;
+use tokio::net::TcpListener;
+
+const SWITCHOVER: [&str; 4] = ["switchover", "--to", "n1", "--yes"];
+
+async fn switchover_with(change: Change, arguments: &[&str], code: i32) -> Ended {
+    let fake = Fake {
+        change,
+        ..Fake::new()
+    };
+    fake.run(arguments, code).await
+}
+
+#[tokio::test]
+async fn done_is_0_with_progress_on_stderr_and_the_result_on_stdout() {
+    let lines = vec!["checkpoint", "holding clients"];
+    let change = Change::Outcome(lines, Kind::Done, "n1 is primary");
+    let ended = switchover_with(change.clone(), &SWITCHOVER, 0).await;
+    assert_eq!(ended.err, "checkpoint\nholding clients\n");
+    assert_eq!(ended.out, "n1 is primary\n");
+    let json = ["switchover", "--yes", "--output", "json"];
+    let value = switchover_with(change, &json, 0).await.json();
+    assert_eq!(value["outcome"], "done");
+    assert_eq!(value["entry"]["epoch"], 2);
+}
+
+#[tokio::test]
+async fn refused_and_failed_are_1_with_the_members_words() {
+    for change in [
+        Change::Refuses("n1 lags by 20 MiB"),
+        Change::Outcome(Vec::new(), Kind::Refused, "n1 lags by 20 MiB"),
+        Change::Outcome(Vec::new(), Kind::Failed, "n1 lags by 20 MiB"),
+    ] {
+        let ended = switchover_with(change.clone(), &SWITCHOVER, 1).await;
+        let told = "pgha-ctl: n1 lags by 20 MiB; see `pgha-ctl status`\n";
+        assert_eq!(ended.err, told);
+    }
+}
+
+#[tokio::test]
+async fn wrong_usage_is_2_and_one_line() {
+    for (arguments, word) in [
+        (&["failover", "--yes"][..], "--to <NAME>"),
+        (&["settings", "set", "--yes"], "KEY=VALUE"),
+        (&["settings", "set", "lease_ms", "--yes"], "`lease_ms`"),
+        (&["switchover", "--timeout", "0", "--yes"], "`0`"),
+        (&["switchover", "--timeot", "1"], "'--timeout'"),
+        (&["frobnicate"], "'frobnicate'"),
+    ] {
+        let ended = run("127.0.0.1:1", arguments, 2).await;
+        let one_line = ended.err.starts_with("pgha-ctl: ") && ended.err.lines().count() == 1;
+        assert!(one_line && ended.err.contains(word), "{ended:?}");
+        assert_eq!(ended.out, "");
+    }
+    run("nowhere", &["status"], 2).await;
+}
+
+#[tokio::test]
+async fn help_and_version_are_0_and_as_they_are() {
+    for (arguments, word) in [
+        (&["--help"][..], "Usage: pgha-ctl"),
+        (&["settings", "set", "--help"], "--no-wait"),
+        (&["--version"], "pgha-ctl "),
+    ] {
+        let ended = run("127.0.0.1:1", arguments, 0).await;
+        assert_eq!(ended.err, "", "{arguments:?}");
+        assert!(ended.out.contains(word), "{ended:?}");
+    }
+}
+
+#[tokio::test]
+async fn without_a_terminal_and_without_yes_nothing_is_sent() {
+    let fake = Fake::new();
+    let member = fake.clone().serve().await;
+    for arguments in [
+        &["switchover"][..],
+        &["failover", "--to", "n1"],
+        &["settings", "set", "lease_ms=2000"],
+        &["settings", "edit"],
+    ] {
+        let ended = run(&member, arguments, 2).await;
+        assert!(ended.err.contains("--yes"), "{ended:?}");
+    }
+    assert_eq!(fake.seen(), Vec::<String>::new());
+}
+
+/// Members of two versions refuse these orders. The primary would have handed over before that, for nothing.
+#[tokio::test]
+async fn an_order_that_the_cluster_does_not_know_yet_moves_no_primary() {
+    let fake = Fake::new();
+    let member = fake.clone().serve().await;
+    for arguments in [&["member", "remove", "n2", "--yes"][..], &["drain", "n2"]] {
+        let ended = run(&member, arguments, 1).await;
+        assert!(ended.err.contains("upgrade --check"), "{ended:?}");
+    }
+    assert_eq!(fake.seen(), Vec::<String>::new());
+}
+
+/// A member answers so that does not know what it is asked for.
+#[tokio::test]
+async fn an_older_member_that_does_not_know_an_order_is_named_as_the_cause() {
+    let ended = Fake::new().run(&["events"], 1).await;
+    assert!(ended.err.contains("an older version of pgha"), "{ended:?}");
+}
+
+#[tokio::test]
+async fn nobody_reachable_is_3_and_names_each_endpoint() {
+    let address = closed_port().await;
+    for arguments in [&["status"][..], &["history"], &SWITCHOVER] {
+        let ended = run(&address, arguments, 3).await;
+        let is_named = ended.err.contains(&address) && ended.err.contains("refused");
+        assert!(is_named, "{ended:?}");
+        assert_eq!(ended.out, "");
+    }
+}
+
+#[tokio::test]
+async fn a_member_that_accepts_and_says_nothing_counts_as_unreachable() {
+    // The kernel accepts for it, as for a frozen process.
+    let frozen = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = frozen.local_addr().expect("bound").to_string();
+    run(&address, &["status", "--timeout", "500ms"], 3).await;
+    let living = Fake::new().serve().await;
+    run(&format!("{address},{living}"), &["status"], 0).await;
+}
+
+#[tokio::test]
+async fn an_outcome_that_nobody_knows_is_4() {
+    let late = Change::Outcome(Vec::new(), Kind::TimedOut, "no primary after 60 s");
+    for (change, arguments) in [
+        (Change::Hangs, "switchover --yes --timeout 3s"),
+        (Change::Hangs, "failover --to n1 --yes --timeout 3s"),
+        (
+            Change::Hangs,
+            "settings set lease_ms=2000 --yes --timeout 3s",
+        ),
+        (Change::Breaks, "switchover --to n1 --yes"),
+        (late, "switchover --to n1 --yes"),
+    ] {
+        let arguments: Vec<&str> = arguments.split(' ').collect();
+        let started = Instant::now();
+        let ended = switchover_with(change, &arguments, 4).await;
+        assert!(ended.err.contains("outcome is unknown"), "{ended:?}");
+        assert!(started.elapsed() < Duration::from_secs(20));
+    }
+}
+
+#[tokio::test]
+async fn no_wait_leaves_once_the_order_is_taken() {
+    let leave = ["switchover", "--yes", "--no-wait"];
+    let ended = switchover_with(Change::Hangs, &leave, 0).await;
+    assert!(ended.out.contains("submitted"), "{ended:?}");
+    let refused = Change::Outcome(Vec::new(), Kind::Refused, "n1 is excluded");
+    switchover_with(refused, &leave, 1).await;
+}
+
+#[tokio::test]
+async fn a_restart_in_place_can_be_left_and_is_asked_for_first() {
+    let restart = ["restart", "n2", "--in-place"];
+    let leave = [&restart[..], &["--yes", "--no-wait"]].concat();
+    let ended = switchover_with(Change::Hangs, &leave, 0).await;
+    assert!(ended.out.starts_with("submitted"), "{ended:?}");
+
+    let mut fake = Fake::new();
+    fake.status.feature_level = Some(7);
+    fake.change = Change::Refuses("there is no primary to switch from");
+    let member = fake.clone().serve().await;
+    let ask = [&restart[..], &["--dry-run"]].concat();
+    let ended = run(&member, &ask, 1).await;
+    assert!(ended.err.contains("no primary"), "{ended:?}");
+    let seen = fake.seen().concat();
+    let is_asked = seen.contains("restart: true") && seen.contains("dry_run: true");
+    assert!(is_asked, "{seen}");
+}
+
+/// The primary comes first, as replicas write what it had at its last checkpoint. One that fails keeps no other from it.
+#[tokio::test]
+async fn work_is_done_by_one_member_or_all() {
+    let done = Change::Outcome(Vec::new(), Kind::Done, "it is done");
+    let refused = Change::Outcome(Vec::new(), Kind::Failed, "it refuses work_mem");
+    for (change, arguments, seen, code, out) in [
+        (
+            &done,
+            &["checkpoint"][..],
+            &["Checkpoint n2", "Checkpoint n1"][..],
+            0,
+            "it is done; it is done\n",
+        ),
+        (
+            &done,
+            &["checkpoint", "n1", "--no-wait"],
+            &["Checkpoint n2", "Checkpoint n1"],
+            0,
+            "submitted; see `pgha-ctl status --watch`\n",
+        ),
+        (&done, &["reload", "n1"], &["Reload n1"], 0, "it is done\n"),
+        (&refused, &["reload"], &["Reload n1", "Reload n2"], 1, ""),
+    ] {
+        let mut fake = Fake::new();
+        fake.change = change.clone();
+        let member = fake.clone().serve_alone("").await;
+        let ended = run(&member, arguments, code).await;
+        assert_eq!(ended.out, out);
+        assert_eq!(fake.seen(), seen);
+        assert_eq!(ended.err.contains("refuses work_mem"), code == 1);
+    }
+}
+
+#[tokio::test]
+async fn a_settings_change_is_not_waited_for_where_nobody_wants_to() {
+    let set = ["settings", "set", "lease_ms=2000", "--yes", "--no-wait"];
+    let ended = switchover_with(Change::Hangs, &set, 0).await;
+    assert!(ended.out.starts_with("submitted"), "{ended:?}");
+    let json = [&set[..], &["--output", "json"]].concat();
+    let ended = switchover_with(Change::Hangs, &json, 0).await;
+    assert_eq!(ended.json()["outcome"], "submitted");
+}
+
+#[tokio::test]
+async fn a_settings_change_is_made_anew_where_the_raft_lead_moved() {
+    let set = ["settings", "set", "lease_ms=2000", "--yes"];
+    switchover_with(Change::Moves, &set, 0).await;
+}
+
+#[tokio::test]
+async fn status_without_quorum_is_0() {
+    let fake = Fake {
+        status: without_quorum(),
+        ..Fake::new()
+    };
+    let value = fake.run(&["status", "--output", "json"], 0).await.json();
+    assert_eq!(value["quorum"], false);
+    assert_eq!(value["primary"], serde_json::Value::Null);
+    assert_eq!(value["raft"]["leader"], serde_json::Value::Null);
+    assert_eq!(value["stale_ms"], 4200);
+}
+
+#[tokio::test]
+async fn a_problem_makes_doctor_1_and_a_warning_does_not() {
+    let finding = |level: &str| v1::Finding {
+        level: level.into(),
+        check: "voters".into(),
+        text: "two voters".into(),
+        way_out: "add a witness".into(),
+    };
+    for (level, code) in [("ok", 0), ("warning", 0), ("problem", 1)] {
+        let fake = Fake {
+            findings: vec![finding(level)],
+            ..Fake::new()
+        };
+        let ended = fake.run(&["doctor"], code).await;
+        assert!(ended.out.contains("voters: two voters") && ended.out.contains("-> add a witness"));
+    }
+}
+
+#[tokio::test]
+async fn a_reader_that_goes_away_is_no_failure() {
+    let member = Fake::new().serve().await;
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    drop(reader);
+    let mut command = ctl(&member, &["history"]);
+    command.stdout(writer);
+    let ended = ended(command).await;
+    assert_eq!((ended.code, ended.err.as_str()), (0, ""));
+}

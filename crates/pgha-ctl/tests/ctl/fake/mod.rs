@@ -1,0 +1,236 @@
+//! A member that answers by script, and the real program run against it.
+
+mod answers;
+mod replies;
+
+use std::process::{Output, Stdio};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use pgha_proto::v1;
+use pgha_proto::v1::admin_server::AdminServer;
+use pgha_proto::v1::operate_server::OperateServer;
+use pgha_proto::v1::outcome::Kind;
+use tokio::io::{AsyncBufReadExt, BufReader, Lines};
+use tokio::net::TcpListener;
+use tokio::process::{Child, ChildStdout, Command};
+use tokio::sync::watch;
+use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
+use tonic::transport::Server;
+use tonic::{Response, Status};
+
+#[allow(unused_imports, reason = "each test binary uses its own part")]
+pub(crate) use replies::{healthy, history, settings, silent, survivor, without_quorum};
+
+/// Longer than any command of these tests may take.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
+
+/// What a member does with a change of primary.
+#[derive(Clone, Debug)]
+pub(crate) enum Change {
+    /// Reports these lines and then this outcome.
+    Outcome(Vec<&'static str>, Kind, &'static str),
+    /// Refuses before it begins.
+    Refuses(&'static str),
+    /// Reports a line and never comes to an end.
+    Hangs,
+    /// Reports a line and closes the stream.
+    Breaks,
+    /// Has changed nothing the first two times, because the Raft lead moved.
+    Moves,
+}
+
+/// A member.
+#[derive(Clone, Debug)]
+pub(crate) struct Fake {
+    pub(crate) status: v1::StatusReply,
+    pub(crate) history: Vec<v1::HistoryEntry>,
+    pub(crate) findings: Vec<v1::Finding>,
+    /// What operators ordered.
+    pub(crate) events: Arc<Mutex<Vec<v1::Event>>>,
+    pub(crate) settings: v1::SettingsReply,
+    pub(crate) change: Change,
+    pub(crate) quorum: v1::QuorumReply,
+    /// What it answers before `quorum`, the last of them first.
+    pub(crate) earlier: Arc<Mutex<Vec<v1::QuorumReply>>>,
+    /// What questions other than the status are answered with instead.
+    pub(crate) unavailable: Option<&'static str>,
+    pub(crate) seen: Arc<Mutex<Vec<String>>>,
+    /// Replaces the status once it is set.
+    pub(crate) later: Arc<Mutex<Option<v1::StatusReply>>>,
+    /// How often the status was asked for, which is also the age of the view.
+    pub(crate) asked: Arc<watch::Sender<u64>>,
+}
+
+impl Fake {
+    pub(crate) fn new() -> Self {
+        Self {
+            status: healthy(),
+            history: history(),
+            findings: Vec::new(),
+            events: Arc::default(),
+            settings: settings(),
+            change: Change::Outcome(vec!["holding clients"], Kind::Done, "n2 is primary"),
+            quorum: survivor(),
+            earlier: Arc::default(),
+            unavailable: None,
+            seen: Arc::default(),
+            later: Arc::default(),
+            asked: Arc::new(watch::Sender::new(0)),
+        }
+    }
+
+    /// Serves on a free port until the test ends.
+    pub(crate) async fn serve(self) -> String {
+        let (incoming, address) = listen().await;
+        let server = Server::builder().add_service(AdminServer::new(self));
+        tokio::spawn(server.serve_with_incoming(incoming));
+        address
+    }
+
+    /// The same as all members of its cluster, so that the program calls no address but these. It knows orders too.
+    pub(crate) async fn serve_alone(mut self, metrics: &'static str) -> String {
+        let (incoming, own) = listen().await;
+        let http = answers::serve_metrics(metrics).await;
+        for member in &mut self.status.members {
+            let addresses = member.addresses.as_mut().expect("listed");
+            (addresses.raft, addresses.http) = (own.clone(), http.clone());
+        }
+        let server = Server::builder()
+            .add_service(OperateServer::new(self.clone()))
+            .add_service(AdminServer::new(self));
+        tokio::spawn(server.serve_with_incoming(incoming));
+        own
+    }
+
+    /// Serves, and runs the program, which has to end with this exit code.
+    pub(crate) async fn run(self, arguments: &[&str], code: i32) -> Ended {
+        run(&self.serve().await, arguments, code).await
+    }
+
+    pub(crate) fn seen(&self) -> Vec<String> {
+        self.seen.lock().expect("no panic while held").clone()
+    }
+
+    fn note(&self, what: String) {
+        self.seen.lock().expect("no panic while held").push(what);
+    }
+
+    fn available(&self) -> Result<(), Status> {
+        self.unavailable
+            .map_or(Ok(()), |text| Err(Status::unavailable(text)))
+    }
+
+    async fn changed(&self) -> Answer<Stream> {
+        let line = |text: &str| v1::Progress {
+            text: text.to_owned(),
+            outcome: None,
+        };
+        let messages = match &self.change {
+            Change::Refuses(text) => return Err(Status::failed_precondition(*text)),
+            Change::Outcome(lines, kind, text) => {
+                let outcome = v1::Outcome {
+                    kind: (*kind).into(),
+                    text: (*text).to_owned(),
+                    entry: (*kind == Kind::Done).then(|| history().remove(1)),
+                    ..v1::Outcome::default()
+                };
+                let last = v1::Progress {
+                    text: String::new(),
+                    outcome: Some(outcome),
+                };
+                lines.iter().map(|text| line(text)).chain([last]).collect()
+            }
+            Change::Hangs | Change::Breaks => vec![line("waiting")],
+            Change::Moves => Vec::new(),
+        };
+        let hangs = matches!(self.change, Change::Hangs);
+        let (sender, receiver) = tokio::sync::mpsc::channel(8);
+        tokio::spawn(async move {
+            for message in messages {
+                let _ = sender.send(Ok(message)).await;
+            }
+            if hangs {
+                sender.closed().await;
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(receiver)))
+    }
+}
+
+async fn listen() -> (TcpListenerStream, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let address = listener.local_addr().expect("bound").to_string();
+    (TcpListenerStream::new(listener), address)
+}
+
+/// Where nobody listens.
+pub(crate) async fn closed_port() -> String {
+    listen().await.1
+}
+
+type Answer<T> = Result<Response<T>, Status>;
+type Stream = ReceiverStream<Result<v1::Progress, Status>>;
+
+/// The program with these arguments, its input closed.
+pub(crate) fn ctl(endpoints: &str, arguments: &[&str]) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_pgha-ctl"));
+    command.args(["--endpoint", endpoints]).args(arguments);
+    command.env_remove("PGHA_ENDPOINTS").env_remove("VISUAL");
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true);
+    command
+}
+
+/// Runs it, which has to end with this exit code.
+pub(crate) async fn run(endpoints: &str, arguments: &[&str], code: i32) -> Ended {
+    let ended = ended(ctl(endpoints, arguments)).await;
+    assert_eq!(ended.code, code, "{arguments:?}: {ended:?}");
+    ended
+}
+
+/// Runs a command that may have been prepared further.
+pub(crate) async fn ended(mut command: Command) -> Ended {
+    let output = tokio::time::timeout(DEADLINE, command.output()).await;
+    Ended::from(output.expect("ends in time").expect("can be started"))
+}
+
+/// What a command that goes on prints.
+pub(crate) type Printed = Lines<BufReader<ChildStdout>>;
+
+pub(crate) fn lines(child: &mut Child) -> Printed {
+    BufReader::new(child.stdout.take().expect("piped")).lines()
+}
+
+pub(crate) async fn next(lines: &mut Printed) -> String {
+    let line = tokio::time::timeout(DEADLINE, lines.next_line()).await;
+    line.expect("in time").expect("readable").expect("a line")
+}
+
+/// How it ended.
+#[derive(Debug)]
+pub(crate) struct Ended {
+    pub(crate) code: i32,
+    pub(crate) out: String,
+    pub(crate) err: String,
+}
+
+impl Ended {
+    /// What standard output has for programs.
+    pub(crate) fn json(&self) -> serde_json::Value {
+        serde_json::from_str(&self.out).expect("json")
+    }
+}
+
+impl From<Output> for Ended {
+    fn from(output: Output) -> Self {
+        Self {
+            code: output.status.code().expect("not killed"),
+            out: String::from_utf8(output.stdout).expect("text"),
+            err: String::from_utf8(output.stderr).expect("text"),
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! The way on with one member: what is shown, what is asked for, and that nothing is sent before.
+
+use std::fs::File;
+use std::io::Write;
+use std::process::Stdio;
+
+use crate::fake::{Change, Ended, Fake, ctl, ended, run, silent, without_quorum};
+use nix::pty::openpty;
+use pgha_proto::v1::QuorumMember;
+
+const RECOVER: [&str; 5] = ["quorum", "recover", "--confirm", "c-1", "--yes"];
+
+fn lost() -> Fake {
+    Fake {
+        status: without_quorum(),
+        ..Fake::new()
+    }
+}
+
+#[tokio::test]
+async fn shows_what_the_member_has_and_what_is_lost_with_the_others() {
+    let member = lost().serve().await;
+    let ended = run(&member, &["quorum", "show"], 0).await;
+    assert_eq!(ended.out, include_str!("golden/quorum.txt"));
+    let show = ["quorum", "show", "--output", "json"];
+    let value = run(&member, &show, 0).await.json();
+    assert_eq!(value["cluster_id"], "c-1");
+    assert_eq!(value["known_loss_bytes"], 8192);
+    assert_eq!(value["obstacle"], serde_json::Value::Null);
+}
+
+/// Positions on two timelines are not to be compared: it has more bytes, and lacks all that was served.
+#[tokio::test]
+async fn data_that_left_the_line_lacks_what_came_after() {
+    let mut fake = lost();
+    fake.quorum.end_of_wal = Some(0x0600_0000);
+    fake.quorum.left_line_at = Some(0x0500_0148);
+    let ended = fake.run(&["quorum", "show"], 0).await;
+    for words in [
+        "n1 lacks 8.0 KiB of that",
+        "left the cluster's line at 0/5000148",
+    ] {
+        assert!(ended.out.contains(words), "{words}: {}", ended.out);
+    }
+}
+
+#[tokio::test]
+async fn recovers_and_waits_until_the_member_is_primary() {
+    let fake = lost();
+    let member = fake.clone().serve().await;
+    let ended = run(&member, &RECOVER, 0).await;
+    assert_eq!(ended.out, "n1 is primary of epoch 3, generation 2\n");
+    assert_eq!(ended.err, include_str!("golden/recover.txt"));
+    let seen = fake.seen();
+    assert_eq!(seen.len(), 1);
+    for words in ["c-1", "survivor: \"n1\"", "generation: 1"] {
+        assert!(seen[0].contains(words), "{seen:?}");
+    }
+}
+
+/// Of the other there is no quorum that could serve writes.
+#[tokio::test]
+async fn the_last_of_two_is_told_of_one() {
+    let mut fake = lost();
+    fake.quorum.members.truncate(2);
+    let member = fake.serve().await;
+    let ended = run(&member, &RECOVER, 0).await;
+    assert_eq!(ended.err, include_str!("golden/recover_of_two.txt"));
+}
+
+/// Five, of which one more answers: no quorum, and not lost.
+fn with_one_more(timeline: u32, end_of_wal: u64) -> Fake {
+    let mut fake = lost();
+    let there = QuorumMember {
+        answer: Some("member of generation 1".into()),
+        timeline: Some(timeline),
+        end_of_wal: Some(end_of_wal),
+        ..silent("n2", "data")
+    };
+    fake.quorum.members[1] = there;
+    let others = ["n4", "n5"].map(|name| silent(name, "data"));
+    fake.quorum.members.extend(others);
+    fake
+}
+
+#[tokio::test]
+async fn whoever_answers_with_more_data_is_the_one_to_go_on_with() {
+    for (timeline, end, words) in [
+        (
+            3,
+            0x0500_2148,
+            "n2 answers and has 8.0 KiB of WAL that n1 lacks",
+        ),
+        (
+            4,
+            0x0500_0000,
+            "n2 answers and has data of timeline 4, n1 only of timeline 3",
+        ),
+    ] {
+        let fake = with_one_more(timeline, end);
+        let member = fake.clone().serve().await;
+        let ended = run(&member, &["quorum", "show"], 0).await;
+        assert!(ended.out.ends_with(&format!("\n\n{words}\n")), "{ended:?}");
+        let ended = run(&member, &RECOVER, 1).await;
+        let way_out = "go on with that one instead (--endpoint 10.0.0.2:7400), or give that up with \
+                       --allow-data-loss; nothing was changed";
+        assert_eq!(ended.err, format!("pgha-ctl: {words}: {way_out}\n"));
+        assert_eq!(fake.seen(), Vec::<String>::new());
+    }
+    let member = with_one_more(3, 0x0500_2148).serve().await;
+    let arguments = [&RECOVER[..], &["--allow-data-loss"]].concat();
+    let ended = run(&member, &arguments, 0).await;
+    assert_eq!(ended.err, include_str!("golden/recover_of_five.txt"));
+}
+
+#[tokio::test]
+async fn whoever_answers_with_less_data_is_not_called_lost() {
+    let behind = "n2 answers, and has no more WAL than n1. It stops as soon as it hears of this";
+    for (timeline, end) in [(3, 0x0500_0148), (3, 0x0400_0000), (2, 0x0600_0000)] {
+        let member = with_one_more(timeline, end).serve().await;
+        let ended = run(&member, &RECOVER, 0).await;
+        assert!(ended.err.contains(behind), "{ended:?}");
+    }
+    let mut fake = with_one_more(3, 1);
+    fake.quorum.members[1].end_of_wal = None;
+    let member = fake.clone().serve().await;
+    let unknown = "n2 answers, and how far its data goes is not known here";
+    let ended = run(&member, &RECOVER, 1).await;
+    assert!(ended.err.contains(unknown), "{ended:?}");
+    let accepted = [&RECOVER[..], &["--allow-data-loss"]].concat();
+    let ended = run(&member, &accepted, 0).await;
+    assert!(ended.err.contains(unknown), "{ended:?}");
+    // A new host in the place of one that was lost.
+    fake.quorum.members[1].answer = Some("nothing of generation 0".into());
+    fake.run(&RECOVER, 0).await;
+}
+
+#[tokio::test]
+async fn without_the_right_confirmation_nothing_is_sent() {
+    let fake = lost();
+    let member = fake.clone().serve().await;
+    let two = format!("{member},{member}");
+    for (endpoints, arguments, words) in [
+        (&member, &["quorum", "recover", "--yes"][..], "--confirm"),
+        (&member, &RECOVER[..4], "no terminal"),
+        (
+            &member,
+            &["quorum", "recover", "--confirm", "main", "--yes"],
+            "is not the id of this cluster",
+        ),
+        (&two, &RECOVER[..], "2 endpoints"),
+        (&two, &["quorum", "show"], "2 endpoints"),
+    ] {
+        let ended = run(endpoints, arguments, 2).await;
+        assert!(ended.err.contains(words), "{ended:?}");
+    }
+    assert_eq!(fake.seen(), Vec::<String>::new());
+}
+
+/// Somebody types that on a terminal.
+async fn typed(endpoints: &str, line: &str, code: i32) -> Ended {
+    let terminal = openpty(None, None).expect("a terminal");
+    let mut keyboard = File::from(terminal.master);
+    keyboard.write_all(line.as_bytes()).expect("typed");
+    let mut command = ctl(endpoints, &RECOVER[..4]);
+    command.stdin(Stdio::from(terminal.slave));
+    let ended = ended(command).await;
+    assert_eq!(ended.code, code, "{line:?}: {ended:?}");
+    ended
+}
+
+#[tokio::test]
+async fn on_a_terminal_the_members_name_has_to_be_typed() {
+    let fake = lost();
+    let member = fake.clone().serve().await;
+    for answer in ["y\n", "yes\n", "n2\n", "\n"] {
+        let refused = typed(&member, answer, 2).await;
+        for words in [
+            "n1 lacks 8.0 KiB of that",
+            "not confirmed, nothing was changed",
+        ] {
+            assert!(refused.err.contains(words), "{words}: {}", refused.err);
+        }
+    }
+    assert_eq!(fake.seen(), Vec::<String>::new());
+    typed(&member, "n1\n", 0).await;
+    assert_eq!(fake.seen().len(), 1);
+}
+
+/// Who had more data was silent when the operator was asked, and answers when he has typed.
+#[tokio::test]
+async fn whoever_comes_back_while_the_operator_types_is_not_given_up() {
+    let fake = with_one_more(3, 0x0500_2148);
+    let before = lost().quorum;
+    fake.earlier.lock().expect("nobody else").push(before);
+    let member = fake.clone().serve().await;
+    let refused = typed(&member, "n1\n", 1).await;
+    for words in [
+        "n2, n3 do not answer",
+        "n2 answers and has 8.0 KiB of WAL that n1 lacks",
+    ] {
+        assert!(refused.err.contains(words), "{words}: {}", refused.err);
+    }
+    assert_eq!(fake.seen(), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn an_obstacle_is_1_and_nothing_is_sent() {
+    let mut fake = lost();
+    fake.quorum.obstacle = Some("n1 is a witness and has no data".to_owned());
+    let member = fake.clone().serve().await;
+    let ended = run(&member, &RECOVER, 1).await;
+    let told = "pgha-ctl: n1 is a witness and has no data; nothing was changed; see `pgha-ctl quorum show`\n";
+    assert_eq!(ended.err, told);
+    assert_eq!(fake.seen(), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn a_refusal_is_1_and_a_member_that_does_not_come_back_is_4() {
+    for (change, code) in [(Change::Refuses("a quorum answers"), 1), (Change::Hangs, 4)] {
+        let fake = Fake { change, ..lost() };
+        let arguments = [&RECOVER[..], &["--timeout", "700ms"]].concat();
+        fake.run(&arguments, code).await;
+    }
+}

@@ -1,0 +1,69 @@
+//! Ports that belong to no member, and lead to those of members as any application connects.
+
+use std::net::SocketAddr;
+
+use crate::common::{Client, Manners, Rig, Server, nobody, startup};
+use pgha_core::{Epoch, MemberName};
+use pgha_proxy::{ReadOnlyAddress, ReadOnlyTarget, Route};
+
+fn lead(rig: &Rig, epoch: u64, ports: &[SocketAddr]) {
+    let reader = |port: &SocketAddr| ReadOnlyTarget {
+        member: MemberName::from("member"),
+        address: ReadOnlyAddress::Member { port: *port },
+        weight: 1,
+    };
+    rig.route(|routes| {
+        routes.epoch = Epoch(epoch);
+        routes.read_write = Route::Members {
+            ports: ports.to_vec(),
+            epoch: Epoch(epoch),
+        };
+        routes.read_only = ports.iter().map(reader).collect();
+        routes.fallback_to_primary = false;
+    });
+}
+
+#[tokio::test]
+async fn a_member_gets_what_the_client_said_and_nothing_else() {
+    let rig = Rig::start();
+    let (former, next) = (
+        Server::start(Manners::Normal).await,
+        Server::start(Manners::Normal).await,
+    );
+    lead(&rig, 1, &[nobody(), former.address]);
+    let mut client = Client::login(rig.read_write).await;
+    assert_eq!(client.query("hello").await, "hello");
+    assert_eq!(former.packets(), [startup()[4..].to_vec()]);
+    // Another order of the same epoch is for new sessions only.
+    lead(&rig, 1, &[next.address, former.address]);
+    let mut other = Client::login(rig.read_write).await;
+    assert_eq!(next.connections(), 1);
+    assert_eq!(client.query("again").await, "again");
+    lead(&rig, 2, &[next.address]);
+    client.reset().await;
+    other.reset().await;
+    let mut client = Client::login(rig.read_only).await;
+    assert_eq!(client.query("read").await, "read");
+    assert_eq!(next.queries(), ["read"]);
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn a_cancel_request_goes_to_the_first_member_that_takes_it() {
+    let rig = Rig::start();
+    let (first, second) = (
+        Server::start(Manners::Normal).await,
+        Server::start(Manners::Normal).await,
+    );
+    lead(&rig, 1, &[nobody(), first.address, second.address]);
+    for (port, count) in [(rig.read_write, 1), (rig.read_only, 2)] {
+        let mut client = Client::connect(port).await;
+        client.cancel(b"pid, key").await;
+        client.closed().await;
+        rig.counts("the request", count, |stats| &stats.cancels_total)
+            .await;
+    }
+    assert_eq!(first.connections() + second.connections(), 2);
+    assert!(first.packets()[0].ends_with(b"pid, key"));
+    rig.stop().await;
+}
