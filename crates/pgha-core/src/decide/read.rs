@@ -14,7 +14,7 @@ pub const READ_ON_MAX: Duration = Duration::from_secs(20);
 
 /// What readers find on this replica.
 pub fn reading(input: &Input<'_>) -> Reading {
-    if !replays(input.local) || !is_on_line(input) {
+    if !replays(input.local) || !is_on_line(input) || may_have_a_tail(input) {
         return Reading::Refused;
     }
     match serving(input) {
@@ -77,6 +77,16 @@ fn replays(local: &Local) -> bool {
     let answers = local.probe.as_ref().is_some_and(|probe| probe.in_recovery) && !local.hung;
     let stays = local.stopping.is_none() && local.left_recovery.is_none() && !local.removed;
     answers && stays && matches!(local.tree, Tree::Standby { .. })
+}
+
+/// Whether this member was the last primary by its own state, and another member is in a later epoch already. The next primary
+/// may lack the last rows here, and the entry that says so has not arrived yet.
+fn may_have_a_tail(input: &Input<'_>) -> bool {
+    let state = input.state;
+    let named = state.primary().map(|record| &record.node);
+    let last = named.or_else(|| Some(&state.last_primary.as_ref()?.node));
+    let mut others = input.peers.keys().filter_map(|name| input.living(name));
+    last == Some(&input.me.name) && others.any(|other| other.adopted > state.epoch)
 }
 
 fn is_on_line(input: &Input<'_>) -> bool {

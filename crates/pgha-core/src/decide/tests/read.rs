@@ -47,6 +47,25 @@ fn what_the_new_primary_does_not_have_is_not_read() {
     );
 }
 
+/// It comes back, and hears the others before their log reaches it.
+#[test]
+fn a_former_primary_that_knows_of_a_later_epoch_is_not_read() {
+    let reading = |me, adopted| {
+        let mut scene = Scene::new();
+        scene.me.name = name(me);
+        scene.raft.quorum = false;
+        scene.settled(at(1, 0x900, &[]));
+        scene.hears(MemberReport {
+            adopted: Epoch(adopted),
+            ..report_of(3)
+        });
+        finds(&scene)
+    };
+    assert_eq!(reading(2, 1), Reading::Current, "no later epoch is known");
+    assert_eq!(reading(2, 2), Reading::Refused);
+    assert_eq!(reading(1, 2), Reading::Current, "as in each failover");
+}
+
 /// n1 follows n2, whose epoch ends: reads go on while the data is looked at.
 #[test]
 fn a_change_of_primary_interrupts_no_reader() {
