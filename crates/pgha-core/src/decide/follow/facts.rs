@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::decide::local::{JobKind, Upstream};
-use crate::decide::{Input, Tree, slot_name, standing};
+use crate::decide::{Input, slot_name, standing};
 use crate::lineage::{Position, Verdict};
 use crate::report::{MemberReport, SlotReport};
 use crate::state::PrimaryRecord;
@@ -15,8 +15,6 @@ const ATTACH_PATIENCE: Duration = Duration::from_secs(30);
 /// If reading rewound data fails this often in a row, because the data does not become consistent, it is cloned anew:
 /// the WAL that it needs may be gone everywhere.
 const INCONSISTENT_MAX: u32 = 3;
-/// An ordered copy waits this long for PostgreSQL to start and be read.
-const READ_MAX: Duration = Duration::from_secs(30);
 
 pub(super) fn judge(input: &Input<'_>, record: &PrimaryRecord, position: &Position) -> Verdict {
     input.state.lineage.judge(position, record.timeline)
@@ -34,8 +32,7 @@ pub(super) fn knows_its_end(input: &Input<'_>) -> bool {
     let local = input.local;
     let failure = local.failed.as_ref().map(|failure| &failure.kind);
     let fails = local.start_failures.count > 0 || failure == Some(&JobKind::DetachAndReadEnd);
-    let is_late =
-        matches!(local.tree, Tree::Standby { since, .. } if input.now >= since + READ_MAX);
+    let is_late = local.has_had_time_to_answer(input.now);
     local.compared || local.gone.is_some() || input.settled().is_some() || fails || is_late
 }
 

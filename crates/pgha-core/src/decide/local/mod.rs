@@ -38,6 +38,8 @@ pub struct Local {
     pub probe: Option<Probe>,
     /// The order to stop that was given last, and when.
     pub stopping: Option<(StopMode, Mono)>,
+    /// The standby that was stopped last had run long enough to be read.
+    pub had_time_to_answer: bool,
     /// The one job that runs.
     pub job: Option<Job>,
     /// The job that failed last, unless one succeeded since.

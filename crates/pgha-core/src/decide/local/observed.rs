@@ -15,6 +15,8 @@ use crate::{Epoch, Lsn, MemberName, Mono, TimelineId};
 const PROMOTION_MAX: Duration = Duration::from_secs(10);
 /// A standby that ends by itself sooner than this after its start counts as one that did not start.
 const GOOD_RUN: Duration = Duration::from_secs(30);
+/// An ordered copy waits this long for PostgreSQL to start and be read.
+const READ_MAX: Duration = Duration::from_secs(30);
 
 impl Local {
     /// PostgreSQL is being started as `tree`, by this process.
@@ -40,6 +42,7 @@ impl Local {
         self.probe = None;
         self.synchronous = Synchronized::default();
         self.compared = false;
+        self.had_time_to_answer = false;
         self.left_recovery = None;
         self.stopping = None;
         self.upstream = None;
@@ -81,7 +84,17 @@ impl Local {
             return false;
         }
         self.stopping = Some((mode, now));
+        self.had_time_to_answer = self.has_had_time_to_answer(now);
         true
+    }
+
+    /// Whether the standby has run long enough to be read. That still holds once it is stopped, or one that lets no session in
+    /// would be started and stopped for ever.
+    pub(in crate::decide) fn has_had_time_to_answer(&self, now: Mono) -> bool {
+        match self.tree {
+            Tree::Standby { since, .. } => now >= since + READ_MAX,
+            Tree::Unknown | Tree::Empty | Tree::Primary { .. } => self.had_time_to_answer,
+        }
     }
 
     /// The receiver is being pointed to `upstream`, so an earlier `settled` is void.

@@ -67,6 +67,24 @@ fn a_copy_is_made_anew_only_where_it_was_ordered() {
 }
 
 #[test]
+fn a_replica_that_lets_no_session_in_is_copied_anew() {
+    let mut scene = following();
+    scene.local.starts(Tree::Standby {
+        since: Mono::ZERO,
+        pinned: None,
+    });
+    scene.local.has_started();
+    scene.local.maintains(Maintenance::Reinit);
+    assert_eq!(scene.decide().actions, [Action::Stop(StopMode::Fast)]);
+    scene.local.stops(StopMode::Fast, NOW);
+    scene.local.ends();
+    scene.local.finds(Data::Cluster(cluster()));
+    let begun = scene.decide().actions;
+    let clones = |action: &Action| matches!(action, Action::Begin(JobKind::Clone { .. }));
+    assert!(begun.iter().any(clones), "{begun:?}");
+}
+
+#[test]
 fn a_replica_that_cannot_be_copied_goes_on_with_its_data() {
     let mut scene = following();
     scene.local.maintains(Maintenance::Reinit);
