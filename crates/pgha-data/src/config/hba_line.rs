@@ -147,12 +147,12 @@ pub fn fields(line: &str) -> Option<Vec<Field<'_>>> {
         let (_, end, text, is_quoted) =
             current.get_or_insert_with(|| (at, at, String::new(), false));
         *end = at + c.len_utf8();
-        if c == '"' {
-            in_quote = !in_quote;
-            *is_quoted = true;
-        } else {
+        // Two quotes within quotes are one that belongs to the name.
+        if c != '"' || (!in_quote && line[..at].ends_with('"')) {
             text.push(c);
         }
+        in_quote ^= c == '"';
+        *is_quoted |= c == '"';
     }
     fields.extend(current.map(field));
     (!in_quote).then_some(fields)
@@ -193,6 +193,8 @@ mod tests {
             local.with("all", "", "peer"),
             "local all \"all\" peer map=x"
         );
+        assert_eq!(read(r#"local "a""b" "" peer"#).databases.text, r#"a"b"#);
+        assert_eq!(read(r#"local "a""b" "" peer"#).users.text, "");
         assert_eq!(HbaLine::read(" # nothing"), Ok(None));
     }
 }
