@@ -6,6 +6,7 @@ mod plan;
 mod running;
 mod services;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::bail;
@@ -67,10 +68,8 @@ pub fn refuse_managers(server: &LocalPostgres) -> anyhow::Result<()> {
 /// All managers that run, and the services that would start one or PostgreSQL itself at the next boot.
 fn obstacles(data_dir: &Path) -> Vec<Obstacle> {
     let mut found = managers::running(data_dir);
-    for enabled in services::enabled(Path::new("/"), data_dir) {
-        if !found.iter().any(|known| known.command == enabled.command) {
-            found.push(enabled);
-        }
-    }
+    found.extend(services::enabled(Path::new("/"), data_dir));
+    let mut commands = BTreeSet::new();
+    found.retain(|obstacle| commands.insert(obstacle.command.clone()));
     found
 }
