@@ -79,7 +79,7 @@ pub(super) fn ask(
     let mut refused = String::new();
     loop {
         let secret = question(&format!(
-            "{refused}The cluster's secret, as its first host showed it [Enter: this is the first host]"
+            "{refused}The cluster's secret, as its first host has it [Enter: this is the first host]"
         ))?;
         if secret.is_empty() {
             return Ok(None);

@@ -65,8 +65,8 @@ impl Plan {
     /// The configuration to write.
     pub(super) fn file(&self) -> String {
         format!(
-            "# Written by `pgha setup`. A change acts after `systemctl restart pgha`, which hands over first where this is the\n\
-             # primary. All keys: /usr/share/doc/pgha/docs/reference/configuration.md\n{}",
+            "# Written by `pgha setup`. A change acts after `systemctl kill --kill-who=main --signal=USR2 pgha`: a replica\n\
+             # keeps running, a primary hands over first. All keys: /usr/share/doc/pgha/docs/reference/configuration.md\n{}",
             self.config.as_file()
         )
     }
@@ -98,25 +98,18 @@ impl Plan {
         // Passwords may be added to it later.
         system::write(config, &self.file(), (0, gid), 0o640)?;
         let does = system::start_service()?;
-        Ok(text(
-            &self.config,
-            &self.checked,
-            self.secrets.as_ref().filter(|_| self.others_lack_it),
-            &does,
-        ))
+        let secret = self.data_dir.join("secret");
+        let is_new = self.secrets.is_some() && self.others_lack_it;
+        let secret = is_new.then_some(secret.as_path());
+        Ok(next_steps(&self.config, &self.checked, secret, &does))
     }
 }
 
 /// Flags that every member of a new cluster needs alike.
 const SHARED: [(&str, &str); 2] = [("cluster", "--cluster"), ("initial", "--initial")];
 
-/// `secret` is one that the other hosts may not have yet.
-pub(super) fn text(
-    config: &ConfigArgs,
-    checked: &Checked,
-    secret: Option<&Secrets>,
-    does: &str,
-) -> String {
+/// `secret` is the file with one that the other hosts may not have yet. No command has it: a shell keeps commands in its history.
+fn next_steps(config: &ConfigArgs, checked: &Checked, secret: Option<&Path>, does: &str) -> String {
     let name = config.get("name").unwrap_or_default().concat();
     let mut text = format!("\n{name} answers: {does}\n");
     let peers = config.get("peers").unwrap_or_default();
@@ -128,7 +121,10 @@ pub(super) fn text(
             "It may join once a member has let it in: `pgha-ctl member add {name}` there\n"
         );
     } else if let Some(secret) = secret.filter(|_| !others.is_empty()) {
-        text += "\nNow the other hosts, as root. The commands have the cluster's secret:\n\n";
+        text += &format!(
+            "\nNow the other hosts, as root. Each asks for the cluster's secret, which `cat {}` shows here:\n\n",
+            secret.display()
+        );
         let shared = SHARED.iter().flat_map(|(key, flag)| {
             let items = config.get(key).unwrap_or_default();
             items
@@ -136,11 +132,10 @@ pub(super) fn text(
                 .map(move |item| format!(" {flag} {}", quoted(item)))
         });
         let shared: String = shared.collect();
-        let (peers, secret) = (peers.join(","), secret.own().text());
+        let peers = peers.join(",");
         for other in others {
             text += &format!(
-                "pgha setup --yes --name {other} --peers {peers}{shared} --secret-file - <<< {}\n",
-                *secret
+                "pgha setup --yes --name {other} --peers {peers}{shared} --secret-file -\n"
             );
         }
     }
@@ -164,32 +159,28 @@ fn quoted(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use pgha_tls::ClusterSecret;
-
     use super::*;
 
     #[test]
-    fn each_other_host_gets_a_command_with_the_secret() {
+    fn each_other_host_gets_a_command_that_asks_for_the_secret() {
         let mut config = ConfigArgs::default();
         config.set("name", vec!["b".to_owned()]);
         config.set("peers", vec!["a=a:7400".to_owned(), "b=b:7400".to_owned()]);
         config.set("initial", vec!["postgres.parameters.a=it's".to_owned()]);
-        let secret = Secrets::from(ClusterSecret::draw());
+        let secret = Path::new("/data/secret");
         let checked = Checked {
             ports: vec![("postgres.listen", 5433)],
             postgres_data: "/data".into(),
             socket_dir: Some("/run/pgha".into()),
             warnings: Vec::new(),
         };
-        let shown = text(&config, &checked, Some(&secret), "forming");
-        let command = format!(
-            "\npgha setup --yes --name a --peers a=a:7400,b=b:7400 --initial 'postgres.parameters.a=it'\\''s' --secret-file - <<< {}",
-            *secret.own().text()
-        );
-        assert!(shown.contains(&command), "{shown}");
+        let shown = next_steps(&config, &checked, Some(secret), "forming");
+        let command = "\npgha setup --yes --name a --peers a=a:7400,b=b:7400 --initial 'postgres.parameters.a=it'\\''s' --secret-file -\n";
+        assert!(shown.contains(command), "{shown}");
+        assert!(shown.contains("`cat /data/secret`"), "{shown}");
         assert!(!shown.contains("--name b"), "{shown}");
         assert!(shown.contains("psql -h /run/pgha -p 5433"), "{shown}");
-        let later = text(&config, &checked, None, "forming");
+        let later = next_steps(&config, &checked, None, "forming");
         assert!(!later.contains("pgha setup"), "{later}");
     }
 }
