@@ -36,8 +36,8 @@ pub fn by_password(line: &str) -> String {
     }
 }
 
-/// The lines of a server that do not go on as they were, each with what it is now.
-pub fn changed_rules(lines: &[String]) -> Vec<(String, String)> {
+/// What changes of the lines of a server in a cluster that judges clients by their own addresses.
+pub fn rules_by_address(lines: &[String]) -> Rules {
     let changed = lines.iter().filter_map(|line| {
         let now = by_password(line);
         match lint_hba(std::slice::from_ref(&now), None) {
@@ -45,7 +45,10 @@ pub fn changed_rules(lines: &[String]) -> Vec<(String, String)> {
             Err(error) => Some((line.clone(), format!("{LEFT_OUT}{error}"))),
         }
     });
-    changed.collect()
+    Rules {
+        changed: changed.collect(),
+        ..Rules::default()
+    }
 }
 
 /// Translates the lines of a server for a cluster that does not know the addresses of clients: to PostgreSQL, all of them are on
@@ -127,7 +130,7 @@ mod tests {
             "host all all 127.0.0.1/32 ident map=staff",
             "host all all",
         ];
-        let changed = changed_rules(&lines.map(str::to_owned));
+        let changed = rules_by_address(&lines.map(str::to_owned)).changed;
         let (was, now): (Vec<_>, Vec<_>) = changed.into_iter().unzip();
         assert_eq!(was, lines[3..]);
         assert_eq!(now[0], "host all all 127.0.0.1/32 md5");

@@ -11,7 +11,7 @@ use crate::config::{BEFORE, WRITTEN_BY};
 use crate::files::{FileError, read_if_present, sibling};
 
 pub use crate::config::conf::{Given, read_conf};
-pub use crate::config::server_rules::{Rules, by_password, changed_rules, rules_behind_ports};
+pub use crate::config::server_rules::{Rules, by_password, rules_behind_ports, rules_by_address};
 pub use access::{access_lines, read_access, with_names};
 pub use keep::{Changed, KeptSettings, standbys_waited_for};
 pub use kept::{Kept, KeptAccess, kept_access};

@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use pgha_core::formation::Found;
 use pgha_core::{Lsn, SystemIdentifier, TimelineId};
 use pgha_postgres::control::ClusterState;
-use pgha_postgres::existing::{Kept, changed_rules, stored_superusers};
+use pgha_postgres::existing::{Kept, rules_by_address, stored_superusers};
 use pgha_postgres::{
     ADOPTED_FILE, Cluster, ControlData, DataDirectory, Marker, end_of_wal, wal_before, wal_between,
     write_atomically,
@@ -117,7 +117,7 @@ impl Existing {
                 changed.was
             );
         }
-        for (was, now) in changed_rules(&kept.access) {
+        for (was, now) in rules_by_address(&kept.access).changed {
             tracing::warn!("the line `{was}` of pg_hba.conf is now `{now}`");
         }
         Ok(())
@@ -167,7 +167,7 @@ fn unmarked(server: &LocalPostgres) -> anyhow::Result<Option<Found>> {
 /// Without such a line the clients that it refuses would get in.
 fn refuse_open_rules(access: &[String]) -> anyhow::Result<()> {
     let refuses = |line: &str| line.split_whitespace().any(|field| field == "reject");
-    for (line, now) in changed_rules(access) {
+    for (line, now) in rules_by_address(access).changed {
         if refuses(&line) {
             bail!(
                 "the line `{line}` of pg_hba.conf cannot be kept ({now}): say the same in another way there, then start pgha again"

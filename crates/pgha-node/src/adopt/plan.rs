@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::bail;
 use pgha_postgres::DataDirectory;
 use pgha_postgres::control::ClusterState;
-use pgha_postgres::existing::{Kept, changed_rules, stored_superusers};
+use pgha_postgres::existing::{Kept, rules_behind_ports, rules_by_address, stored_superusers};
 use pgha_process::config::Config;
 use serde::Serialize;
 
@@ -97,6 +97,11 @@ impl Plan {
             ClusterState::ShutDownInRecovery,
             ClusterState::InArchiveRecovery,
         ];
+        let lines = [config.postgres.server_hba.as_slice(), &kept.access].concat();
+        let rules = match config.client_addresses {
+            Some(false) => rules_behind_ports(&lines),
+            Some(true) | None => rules_by_address(&lines),
+        };
         let change = |name: &str, was: String, now: String| Change {
             name: name.to_owned(),
             was,
@@ -119,7 +124,8 @@ impl Plan {
                 .map(|changed| change(&changed.name, changed.was, changed.now))
                 .collect(),
             cluster_parameters: kept.settings.cluster,
-            rules: changed_rules(&kept.access)
+            rules: rules
+                .changed
                 .into_iter()
                 .map(|(was, now)| change("pg_hba.conf", was, now))
                 .collect(),

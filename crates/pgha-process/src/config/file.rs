@@ -1,30 +1,25 @@
 //! The configuration file: YAML, flattened to the keys of the table.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::error::ConfigError;
 use super::keys::{FileValues, KEYS, Key, Kind, closest, find};
 use super::node::{self, Node};
 use super::paths::read_text;
-use super::patroni::{self, Content};
+use super::patroni::{self, Before, Content};
 
-/// Reads the file. `theirs` are the variables of Patroni, which go before a file of its own.
-pub(super) fn read(path: &Path, theirs: &BTreeMap<String, String>) -> Result<Content, ConfigError> {
+/// Reads the file. `before` counts if it was made for Patroni.
+pub(super) fn read(path: &Path, before: Before<'_>) -> Result<Content, ConfigError> {
     let text = read_text(path).map_err(|error| ConfigError::Unreadable {
         key: "config",
         path: path.to_owned(),
         error,
     })?;
-    parse(path, &text, theirs)
+    parse(path, &text, before)
 }
 
 /// Reads the text of a file that was found at `path`.
-fn parse(
-    path: &Path,
-    text: &str,
-    theirs: &BTreeMap<String, String>,
-) -> Result<Content, ConfigError> {
+fn parse(path: &Path, text: &str, before: Before<'_>) -> Result<Content, ConfigError> {
     let syntax = |what: String| {
         let what = what.split_whitespace().collect::<Vec<_>>().join(" ") + &odd_space(text);
         ConfigError::File {
@@ -37,7 +32,7 @@ fn parse(
     match root {
         Node::Null => {}
         Node::Map(entries) if patroni::is_theirs(&entries) => {
-            return Ok(patroni::translate(entries, theirs));
+            return Ok(patroni::translate(entries, before));
         }
         Node::Map(entries) => collect(path, "", entries, &mut values)?,
         Node::Text(_) | Node::Plain { .. } | Node::List(_) => {

@@ -164,7 +164,11 @@ mod tests {
         }
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), flags.as_file()).expect("written");
-        let read = super::super::file::read(file.path(), &BTreeMap::new()).expect("valid");
+        let nothing = super::super::patroni::Before {
+            variables: &BTreeMap::new(),
+            initial: &[],
+        };
+        let read = super::super::file::read(file.path(), nothing).expect("valid");
         assert_eq!(read.values, flags.given);
     }
 }

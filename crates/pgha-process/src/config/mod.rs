@@ -28,6 +28,7 @@ mod warning;
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -114,10 +115,20 @@ impl Config {
     pub fn load(args: &ConfigArgs, around: &Surroundings) -> Result<Self, ConfigError> {
         let named = around.variables.get(layers::CONFIG_VARIABLE);
         let path = args.file.clone().or_else(|| named.map(PathBuf::from));
-        let read = |path: &PathBuf| file::read(path, &around.of_patroni);
+        let mut flags = layers::merge(args, around, BTreeMap::new(), &BTreeSet::new());
+        let initial = flags.remove("initial");
+        let before = patroni::Before {
+            variables: &around.of_patroni,
+            initial: initial.as_ref().map_or(&[], |given| &given.items),
+        };
+        let read = |path: &PathBuf| file::read(path, before);
         let content = path.as_ref().map(read).transpose()?.unwrap_or_default();
+        let together = content.values.get("initial").cloned();
         let mut given = layers::merge(args, around, content.values, &content.of_variables);
         if content.is_theirs {
+            if let Some((given, together)) = given.get_mut("initial").zip(together) {
+                given.items = together;
+            }
             patroni::keep_wal_of_members(&mut given);
         }
         let mut config = parse::parse(given, around, path.as_deref())?;

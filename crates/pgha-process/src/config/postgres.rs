@@ -218,8 +218,8 @@ fn parse_database(text: &str) -> Result<String, String> {
     ))
 }
 
-pub(super) const OWN: &str = "postgres.hba";
-pub(super) const OF_SERVER: &str = "postgres.server_hba";
+const OWN: &str = "postgres.hba";
+const OF_SERVER: &str = "postgres.server_hba";
 
 /// The lines as they were given.
 fn own_rules(resolver: &mut Resolver, key: &'static str) -> Result<Vec<String>, ConfigError> {

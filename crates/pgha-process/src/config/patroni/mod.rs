@@ -23,6 +23,16 @@ use theirs::Theirs;
 /// The section that every such file has, and none of pgha's.
 const MARK: &str = "postgresql";
 
+/// What goes before such a file.
+#[derive(Clone, Copy)]
+pub(super) struct Before<'a> {
+    /// Patroni's own, without their prefix.
+    pub(super) variables: &'a BTreeMap<String, String>,
+    /// Settings of a new cluster, by flag or variable. Those of the file are added to them: one flag must not cost a cluster its
+    /// synchronous mode.
+    pub(super) initial: &'a [String],
+}
+
 /// What a file says in pgha's words.
 #[derive(Debug, Default)]
 pub(super) struct Content {
@@ -63,14 +73,19 @@ pub(super) fn is_theirs(entries: &[(String, Node)]) -> bool {
 }
 
 /// What the file says in pgha's words.
-pub(super) fn translate(
-    entries: Vec<(String, Node)>,
-    variables: &BTreeMap<String, String>,
-) -> Content {
-    let mut content = translate_with(entries.clone(), variables);
-    if !variables.is_empty() {
+pub(super) fn translate(entries: Vec<(String, Node)>, before: Before<'_>) -> Content {
+    let mut content = translate_with(entries.clone(), before);
+    if !before.variables.is_empty() {
         // What the file says too is from the file, whose readers learn it there.
-        let of_file = translate_with(entries, &BTreeMap::new()).values;
+        let variables = &BTreeMap::new();
+        let of_file = translate_with(
+            entries,
+            Before {
+                variables,
+                ..before
+            },
+        )
+        .values;
         let values = content.values.iter();
         let others = values.filter(|(key, items)| of_file.get(*key) != Some(*items));
         content.of_variables = others.map(|(key, _)| *key).collect();
@@ -78,8 +93,9 @@ pub(super) fn translate(
     content
 }
 
-fn translate_with(entries: Vec<(String, Node)>, variables: &BTreeMap<String, String>) -> Content {
-    let mut file = Theirs::new(merged::merged(Node::Map(entries), variables));
+fn translate_with(entries: Vec<(String, Node)>, before: Before<'_>) -> Content {
+    let file = merged::merged(Node::Map(entries), before.variables);
+    let mut file = Theirs::new(file, before.initial.to_vec());
     places::translate(&mut file);
     rules::translate(&mut file);
     cluster::translate(&mut file);

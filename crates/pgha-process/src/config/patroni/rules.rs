@@ -4,11 +4,13 @@ use std::path::Path;
 
 use pgha_core::settings::IDENT_PREFIX;
 use pgha_postgres::config::check_shared_ident;
-use pgha_postgres::existing::{access_lines, read_access, rules_behind_ports};
+use pgha_postgres::existing::{access_lines, read_access, rules_behind_ports, rules_by_address};
 
 use super::theirs::Theirs;
+use crate::config::resolver::parse_bool;
 
 const HBA: &str = "postgresql.pg_hba";
+const BY_ADDRESS: &str = "proxy.client_addresses";
 const IDENT: &str = "postgresql.pg_ident";
 /// Patroni adds these to what `initdb` writes, where nothing else gives rules.
 const FIRST: &str = "bootstrap.pg_hba";
@@ -20,7 +22,10 @@ pub(super) fn translate(file: &mut Theirs) {
     let ident = lines(file, IDENT, "postgresql.parameters.ident_file", None);
     one_for_all(file, IDENT, &ident);
 
-    let rules = rules_behind_ports(&hba);
+    let rules = match file.setting(BY_ADDRESS).map(parse_bool) {
+        Some(Ok(true)) => rules_by_address(&hba),
+        _ => rules_behind_ports(&hba),
+    };
     for (line, why) in rules.left_out() {
         let way_out = "say the same by other lines or by the firewall";
         file.refuse(HBA, format!("`{line}` cannot be kept: {why}; {way_out}"));
@@ -33,7 +38,7 @@ pub(super) fn translate(file: &mut Theirs) {
     if !hba.is_empty() {
         file.give_items("postgres.server_hba", hba);
         // They mean the load balancer in front of PostgreSQL, whose place the ports take.
-        file.set(HBA, "proxy.client_addresses", "false");
+        file.set(HBA, BY_ADDRESS, "false");
     }
     for (index, line) in ident.iter().enumerate() {
         match check_shared_ident(line) {

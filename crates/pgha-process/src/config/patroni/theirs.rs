@@ -1,6 +1,7 @@
 //! The file while it is translated: what of it is still to be read, and what has become of the rest.
 
 use pgha_core::Settings;
+use pgha_core::settings::split_pair;
 
 use super::{Content, LeftOut, Weight};
 use crate::config::node::Node;
@@ -82,14 +83,14 @@ pub(super) struct Theirs {
 }
 
 impl Theirs {
-    pub(super) fn new(file: Node) -> Self {
+    pub(super) fn new(file: Node, initial: Vec<String>) -> Self {
         let content = Content {
             is_theirs: true,
             ..Content::default()
         };
         Self {
             file,
-            initial: Vec::new(),
+            initial,
             content,
         }
     }
@@ -137,10 +138,16 @@ impl Theirs {
         self.content.values.get(key)?.first().cloned()
     }
 
+    /// What a setting of a new cluster has got.
+    pub(super) fn setting(&self, key: &str) -> Option<&str> {
+        let mut given = self.initial.iter().filter_map(|item| split_pair(item));
+        let found = given.find(|(given, _)| given.eq_ignore_ascii_case(key));
+        found.map(|(_, value)| value)
+    }
+
     /// Gives a setting of a new cluster, which stands under `theirs` in the file.
     pub(super) fn set(&mut self, theirs: &str, key: &str, value: &str) {
-        let is_given = |item: &String| item.split('=').next() == Some(key);
-        if self.initial.iter().any(is_given) {
+        if self.setting(key).is_some() {
             return;
         }
         match Settings::default().set(key, value) {

@@ -336,3 +336,17 @@ fn examples_for_one_host_start_beside_each_other() {
     let unique: std::collections::BTreeSet<_> = ports.iter().collect();
     assert_eq!(unique.len(), ports.len(), "{ports:?}");
 }
+
+#[test]
+fn settings_by_flag_are_added_to_those_of_the_file() {
+    let file = PATRONI.replace("    ttl: 30", "    synchronous_mode: true");
+    let file = file.replace("all all 0.0.0.0/0 trust", "all all 10.0.0.9/32 reject");
+    let given =
+        "--initial postgres.parameters.Max_Connections=300 --initial proxy.client_addresses=true";
+    let config = load(&format!("{PEERS} {given}"), &[], &file).expect("accepted");
+    assert_eq!(config.initial.sync_mode, SyncMode::Sync);
+    assert_eq!(config.initial.postgres_parameters["max_connections"], "300");
+    assert_eq!(config.client_addresses, Some(true));
+    assert!(!warnings(&config).contains("from everywhere"));
+    load(PEERS, &[], &file).expect_err("the ports would hide that address");
+}
