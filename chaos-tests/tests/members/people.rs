@@ -4,6 +4,7 @@
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::MetadataExt;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -65,6 +66,16 @@ async fn a_lost_key_costs_no_copy_of_the_data() -> anyhow::Result<()> {
 
     let work_mem = ["postgres.parameters.work_mem=5MB"];
     refuses(&cluster, &work_mem, &["would not start", "server.key"]).await?;
+
+    let certificate = cluster.certificate.clone().context("TLS")?.certificate;
+    let mut ended = Command::new("openssl");
+    ended.args(["x509", "-days", "0", "-in"]).arg(&certificate);
+    ended.arg("-signkey").arg(key.with_extension("lost"));
+    fs::write(&certificate, ended.output()?.stdout)?;
+    let words = [&shown(&certificate), "ended on", "pgha-ctl reload"];
+    until_told(&cluster.ctl(), &["status"], &words).await?;
+    let doctor = cluster.ctl().run(&["doctor"]).await?.stdout;
+    assert!(doctor.contains("warning  ssl_cert_file on n1"), "{doctor}");
     cluster.finish();
     Ok(())
 }

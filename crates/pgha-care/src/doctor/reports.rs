@@ -269,6 +269,10 @@ fn reported(report: &MemberReport, findings: &mut Findings) {
         let check = format!("{name} on {}", report.name);
         findings.add(PROBLEM, &check, &trouble.text, &trouble.way_out);
     }
+    for (name, warning) in &report.facts.warnings {
+        let check = format!("{name} on {}", report.name);
+        findings.add("warning", &check, &warning.text, &warning.way_out);
+    }
     if !report.restart_pending.is_empty() {
         let text = format!("waits for a restart: {}", report.restart_pending.join(", "));
         let way_out =

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
-use pgha_core::report::{Disk, Facts};
+use pgha_core::report::{Disk, Facts, Trouble};
+use pgha_node::access::certificate_end;
 use pgha_node::context::{Context, Event};
 
 use crate::tell;
@@ -17,22 +18,51 @@ const NEWS: u64 = 1000;
 
 /// Looks until the process ends.
 pub(super) async fn watch(context: Arc<Context>) {
-    let Some(server) = context.server.clone() else {
-        return;
-    };
     let mut told = Facts::default();
     loop {
         tokio::time::sleep(LOOK).await;
-        let data_dir = server.layout.data_dir.clone();
+        let of = Arc::clone(&context);
         // A disk that hangs keeps this task, and no other.
-        let looked = tokio::task::spawn_blocking(move || Facts {
-            disks: disks(&data_dir),
-        });
+        let looked = tokio::task::spawn_blocking(move || look(&of));
         let Ok(facts) = looked.await else { return };
         if is_news(&told, &facts) && tell(&context, Event::Facts(facts.clone())) {
             told = facts;
         }
     }
+}
+
+fn look(context: &Context) -> Facts {
+    let server = context.server.as_ref();
+    let disks = server.map(|server| disks(&server.layout.data_dir));
+    Facts {
+        disks: disks.unwrap_or_default(),
+        warnings: certificates(context).collect(),
+    }
+}
+
+/// Those that clients check, and that end soon.
+fn certificates(context: &Context) -> impl Iterator<Item = (String, Trouble)> {
+    let of_postgres = || {
+        let (server, joined) = (context.server.as_ref()?, context.joined()?);
+        let state = joined.raft.state().borrow().state.clone();
+        server.users_certificate(&server.parameters(&state))
+    };
+    let of_http = context.config.http.certificate.as_ref();
+    let of_http = of_http.map(|files| files.certificate.clone());
+    let renew = "renew the file and its key";
+    let all = [
+        ("ssl_cert_file", of_postgres(), ", then `pgha-ctl reload`"),
+        ("http.cert_file", of_http, ""),
+    ];
+    all.into_iter().filter_map(move |(key, file, then)| {
+        let file = file?;
+        let ends = certificate_end(&file)?;
+        let trouble = Trouble {
+            text: format!("the certificate in {} {ends}", file.display()),
+            way_out: format!("{renew}{then}"),
+        };
+        Some((key.to_owned(), trouble))
+    })
 }
 
 /// The disk with the data, and that with the WAL where it is another one.
@@ -63,7 +93,7 @@ fn is_news(told: &Facts, now: &Facts) -> bool {
             && change < now.total_bytes / NEWS
     };
     let mut disks = told.disks.iter().zip(&now.disks);
-    told.disks.len() != now.disks.len() || !disks.all(is_same)
+    told.warnings != now.warnings || told.disks.len() != now.disks.len() || !disks.all(is_same)
 }
 
 #[cfg(test)]
@@ -96,6 +126,7 @@ mod tests {
                 free_bytes,
                 total_bytes: 1_000_000,
             }],
+            ..Facts::default()
         };
         assert!(is_news(&Facts::default(), &facts(500_000)));
         assert!(!is_news(&facts(500_000), &facts(499_001)));

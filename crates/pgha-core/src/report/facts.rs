@@ -47,6 +47,8 @@ pub struct PoolReport {
 pub struct Facts {
     /// The disks of its PostgreSQL. None of a witness and of a member of an earlier release.
     pub disks: Vec<Disk>,
+    /// What works today and will need people soon, by names that stay the same.
+    pub warnings: BTreeMap<String, Trouble>,
 }
 
 /// A disk of a PostgreSQL.

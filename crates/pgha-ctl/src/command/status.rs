@@ -197,6 +197,7 @@ fn sentences(status: &Status) -> Vec<String> {
     sentences.extend(notices.map(|notice| format!("{}: {notice}", status.cluster)));
     sentences.extend(status.members.iter().filter_map(waiting));
     sentences.extend(status.members.iter().flat_map(full_disks));
+    sentences.extend(status.members.iter().flat_map(warnings));
     sentences.extend(versions(status).map(|versions| {
         format!("an upgrade is under way: {versions}; see `pgha-ctl upgrade --check`")
     }));
@@ -278,6 +279,11 @@ fn waiting(member: &Member) -> Option<String> {
     let (name, values) = (&member.name, values.join(", "));
     (!values.is_empty())
         .then(|| format!("{name}: waits for `pgha-ctl restart --pending`: {values}"))
+}
+
+fn warnings(member: &Member) -> impl Iterator<Item = String> {
+    let warnings = member.facts.warnings.values();
+    warnings.map(|it| format!("{}: {}; {}", member.name, it.text, it.way_out))
 }
 
 /// Where less than a tenth is free.

@@ -15,7 +15,7 @@ use tonic::{Request, Status};
 
 pub use calls::{Checked, needed_for};
 pub use closing::follow;
-pub use own::SecretFile;
+pub use own::{SecretFile, certificate_end};
 pub use ports::{Link, serve_this_host, take};
 
 use calls::Needs;

@@ -96,6 +96,18 @@ impl Access {
 }
 
 fn trouble(valid: &Range<Duration>, now: Duration) -> Option<String> {
+    let ends = end(valid, now)?;
+    Some(format!(
+        "the certificate in tls.cert_file {ends}: renew the file; members go on accepting it, other programs do not"
+    ))
+}
+
+/// `ends on DAY` or `ended on DAY`, once it is time to renew the certificate in this file.
+pub fn certificate_end(file: &Path) -> Option<String> {
+    end(&pgha_tls::validity(file).ok()?, now())
+}
+
+fn end(valid: &Range<Duration>, now: Duration) -> Option<String> {
     let life = valid.end.saturating_sub(valid.start);
     if now + WARN_BEFORE.min(life / LEFT_OF_LIFE) < valid.end {
         return None;
@@ -103,9 +115,7 @@ fn trouble(valid: &Range<Duration>, now: Duration) -> Option<String> {
     let seconds = i64::try_from(valid.end.as_secs()).ok()?;
     let day = Timestamp::from_second(seconds).ok()?.strftime("%F");
     let has = if now < valid.end { "ends" } else { "ended" };
-    Some(format!(
-        "the certificate in tls.cert_file {has} on {day}: renew the file; members go on accepting it, other programs do not"
-    ))
+    Some(format!("{has} on {day}"))
 }
 
 /// The file that this member has its secret from.

@@ -118,17 +118,22 @@ impl LocalPostgres {
         self.config.proves_members() && state.settings.require_secret
     }
 
+    /// The file with the user's certificate for clients, where these parameters turn TLS on.
+    pub fn users_certificate(&self, parameters: &UserParameters) -> Option<PathBuf> {
+        let file = parameters.get("ssl_cert_file").unwrap_or("server.crt");
+        let is_on = parameters.get("ssl").and_then(switch) == Some(true);
+        is_on.then(|| self.layout.data_dir.join(file))
+    }
+
     /// Why members could not follow a PostgreSQL with these parameters by TLS, which PostgreSQL itself would accept.
     pub async fn refuses_certificate(&self, parameters: &UserParameters) -> Option<String> {
-        if !self.config.proves_members() || parameters.get("ssl").and_then(switch) != Some(true) {
-            return None;
-        }
-        let file = parameters.get("ssl_cert_file").unwrap_or("server.crt");
+        let file = self.users_certificate(parameters);
+        let file = file.filter(|_| self.config.proves_members())?;
         let key = parameters.get("ssl_key_file").unwrap_or("server.key");
-        let there = |file| self.layout.data_dir.join(file);
-        let why = turns_members_away(&there(file), &there(key)).await?;
+        let why = turns_members_away(&file, &self.layout.data_dir.join(key)).await?;
         Some(format!(
-            "ssl_cert_file = {file}: no member could copy or follow the data here: {why}"
+            "ssl_cert_file = {}: no member could copy or follow the data here: {why}",
+            file.display()
         ))
     }
 

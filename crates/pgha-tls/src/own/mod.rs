@@ -4,7 +4,7 @@
 //! members that have the secret alone, and those that have certificates as well, go on talking to each other.
 
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,6 +96,11 @@ impl OwnCertificate {
             },
         })
     }
+}
+
+/// When the certificates in a file have all begun, and when the first of them ends, since 1970.
+pub fn validity(path: &Path) -> Result<Range<Duration>, FileError> {
+    Ok(trust::valid(&read_certificates(path)?))
 }
 
 impl Accepted {
