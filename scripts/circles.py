@@ -127,7 +127,7 @@ def rings(arrows):
 
 
 def main():
-    crates = [Path(name) for name in sys.argv[1:]] or [Path("chaos-tests"), *sorted(Path("crates").iterdir())]
+    crates = [Path(name) for name in sys.argv[1:]] or sorted(Path("crates").iterdir())
     circles = 0
     for crate in crates:
         for folder, arrows in Crate(crate / "src").arrows().items():

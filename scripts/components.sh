@@ -9,7 +9,7 @@ command -v cargo-cyclonedx >/dev/null || {
     exit 1
 }
 # It writes a list for each program of the workspace, beside the program's Cargo.toml.
-trap 'rm -f {crates/*,chaos-tests}/*_bin.cdx.json' EXIT
+trap 'rm -f crates/*/*_bin.cdx.json' EXIT
 # The same commit gives the same lists.
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) cargo cyclonedx --quiet --format json --spec-version 1.5 \
     --describe binaries --all --no-build-deps

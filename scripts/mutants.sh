@@ -59,7 +59,7 @@ layer_of() {
     case $1 in
         *"-p pgha-model --test model"*) echo model ;;
         *"-p pgha-sim"*) echo simulator ;;
-        *"-p pgha-chaos"*) echo chaos ;;
+        *"-p chaos-tests"*) echo chaos ;;
         *"-p pgha-raft"*::power*) echo "power loss" ;;
         *--lib*) echo unit ;;
         *) echo integration ;;

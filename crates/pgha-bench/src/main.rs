@@ -1,4 +1,4 @@
-//! Measures the figures that the design promises (section 8), on the real programs.
+//! Measures the figures of docs/performance.md on the real programs.
 
 mod demo;
 mod failover;

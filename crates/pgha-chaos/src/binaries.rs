@@ -99,7 +99,7 @@ fn refuse_stale(program: &Path) -> anyhow::Result<()> {
 
 /// As seen from the project's folder: the message is kept in results, which others read elsewhere.
 fn in_project(path: &Path) -> &Path {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
     root.and_then(|root| path.strip_prefix(root).ok())
         .unwrap_or(path)
 }

@@ -113,7 +113,7 @@ fn add(lines: impl IntoIterator<Item = String>) -> anyhow::Result<()> {
 }
 
 fn file() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/interface.txt")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/interface.txt")
 }
 
 /// Both programs.

@@ -152,7 +152,7 @@ pub fn unknown(expression: &str) -> anyhow::Result<Vec<String>> {
 
 /// The cells of each row of a table in the manual, without its head.
 fn table(name: &str) -> anyhow::Result<Vec<Vec<&'static str>>> {
-    let manual = include_str!("../../docs/reference/http.md");
+    let manual = include_str!("../../../docs/reference/http.md");
     let list = manual
         .split_once(&format!("<!-- {name}: begin"))
         .and_then(|(_, rest)| rest.split_once(&format!("<!-- {name}: end")));
