@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::report::Trouble;
+use pgha_core::report::{MemberState, Trouble};
 use pgha_node::context::{Context, Event};
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
 use pgha_postgres::Session;
@@ -30,6 +30,13 @@ pub fn start(context: &Arc<Context>) {
     tokio::spawn(watch_rules(Arc::clone(context)));
     tokio::spawn(watch_log(Arc::clone(context)));
     collations::watch(context);
+}
+
+/// Whether PostgreSQL runs as the primary, or streams.
+fn serves(context: &Context) -> bool {
+    let serves = [MemberState::Running, MemberState::Streaming];
+    let joined = context.joined();
+    joined.is_some_and(|joined| serves.contains(&joined.published.borrow().why.state))
 }
 
 /// How soon a change of `log_connections` is noticed.
@@ -84,7 +91,11 @@ async fn watch_rules(context: Arc<Context>) {
         return;
     };
     loop {
-        let note = |is_late: bool| context.troubles.note(RULES, is_late.then(unread));
+        // A PostgreSQL that does not serve has another trouble, and this one would hide it.
+        let note = |is_late: bool| {
+            let trouble = (is_late && serves(&context)).then(unread);
+            context.troubles.note(RULES, trouble);
+        };
         server.has_read_rules(note).await;
         // What was in force before is left out of the file, and the ports let clients in.
         tell(&context, Event::WriteAccess);

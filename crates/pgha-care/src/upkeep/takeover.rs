@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::ClusterState;
-use pgha_core::report::{MemberState, Trouble};
+use pgha_core::report::Trouble;
 use pgha_node::context::{Context, Event};
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX, SYNCS_SINCE};
 use pgha_postgres::config::{self, altered, fingerprint, lines_left_out, restore_include};
 use pgha_postgres::{Session, has_unread_rules};
 use tokio::time::Instant;
 
+use super::serves;
 use crate::tell;
 
 const LOOK: Duration = Duration::from_secs(5);
@@ -64,7 +65,7 @@ impl Watch {
         let Some(joined) = self.context.joined() else {
             return;
         };
-        let serves = self.serves();
+        let serves = serves(&self.context);
         let state = joined.raft.state().borrow().state.clone();
         self.restore_files(serves).await;
         if !serves {
@@ -72,12 +73,6 @@ impl Watch {
         }
         self.look_at_roles().await;
         self.try_start(&state).await;
-    }
-
-    fn serves(&self) -> bool {
-        let serves = [MemberState::Running, MemberState::Streaming];
-        let joined = self.context.joined();
-        joined.is_some_and(|joined| serves.contains(&joined.published.borrow().why.state))
     }
 
     fn tell(&self, event: Event) {
@@ -204,7 +199,7 @@ impl Watch {
         }
         let obstacles = self.server.obstacles(&parameters).await;
         // A server that was stopped meanwhile refused the login for that.
-        if !self.serves() {
+        if !serves(&self.context) {
             return;
         }
         self.context.troubles.note("takeover", keeps(&obstacles));
