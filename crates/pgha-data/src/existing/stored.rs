@@ -46,7 +46,8 @@ pub fn stored_superusers(data_dir: &Path) -> Vec<String> {
 /// The file of a shared catalog: after two numbers come pairs of an object id and a file.
 fn file_of(catalog: u32, map: &[u8]) -> Option<u32> {
     let count = usize::try_from(number(map, 4)?).ok()?;
-    let mut pairs = (0..count).map(|index| 8 + index * 8);
+    // A damaged file may count billions.
+    let mut pairs = (8..map.len()).step_by(8).take(count);
     let at = pairs.find(|at| number(map, *at) == Some(catalog))?;
     number(map, at + 4)
 }
@@ -143,6 +144,9 @@ mod tests {
         assert_eq!(file_of(AUTHID, &map), Some(16400));
         assert_eq!(file_of(1, &map), None);
         assert_eq!(file_of(AUTHID, &map[..20]), None);
+        let began = std::time::Instant::now();
+        assert_eq!(file_of(AUTHID, &[0xff; 512]), None);
+        assert!(began.elapsed().as_secs() < 5, "the count was believed");
     }
 
     proptest! {
