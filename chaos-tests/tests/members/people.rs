@@ -13,7 +13,7 @@ use pgha_chaos::{Cluster, ClusterOptions};
 
 use crate::steps::{
     WITHIN, lose, others, primary_first, refuses, shown, third, until_detail, until_member,
-    until_rows, until_told,
+    until_rows, until_told, until_value,
 };
 
 /// A hot standby refuses every query of a session that is to be serializable; the password of the role that replicas
@@ -67,10 +67,15 @@ async fn a_lost_key_costs_no_copy_of_the_data() -> anyhow::Result<()> {
     let work_mem = ["postgres.parameters.work_mem=5MB"];
     refuses(&cluster, &work_mem, &["would not start", "server.key"]).await?;
 
+    fs::rename(key.with_extension("lost"), &key)?;
+    cluster.ctl().done(&["reload", &replica]).await?;
+    until_value(&cluster.direct(&replica)?, "SHOW ssl", "on").await?;
+    until_member(&cluster, &replica, "is well", |it| it.detail.is_none()).await?;
+
     let certificate = cluster.certificate.clone().context("TLS")?.certificate;
     let mut ended = Command::new("openssl");
     ended.args(["x509", "-days", "0", "-in"]).arg(&certificate);
-    ended.arg("-signkey").arg(key.with_extension("lost"));
+    ended.arg("-signkey").arg(&key);
     fs::write(&certificate, ended.output()?.stdout)?;
     let words = [&shown(&certificate), "ended on", "pgha-ctl reload"];
     until_told(&cluster.ctl(), &["status"], &words).await?;

@@ -76,6 +76,22 @@ impl Agent {
             .retain(|name, one| own.contains_key(name) || stands(name, one));
     }
 
+    /// An operator may have brought the file or the memory that PostgreSQL lacked.
+    pub(super) fn try_left_out(&self) {
+        let Some(worker) = self.worker.clone().filter(|_| !self.left_out.is_empty()) else {
+            return;
+        };
+        let (events, reloading) = (self.events(), Arc::clone(&self.reloading));
+        tokio::spawn(async move {
+            let starts = worker.exclusive().await.takes_left_out().await;
+            let _ = events.send(match starts {
+                true => Event::StartsWithAll,
+                false => Event::ApplyParameters,
+            });
+            drop(reloading);
+        });
+    }
+
     fn write_access(&self, state: &ClusterState) {
         let Some(worker) = &self.worker else {
             return;

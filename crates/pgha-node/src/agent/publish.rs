@@ -23,8 +23,10 @@ impl Agent {
         let left_out = self.left_out.iter();
         let left_out = left_out.map(|(name, left_out)| format!("{name} = {}", left_out.value));
         let left_out = left_out.collect::<Vec<_>>().join(", ");
-        (!left_out.is_empty())
-            .then(|| format!("PostgreSQL does not start here with {left_out}, and runs without"))
+        let why = &self.left_out.values().next()?.why;
+        Some(format!(
+            "PostgreSQL does not start here with {left_out}, and runs without: {why}; mend that, then `pgha-ctl reload`"
+        ))
     }
 
     /// Whether something is on its way that `pgha-ctl wait` waits for.

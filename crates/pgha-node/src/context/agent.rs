@@ -30,6 +30,8 @@ pub enum Event {
     StartFailed(u64, String),
     /// Why PostgreSQL does not start, judged after so many failures in a row.
     StartJudged(u32, StartJudged),
+    /// PostgreSQL would start with the parameters that were left out.
+    StartsWithAll,
     /// The WAL receiver could not be pointed to this upstream.
     FollowFailed(Upstream, String),
     /// PostgreSQL has read which standbys to wait for.

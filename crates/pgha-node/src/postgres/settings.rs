@@ -178,7 +178,7 @@ impl ExclusiveSession {
             let way_out = self.way_out(name, value);
             tracing::error!(
                 why,
-                "PostgreSQL here does not start with {name} = {value}; it is not applied, the others are: {way_out}"
+                "PostgreSQL here does not start with {name} = {value}; it is not applied, the others are. Mend the cause and run `pgha-ctl reload`, or give the value up: {way_out}"
             );
             // The cluster's value stands in for one of the member's own.
             let of_cluster = self.of_cluster.get(name).filter(|other| other != value);

@@ -180,6 +180,22 @@ impl ExclusiveSession {
         }
     }
 
+    /// Takes the parameters in again that were left out, if PostgreSQL starts with them now.
+    pub async fn takes_left_out(&mut self) -> bool {
+        let Some(wanted) = &self.judged else {
+            return false;
+        };
+        let tried = self
+            .server
+            .try_start(wanted, Trial::Beside { memory: true });
+        let starts = tried.await.is_ok();
+        if starts {
+            self.left_out.clear();
+            self.judged = None;
+        }
+        starts
+    }
+
     /// Names the parameters of this member's configuration that prevent a start and are not left out, if it is them.
     async fn blame(&self, wanted: &UserParameters, why: String) -> String {
         let (code, others) = wanted.split_code();

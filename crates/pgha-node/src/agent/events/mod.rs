@@ -41,6 +41,11 @@ impl Agent {
                 self.tree_is_empty();
             }
             Event::StartJudged(failures, judged) => self.take_judged_start(failures, judged),
+            Event::StartsWithAll => {
+                self.left_out.clear();
+                self.local.left_out.clear();
+                self.seen.parameters = 0;
+            }
             Event::FollowFailed(upstream, error) => {
                 tracing::warn!(upstream = %upstream.node, error, "the receiver was not pointed");
                 self.local.does_not_follow(&upstream);
@@ -86,6 +91,7 @@ impl Agent {
                 self.orders += 1;
             }
             Event::Reload => {
+                self.try_left_out();
                 self.seen.parameters = 0;
                 self.seen.members = 0;
                 self.orders += 1;
