@@ -40,7 +40,7 @@ pub(super) fn look(joined: &Joined, findings: &mut Findings) {
     let silent = joined.silent_voters(&role);
     let few = few.or_else(|| {
         let text = format!("{} of {voters} voters do not answer", silent.len());
-        let way_out = "start them or mend the network: with one more voter lost, writes may stop";
+        let way_out = "start them or mend the network: writes need a majority of the voters";
         (!silent.is_empty()).then_some(("warning", text, way_out))
     });
     findings.check("voters", Some("the loss of one voter is survived"), few);
@@ -231,9 +231,12 @@ fn loss(journal: &[JournalEntry], now: Timestamp) -> Option<(&'static str, Strin
     let is_known = lost.iter().all(|(_, commits)| commits.is_some());
     let least = if is_known { "" } else { "at least " };
     let what = if commits == 1 { "commit" } else { "commits" };
-    let text = format!(
-        "changes of primary in the last day have lost {least}{commits} {what}, {bytes} bytes of WAL"
-    );
+    let commits = match commits {
+        0 => "an unknown number of commits".to_owned(),
+        _ => format!("{least}{commits} {what}"),
+    };
+    let text =
+        format!("changes of primary in the last day have lost {commits}, {bytes} bytes of WAL");
     (bytes > 0).then_some(("warning", text, "`pgha-ctl history` has the ranges"))
 }
 
@@ -257,8 +260,13 @@ fn reported(report: &MemberReport, findings: &mut Findings) {
             findings.add("warning", &check, detail, "see its log");
         }
     } else {
-        let detail = report.detail.as_deref().unwrap_or("no detail");
-        let text = format!("{} {}: {detail}", report.role, report.state);
+        let detail = report.detail.as_ref().map(|detail| format!(": {detail}"));
+        let text = format!(
+            "{} {}{}",
+            report.role,
+            report.state,
+            detail.unwrap_or_default()
+        );
         let (level, way_out) = match report.reason {
             Some(reason) => (level(reason), reason.sentence()),
             None => (PROBLEM, "see its log"),

@@ -49,7 +49,7 @@ fn certificates(context: &Context) -> impl Iterator<Item = (String, Trouble)> {
     };
     let of_http = context.config.http.certificate.as_ref();
     let of_http = of_http.map(|files| files.certificate.clone());
-    let renew = "renew the file and its key";
+    let renew = "renew the file";
     let all = [
         ("ssl_cert_file", of_postgres(), ", then `pgha-ctl reload`"),
         ("http.cert_file", of_http, ""),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pgha_core::report::MemberState;
 use pgha_proto::json::outcome::Change;
 use pgha_proto::v1;
 use pgha_proto::v1::maintain_request::What;
@@ -61,6 +62,15 @@ pub(crate) async fn stop(session: &Session, args: NamesArgs) -> Result {
     permission.obtain(&format!(
         "Stop PostgreSQL of {what}, until `pgha-ctl start`?"
     ))?;
+    for member in session.contact().await?.status.members {
+        let is_meant = args.all || args.names.contains(&member.name);
+        if is_meant && member.state == MemberState::Unreachable.to_string() {
+            let name = member.name;
+            note(&format!(
+                "{name} does not answer: its PostgreSQL may run until it does"
+            ));
+        }
+    }
     let names = v1::Names { names: args.names };
     order_and_print(session, Wanted::Stop(names), args.dry).await
 }

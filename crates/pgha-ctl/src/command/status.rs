@@ -293,7 +293,7 @@ fn full_disks(member: &Member) -> impl Iterator<Item = String> {
     full.map(|disk| {
         let (name, holds) = (&member.name, disk.holds.join(" and "));
         let (free, total) = (human_bytes(disk.free_bytes), human_bytes(disk.total_bytes));
-        format!("{name}: only {free} of {total} are free on the disk with {holds}")
+        format!("{name}: only {free} of {total} are free on the disk with {holds}; docs/troubleshooting.md says what may be deleted")
     })
 }
 

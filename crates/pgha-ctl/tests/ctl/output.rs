@@ -68,8 +68,8 @@ async fn what_a_member_says_of_itself_is_shown_as_it_is() {
     let disk = &json["members"][0]["disks"][0];
     assert_eq!(disk["free_bytes"], 2_147_483_648_u64);
     let text = out(fake, &["status"]).await;
-    let full = "n1: only 2.0 GiB of 50.0 GiB are free on the disk with data and WAL\n";
-    assert!(text.ends_with(full), "{text}");
+    let full = "n1: only 2.0 GiB of 50.0 GiB are free on the disk with data and WAL; docs/troubleshooting.md";
+    assert!(text.contains(full), "{text}");
 }
 
 #[tokio::test]
