@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Follows docs/install-debian.md on three hosts, which are containers with systemd: installs the package, sets the members up,
-# upgrades and removes it. Needs docker, root and cargo-deb. KEEP=1 leaves the containers.
+# Follows docs/install-debian.md on hosts that are containers with systemd, with the commands as they stand on the page: all but
+# those of the watchdog device. Needs docker, root and cargo-deb. KEEP=1 leaves the containers.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -20,7 +20,8 @@ fail() {
 
 clean_up() {
     if [ -z "${KEEP:-}" ]; then
-        docker rm --force "${hosts[@]/#/$name-}" >/dev/null 2>&1 || true
+        docker rm --force "${hosts[@]/#/$name-}" "$name-db4" >/dev/null 2>&1 || true
+        docker volume rm "$name" >/dev/null 2>&1 || true
         docker network rm "$name" >/dev/null 2>&1 || true
     fi
     rm -rf "$scratch"
@@ -30,8 +31,26 @@ trap clean_up EXIT
 # Runs a command on a host as root.
 on() { docker exec --interactive "$name-$1" bash -c "$2"; }
 
-# The command of the page that begins so, for the addresses of this test.
-page() { grep -m1 "^$1" docs/install-debian.md | sed "s/ *#.*//; s/10\.0\.0\./$subnet./g"; }
+# Runs commands on a host as somebody at a terminal does, who answers each question with `y`.
+typed() {
+    [ -n "$2" ] || fail "the page has other commands"
+    on "$1" 'cat >/root/typed' <<<"$2"
+    on "$1" 'while sleep 1; do echo y; done | DEBIAN_FRONTEND=noninteractive SYSTEMD_PAGER= script -qec "bash -e /root/typed" /dev/null' \
+        >"$scratch/$1.log" 2>&1 </dev/null || fail "$1: $2: $(tail -20 "$scratch/$1.log")"
+}
+
+# The page, for the addresses of this test.
+text() { sed "s/10\.0\.0\./$subnet./g" docs/install-debian.md; }
+# The command of a block that begins so.
+page() { text | grep "^$1" | sed -n '1{s/ *#.*//;p}'; }
+# The command in a sentence or a table that begins so.
+quoted() { text | grep -o "\`$1[^\`]*\`" | sed -n '1s/`//gp'; }
+# The first block of commands under a heading, or the one with this number.
+block() {
+    text | awk -v heading="## $1" -v wanted="${2:-1}" '/^## / { here = index($0, heading) == 1 }
+        /^```/ { inside = here && $0 == "```sh" && ++number == wanted; next }
+        inside'
+}
 
 base_image() {
     docker image inspect "$base" >/dev/null 2>&1 && return
@@ -60,7 +79,7 @@ packages() {
 start_host() {
     docker run --detach --pull never --name "$name-$1" --hostname "$1" --network "$name" --ip "$subnet.${1#db}" \
         --cap-add SYS_ADMIN --tmpfs /run --tmpfs /run/lock --volume /sys/fs/cgroup:/sys/fs/cgroup:rw --cgroupns host \
-        "$image" >/dev/null
+        --volume "$name:/srv" "$image" >/dev/null
     # The first seconds of systemd are no time for apt. A container is always `degraded`.
     on "$1" 'until test -S /run/systemd/private; do sleep 0.1; done; systemctl is-system-running --wait' >/dev/null || true
 }
@@ -69,6 +88,15 @@ install() {
     docker cp "$scratch/pgha_$2.deb" "$name-$1:/tmp/pgha_$2.deb" >/dev/null
     on "$1" "cd /tmp && export DEBIAN_FRONTEND=noninteractive && $(page 'apt install' | sed "s/^apt install/apt-get install -y -q/; s/_\*/_$2/")" \
         >"$scratch/$1.log" 2>&1 || fail "$1: $(tail -5 "$scratch/$1.log")"
+}
+
+fails() { ! "$@"; }
+soon() {
+    local end=$((SECONDS + 60))
+    until "$@"; do
+        [ "$SECONDS" -lt "$end" ] || fail "in vain: $*"
+        sleep 1
+    done
 }
 
 # Runs a function for each host at the same time.
@@ -97,6 +125,9 @@ runs_new() {
     fail "$1 runs the old program after $tries s"
 }
 
+# The replicas, and then the primary.
+in_turn() { on db1 'pgha-ctl status' | awk '$2 == "replica" { print $1 } $2 == "primary" { last = $1 } END { print last }'; }
+
 upgrade() {
     local host=$1 pid
     pid=$(main_pid "$host")
@@ -120,15 +151,54 @@ on db1 'systemctl is-active --quiet pgha' && fail "the service runs before setup
 on db1 'systemctl is-active --quiet postgresql@15-main' || fail "Debian's cluster main is not there: this test needs it"
 
 say "setting the members up"
-on db1 "$(page 'pgha setup') --yes" | tee "$scratch/shown"
+# A busy machine keeps a member waiting for longer than the lease lasts by default.
+on db1 "$(page 'pgha setup') --yes --initial lease_ms=6000" | tee "$scratch/shown"
 for host in db2 db3; do
-    on "$host" "$(grep "^pgha setup .*--name $host " "$scratch/shown")" >/dev/null
+    on db1 "$(quoted 'cat /var/lib/pgha/secret')" | on "$host" "$(grep "^pgha setup .*--name $host " "$scratch/shown")" >/dev/null
 done
 on db1 'pgha-ctl wait && pgha-ctl status'
 first=$(primary)
 password=$(on "$first" 'cat /var/lib/pgha/superuser.password')
 sql db2 'create table t(i int); insert into t values (1)'
-on db1 'systemctl reload pgha && systemctl show --property StatusText --value pgha'
+typed db1 "$(quoted 'pgha-ctl settings set sync.mode')"
+
+say "encrypting"
+openssl req -x509 -newkey rsa:2048 -nodes -days 90 -subj /CN=db -addext subjectAltName=DNS:db1,DNS:db2,DNS:db3 \
+    -keyout "$scratch/db.key" -out "$scratch/db.crt" 2>/dev/null
+certificate() {
+    on "$1" 'cat >/etc/ssl/db.crt' <"$scratch/db.crt"
+    on "$1" 'cat >/etc/ssl/private/db.key' <"$scratch/db.key"
+    typed "$1" "$(block Encrypt | grep '# on each host')"
+}
+everywhere certificate
+typed db1 "$(block Encrypt | grep -v '# on each host')"
+connects() { on db1 "PGPASSWORD=$password psql 'host=$1 user=postgres sslrootcert=/etc/ssl/db.crt sslmode=$2' -c SELECT" >/dev/null 2>&1; }
+soon connects db2 verify-full
+soon fails connects db2 disable
+typed db1 "$(quoted 'pgha-ctl reload')"
+
+say "backups and notifications"
+backups() {
+    typed "$1" "$(block 'Back up')"
+    on "$1" 'install -o postgres -m 600 /dev/stdin /etc/pgha/notify.yml' <<<'- script: /bin/true'
+}
+everywhere backups
+for host in $(in_turn); do typed "$host" "$(block 'Change the configuration')"; done
+typed db1 "$(block 'Back up' 2)"
+soon on db1 'pgha-ctl backup list | grep " full "'
+
+say "trying it"
+first=$(primary)
+typed db1 "$(block 'Try it')"
+cat "$scratch/db1.log"
+[ "$(primary)" != "$first" ] || fail "$first is still the primary"
+
+say "the commands of the service"
+first=$(primary)
+for order in status reload restart; do typed "$first" "$(quoted "systemctl $order pgha")"; done
+on db1 'pgha-ctl wait' >/dev/null
+[ "$(primary)" != "$first" ] || fail "$first did not hand over"
+first=$(primary)
 
 replicas=()
 for host in "${hosts[@]}"; do [ "$host" = "$first" ] || replicas+=("$host"); done
@@ -166,6 +236,22 @@ sql "$(primary)" 'insert into t values (2)'
 install "$host" 2
 on db1 'pgha-ctl wait' >/dev/null
 [ "$(sql "$host" 'select count(*) from t')" = 2 ]
-on "$host" 'apt-get purge -y -q pgha' >/dev/null 2>&1
-on "$host" 'test -s /var/lib/pgha/postgres/PG_VERSION && test ! -e /etc/pgha' || fail "a purge leaves the data and nothing else"
+
+say "one more member"
+start_host db4
+install db4 2
+typed db1 "$(quoted 'pgha-ctl member add')"
+on db1 'cat /var/lib/pgha/secret' | on db4 'umask 077; cat >/root/secret'
+on db4 "$(quoted 'pgha setup --join' | sed 's|FILE|/root/secret|') --yes" >/dev/null
+on db1 'pgha-ctl wait && pgha-ctl status'
+[ "$(sql db4 'select count(*) from t')" = 2 ]
+
+say "removing db3 for ever"
+typed db1 "$(block Remove | grep '# on another member')"
+typed db3 "$(block Remove | grep '# on db3')"
+typed db3 "$(quoted 'apt purge')"
+on db3 'test -s /var/lib/pgha/postgres/PG_VERSION && test ! -e /etc/pgha/pgha.yml' || fail "a purge leaves the data, and no configuration"
+typed db3 "$(quoted 'echo auto') && $(quoted 'systemctl start postgresql')"
+on db3 'su postgres -c "psql -c SELECT"' >/dev/null 2>&1 || fail "Debian's own cluster does not answer"
+on db1 'pgha-ctl wait && pgha-ctl status'
 say "passed"
