@@ -117,7 +117,9 @@ END
         -bind "10.0.0.${1#n}" -client 127.0.0.1 -dns-port 53 -hcl 'disable_update_check = true' >"$own/consul.log" 2>&1 </dev/null &
     echo $! >"$own/consul.pid"
     disown
-    setsid nsenter --net="/run/netns/$net-$1" "$cache/nomad/bin/nomad" agent -config "$own/nomad.hcl" >"$own/nomad.log" 2>&1 </dev/null &
+    # The engine has to see what Nomad mounts for the secrets of a task.
+    setsid nsenter --target "$(cat "$own/docker.pid")" --net --mount \
+        "$cache/nomad/bin/nomad" agent -config "$own/nomad.hcl" >"$own/nomad.log" 2>&1 </dev/null &
     echo $! >"$own/nomad.pid"
     disown
 }
@@ -146,6 +148,7 @@ section "a new cluster"
 run deploy/nomad/postgres.nomad.hcl
 sql postgres 5432 "CREATE TABLE kept AS SELECT 1 AS id"
 expect "postgres-read leads to a replica" "$(sql postgres-read 7432 'SELECT pg_is_in_recovery()')" t
+nomad alloc exec -job postgres pgha-ctl status </dev/null >/dev/null || fail "nomad alloc exec"
 
 section "an update, one member after the other"
 sed 's/# args .*/args = ["-c", "work_mem=8MB"]/' deploy/nomad/postgres.nomad.hcl >"$scratch/update.hcl"
