@@ -137,11 +137,10 @@ async fn maintenance_under_load() -> anyhow::Result<()> {
     assert_eq!(cluster.primary().await?, primary);
     ctl.done(&["resume"]).await?;
     ctl.done(&["stop", "--all", "--yes"]).await?;
-    wait::until_true("no PostgreSQL", WITHIN, || {
-        let mut members = cluster.members.iter();
-        members.all(|member| member.postgres_processes().is_empty())
-    })
-    .await?;
+    for member in &cluster.members {
+        let runs = !member.postgres_processes().is_empty();
+        anyhow::ensure!(!runs, "PostgreSQL of {} still runs", member.name);
+    }
     ctl.done(&["start", "--all"]).await?;
     cluster.wait_healthy(WITHIN).await?;
     let off = "automatic changes of primary are off";

@@ -17,7 +17,7 @@ use crate::output::Output;
 use foreign::Typed;
 use operate::{
     BackupCommand, DemoteArgs, MemberCommand, NameArgs, NamesArgs, PauseArgs, PlanArgs,
-    PromoteArgs, ReinitArgs, RestartArgs, RestoreArgs, WorkCommand,
+    PromoteArgs, ReinitArgs, RestartArgs, RestoreArgs, StopArgs, WorkCommand,
 };
 
 pub(crate) use look::{
@@ -124,7 +124,7 @@ pub(crate) enum Command {
     Undrain(NameArgs),
     /// Stop PostgreSQL of members until `start`.
     #[command(alias = "fence")]
-    Stop(NamesArgs),
+    Stop(StopArgs),
     /// Start PostgreSQL that was stopped.
     #[command(alias = "unfence")]
     Start(NamesArgs),

@@ -156,6 +156,16 @@ pub(crate) struct NamesArgs {
     pub(crate) dry: DryRun,
 }
 
+/// Which members to stop.
+#[derive(Debug, Args)]
+pub(crate) struct StopArgs {
+    #[command(flatten)]
+    pub(crate) members: NamesArgs,
+    /// Leave as soon as a member has taken the order.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+}
+
 /// When a switchover is to begin.
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use pgha_core::report::MemberState;
 use pgha_proto::json::outcome::Change;
+use pgha_proto::json::status::{Member, Status};
 use pgha_proto::v1;
 use pgha_proto::v1::maintain_request::What;
 use pgha_proto::v1::order_request::Change as Wanted;
 use serde::Serialize;
 
-use super::change;
 use super::change::{Handover, TO_THE_END, done, possible, print};
+use super::{change, wait};
 use crate::cli::operate::{
-    NameArgs, NamesArgs, OneOrAll, PauseArgs, PlanArgs, ReinitArgs, WorkCommand,
+    NameArgs, OneOrAll, PauseArgs, PlanArgs, ReinitArgs, StopArgs, WorkCommand,
 };
 use crate::cli::{DryRun, WaitArgs};
 use crate::confirm::Permission;
@@ -23,6 +23,8 @@ use crate::session::{Contact, Session};
 
 /// How long a replica may take to be copied or restarted, unless the operator says otherwise.
 pub(super) const ONE_MEMBER: Duration = Duration::from_secs(600);
+/// The primary stops, then its replicas, and a stop that takes long becomes a harder one.
+const STOPS_WITHIN: Duration = Duration::from_secs(30);
 
 /// Orders one change, and returns what is so then. A dry run returns what would be so.
 pub(crate) async fn order(session: &Session, change: Wanted, dry: DryRun) -> Result<String> {
@@ -53,7 +55,8 @@ pub(crate) async fn pause(session: &Session, args: &PauseArgs) -> Result {
     order_and_print(session, Wanted::Pause(v1::Pause { until }), args.dry).await
 }
 
-pub(crate) async fn stop(session: &Session, args: NamesArgs) -> Result {
+pub(crate) async fn stop(session: &Session, args: StopArgs) -> Result {
+    let (no_wait, args) = (args.no_wait, args.members);
     let permission = Permission::from_flag(args.yes || args.dry.dry_run)?;
     let what = match args.all {
         true => "every member".to_owned(),
@@ -62,17 +65,41 @@ pub(crate) async fn stop(session: &Session, args: NamesArgs) -> Result {
     permission.obtain(&format!(
         "Stop PostgreSQL of {what}, until `pgha-ctl start`?"
     ))?;
-    for member in session.contact().await?.status.members {
-        let is_meant = args.all || args.names.contains(&member.name);
-        if is_meant && member.state == MemberState::Unreachable.to_string() {
-            let name = member.name;
+    let names = args.names.clone();
+    let text = order(session, Wanted::Stop(v1::Names { names }), args.dry).await?;
+    if args.dry.dry_run {
+        return possible(session, &text);
+    }
+    if no_wait {
+        return print(session, change::submitted_only());
+    }
+    // People go on to move or delete the data.
+    let is_meant = |it: &&Member| it.kind == "data" && (args.all || args.names.contains(&it.name));
+    let missing = |status: &Status| {
+        let runs = status
+            .members
+            .iter()
+            .filter(is_meant)
+            .find(|it| may_run(it))?;
+        Some(format!(
+            "PostgreSQL of {} is still {}",
+            runs.name, runs.state
+        ))
+    };
+    let status = wait::until(session, session.timeout.max(STOPS_WITHIN), missing).await?;
+    for Member { name, state, .. } in status.members.iter().filter(is_meant) {
+        if state == "unreachable" {
             note(&format!(
                 "{name} does not answer: its PostgreSQL may run until it does"
             ));
         }
     }
-    let names = v1::Names { names: args.names };
-    order_and_print(session, Wanted::Stop(names), args.dry).await
+    done(session, text)
+}
+
+/// Whether a member that answers has still to stop its PostgreSQL. None runs beside a copy or a rewind.
+fn may_run(member: &Member) -> bool {
+    !["stopped", "unreachable", "cloning", "rewinding"].contains(&member.state.as_str())
 }
 
 /// Keeps readers and elections away from the member.
