@@ -45,6 +45,8 @@ fn look(context: &Arc<Context>, joined: &Joined, backups: &Arc<Backups>) -> bool
     if std::mem::replace(&mut backups.known().leads, leads) != leads {
         // What it knew as a replica may be ten minutes old, and would show a backup as due that was made since.
         backups.known().stanza = None;
+        // Another primary may have made the backup that failed here.
+        backups.known().failed = None;
         backups.changed.notify_one();
     }
     if leads {
@@ -94,7 +96,12 @@ fn begin_due(context: &Arc<Context>, backups: &Arc<Backups>, reports: &[&MemberR
         let backup = report.backup.as_ref();
         backup.is_some_and(|backup| backup.runs.is_some())
     };
-    if is_busy || reports.iter().any(works) {
+    // A backup would fail before PostgreSQL archives, and the next try would come ten minutes later.
+    let awaits_restart = |report: &&MemberReport| {
+        let mut pending = report.restart_pending.iter();
+        report.name == context.config.name && pending.any(|name| name == "archive_mode")
+    };
+    if is_busy || reports.iter().any(|it| works(it) || awaits_restart(it)) {
         return;
     }
     if let Some(kind) = due(backups, &kept).filter(|_| !failed) {
