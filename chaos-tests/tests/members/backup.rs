@@ -126,6 +126,11 @@ async fn data_comes_back_when_no_member_is_left() -> anyhow::Result<()> {
     let rows = session.rows("SELECT t FROM kept ORDER BY t").await?;
     let rows: Vec<String> = rows.iter().map(|row| row.get(0)).collect();
     assert_eq!(rows, ["after the failover", "before the failover"]);
+    // The replay ran with others.
+    for (name, usual) in [("autovacuum", "on"), ("max_worker_processes", "8")] {
+        let value: String = session.value(&format!("SHOW {name}")).await?;
+        assert_eq!(value, usual, "{name}");
+    }
     new.finish();
     drop(receiver);
     cluster.finish();

@@ -11,6 +11,7 @@ use clap::Args;
 use pgha_backup::{Pgbackrest, Target, find_program};
 use pgha_core::TimelineId;
 use pgha_node::postgres::find_programs;
+use pgha_postgres::existing::forget_cluster;
 use pgha_process::config::{Config, ConfigArgs, Surroundings, refuse_root};
 
 use super::line::Start;
@@ -129,17 +130,4 @@ fn is_empty(directory: &Path) -> io::Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
         Err(error) => Err(error),
     }
-}
-
-/// The marks say that the data belongs to a cluster, which is no more. The settings in `pgha.conf` go on.
-fn forget_cluster(data_dir: &Path) -> io::Result<()> {
-    for file in fs::read_dir(data_dir)? {
-        let file = file?;
-        let name = file.file_name();
-        let name = name.to_string_lossy();
-        if name.starts_with("pgha.") && name != "pgha.conf" {
-            fs::remove_file(file.path())?;
-        }
-    }
-    Ok(())
 }

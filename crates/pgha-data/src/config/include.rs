@@ -83,7 +83,7 @@ fn set_aside(path: &Path, why: &io::Error) -> Result<Vec<u8>, FileError> {
     Ok(format!("{MARK}{why}: include '{name}'\n").into_bytes())
 }
 
-fn is_include(line: &[u8]) -> bool {
+pub(crate) fn is_include(line: &[u8]) -> bool {
     line.trim_ascii() == LINE.as_bytes()
 }
 

@@ -13,7 +13,7 @@ mod conninfo;
 pub mod hba;
 pub mod hba_line;
 mod hba_lint;
-mod include;
+pub(crate) mod include;
 mod managed;
 mod parameters;
 mod port_rules;

@@ -18,7 +18,7 @@ const TOLD: [(&str, &str); 7] = [
 /// `ALTER SYSTEM` writes to this file, which stays as it is.
 const AUTO_CONF: &str = "postgresql.auto.conf";
 /// What a slot may hold back unless a setting says otherwise.
-const SLOT_LIMIT: &str = "max_slot_wal_keep_size";
+pub(super) const SLOT_LIMIT: &str = "max_slot_wal_keep_size";
 const SLOT_LIMIT_BYTES: u64 = 16 << 30;
 
 /// A setting that changes.

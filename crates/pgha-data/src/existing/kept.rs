@@ -16,7 +16,7 @@ use crate::files::{At, FileError, read_if_present, sibling, write_atomically};
 const HBA: (&str, &str) = ("hba_file", "pg_hba.conf");
 const IDENT: (&str, &str) = ("ident_file", "pg_ident.conf");
 /// How all files begin that pgha writes for PostgreSQL.
-const BY_PGHA: &str = "# Written by pgha";
+pub(super) const BY_PGHA: &str = "# Written by pgha";
 /// The lines that `initdb` writes, each without its method.
 const OF_INITDB: [&str; 6] = [
     "local all all",
@@ -27,11 +27,11 @@ const OF_INITDB: [&str; 6] = [
     "host replication all ::1/128",
 ];
 /// Lines for `pg_hba.conf`, after those of `postgres.hba`.
-const HBA_FILE: &str = "pgha.hba";
+pub(super) const HBA_FILE: &str = "pgha.hba";
 /// Releases before this one wrote the rules for clients whose addresses they did not know.
 const AS_THEY_WERE: &str = "# The lines are those that the server had.";
 /// Lines for `pg_ident.conf`.
-const IDENT_FILE: &str = "pgha.ident";
+pub(super) const IDENT_FILE: &str = "pgha.ident";
 
 /// What a server keeps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 mod access;
 mod keep;
 mod kept;
+mod restored;
 mod stored;
 
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ pub use crate::config::server_rules::{Rules, by_password, rules_behind_ports, ru
 pub use access::{access_lines, read_access, with_names};
 pub use keep::{Changed, KeptSettings, standbys_waited_for};
 pub use kept::{Kept, KeptAccess, kept_access};
+pub use restored::forget_cluster;
 pub use stored::{StoredSlot, stored_slots, stored_superusers};
 
 /// Where Debian keeps the configuration of its clusters: `15/main/postgresql.conf`.

@@ -1,0 +1,92 @@
+//! Data from a backup becomes that of a plain server, which a new cluster takes over as it does any other.
+
+use std::fs;
+use std::path::Path;
+
+use super::keep::SLOT_LIMIT;
+use super::kept::{BY_PGHA, HBA_FILE, IDENT_FILE};
+use super::{Given, read_conf};
+use crate::config::include::is_include;
+use crate::config::{INCLUDE_FILE, Place, WRITTEN_BY, place_of, quote_setting};
+use crate::files::{At, FileError, write_atomically};
+
+/// The archive is that of the former cluster, and the certificate was on its hosts.
+const SWITCHED_OFF: &str = "archive_mode = off\narchive_command = ''\nssl = off\n";
+
+/// Moves the parameters that the former cluster gave into `postgresql.conf`, and removes its marks. Rules for logins stay.
+pub fn forget_cluster(data_dir: &Path) -> Result<(), FileError> {
+    let conf = data_dir.join("postgresql.conf");
+    let own = fs::read(&conf).at("read", &conf)?;
+    let mut text = Vec::new();
+    for line in own.split_inclusive(|byte| *byte == b'\n') {
+        if line.starts_with(WRITTEN_BY.as_bytes()) {
+            // With that line the file from before pgha would count, and none of the changes since.
+            text.extend(format!("{BY_PGHA} when it restored this data\n").bytes());
+        } else if !is_include(line) {
+            text.extend(line);
+        }
+    }
+    text.push(b'\n');
+    let managed = data_dir.join(INCLUDE_FILE);
+    let given = managed.exists().then(|| read_conf(&managed)).transpose()?;
+    for Given { name, value, .. } in given.into_iter().flatten().filter(goes_on) {
+        let value = quote_setting(&value).at("write", &conf)?;
+        text.extend(format!("{name} = {value}\n").bytes());
+    }
+    text.extend(SWITCHED_OFF.bytes());
+    write_atomically(&conf, &text)?;
+    for file in fs::read_dir(data_dir).at("read", data_dir)?.flatten() {
+        let name = file.file_name().to_string_lossy().into_owned();
+        let is_mark = name.starts_with("pgha.") && ![HBA_FILE, IDENT_FILE].contains(&&*name);
+        // The last command line is that of the replay, without autovacuum and with little memory.
+        if is_mark || name == "postmaster.opts" {
+            fs::remove_file(file.path()).at("remove", &file.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether users chose this line of `pgha.conf`, and it means the same on another host.
+fn goes_on(given: &Given) -> bool {
+    let name = given.name.as_str();
+    let is_of_host = name.starts_with("archive_") || name.starts_with("ssl");
+    match place_of(name) {
+        Place::Free => !is_of_host,
+        // pgha writes the limit of slots from a setting of its own.
+        Place::Tuned(usual) => given.value != usual && name != SLOT_LIMIT,
+        Place::Owned => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::existing::Kept;
+
+    #[test]
+    fn settings_and_rules_of_the_cluster_go_on_and_those_of_the_replay_do_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
+        write("postgresql.conf", "work_mem = 8MB\n");
+        write("pg_hba.conf", "host app app 10.0.0.5/32 md5\n");
+        let adopted = Kept::of(dir.path()).unwrap();
+        adopted.write(dir.path(), true).unwrap();
+        let conf = format!("{WRITTEN_BY}\nwork_mem = 9MB\ninclude 'pgha.conf'\n");
+        write("postgresql.conf", &conf);
+        let managed = "max_slot_wal_keep_size = '16384MB'\nshared_buffers = '2GB'\nwal_level = 'logical'\n\
+                       archive_command = 'pgha archive-wal'\nprimary_slot_name = 'pgha_t1_n1'\n";
+        write(INCLUDE_FILE, managed);
+        let replay = r#"postgres "-c" "autovacuum=off" "-c" "shared_buffers=32MB""#;
+        write("postmaster.opts", replay);
+
+        forget_cluster(dir.path()).unwrap();
+        let kept = Kept::of(dir.path()).unwrap();
+        let own = "# \narchive_command = ''\narchive_mode = 'off'\nshared_buffers = '2GB'\nssl = 'off'\nwork_mem = '9MB'\n";
+        assert_eq!(kept.settings.conf("").unwrap(), own);
+        assert_eq!(Vec::from_iter(kept.settings.cluster.keys()), ["wal_level"]);
+        assert_eq!(kept.access, adopted.access);
+        kept.write(dir.path(), true).unwrap();
+        let plain = fs::read_to_string(dir.path().join("postgresql.conf.before-pgha")).unwrap();
+        assert!(!plain.contains(INCLUDE_FILE), "{plain}");
+    }
+}
