@@ -8,6 +8,7 @@
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::{fs, io};
 
@@ -60,6 +61,8 @@ impl FlushPositionsFile {
 /// Passes each position on to a thread of its own, which writes the newest.
 pub(super) struct Keeper {
     found: Option<Reported>,
+    /// The newest that the thread has got. An idle primary repeats it with each renewal, which is no reason to wake the thread.
+    passed_on: Mutex<Option<Reported>>,
     /// `None` once the store closes.
     reports: Option<Sender<Reported>>,
     thread: Option<JoinHandle<()>>,
@@ -82,6 +85,7 @@ impl Keeper {
         let thread = thread::Builder::new().name("raft-told".to_owned());
         Ok(Self {
             found,
+            passed_on: Mutex::new(found),
             reports: Some(reports),
             thread: Some(thread.spawn(write)?),
         })
@@ -90,13 +94,8 @@ impl Keeper {
 
 /// Runs until the keeper is closed and everything is written.
 fn write_newest(mut file: FlushPositionsFile, inbox: &Receiver<Reported>) -> io::Result<()> {
-    let mut written = file.found;
     while let Ok(first) = inbox.recv() {
-        let newest = inbox.try_iter().fold(first, Reported::max);
-        if written < Some(newest) {
-            file.write(newest)?;
-            written = Some(newest);
-        }
+        file.write(inbox.try_iter().fold(first, Reported::max))?;
     }
     Ok(())
 }
@@ -120,7 +119,17 @@ impl Store {
     /// Stores the flushed WAL position that the holder of `epoch` reported. Does not wait for the disk.
     /// A position older than the newest one changes nothing.
     pub fn keep_told(&self, epoch: Epoch, lsn: Lsn) {
-        if let Some(reports) = &self.inner.reported.reports {
+        let keeper = &self.inner.reported;
+        let mut passed_on = keeper
+            .passed_on
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let Some(reports) = keeper
+            .reports
+            .as_ref()
+            .filter(|_| *passed_on < Some((epoch, lsn)))
+        {
+            *passed_on = Some((epoch, lsn));
             // The thread has ended only where a write failed.
             let _ = reports.send((epoch, lsn));
         }
