@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use pgha_core::Epoch;
 use pgha_core::report::Trouble;
-use pgha_node::context::Context;
+use pgha_node::context::{Context, Published};
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
 use pgha_postgres::Session;
 
@@ -48,13 +48,23 @@ async fn run(context: Arc<Context>, server: Arc<LocalPostgres>) {
             }
             tokio::time::sleep(AGAIN).await;
         }
+        match context.joined() {
+            Some(joined) if wrong.is_empty() => {
+                let mut published = joined.published.clone();
+                let _ = published.wait_for(|now| gate(now) != looked).await;
+            }
+            Some(_) | None => {}
+        }
         tokio::time::sleep(LOOK).await;
     }
 }
 
 /// The epoch for which this member serves writes.
 fn serves(context: &Context) -> Option<Epoch> {
-    let published = context.joined()?.published.borrow().clone();
+    gate(&context.joined()?.published.borrow())
+}
+
+fn gate(published: &Published) -> Option<Epoch> {
     published.report.as_ref()?.gate_open
 }
 
