@@ -13,6 +13,7 @@ use std::time::Duration;
 use pgha_core::decide::Action;
 use pgha_core::{Command, MemberName};
 use pgha_guard::clock;
+use pgha_raft::ProposeError;
 
 use super::{Agent, Event};
 use crate::context::PROPOSE_MAX;
@@ -22,6 +23,8 @@ pub(super) use job::RunningJob;
 pub(super) use replication::Order;
 
 const TRANSFER_MAX: Duration = Duration::from_secs(2);
+/// Raft refuses at once then, and a leader that is short of processor time would spend the rest on asking again.
+const NO_QUORUM_PAUSE: Duration = Duration::from_millis(100);
 
 impl Agent {
     pub(super) fn execute(&mut self, action: &Action) {
@@ -76,7 +79,12 @@ impl Agent {
             match raft.propose(command, PROPOSE_MAX).await {
                 Ok(Ok(())) => {}
                 Ok(Err(refusal)) => tracing::info!(%refusal, "a proposal was refused"),
-                Err(error) => tracing::warn!(%error, "a proposal has no outcome"),
+                Err(error) => {
+                    tracing::warn!(%error, "a proposal has no outcome");
+                    if matches!(error, ProposeError::NoQuorum { .. }) {
+                        tokio::time::sleep(NO_QUORUM_PAUSE).await;
+                    }
+                }
             }
             Event::Proposed
         });
