@@ -6,6 +6,8 @@ set -euo pipefail
 
 cd "$(dirname "$(readlink -f "$0")")/.."
 cargo=${CARGO:-cargo}
+# Tests wait by trying again, and each try that fails would walk the stack. A panic still prints it.
+export RUST_LIB_BACKTRACE=0
 # All packages each time, and a choice among their tests: another selection of packages would unify the features
 # of their dependencies differently, and build everything again.
 selection=(--workspace --locked)

@@ -8,6 +8,7 @@ use pgha_chaos::sql::Target;
 use pgha_chaos::trial::{Fault, Impact};
 use pgha_chaos::trial::{ports_for, survive};
 use pgha_chaos::{Cluster, ClusterOptions, netns};
+use tokio::sync::Mutex;
 
 /// Longer than the failover takes, so that clients are told what became of them before the end.
 const LASTING: Duration = Duration::from_secs(6);
@@ -108,6 +109,9 @@ async fn ports(cluster: &Cluster, fault: Fault) -> anyhow::Result<Vec<Target>> {
 
 /// All faults in turn on one cluster, each with fifty clients of its own.
 async fn on_a_new_cluster(options: ClusterOptions, faults: &[Fault]) -> anyhow::Result<()> {
+    // Twice fifty clients keep members from two processors for longer than Raft waits for an answer.
+    static ALONE: Mutex<()> = Mutex::const_new(());
+    let _alone = ALONE.lock().await;
     let mut cluster = Cluster::start_with(options.with_tls()).await?;
     for (round, fault) in (1..).zip(faults) {
         let targets = ports(&cluster, *fault).await?;

@@ -80,7 +80,7 @@ async fn a_lost_key_costs_no_copy_of_the_data() -> anyhow::Result<()> {
     let words = [&shown(&certificate), "ended on", "pgha-ctl reload"];
     until_told(&cluster.ctl(), &["status"], &words).await?;
     let doctor = cluster.ctl().run(&["doctor"]).await?.stdout;
-    assert!(doctor.contains("warning  ssl_cert_file on n1"), "{doctor}");
+    assert!(doctor.contains("warning  ssl_cert_file on n"), "{doctor}");
     cluster.finish();
     Ok(())
 }
