@@ -8,6 +8,8 @@ use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 
 const CONNECT_MAX: Duration = Duration::from_millis(500);
+/// For an order of an operator, which is not repeated: a handshake with a busy host takes its time.
+const ORDER_MAX: Duration = Duration::from_secs(3);
 
 /// The address by which a process of this host reaches a port.
 pub fn reachable(port: SocketAddr) -> SocketAddr {
@@ -39,7 +41,7 @@ pub async fn connect(address: &str) -> Option<Channel> {
 /// A channel to `address` that is connected by `dialer`, or why there is none.
 pub async fn open(dialer: &pgha_tls::Dialer, address: &str) -> Result<Channel, String> {
     let endpoint = endpoint(address).ok_or("it is no address")?;
-    let opened = dialer.open(&endpoint).await;
+    let opened = dialer.open(&endpoint.connect_timeout(ORDER_MAX)).await;
     opened.map_err(|error| {
         let mut cause: &dyn Error = &error;
         while let Some(source) = cause.source() {
