@@ -40,17 +40,16 @@ said=$(mktemp -d)
 running=()
 # With their whole process groups: cargo leaves the test program running.
 trap 'cat "$said"/*; for group in "${running[@]}"; do kill -- "-$group"; done 2>/dev/null; rm -rf "$said"' EXIT
-echo "beside the others: the simulator, the model check and PostgreSQL 17, which are shown at the end" >&2
+echo "beside the others: the simulator and the model check, which are shown at the end" >&2
 set -m
 chrt --idle 0 "$cargo" test "${selection[@]}" --no-fail-fast "${computing[@]}" </dev/null >"$said/computing" 2>&1 &
-running+=($!)
-on_newer_postgresql </dev/null >"$said/newer" 2>&1 &
 running+=($!)
 set +m
 
 failed=0
-# Tests with real members mostly wait: three on two cores leave these half idle.
-RUST_TEST_THREADS=$(($(nproc) * 3 / 2)) "$cargo" test "${selection[@]}" --no-fail-fast "${others[@]}" || failed=$?
+# One cluster for each processor: with more, members wait for a processor until their leases lapse.
+RUST_TEST_THREADS=$(nproc) "$cargo" test "${selection[@]}" --no-fail-fast "${others[@]}" || failed=$?
+on_newer_postgresql || failed=$?
 for group in "${running[@]}"; do
     wait "$group" || failed=$?
 done

@@ -15,7 +15,8 @@ const PROGRAM: &str = "/usr/bin/pgbackrest";
 /// A cluster with a secret and a first backup, whose members share a repository: `keeper` is empty, or `NAME:` of the
 /// member that has it.
 async fn backed_up(keeper: &str) -> anyhow::Result<Cluster> {
-    let mut cluster = Cluster::prepare(ClusterOptions::new(3))?;
+    // Backups and restores keep the processors busy, and must not cause a failover.
+    let mut cluster = Cluster::prepare(ClusterOptions::new(3).initial("lease_ms", 4_000))?;
     let secret = new_secret(cluster.scratch.path(), "secret", &cluster.account)?;
     let repository = cluster.scratch.path().join("repository");
     cluster.account.directory(&repository, 0o700)?;
