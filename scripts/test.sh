@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs every test. The simulator and the model check only compute, the tests with real members mostly wait:
-# they run side by side, and the first get what the others leave of the processors, so that nobody's deadline
-# is missed for them. What they say comes last.
+# they run side by side, and the first get what the others leave of the processors, so that no member misses
+# a deadline for them. What they say comes last.
 set -euo pipefail
 
 cd "$(dirname "$(readlink -f "$0")")/.."
@@ -36,22 +36,43 @@ on_newer_postgresql() {
     fi
 }
 
-said=$(mktemp -d)
-running=()
-# With their whole process groups: cargo leaves the test program running.
-trap 'cat "$said"/*; for group in "${running[@]}"; do kill -- "-$group"; done 2>/dev/null; rm -rf "$said"' EXIT
+# The clusters lie in memory where this host has 8 GiB to spare and lets us mount it: that saves a third of the time. No
+# test here cuts a real disk's power, and `make proof` and `make chaos` run on the disk.
+memory=/tmp/pgha-mem
+in_memory() {
+    [ "$(id -u)" -eq 0 ] && [ "$(awk '/^MemAvailable:/ { print $2 }' /proc/meminfo)" -gt $((8 << 20)) ] || return
+    mountpoint -q "$memory" || mount --mkdir -t tmpfs -o size=8g,huge=within_size pgha-tests "$memory" 2>/dev/null
+}
+
+end() {
+    cat "$said"
+    rm "$said"
+    # With its whole process group: cargo leaves the test program running.
+    [ -z "$beside" ] || kill -- "-$beside" 2>/dev/null || true
+    [ "${PGHA_TEST_DIR:-}" = "$memory" ] || return 0
+    if compgen -G "$memory/*/kept" >/dev/null; then
+        echo "the logs of failed tests are in $memory until \`umount $memory\`" >&2
+    elif umount "$memory" 2>/dev/null; then
+        rmdir "$memory"
+    fi
+}
+
+said=$(mktemp)
+beside=
+trap end EXIT
+if [ -z "${PGHA_TEST_DIR:-}" ] && in_memory; then
+    export PGHA_TEST_DIR=$memory TMPDIR=$memory
+fi
 echo "beside the others: the simulator and the model check, which are shown at the end" >&2
 set -m
-chrt --idle 0 "$cargo" test "${selection[@]}" --no-fail-fast "${computing[@]}" </dev/null >"$said/computing" 2>&1 &
-running+=($!)
+chrt --idle 0 "$cargo" test "${selection[@]}" --no-fail-fast "${computing[@]}" </dev/null >"$said" 2>&1 &
+beside=$!
 set +m
 
 failed=0
 # One cluster for each processor: with more, members wait for a processor until their leases lapse.
 RUST_TEST_THREADS=$(nproc) "$cargo" test "${selection[@]}" --no-fail-fast "${others[@]}" || failed=$?
 on_newer_postgresql || failed=$?
-for group in "${running[@]}"; do
-    wait "$group" || failed=$?
-done
-running=()
+wait "$beside" || failed=$?
+beside=
 exit "$failed"

@@ -23,14 +23,13 @@ pub struct Scratch {
 }
 
 impl Scratch {
-    /// Directly under `/tmp`: a unix socket's path may have 107 bytes, and `TMPDIR` may lie where
-    /// the account cannot go.
+    /// An empty directory that belongs to the account.
     pub fn new(account: &Account) -> anyhow::Result<Self> {
         sweep::once();
         let directory = tempfile::Builder::new()
             .prefix(&sweep::prefix())
-            .tempdir_in("/tmp")
-            .context("cannot make a directory under /tmp")?;
+            .tempdir_in(sweep::home())
+            .with_context(|| format!("cannot make a directory in {}", sweep::home().display()))?;
         let path = directory.path().to_owned();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))?;
         account.own(&path)?;
@@ -45,7 +44,7 @@ impl Scratch {
         &self.path
     }
 
-    /// Leaves the directory for whoever looks for the cause.
+    /// Leaves the directory for the search for the cause.
     pub fn keep(&mut self) {
         if let Some(directory) = self.directory.take() {
             let _marked = std::fs::write(directory.path().join(sweep::KEPT), "");
@@ -58,10 +57,10 @@ impl Scratch {
 pub fn obstacle() -> Option<String> {
     static FOUND: OnceLock<Option<String>> = OnceLock::new();
     let mounted = || -> anyhow::Result<()> {
-        // Named for whoever has to sweep it away.
+        // The sweep finds it by this name.
         let directory = tempfile::Builder::new()
             .prefix(&sweep::prefix())
-            .tempdir_in("/tmp")?;
+            .tempdir_in(sweep::home())?;
         SmallDisk::over(directory.path(), 1).map(drop)
     };
     FOUND

@@ -1,10 +1,10 @@
-//! Takes away what a harness left that was killed: nobody dropped its members, networks and small disks.
+//! Takes away what a harness left that was killed: it never dropped its members, networks and small disks.
 //!
 //! Each of them has the harness' process id in its name. What belongs to one that lives is let alone, and
-//! so are directories: some were kept for whoever looks for a cause, and may have started a server there.
+//! so are directories: some were kept after a failure, and a developer may have started a server there.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Once;
 
@@ -14,7 +14,7 @@ use nix::unistd::Pid;
 
 use crate::process::{self, Process};
 
-/// What a harness' directories under `/tmp` and its namespaces begin with, the process id next.
+/// What a harness' directories and its namespaces begin with, the process id next.
 const PREFIX: &str = "pgha";
 /// `ip netns add NAME` makes `NAME` in this directory.
 pub(crate) const NAMESPACES: &str = "/run/netns";
@@ -24,6 +24,12 @@ pub(crate) const FILES: &str = "/etc/netns";
 pub(crate) const KEPT: &str = "kept";
 /// Whose data or directory may be named in a command line; an editor's may, too.
 const PROGRAMS: [&str; 2] = ["pgha", "postgres"];
+
+/// Where the directories of clusters lie: `PGHA_TEST_DIR`, or `/tmp`. `TMPDIR` may be closed to the daemons' account, or
+/// too long for a unix socket's path of 107 bytes.
+pub(crate) fn home() -> PathBuf {
+    std::env::var_os("PGHA_TEST_DIR").map_or_else(|| "/tmp".into(), PathBuf::from)
+}
 
 /// The beginning of the names of everything that this process makes.
 pub(crate) fn prefix() -> String {
@@ -43,7 +49,7 @@ fn is_left(name: &str) -> bool {
         .and_then(|rest| rest.split_once('x'))
         .and_then(|(pid, _)| pid.parse().ok());
     pid.is_some_and(|pid| {
-        // Whoever cannot be looked at counts as alive: its members would be killed.
+        // A harness that cannot be looked at counts as alive: its members would be killed.
         let is_gone = kill(Pid::from_raw(pid), None) == Err(Errno::ESRCH);
         is_gone || Process::of(pid).is_some_and(|process| process.is_zombie())
     })
@@ -51,9 +57,9 @@ fn is_left(name: &str) -> bool {
 
 /// Whether the path leads into a directory of such a harness.
 fn is_in_left(path: &str) -> bool {
-    let inside = path.strip_prefix("/tmp/");
-    let name = inside.and_then(|inside| inside.split('/').next());
-    name.is_some_and(|name| is_left(name) && !Path::new("/tmp").join(name).join(KEPT).exists())
+    let inside = Path::new(path).strip_prefix(home()).ok();
+    let name = inside.and_then(|inside| inside.iter().next()?.to_str());
+    name.is_some_and(|name| is_left(name) && !home().join(name).join(KEPT).exists())
 }
 
 /// Best effort, as another harness may be sweeping at the same time.

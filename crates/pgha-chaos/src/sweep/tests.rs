@@ -45,7 +45,7 @@ async fn what_a_killed_harness_left_is_taken_away_and_nothing_else() -> anyhow::
 
     let directory = tempfile::Builder::new()
         .prefix(&prefix)
-        .tempdir_in("/tmp")?;
+        .tempdir_in(home())?;
     let sleep = ["/bin/sleep", "/usr/bin/sleep"].into_iter();
     let sleep = sleep.map(Path::new).find(|path| path.is_file());
     let program = directory.path().join("postgres");
@@ -90,7 +90,8 @@ async fn what_a_killed_harness_left_is_taken_away_and_nothing_else() -> anyhow::
 #[test]
 fn names_tell_whose_they_are() -> anyhow::Result<()> {
     let dead = left_by_nobody()?;
-    assert!(is_left(&format!("{dead}0sw")) && is_in_left(&format!("/tmp/{dead}ab/n1/postgres")));
+    let inside = format!("{}/{dead}ab/n1/postgres", home().display());
+    assert!(is_left(&format!("{dead}0sw")) && is_in_left(&inside));
     assert!(!is_left(&format!("{}0sw", prefix())));
     for other in ["pgha", "pgha-Ab3xY9", "pghaxx", "postgres", ""] {
         assert!(!is_left(other), "{other}");
