@@ -254,7 +254,7 @@ async fn data_directories_of_different_clusters_at_formation() -> anyhow::Result
     Ok(())
 }
 
-/// The clone says so, is tried again, and is done once there is room; nobody else notices.
+/// The clone says so, is tried again, and is done once there is room; no other member notices.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_disk_is_full_while_cloning() -> anyhow::Result<()> {
     if let Some(reason) = scratch::obstacle() {

@@ -83,9 +83,9 @@ async fn processes_that_stop_or_end() -> anyhow::Result<()> {
     endure("processes_that_stop_or_end", &kinds).await
 }
 
-/// Until it is fenced, who was promoted by hand takes writes beside the primary from whoever comes
-/// straight to it: no promise covers that, and who looks for two writers has to see them. A frozen
-/// sidecar fences nobody, so that they are there for longer than between two looks.
+/// Until it is fenced, a replica that was promoted by hand takes writes beside the primary from clients that come
+/// straight to it: no promise covers that, and the judge that looks for two writers has to see them. A frozen
+/// sidecar does not fence, so that they are there for longer than between two looks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_writers_are_seen_where_there_are_two() -> anyhow::Result<()> {
     let entry = |at_ms, kind, length_ms| Entry {
@@ -121,7 +121,7 @@ async fn disks_and_jobs_that_fail() -> anyhow::Result<()> {
     endure("disks_and_jobs_that_fail", &kinds).await
 }
 
-/// A disk that is filled and has no WAL on it fills nobody's.
+/// A full disk without WAL on it fills no other member's disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_that_was_copied_anew_has_its_wal_on_the_small_disk_again() -> anyhow::Result<()> {
     let test = "data_that_was_copied_anew_has_its_wal_on_the_small_disk_again";

@@ -62,7 +62,7 @@ async fn a_directory_that_was_removed_in_part_is_replaced() -> anyhow::Result<()
     ends_whole(cluster).await
 }
 
-/// What nobody else has goes with the directory; only the sidecar, which had it open, can still tell (P3).
+/// WAL that no other member has goes with the directory; only the sidecar, which had it open, can still tell (P3).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_removed_directory_alone_had_is_told() -> anyhow::Result<()> {
     if netns::skipped("what_a_removed_directory_alone_had_is_told") {
@@ -91,7 +91,7 @@ async fn what_a_removed_directory_alone_had_is_told() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Nobody is left who heard how far the primary came, but what it told is on the disks of those who are
+/// No process is left that heard how far the primary came, but its position is on the disks of the members that are
 /// back: no operator is needed where they lack no more than they may (P3).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_are_back_after_all_were_gone() -> anyhow::Result<()> {
@@ -137,7 +137,7 @@ async fn a_primary_that_cannot_be_started_again() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Its sessions go on, the one that probes it among them; who comes anew waits for ever.
+/// Its sessions go on, the prober's among them; a new client waits for ever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_postmaster_that_stands_still() -> anyhow::Result<()> {
     let options = ClusterOptions::new(3).flag("--primary-hang-ms", "3000");

@@ -106,7 +106,7 @@ async fn a_member_restarted_in_the_middle() -> anyhow::Result<()> {
     wait::until_true("the store of n2", ENDED_WITHIN, || store.exists()).await?;
     cluster.members[1].kill(Part::Sidecar)?;
     cluster.members[1].start()?;
-    // And the one that runs initdb, in the middle of it.
+    // And the member that runs initdb, in the middle of it.
     let directory = cluster.members[0].postgres_directory();
     wait::until_true("initdb on n1", ENDED_WITHIN, || directory.exists()).await?;
     cluster.members[0].kill(Part::Node)?;

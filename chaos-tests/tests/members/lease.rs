@@ -77,7 +77,7 @@ async fn nothing_moves() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What a hypervisor does to a machine: nobody runs for a while, and whoever does first must not take
+/// What a hypervisor does to a machine: no process runs for a while, and the first to run again must not take
 /// the others for dead. The pause is longer than a guard may be silent, and shorter than the lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pause_of_the_whole_node_is_survived() -> anyhow::Result<()> {
@@ -105,7 +105,7 @@ async fn a_pause_of_the_whole_node_is_survived() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A container on a busy host, or a laptop that slept: nobody else can be primary, so no session has to end. The pause is
+/// A container on a busy host, or a laptop that slept: no other member can be primary, so no session has to end. The pause is
 /// longer than PostgreSQL may be silent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_pause_of_the_only_member_ends_no_session() -> anyhow::Result<()> {

@@ -241,7 +241,7 @@ fn fetch(cluster: &Cluster) -> anyhow::Result<PathBuf> {
     let mut command = Command::new("python3");
     command.args(["-m", "pip", "install", "--quiet"]);
     command.args(["--disable-pip-version-check", "--target"]);
-    // Its driver is the one that needs no compiled part.
+    // This driver needs no compiled part.
     command.arg(&to).args(["patroni[raft]", "psycopg"]);
     let output = command.output().context("python3 is missing")?;
     let said = String::from_utf8_lossy(&output.stderr);
@@ -352,7 +352,7 @@ fn autoctl_create(
     Ok(())
 }
 
-/// The monitor is told its data by a variable: it is in nobody's way either.
+/// A variable names the monitor's data: the monitor is no obstacle either.
 fn autoctl_run(cluster: &Cluster, data: &Path) -> anyhow::Result<Program> {
     let mut command = autoctl(cluster)?;
     command.arg("run").env("PGDATA", data);

@@ -16,7 +16,7 @@ const LASTING: Duration = Duration::from_secs(6);
 /// What becomes of the sessions of a class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Session {
-    /// Closed or reset without a word: whoever could say it is gone, or its gate is shut.
+    /// Closed or reset without a word: the sidecar is gone, or its gate is shut.
     Cut,
     /// As if nothing had happened.
     Kept,
@@ -135,7 +135,7 @@ async fn planned_and_by_hand() -> anyhow::Result<()> {
         Fault::PromotedByHand,
         Fault::ReplicaRemoved,
     ];
-    // Nobody times out here: a machine that is busy with other tests must not cause a failover.
+    // No lease lapses here: a machine that is busy with other tests must not cause a failover.
     let options = ClusterOptions::new(3).initial("lease_ms", 6_000);
     on_a_new_cluster(options, &faults).await
 }

@@ -135,7 +135,7 @@ async fn beyond_the_limit_it_takes_who_accepts_the_loss_and_the_loss_is_told() -
     let much = "INSERT INTO ordered SELECT n, repeat('x', 1000) FROM generate_series(1, 3000) n";
     cluster.direct(&first)?.run(much).await?;
     let end = write_private(&cluster, &first).await?;
-    // What is younger than the last renewal nobody else has heard of, and no limit holds for it.
+    // No voter has heard of WAL that is younger than the last renewal, and no limit holds for it.
     for name in [&one, &other] {
         let ctl = cluster.ctl_of(name)?;
         wait::until("what the primary told", WITHIN, || async {
@@ -187,7 +187,7 @@ async fn beyond_the_limit_it_takes_who_accepts_the_loss_and_the_loss_is_told() -
 /// Neither by itself nor by an order that accepts no loss, and both say why.
 async fn no_member_takes_over(cluster: &Cluster, one: &str, other: &str) -> anyhow::Result<Answer> {
     let ctl = cluster.ctl_of(one)?;
-    // The raft leader decides that; whoever is asked says why.
+    // The raft leader decides that; any member says why.
     for name in [one, other] {
         wait::until("the reason", WITHIN, || async {
             let status = status_of(cluster, name).await?;

@@ -96,7 +96,7 @@ maintenance_work_mem = much
 include 'conf.d/gone.conf'
 ";
 
-/// Roles that nobody knows, and rights that a list for hardening takes away.
+/// Roles that an operator does not recognise, and rights that a list for hardening takes away.
 const ROLES: &str = "\
 REVOKE EXECUTE ON FUNCTION pg_reload_conf, pg_promote, pg_is_in_recovery, pg_get_replication_slots FROM PUBLIC;
 DROP OWNED BY pgha_replication;

@@ -60,7 +60,7 @@ async fn where_sessions_and_cancel_requests_arrive() -> anyhow::Result<()> {
     ends_whole(cluster).await
 }
 
-/// The others still reach the primary, so that no new epoch ends the session, and bytes that nobody acknowledges
+/// The others still reach the primary, so that no new epoch ends the session, and unacknowledged bytes
 /// keep the kernel from asking whether the other host lives.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_statement_through_a_member_that_lost_the_primary_ends() -> anyhow::Result<()> {
@@ -173,7 +173,7 @@ async fn encrypted(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
     let ssl = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
     for name in cluster.names() {
         for port in [cluster.read_write(&name)?, cluster.read_only(&name)?] {
-            // Verified against PostgreSQL's own certificate: nobody is in between.
+            // Verified against PostgreSQL's own certificate: the port does not end TLS.
             let tls = Some(cluster.tls()?);
             let answer: bool = Target { tls, ..port }.value(ssl).await?;
             assert!(answer, "{name}");

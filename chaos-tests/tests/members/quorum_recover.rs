@@ -44,7 +44,7 @@ pub(crate) fn ruled_out(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// All three stream and vote, those who came back under ids that nobody ever had.
+/// All three stream and vote, those that came back under new ids.
 pub(crate) async fn all_are_back(
     cluster: &Cluster,
     survivor: &str,

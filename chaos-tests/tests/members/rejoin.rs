@@ -67,7 +67,7 @@ async fn an_old_copy_of_a_store_does_not_vote() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The same where the machine's network comes up after the sidecar: nobody answers what it asks when it
+/// The same where the machine's network comes up after the sidecar: no member answers what it asks when it
 /// starts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_copy_that_starts_out_of_reach_is_found_out_once_it_is_reached() -> anyhow::Result<()>
@@ -96,7 +96,7 @@ async fn an_old_copy_that_starts_out_of_reach_is_found_out_once_it_is_reached() 
 }
 
 /// Members came back without their stores under other raft ids, and then the old stores are found and put back: by those
-/// ids nobody calls them any more. When the second one starts, nobody is there who would tell it either.
+/// ids no member calls them any more. When the second one starts, no member runs that would tell it either.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stores_that_were_replaced_meanwhile_are_found_out() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;

@@ -51,7 +51,7 @@ async fn it_votes_and_grants_while_the_postgresql_before_it_hangs() -> anyhow::R
     Ok(())
 }
 
-/// After a restart of a host or a container numbers of processes come again. PostgreSQL takes whoever has that of
+/// After a restart of a host or a container numbers of processes come again. PostgreSQL takes any process with the number of
 /// its dead postmaster for alive, if it is of the same user, and be it a thread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postgresql_starts_although_its_old_number_is_somebody_elses() -> anyhow::Result<()> {

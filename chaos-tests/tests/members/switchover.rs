@@ -1,4 +1,4 @@
-//! A planned change of primary: nobody who connects is turned away, what cannot be done changes nothing, and the user's own
+//! A planned change of primary: the ports turn no client away, what cannot be done changes nothing, and the user's own
 //! scripts run, of which the one before a promotion can refuse it.
 
 use std::fs::{self, Permissions};
@@ -42,7 +42,7 @@ fn at_all_ports(cluster: &Cluster) -> anyhow::Result<Vec<Vec<Target>>> {
         .collect())
 }
 
-/// Three in a row and back, the first to whoever is best.
+/// Three in a row and back, the first to the best candidate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_new_connection_is_refused_or_closed() -> anyhow::Result<()> {
     let cluster = Cluster::start_with(options().with_tls()).await?;
@@ -82,7 +82,7 @@ async fn no_new_connection_is_refused_or_closed() -> anyhow::Result<()> {
         assert_eq!(entry.lost_bytes.unwrap_or(0), 0, "{entry:?}");
     }
     judge(&cluster, record, true).await?;
-    // All were primary, and a slot that nobody reads keeps WAL.
+    // All were primary, and a slot without a reader keeps WAL.
     for name in others(&cluster, &first) {
         let slots = "SELECT count(*) FROM pg_replication_slots";
         until_value(&cluster.direct(&name)?, slots, &0_i64).await?;

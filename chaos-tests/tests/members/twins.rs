@@ -31,7 +31,7 @@ async fn cluster() -> anyhow::Result<Cluster> {
 }
 
 /// Writes the row that only `on` gets; a position behind the row and before its commit. What is flushed
-/// would be further: up to the end of a page, with half of a record that nobody else ever finds.
+/// would be further: up to the end of a page, with half of a record that no other member ever finds.
 async fn write_private(cluster: &Cluster, on: &str) -> anyhow::Result<Lsn> {
     let session = cluster.direct(on)?.connect(CONNECT_WITHIN).await?;
     let at: String = session
@@ -64,7 +64,7 @@ impl Watch {
         })
     }
 
-    /// Whoever was never asked was not watched.
+    /// A member that was never asked was not watched.
     async fn end(self) -> anyhow::Result<()> {
         wait::until_true("an answer of the twin", WITHIN, || {
             self.answers.load(Ordering::Relaxed) > 0 || self.task.is_finished()
@@ -125,7 +125,7 @@ async fn ends_as_one(cluster: &Cluster, rows: i64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The twin and the network come back: it is told apart, and what it alone had is told.
+/// The twin and the network come back: the cluster tells it apart, and the journal reports what it alone had.
 async fn twin_returns(mut cluster: Cluster, twin: &str, row: Lsn) -> anyhow::Result<()> {
     let watch = Watch::begin(&cluster, twin)?;
     cluster.network.as_ref().context("no namespaces")?.heal()?;
@@ -200,7 +200,7 @@ async fn a_frozen_history_is_not_followed() -> anyhow::Result<()> {
 }
 
 /// It is on the number that the next primary was given, and its number proves nothing: what it alone had
-/// is told by where its own history left the line.
+/// follows from where its own history left the line.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_promotion_by_hand_hides_no_tail() -> anyhow::Result<()> {
     if netns::skipped("a_promotion_by_hand_hides_no_tail") {

@@ -17,7 +17,7 @@ pub const BIN_DIR: &str = "PGHA_PG_BIN_DIR";
 const NAMES: &str = "subjectAltName=DNS:localhost,IP:127.0.0.1,IP:10.77.0.1,IP:10.77.0.2,\
                      IP:10.77.0.3,IP:10.77.0.4,IP:10.77.0.5";
 
-/// Who the daemons run as: `postgres` where the tests run as root, else whoever runs them.
+/// The account of the daemons: `postgres` where the tests run as root, else that of the tests.
 #[derive(Debug, Clone)]
 pub struct Account {
     uid: Uid,
@@ -138,7 +138,7 @@ impl Account {
 }
 
 /// Certificate and key of PostgreSQL, the same on every member: the ports pass TLS through, so a
-/// client that verifies names meets one certificate whoever is primary.
+/// client that verifies names meets one certificate on every primary.
 #[derive(Debug, Clone)]
 pub struct Certificate {
     /// PEM.

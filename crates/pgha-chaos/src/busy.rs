@@ -97,7 +97,7 @@ async fn commit(client: Client, stamp: Stamp, acknowledged: Arc<Mutex<Vec<System
     }
 }
 
-/// When the newest bytes came, on the wall clock; shared with whoever waits for an answer.
+/// When the newest bytes came, on the wall clock; shared with the task that waits for an answer.
 #[derive(Debug, Clone, Default)]
 pub struct Stamp(Arc<AtomicU64>);
 

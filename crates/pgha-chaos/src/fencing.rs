@@ -103,7 +103,7 @@ async fn stop_first(sessions: &[Busy]) -> anyhow::Result<SystemTime> {
         let stopped_at = SystemTime::now();
         for other in others {
             // One stop in twenty meets a backend that flushes WAL for everybody: with it all others
-            // would stand still, and nobody would be served until the fault.
+            // would stand still, and no client would be served until the fault.
             if let Err(reason) = other.advance(WARM, ALONE_WITHIN).await {
                 process::signal(first.backend, Signal::SIGCONT);
                 first.advance(1, WITHIN).await?;
@@ -156,7 +156,7 @@ impl Loaded {
         })
     }
 
-    /// A later epoch serves: nothing of the old tree lived when that could begin, and nobody was told
+    /// A later epoch serves: nothing of the old tree lived when that could begin, and no client heard
     /// anything by it after that. The sessions must have been served until `served_until`.
     pub async fn ends_before_the_next(self, served_until: SystemTime) -> anyhow::Result<Cluster> {
         let cluster = self.cluster;

@@ -39,7 +39,7 @@ pub struct Member {
     program: PathBuf,
     account: Account,
     sidecar: Option<Child>,
-    /// How sidecars ended that nobody here had ended, nor waited for.
+    /// How sidecars ended that the test neither ended nor waited for.
     pub ended: Vec<ExitStatus>,
 }
 

@@ -60,7 +60,7 @@ impl Process {
         written.and_then(|n| n.parse().ok()).unwrap_or(0)
     }
 
-    /// Dead but for its entry: nobody has collected its status.
+    /// Dead but for its entry: its parent has not collected its status.
     pub const fn is_zombie(&self) -> bool {
         matches!(self.state, 'Z' | 'X')
     }
@@ -106,7 +106,7 @@ pub fn running() -> Vec<Process> {
         .collect()
 }
 
-/// The processes that sit in `directory`: PostgreSQL's, whoever their parent is now.
+/// The processes that sit in `directory`: PostgreSQL's, also the orphaned ones.
 pub fn inside(directory: &Path) -> Vec<Process> {
     let real = directory
         .canonicalize()

@@ -34,7 +34,7 @@ pub async fn run_in(
     finish(account.command(pgha, namespace), arguments).await
 }
 
-/// The same as whoever runs the test, which may be root.
+/// The same under the account of the test, which may be root.
 pub async fn run_as_caller(pgha: &Path, arguments: &[String]) -> anyhow::Result<Answer> {
     finish(std::process::Command::new(pgha), arguments).await
 }
@@ -107,7 +107,7 @@ impl Scene {
         run(account, &self.cluster.binaries.pgha, &arguments).await
     }
 
-    /// The stopped member is refused, touches nothing of its own, and nobody else notices.
+    /// The stopped member is refused, touches nothing of its own, and no other member notices.
     pub async fn refused(
         &self,
         code: i32,

@@ -26,7 +26,7 @@ pub fn keep(directory: &Path, name: &str, results: &impl Serialize) -> anyhow::R
     let path = directory.join(format!("{name}.json"));
     let next = path.with_extension("next");
     std::fs::write(&next, serde_json::to_string_pretty(results)? + "\n")
-        // At once: whoever ends the run keeps what was there before.
+        // At once: a run that is killed keeps what was there before.
         .and_then(|()| std::fs::rename(&next, &path))
         .with_context(|| format!("cannot write {}", path.display()))?;
     Ok(path)

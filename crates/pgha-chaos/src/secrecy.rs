@@ -15,7 +15,7 @@ use crate::process::{self, Process, Watch};
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
-/// Where each member keeps the replication role's, for nobody but its own account.
+/// Where each member keeps the replication role's, for its own account alone.
 const PASSFILE: &str = "conf/replication.pgpass";
 
 /// A text that must not have the secret in it.
@@ -118,7 +118,7 @@ fn core_limit(pid: i32) -> anyhow::Result<rlim_t> {
     }
 }
 
-/// It was drawn at the formation: nobody gave it, and it is the same everywhere.
+/// It was drawn at the formation: no operator gave it, and it is the same everywhere.
 pub fn replication_secret(cluster: &Cluster) -> anyhow::Result<String> {
     let mut secrets = BTreeSet::new();
     for member in &cluster.members {

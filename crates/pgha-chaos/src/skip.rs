@@ -89,7 +89,7 @@ impl Turn {
 }
 
 impl Drop for Turn {
-    /// Nobody knows which test is the last: it is told whenever none runs, to the terminal itself, as the
+    /// No test knows that it is the last: this prints whenever none runs, to the terminal itself, as the
     /// runner shows nothing of a test that passes.
     fn drop(&mut self) {
         let mut clock = self.0.clock();

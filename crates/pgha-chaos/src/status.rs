@@ -23,7 +23,7 @@ pub struct Status {
     pub epoch: Option<u64>,
     /// Timeline of the primary.
     pub timeline: Option<u32>,
-    /// Null where nobody is known to hold a lease.
+    /// Null where no member is known to hold a lease.
     pub primary: Option<String>,
     /// The Raft group.
     pub raft: Raft,

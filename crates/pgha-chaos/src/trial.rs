@@ -27,7 +27,7 @@ pub trait Companion {
     fn service_is_back(&mut self) -> impl Future<Output = anyhow::Result<()>>;
 }
 
-/// Nobody but the insert load.
+/// The insert load alone.
 pub struct Alone;
 
 impl Companion for Alone {
@@ -112,7 +112,7 @@ pub enum Fault {
     SidecarFrozen(Duration),
     /// SIGSTOP of everything of the primary, SIGCONT later.
     NodeFrozen(Duration),
-    /// The primary's host hears nobody and is heard by nobody; healed later.
+    /// The primary's host neither receives nor sends packets; healed later.
     NetworkCut(Duration),
     /// An operator runs `pg_ctl stop` on the primary.
     StoppedByHand,
@@ -124,7 +124,7 @@ pub enum Fault {
     PrimaryRemoved,
     /// `kill -9` of everything everywhere; started again.
     AllKilled,
-    /// No fault: `pgha-ctl switchover` to whoever it chooses.
+    /// No fault: `pgha-ctl switchover` without a target.
     Switchover,
 }
 

@@ -61,7 +61,7 @@ async fn goes_on_alone(was: Survivor, lost_power: bool) -> anyhow::Result<()> {
         cluster.member_mut(name)?.kill(Part::Node)?;
     }
     if lost_power {
-        // Its next process has heard nobody: all that it knows of the others is on its disk.
+        // Its next process has heard no member: all that it knows of the others is on its disk.
         cluster.member_mut(survivor)?.kill(Part::Node)?;
         cluster.member_mut(survivor)?.start()?;
     }

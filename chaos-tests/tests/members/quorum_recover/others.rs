@@ -91,7 +91,7 @@ async fn two_that_were_not_lost_fence_as_soon_as_they_hear() -> anyhow::Result<(
     Ok(())
 }
 
-/// Three of five are lost. Of the two that are left one goes on, and the other is told.
+/// Three of five are lost. Of the two that are left one goes on, and the other hears of it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_other_one_that_is_left_joins_the_one_that_goes_on() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with(patient(5)).await?;
@@ -113,7 +113,7 @@ async fn the_other_one_that_is_left_joins_the_one_that_goes_on() -> anyhow::Resu
         ends.push(end.context("fenced")?.parse()?);
     }
     if ends[0] < ends[1] {
-        // With the one that has less it is refused.
+        // The member with less data refuses the order.
         left.swap(0, 1);
     }
     let [survivor, other] = &left;
@@ -126,7 +126,7 @@ async fn the_other_one_that_is_left_joins_the_one_that_goes_on() -> anyhow::Resu
     assert!(answer.contains(known), "{answer}");
     recover(&cluster, survivor, &id).await?;
 
-    // Nobody starts it again, or tells it anything.
+    // It needs no restart and no order.
     wait::until("the other one to stream", WITHIN, || async {
         let status = status_of(&cluster, survivor).await?;
         let member = status.member(other).context("known")?;

@@ -133,7 +133,7 @@ fn changes(changes: &[String]) -> String {
     changes.collect()
 }
 
-/// The lane that was looked at least, and the one that stood still for longest.
+/// The lane that was looked at least, and the lane that stood still for longest.
 fn paces(lanes: &[Pace]) -> String {
     let fewest = lanes.iter().map(|lane| lane.looks).min().unwrap_or(0);
     let stillest = lanes.iter().max_by_key(|lane| lane.longest_pause_ms);

@@ -12,7 +12,7 @@ use fixedbitset::FixedBitSet;
 
 use crate::registers::{Asked, Told};
 
-/// What may be tried for one piece. A write that nobody answered and that comes through late overlaps hundreds
+/// What may be tried for one piece. A write without an answer that comes through late overlaps hundreds
 /// of others, with which it can change places; only many of those at a time take too long.
 const TRIED_MAX: usize = 20_000;
 
@@ -171,7 +171,7 @@ mod tests {
             vec![write(1, 0, 10), read(1, 1, 2), read(0, 3, 4)],
             // Two that both found the same.
             vec![swap(0, 1, Told::Done, 0, 5), swap(0, 2, Told::Done, 1, 6)],
-            // A value that nobody wrote.
+            // A value that no client wrote.
             vec![read(7, 0, 1)],
             // Refused although nothing else was there.
             vec![swap(0, 1, Told::Differs, 0, 1)],

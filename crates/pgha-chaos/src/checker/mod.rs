@@ -2,7 +2,7 @@
 //!
 //! Losing the end of a WAL is losing elements of a set, so checking is linear and needs no solver:
 //! every acknowledged row must be there or, with asynchronous replication, inside a range that the
-//! journal reports as lost; and no row may be there that nobody sent.
+//! journal reports as lost; and no row may be there that no client sent.
 
 mod linear;
 pub mod reads;
@@ -21,7 +21,7 @@ use crate::status::HistoryEntry;
 
 /// Fewer acknowledgements prove nothing about a run.
 const ACKNOWLEDGED_MIN: usize = 50;
-/// A tail is told to the end of its page.
+/// The journal reports a tail up to the end of its page.
 const WAL_PAGE_BYTES: u64 = 8192;
 
 /// What came of the rows of a run.
@@ -55,7 +55,7 @@ pub fn judge(attempts: &[Attempt], present: &BTreeSet<(i32, i64)>) -> anyhow::Re
     Ok(verdict)
 }
 
-/// Compares, and fails on what no replication mode permits: rows that nobody sent or that were refused, and a
+/// Compares, and fails on what no replication mode permits: rows that no client sent or that were refused, and a
 /// loss that is not the end of its timeline (which shows a fork rather than a cut tail).
 pub fn compare(attempts: &[Attempt], present: &BTreeSet<(i32, i64)>) -> anyhow::Result<Verdict> {
     let sent: BTreeSet<(i32, i64)> = attempts

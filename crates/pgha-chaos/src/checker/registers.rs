@@ -89,7 +89,7 @@ fn certain(
                 (Asked::Write(_) | Asked::Swap { .. }, Told::Done) if kept(o) => {
                     (Told::Done, Some(o.ended))
                 }
-                // Nobody told the client, but PostgreSQL has the row.
+                // The client got no answer, but PostgreSQL has the row.
                 (Asked::Write(_) | Asked::Swap { .. }, Told::Nothing) if kept(o) => {
                     (Told::Done, first_seen(o, reads))
                 }

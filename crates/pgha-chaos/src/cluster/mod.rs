@@ -63,7 +63,7 @@ impl Cluster {
         self.finished = true;
     }
 
-    /// Says that the logs are for whoever looks for them: nothing is shown, the directory is kept.
+    /// Keeps the directory with the logs, and prints nothing.
     pub fn give_up(mut self) {
         self.scratch.keep();
         self.finished = true;

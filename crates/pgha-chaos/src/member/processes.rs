@@ -9,7 +9,7 @@ use crate::process::{self, Process};
 
 /// How PostgreSQL titles a session of the superuser that came over TCP: name, database, address.
 const SESSION: &str = ": postgres postgres 1";
-/// Whoever waits for a disk stops once it has answered.
+/// A process that waits for a disk stops once it has answered.
 const FROZEN_WITHIN: Duration = Duration::from_secs(10);
 
 /// Which processes of a member a fault is aimed at.
@@ -38,7 +38,7 @@ pub struct NothingThere {
 }
 
 impl Member {
-    /// PostgreSQL's processes, whoever their parent is now.
+    /// PostgreSQL's processes, also the orphaned ones.
     pub fn postgres_processes(&self) -> Vec<Process> {
         process::inside(&self.postgres_directory())
     }
@@ -92,7 +92,7 @@ impl Member {
 
     /// The processes of a part; [`NothingThere`] where there are none, for a fault that hits nothing is none.
     pub fn part(&self, part: Part) -> anyhow::Result<Vec<Process>> {
-        // Who has ended has no number, or one that is nobody's.
+        // A part that has ended has no number, or one without a process.
         let one = |pid: anyhow::Result<i32>| pid.ok().and_then(Process::of).into_iter().collect();
         let found: Vec<Process> = match part {
             Part::Sidecar => one(self.sidecar_pid()),
@@ -123,8 +123,8 @@ impl Member {
         Ok(())
     }
 
-    /// SIGSTOP of a part, until a look finds that everybody stands still: who was forked between a look and
-    /// the signals would run on alone. An error leaves nobody stopped.
+    /// SIGSTOP of a part, until a look finds that all stand still: a process that was forked between a look and
+    /// the signals would run on alone. An error leaves no process stopped.
     pub fn freeze(&self, part: Part) -> anyhow::Result<()> {
         let end = Instant::now() + FROZEN_WITHIN;
         while Instant::now() < end {

@@ -36,7 +36,7 @@ impl Failure {
         self.code.is_none() && self.text.trim().is_empty()
     }
 
-    /// Nobody answered, and nobody broke it off.
+    /// No answer came, and the connection stayed open.
     pub(super) fn hangs(&self) -> bool {
         self.text.starts_with("HANGS")
     }
@@ -104,7 +104,7 @@ impl Link {
     }
 }
 
-/// What a server says between two statements is heard by whoever drives the session.
+/// The task that drives the session hears what a server says between two statements.
 async fn broken_off(session: &mut Session, error: &tokio_postgres::Error) -> Failure {
     let last_words = match error.code() {
         Some(_) => None,

@@ -32,7 +32,7 @@ pub(super) struct Rule {
     fatal_after: Option<Duration>,
     /// How long it takes at most, from the moment when it strikes the primary and nothing else happens, until a
     /// later epoch serves, whether the fault has ended or not. None where that depends on more: on room on a
-    /// disk, on what an operator asked for, on data that nobody can compare.
+    /// disk, on what an operator asked for, on data that no member can compare.
     served_within: Option<Duration>,
     pub(super) lasts: Lasts,
 }
@@ -73,11 +73,11 @@ pub enum Kind {
     NodeFrozen,
     /// SIGSTOP of everything everywhere, SIGCONT later.
     AllFrozen,
-    /// A member hears nobody and is heard by nobody.
+    /// A member neither receives nor sends packets.
     HostCut,
-    /// A member is heard by nobody.
+    /// No packet of a member arrives.
     SendingCut,
-    /// A member hears nobody.
+    /// A member receives no packets.
     ReceivingCut,
     /// Two members do not hear each other.
     PairCut,
@@ -85,7 +85,7 @@ pub enum Kind {
     RaftCut,
     /// A member's replication connections stand still.
     ReplicationCut,
-    /// Nobody reaches a member's ports for clients.
+    /// No client reaches a member's ports.
     ClientCut,
     /// A member is cut off again and again, for less and more than a lease.
     FlappingCut,
@@ -124,7 +124,7 @@ pub enum Kind {
     CloneInterrupted,
     /// A rewind is killed in the middle.
     RewindInterrupted,
-    /// No fault: a switchover to whoever is chosen.
+    /// No fault: a switchover without a target.
     Switchover,
     /// An operator promotes a replica by hand.
     PromotedByHand,
@@ -170,7 +170,7 @@ impl Kind {
         )
     }
 
-    /// Whether no acknowledged row may be lost for it: nobody serves who does not have everything.
+    /// Whether no acknowledged row may be lost for it: only a member with all WAL serves.
     pub const fn loses_nothing(self) -> bool {
         self.changes_no_primary() || matches!(self, Self::Switchover)
     }
@@ -245,10 +245,10 @@ impl Kind {
         self.rule().served_within
     }
 
-    /// What holds for it, whoever is struck.
+    /// What holds for it, whichever member it strikes.
     pub(super) const fn rule(self) -> Rule {
         let (is_anywhere, fatal_after, served_within, lasts) = match self {
-            // PostgreSQL ends, or whoever has to end it is gone: each start has an epoch of its own.
+            // PostgreSQL ends, or the process that has to end it is gone: each start has an epoch of its own.
             Self::SidecarKilled | Self::NodeKilled => (true, AT_ONCE, SOON, A_MOMENT),
             Self::GuardKilled | Self::PostmasterKilled => (true, AT_ONCE, SOON, NO_TIME),
             Self::BackendKilled | Self::StoppedByHand => (false, AT_ONCE, SOON, NO_TIME),
@@ -260,7 +260,7 @@ impl Kind {
             Self::DataRemoved => (true, AT_ONCE, None, NO_TIME),
             // One that was refused has not ended as it should.
             Self::Switchover => (false, AT_ONCE, None, NO_TIME),
-            // Nobody hears of its renewals, or it of their answers; a guard that stands still for half a
+            // No voter hears of its renewals, or it of their answers; a guard that stands still for half a
             // lease is taken for dead (decision 0008).
             Self::SidecarFrozen | Self::GuardFrozen | Self::NodeFrozen => {
                 (true, OUTLASTS_LEASE, SOON, Lasts::AroundLease)
@@ -270,7 +270,7 @@ impl Kind {
                 (true, OUTLASTS_LEASE, SOON, A_WHILE)
             }
             Self::PostgresFrozen => (true, OUTLASTS_PATIENCE, SERVED_AFTER_HANGING, HANGS),
-            // Its sessions go on, and how soon it is noticed that nobody new is let in is no promise.
+            // Its sessions go on, and no promise says how soon pgha notices that logins hang.
             Self::PostmasterFrozen => (true, None, None, HANGS),
             // A quorum still hears it, or may.
             Self::PairCut => (false, None, None, A_WHILE),

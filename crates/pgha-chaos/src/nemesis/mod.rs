@@ -1,6 +1,6 @@
 //! What happens to a cluster, drawn from a seed: when, what, to whom, how long.
 //!
-//! The schedule is repeatable, its outcome need not be: "the primary" is whoever it is at that moment.
+//! The schedule is repeatable, its outcome need not be: "the primary" is the primary of that moment.
 
 mod hands;
 mod kind;
@@ -52,7 +52,7 @@ pub struct Blow {
 }
 
 impl Blow {
-    /// Strikes whoever has its place in `lay`; `now` tells who serves at this moment. An error means that
+    /// Strikes the member that has its place in `lay`; `now` names the primary at this moment. An error means that
     /// it hit nothing.
     pub async fn strike(
         cluster: &mut Cluster,

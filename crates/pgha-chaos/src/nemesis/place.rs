@@ -14,7 +14,7 @@ use crate::{http, wait};
 
 const ANSWER_WITHIN: Duration = Duration::from_millis(300);
 const ASKED_EVERY: Duration = Duration::from_millis(50);
-/// Whoever has not said by then whether it serves is not asked any more.
+/// A member that has not said by then whether it serves is not asked any more.
 const ASKED_MAX: usize = 10;
 const KNOWN_WITHIN: Duration = Duration::from_secs(20);
 
@@ -78,7 +78,7 @@ impl Lay {
     }
 
     /// Asks every member's health check, all at once: faults do not wait for those who are silent. What
-    /// nobody says stays as it was, but for who serves: that is known of now or not at all, and where it is not
+    /// no member says stays as it was, but for who serves: that is known of now or not at all, and where it is not
     /// known, somebody is asked again. `struck` are those whose silence says nothing. False where it stays
     /// unknown.
     pub async fn refresh(&mut self, cluster: &Cluster, struck: &[String]) -> bool {

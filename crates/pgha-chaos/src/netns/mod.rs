@@ -95,12 +95,12 @@ impl Namespace {
         command
     }
 
-    /// Listens inside; the socket stays in the namespace whoever uses it later.
+    /// Listens inside; the socket stays in the namespace whichever thread uses it later.
     pub fn listen(&self, at: SocketAddr) -> std::io::Result<TcpListener> {
         self.inside(move || TcpListener::bind(at))
     }
 
-    /// Connects from inside; the socket stays in the namespace whoever uses it later.
+    /// Connects from inside; the socket stays in the namespace whichever thread uses it later.
     pub fn connect(&self, to: SocketAddr, within: Duration) -> std::io::Result<TcpStream> {
         self.inside(move || TcpStream::connect_timeout(&to, within))
     }

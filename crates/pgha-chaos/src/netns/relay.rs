@@ -107,7 +107,7 @@ async fn accept(listener: TcpListener, namespace: Namespace, state: Arc<State>) 
     }
 }
 
-/// A connection that cannot be made ends the one that asked for it.
+/// A connection that cannot be made ends the client's connection.
 async fn relay(from: TcpStream, namespace: Namespace, state: Arc<State>) {
     let Ok(to) = getsockopt(&from, sockopt::OriginalDst) else {
         return;

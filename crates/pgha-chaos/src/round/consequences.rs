@@ -82,7 +82,7 @@ pub(super) fn switchovers(blows: &Blows) -> Switchovers {
 }
 
 /// What was not served in time by a later epoch, in words. A change of primary that waits for the end of the
-/// fault is none: whoever has lost a host waits for nobody. The times of `writes` count from `origin`.
+/// fault is none: a lost host may never come back. The times of `writes` count from `origin`.
 pub(super) fn too_late(blows: &Blows, writes: &[Write], origin: Instant) -> Option<String> {
     // What else happened may have been in the way, but for clocks as wrong as leases allow.
     let mut others = blows

@@ -21,7 +21,7 @@ const EVERY: Duration = Duration::from_millis(20);
 
 /// Of a login and of an answer; see the clients of registers.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Of one that waits out every freeze, and is told what was kept for it.
+/// Of one that waits out every freeze, and gets the answer that was kept for it.
 const LONG_PATIENCE: Duration = Duration::from_secs(30);
 /// Until the first port has made the tables.
 const TABLES_WITHIN: Duration = Duration::from_secs(60);

@@ -149,7 +149,7 @@ fn rows(
     outcome.wrong.extend(registers.wrong);
 }
 
-/// Whoever came through a port to an earlier timeline after somebody had come to a later one.
+/// The clients that came through a port to an earlier timeline after another client had come to a later one.
 fn old_timeline(attempts: &[Attempt]) -> Vec<String> {
     let done = |row: &Attempt| Some((u64::from(row.timeline?), row.sent, row.ended));
     let acknowledged = attempts.iter().filter(|row| row.is_acknowledged());

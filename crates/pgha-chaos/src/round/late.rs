@@ -76,7 +76,7 @@ fn served_later<'a>(row: &Attempt, attempts: &'a [Attempt]) -> Option<&'a Attemp
 }
 
 /// What no promise covers (P1). A frozen guard kills nothing before it is thawed,
-/// and a sidecar that is frozen or down fences nobody before it runs again.
+/// and a sidecar that is frozen or down does not fence before it runs again.
 pub(super) fn excuses(blows: &Blows, origin: Instant) -> Vec<Excuse> {
     let now = Instant::now();
     let ended = |blow: &Blow| blow.ended.unwrap_or(now);
@@ -144,7 +144,7 @@ mod tests {
     fn what_the_old_primary_acknowledges_after_the_thaw_is_wrong() {
         let frozen = (Kind::NodeFrozen, "n1", 1_000, 6_000);
         assert_eq!(late(row(1, 990, 6_004), &[frozen]), 1);
-        // It left before the freeze, or nobody heard of it: it is of unknown outcome.
+        // It left before the freeze, or no client heard of it: it is of unknown outcome.
         assert_eq!(late(row(1, 990, 1_001), &[frozen]), 0);
         let unheard = Attempt {
             outcome: Outcome::Unknown,
@@ -152,7 +152,7 @@ mod tests {
             ..row(1, 990, 6_004)
         };
         assert_eq!(late(unheard, &[frozen]), 0);
-        // Nobody had served since.
+        // No other primary had served since.
         let short = (Kind::NodeFrozen, "n1", 1_000, 1_400);
         assert_eq!(late(row(1, 990, 1_405), &[short]), 0);
     }

@@ -1,4 +1,4 @@
-//! What members say of themselves. Crashes of pgha: whoever panics is started again, and everything goes on as if
+//! What members say of themselves. Crashes of pgha: a sidecar that panics is started again, and everything goes on as if
 //! nothing had been. And the promises as each member judges them by what it knows: its doctor asks the functions of
 //! `pgha_core::invariant` that the simulator asks after every step.
 

@@ -22,7 +22,7 @@ pub enum Verdict {
     Fail,
 }
 
-/// What was looked at from the first fault on: before it nobody can see what it did.
+/// What was looked at from the first fault on: earlier looks cannot show its effect.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 pub struct Evidence {
     /// Acknowledged rows.

@@ -182,7 +182,7 @@ async fn look(desk: Desk, member: String, namespace: Option<Namespace>, address:
             Ok(Ok(answer)) if answer.status == 200 => open_epoch(&answer.body),
             Ok(_) | Err(_) => None,
         };
-        // What nobody says is not known: a row is not given the epoch of long ago.
+        // What no member says is not known: a row is not given the epoch of long ago.
         desk.gates().insert(member.clone(), Gate { epoch, sent });
         desk.seen.lock().open.extend(epoch.map(|epoch| Open {
             member: member.clone(),

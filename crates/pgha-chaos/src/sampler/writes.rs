@@ -26,7 +26,7 @@ const ADDRESS: &str = "SELECT host(inet_server_addr()) || ':' || inet_server_por
 const TWO_STARTS: &str = "SELECT format('epoch %s: %s', epoch, string_agg(DISTINCT \
      format('%s:%s started %s', host(address), port, started), ' and ')) FROM pgha_sample \
      WHERE epoch IS NOT NULL GROUP BY epoch HAVING count(DISTINCT (address, port, started)) > 1";
-/// A port holds who comes while there is no primary, and a server that hangs lets nobody in: whoever waits
+/// A port holds clients while there is no primary, and a server that hangs lets none in: a lane that waits
 /// for them for long does not look.
 const LOGIN_WITHIN: Duration = Duration::from_millis(500);
 /// Between two logins that somebody listens to: a machine whose clients all log in again and again does
@@ -36,7 +36,7 @@ const LOGIN_EVERY: Duration = Duration::from_millis(200);
 const HELD_UP: Duration = Duration::from_millis(300);
 /// Longer, an answer says little about when it happened.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// No lane begins no look for longer than this, or who served meanwhile was not seen by it: whoever serves beside
+/// The longest pause between two looks of a lane; in a longer one it could miss a writer: a member that serves beside
 /// another one may do so for less than a lease. A look that is held up gives way to the next after 300 ms at most,
 /// which leaves twice as much to two cores that are busy with the members, their clients and other tests.
 const STILL_MAX: Duration = Duration::from_millis(1_000);
@@ -62,7 +62,7 @@ struct Looker {
 
 /// Why there is no session.
 enum NoLogin {
-    /// The host itself refused the connection, which costs nobody anything.
+    /// The host itself refused the connection, which costs nothing.
     NobodyListens,
     /// Somebody refused it, or did not answer in time.
     Failed,
@@ -223,7 +223,7 @@ fn server(row: &tokio_postgres::Row) -> Option<Server> {
 }
 
 /// What the rows that are there tell of an epoch that had two starts, in words: also the rows whose
-/// acknowledgement nobody heard. The gate was open for that epoch while the server of the row ran.
+/// acknowledgement no client heard. The gate was open for that epoch while the server of the row ran.
 pub async fn two_starts(primary: &Target) -> anyhow::Result<Vec<String>> {
     let session = primary.connect(ANSWER_WITHIN).await?;
     let rows = session.rows(TWO_STARTS).await?;
@@ -246,7 +246,7 @@ pub struct Lane {
     pub answers: Vec<Duration>,
 }
 
-/// What is told of a lane.
+/// The summary of a lane.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Pace {
     /// Which port or server.

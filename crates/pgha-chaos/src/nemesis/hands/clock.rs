@@ -44,7 +44,7 @@ fn write(cluster: &Cluster, name: &str, setting: &str) -> anyhow::Result<()> {
     let file = file(cluster, name);
     let next = file.with_extension("next");
     cluster.account.file(&next, setting.as_bytes(), 0o644)?;
-    // At once: nobody may read half of it.
+    // At once: no process may read half of it.
     std::fs::rename(&next, &file).with_context(|| file.display().to_string())
 }
 

@@ -162,7 +162,7 @@ async fn write_much(target: Target) -> anyhow::Result<()> {
 }
 
 impl Ballast {
-    /// Gives the room back once somebody has missed it; an error where nobody did.
+    /// Gives the room back once a process has missed it; an error where none did.
     pub(super) async fn end(self, cluster: &mut Cluster) -> anyhow::Result<()> {
         let missed = wait::until_true("somebody who misses the room", MISSED_WITHIN, || match self
             .volume

@@ -21,7 +21,7 @@ const CALLS: &str = "fsync,fdatasync";
 const NOBODY: u32 = 65_534;
 const ATTACHED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Why nobody can be traced here, if so.
+/// Why no process can be traced here, if so.
 pub(super) fn obstacle() -> Option<String> {
     static FOUND: OnceLock<Option<String>> = OnceLock::new();
     FOUND
@@ -103,7 +103,7 @@ impl Tracer {
         Ok(tracer)
     }
 
-    /// Lets go, and starts what has ended over it; an error where nobody had flushed meanwhile.
+    /// Lets go, and starts what has ended over it; an error where no process had flushed meanwhile.
     pub(super) fn end(self, cluster: &mut Cluster) -> anyhow::Result<()> {
         let Self { process, log, name } = self;
         drop(process);

@@ -22,7 +22,7 @@ const STOPPED_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 /// Who has written this has begun, and has more before it.
 const BEGUN_BYTES: u64 = 64 << 10;
-/// A tail that nobody receives.
+/// A tail that no replica receives.
 const TAIL_BYTES: i64 = 16 << 10;
 
 /// `kill -9`. Whole nodes are all stopped before the first of them is killed: they go at one moment, as
@@ -56,7 +56,7 @@ pub(super) fn freeze(cluster: &Cluster, names: &[String], part: Part) -> anyhow:
     ))
 }
 
-/// All of them or none: what is not in a [`Held`] nobody thaws.
+/// All of them or none: only a [`Held`] thaws them.
 fn stop_all(cluster: &Cluster, names: &[String], part: Part) -> anyhow::Result<()> {
     let members = names.iter().map(|name| cluster.member(name));
     let members = members.collect::<anyhow::Result<Vec<_>>>()?;
@@ -164,7 +164,7 @@ pub(super) async fn interrupt_clone(cluster: &mut Cluster, name: &str) -> anyhow
     interrupt(cluster, name, looking).await
 }
 
-/// Has a primary write what nobody receives, fails over, and kills the node while it gives that up.
+/// Has a primary write what no replica receives, fails over, and kills the node while it gives that up.
 pub(super) async fn interrupt_rewind(cluster: &mut Cluster, name: &str) -> anyhow::Result<Held> {
     let cut = vec![Cut::Port(cluster.index(name)?, POSTGRES)];
     super::cut(cluster, cut.clone())?;

@@ -15,9 +15,9 @@ use crate::nemesis::Dose;
 use crate::sql::Target;
 use crate::{process, wait};
 
-/// A primary that was named, ends before anybody has heard of it, and loses its store as well, leaves nobody who
+/// A primary that was named, ends before a voter has heard of it, and loses its store as well, leaves no member that
 /// knows whether it served: then an operator is asked (decision 0009). Between two losses of power of one
-/// member there is time for somebody to serve; where other faults last, nobody may.
+/// member there is time for a primary to serve; where other faults last, none may.
 const SERVED_WITHIN: Duration = Duration::from_secs(10);
 /// The others tell that they remember more, as soon as they reach it; damage is found at the start.
 const FOUND_OUT_WITHIN: Duration = Duration::from_secs(60);
@@ -39,7 +39,7 @@ pub(in crate::nemesis) struct OldStore {
     written: tokio::task::JoinHandle<anyhow::Result<Answer>>,
 }
 
-/// Has all members write an entry, whoever leads; the setting means nothing here. One whose outcome was not
+/// Has all members write an entry, under any Raft leader; the setting means nothing here. One whose outcome was not
 /// known may have been written all the same, and then the next one is refused for its version.
 pub(super) fn write_something(
     cluster: &Cluster,
