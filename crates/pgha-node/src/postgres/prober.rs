@@ -187,10 +187,8 @@ impl Run {
         loop {
             let mut interval = PROBE_INTERVAL;
             let asked = clock::now();
-            let has_lost_rights;
             let primary = match session.probe(PROBE_MAX).await {
                 Ok(probe) => {
-                    has_lost_rights = !probe.has_rights;
                     self.silent_since = None;
                     self.refusal = None;
                     let primary = (!probe.in_recovery).then_some(probe.timeline);
@@ -236,12 +234,11 @@ impl Run {
                 }
                 Err(error) => {
                     self.fails(&error, asked, door.as_ref().and_then(LoginProbe::shut));
-                    has_lost_rights = session.has_lost_rights(PROBE_MAX).await;
                     None
                 }
             };
             // Without its rights it would see no standby.
-            if session.is_closed() || has_lost_rights {
+            if session.is_closed() || session.has_lost_rights(PROBE_MAX).await {
                 return;
             }
             if let Some(timeline) = primary {

@@ -39,8 +39,6 @@ pub struct Probe {
     pub checkpointed: TimelineId,
     /// Chosen at random by `initdb`.
     pub system_identifier: SystemIdentifier,
-    /// False where [`Session::has_lost_rights`]: PostgreSQL then hides its senders and its receiver.
-    pub has_rights: bool,
 }
 
 /// A WAL receiver (manual, 28.2.5 "`pg_stat_wal_receiver`").
@@ -226,7 +224,6 @@ fn parse_base(row: &Row) -> Result<Probe, SessionError> {
         started_at_micros: row.required("started_at")?,
         checkpointed: TimelineId(row.required("control_timeline")?),
         system_identifier: SystemIdentifier(row.required::<u64>("system_identifier")?),
-        has_rights: row.flag("has_rights"),
     })
 }
 
@@ -277,7 +274,7 @@ fn parse_slot(row: &Row) -> Result<Slot, SessionError> {
 /// Role, positions and control data. `pg_is_in_recovery` is evaluated once, as it may change
 /// between two calls.
 const BASE: &str = "\
-SELECT r AS in_recovery, pg_catalog.pg_has_role(10::pg_catalog.oid, 'USAGE') AS has_rights,
+SELECT r AS in_recovery,
  CASE WHEN NOT r THEN pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_flush_lsn()) END AS walfile,
  CASE WHEN NOT r THEN pg_catalog.pg_current_wal_flush_lsn() END AS flush_lsn,
  CASE WHEN r THEN pg_catalog.pg_last_wal_receive_lsn() END AS receive_lsn,
