@@ -36,7 +36,7 @@ on_newer_postgresql() {
     fi
 }
 
-# The clusters lie in memory where this host has 8 GiB to spare and lets us mount it: that saves a third of the time. No
+# The clusters lie in memory where this host has 8 GiB to spare and lets us mount it: the tests wait less for files. No
 # test here cuts a real disk's power, and `make proof` and `make chaos` run on the disk.
 memory=/tmp/pgha-mem
 in_memory() {
