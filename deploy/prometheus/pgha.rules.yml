@@ -110,6 +110,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The slot {{ $labels.slot_name }} at {{ $labels.instance }} keeps {{ $value | humanize1024 }}B of WAL
+      - alert: PghaDiskLow
+        expr: pgha_disk_spare_bytes > 0 and pgha_disk_spare_bytes < pgha_disk_total_bytes / 20
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The disk with {{ $labels.holds }} at {{ $labels.instance }} has {{ $value | humanize1024 }}B left
+      - alert: PghaDiskFull
+        expr: pgha_disk_spare_bytes == 0 or pgha_disk_full_in_seconds < 6 * 3600
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The disk with {{ $labels.holds }} at {{ $labels.instance }} is full, or will be within six hours
       - alert: PghaArchiverFails
         expr: increase(pg_stat_archiver_failed_count[5m]) > 0
         for: 10m

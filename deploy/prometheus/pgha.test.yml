@@ -130,6 +130,9 @@ tests:
       - {series: 'pg_database_wraparound_age_datminmxid_seconds{instance="n1",datname="a"}', values: '7x30'}
       - {series: 'pg_database_wraparound_age_datfrozenxid_seconds{instance="n1",datname="b"}', values: '200000000x30'}
       - {series: 'pg_replication_slots_pg_wal_lsn_diff{instance="n1",slot_name="backup",database=""}', values: '10737418240x30'}
+      - {series: 'pgha_disk_total_bytes{instance="n1",holds="data"}', values: '107374182400x30'}
+      - {series: 'pgha_disk_spare_bytes{instance="n1",holds="data"}', values: '1073741824x10 0x19'}
+      - {series: 'pgha_disk_full_in_seconds{instance="n2",holds="WAL"}', values: '90000x10 3600x19'}
       - {series: 'pg_stat_archiver_failed_count{instance="n1"}', values: '0+3x30'}
       - {series: 'pg_stat_archiver_failed_count{instance="n2"}', values: '5x30'}
     alert_rule_test:
@@ -154,6 +157,19 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, datname: a}
             exp_annotations: {summary: The database a has used 1.2G of 2.1G transactions without being frozen}
+      - alertname: PghaDiskLow
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1, holds: data}
+            exp_annotations: {summary: The disk with data at n1 has 1GiB left}
+      - {alertname: PghaDiskFull, eval_time: 9m, exp_alerts: []}
+      - alertname: PghaDiskFull
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: n1, holds: data}
+            exp_annotations: {summary: 'The disk with data at n1 is full, or will be within six hours'}
+          - exp_labels: {severity: critical, instance: n2, holds: WAL}
+            exp_annotations: {summary: 'The disk with WAL at n2 is full, or will be within six hours'}
       - alertname: PghaSlotKeepsWal
         eval_time: 20m
         exp_alerts:

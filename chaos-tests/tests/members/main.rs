@@ -10,6 +10,7 @@ mod client_rules;
 mod config_refused;
 mod ctl;
 mod discovery;
+mod disks;
 mod drivers;
 mod endurance;
 mod existing;

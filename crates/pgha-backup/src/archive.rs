@@ -21,8 +21,11 @@ const GAP: &str = "gap";
 const FAILING: &str = "failing";
 const PLACE: &str = "repository";
 const TIMELINE: &str = "timeline";
+const ROOM: &str = "room";
 const LOOK: Duration = Duration::from_millis(200);
 const LOOK_WHILE_SENDING: Duration = Duration::from_millis(20);
+/// WAL piles up while a repository hangs.
+const COUNT_WHILE_SENDING: Duration = Duration::from_secs(1);
 /// A repository that hangs must show as one that fails.
 const SEND_MAX: Duration = Duration::from_secs(120);
 const SAID_BYTES_MAX: u64 = 16 << 10;
@@ -83,7 +86,7 @@ impl Archiving {
             if self.is_stopping() {
                 return Outcome::Stopping;
             }
-            if self.waiting_bytes() > self.waits_max {
+            if self.waits_too_much() {
                 note(&self.directory.join(GAP), name);
                 return Outcome::Done;
             }
@@ -113,13 +116,11 @@ impl Archiving {
             .is_none_or(|state| state.trim() == "stopping")
     }
 
-    fn waiting_bytes(&self) -> u64 {
+    fn waits_too_much(&self) -> bool {
         let segment = fs::metadata(self.data_dir.join(&self.file)).map_or(0, |data| data.len());
-        let status = fs::read_dir(self.data_dir.join("pg_wal/archive_status"));
-        let files = status.into_iter().flatten().flatten();
-        let waits =
-            |file: &fs::DirEntry| file.path().extension().is_some_and(|kind| kind == "ready");
-        files.filter(waits).count() as u64 * segment
+        let noted = fs::read_to_string(self.directory.join(ROOM)).ok();
+        let room = noted.and_then(|bytes| bytes.parse().ok());
+        waiting_files(&self.data_dir) * segment > self.waits_max.min(room.unwrap_or(u64::MAX))
     }
 
     fn send(&self, name: &str) -> Outcome {
@@ -174,6 +175,7 @@ impl Archiving {
             .stderr(Stdio::piped());
         let mut sending = command.spawn().map_err(failed)?;
         let until = Instant::now() + SEND_MAX;
+        let mut count_at = Instant::now() + COUNT_WHILE_SENDING;
         let status = loop {
             if let Some(status) = sending.try_wait().map_err(failed)? {
                 break status;
@@ -187,6 +189,13 @@ impl Archiving {
                 let limit = SEND_MAX.as_secs();
                 let why = format!("the repository did not take it within {limit} s");
                 return Err((0, why));
+            }
+            if Instant::now() >= count_at {
+                count_at += COUNT_WHILE_SENDING;
+                if self.waits_too_much() {
+                    end(&mut sending);
+                    return Err((0, "more WAL waits than there is room for".to_owned()));
+                }
             }
             std::thread::sleep(LOOK_WHILE_SENDING);
         };
@@ -247,6 +256,20 @@ fn note_once(path: &Path, text: &str) {
 /// The repository has all WAL up to this file.
 pub fn note_archived(directory: &Path, name: &str) {
     note(&directory.join(ARCHIVED), name);
+}
+
+/// How many WAL files wait for the repository.
+pub fn waiting_files(data_dir: &Path) -> u64 {
+    let status = fs::read_dir(data_dir.join("pg_wal/archive_status"));
+    let files = status.into_iter().flatten().flatten();
+    let waits = |file: &fs::DirEntry| file.path().extension().is_some_and(|kind| kind == "ready");
+    files.filter(waits).count() as u64
+}
+
+/// The disk has room for so many bytes of WAL that waits. `None`: it sets no limit.
+pub fn note_room(directory: &Path, bytes: Option<u64>) {
+    let text = bytes.map(|bytes| bytes.to_string());
+    note_once(&directory.join(ROOM), &text.unwrap_or_default());
 }
 
 /// This member is the primary, on this timeline.

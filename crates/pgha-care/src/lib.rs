@@ -7,6 +7,7 @@
 
 pub mod backup;
 pub mod describe;
+pub mod disk;
 pub mod doctor;
 pub mod notify;
 pub mod pooler;
@@ -14,6 +15,7 @@ pub mod status;
 pub mod upkeep;
 pub mod virtual_ip;
 
+use pgha_core::report::MemberState;
 use pgha_node::context::{Context, Event};
 
 /// Has the agent know it. False where there is none yet.
@@ -21,6 +23,13 @@ fn tell(context: &Context, event: Event) -> bool {
     context
         .agent()
         .is_some_and(|agent| agent.send(event).is_ok())
+}
+
+/// Whether PostgreSQL runs as the primary, or streams.
+fn serves(context: &Context) -> bool {
+    let serves = [MemberState::Running, MemberState::Streaming];
+    let joined = context.joined();
+    joined.is_some_and(|joined| serves.contains(&joined.published.borrow().why.state))
 }
 
 /// For tests: what a data member reports first.

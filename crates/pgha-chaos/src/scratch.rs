@@ -2,7 +2,9 @@
 //! limited size, for a full disk; and what lies in a directory, to tell whether a refused start has touched anything.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::fs::Metadata;
+use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -68,6 +70,8 @@ pub fn obstacle() -> Option<String> {
         .clone()
 }
 
+const FILLER: &str = "filler";
+
 /// A tmpfs over a directory; unmounted when dropped. Needs root.
 pub struct SmallDisk {
     path: PathBuf,
@@ -92,19 +96,32 @@ impl SmallDisk {
         })
     }
 
-    /// Takes away all room that is not in use; [`SmallDisk::grow`] gives some back.
+    /// Takes all free room, as another program would; [`SmallDisk::free`] gives it back.
     pub fn fill(&self) -> anyhow::Result<()> {
+        // What the file takes is memory. On less than this pgha would lower its reserve.
+        const LEAST: u64 = 512 << 20;
         let seen = statvfs(&self.path)?;
         let used = (seen.blocks() - seen.blocks_free()) * seen.fragment_size();
-        let size = format!("remount,size={used}");
-        process::done(Command::new("mount").args(["-o", &size]).arg(&self.path))?;
-        let left = statvfs(&self.path)?.blocks_available();
-        anyhow::ensure!(
-            left == 0,
-            "{left} blocks are left on {}",
-            self.path.display()
-        );
-        Ok(())
+        let size = format!("remount,size={}", (used + LEAST / 8).max(LEAST));
+        if seen.blocks() * seen.fragment_size() > 2 * LEAST {
+            process::done(Command::new("mount").args(["-o", &size]).arg(&self.path))?;
+        }
+        let mut file = File::options()
+            .append(true)
+            .create(true)
+            .open(self.path.join(FILLER))?;
+        let chunk = vec![0; 1 << 20];
+        loop {
+            match file.write_all(&chunk) {
+                Err(error) if error.kind() == ErrorKind::StorageFull => return Ok(()),
+                written => written?,
+            }
+        }
+    }
+
+    /// Deletes what [`SmallDisk::fill`] wrote.
+    pub fn free(&self) -> anyhow::Result<()> {
+        Ok(std::fs::remove_file(self.path.join(FILLER))?)
     }
 
     /// Gives it more room while it is in use.

@@ -18,6 +18,7 @@ pub mod notice;
 pub mod order;
 mod reason;
 pub mod report;
+pub mod room;
 pub mod settings;
 mod source;
 pub mod stand_in;

@@ -12,6 +12,7 @@ use crate::command::Opened;
 use crate::journal::{LostRange, Step};
 use crate::lineage::Position;
 use crate::order::SlotMade;
+use crate::room::Room;
 use crate::{
     Addresses, Epoch, HeardSource, Level, Lsn, Member, MemberKind, MemberName, Nonce, RaftId,
     Reason, StoreId, SystemIdentifier, TimelineId,
@@ -253,6 +254,10 @@ pub struct MemberReport {
     /// What does not work there and needs people, by names that stay the same.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub troubles: BTreeMap<String, Trouble>,
+    /// The room that its PostgreSQL has.
+    #[serde(default, deserialize_with = "known_word")]
+    #[serde(skip_serializing_if = "Room::is_enough")]
+    pub room: Room,
     /// It has begun what was ordered, and is not done with it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_busy: bool,
@@ -354,6 +359,7 @@ impl MemberReport {
             pauses_pools: None,
             backup: None,
             troubles: BTreeMap::new(),
+            room: Room::Enough,
             is_busy: false,
             own_orders: Vec::new(),
             facts: Facts::default(),

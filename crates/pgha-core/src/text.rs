@@ -66,3 +66,16 @@ impl fmt::Debug for Secret {
         f.write_str("<secret>")
     }
 }
+
+/// Bytes for people: three digits are enough to act on.
+pub fn human_bytes(bytes: u64) -> String {
+    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
+    let mut unit = 0;
+    let mut scaled = bytes as f64;
+    while scaled >= 1024.0 && unit + 1 < UNITS.len() {
+        scaled /= 1024.0;
+        unit += 1;
+    }
+    let digits = usize::from(unit > 0 && scaled < 100.0);
+    format!("{scaled:.digits$} {}", UNITS[unit])
+}

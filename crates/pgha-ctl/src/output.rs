@@ -7,6 +7,7 @@ use std::os::fd::AsFd;
 
 use comfy_table::{ContentArrangement, Row, Table, presets};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+pub(crate) use pgha_core::text::human_bytes;
 use serde::Serialize;
 
 use crate::error::{CtlError, Result};
@@ -140,19 +141,6 @@ pub(crate) fn text(table: &Table) -> String {
 /// A cell that is never empty, so that columns can be counted.
 pub(crate) fn cell(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
-}
-
-/// Bytes for people: three digits are enough to act on.
-pub(crate) fn human_bytes(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut unit = 0;
-    let mut scaled = bytes as f64;
-    while scaled >= 1024.0 && unit + 1 < UNITS.len() {
-        scaled /= 1024.0;
-        unit += 1;
-    }
-    let digits = usize::from(unit > 0 && scaled < 100.0);
-    format!("{scaled:.digits$} {}", UNITS[unit])
 }
 
 #[cfg(test)]

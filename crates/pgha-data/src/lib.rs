@@ -6,6 +6,7 @@ pub mod control;
 pub mod data_directory;
 pub mod existing;
 pub mod files;
+pub mod floor;
 pub mod installation;
 pub mod layout;
 pub mod marker;

@@ -142,7 +142,7 @@ pub fn discard_asides(data_dir: &Path, keep: usize) {
 }
 
 /// Directories moved aside earlier, oldest first.
-fn asides(data_dir: &Path) -> Result<Vec<(u64, PathBuf)>, FileError> {
+pub fn asides(data_dir: &Path) -> Result<Vec<(u64, PathBuf)>, FileError> {
     let prefix = place(data_dir, "aside-");
     let (Some(parent), Some(prefix)) = (prefix.parent(), prefix.file_name()) else {
         return Ok(Vec::new());

@@ -141,11 +141,13 @@ pub(super) fn troubles(backups: &Backups, leads: bool) -> BTreeMap<String, (Stri
         add(
             "archive",
             text,
-            "mend it before the disk is full: WAL waits up to backup.wal_max, and is given up then",
+            "mend it: WAL waits as far as backup.wal_max and the disk allow, and is given up then",
         );
     }
     if let Some(file) = gap(directory) {
-        let text = format!("WAL from {file} on was given up, as more than backup.wal_max waited");
+        let text = format!(
+            "WAL up to {file} was given up, as more waited than backup.wal_max or the disk allows"
+        );
         add(
             "gap",
             text,

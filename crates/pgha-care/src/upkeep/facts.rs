@@ -1,14 +1,12 @@
 //! What this member says of itself for people. A new fact is a field of [`Facts`], and filled in here.
 
-use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nix::sys::statvfs::statvfs;
 use pgha_core::report::{Disk, Facts, Trouble};
 use pgha_node::access::certificate_end;
 use pgha_node::context::{Context, Event};
+use tokio::sync::watch;
 
 use crate::tell;
 
@@ -17,27 +15,30 @@ const LOOK: Duration = Duration::from_secs(5);
 const NEWS: u64 = 1000;
 
 /// Looks until the process ends.
-pub(super) async fn watch(context: Arc<Context>) {
+pub(super) async fn watch(context: Arc<Context>, of_disks: watch::Receiver<Facts>) {
     let mut told = Facts::default();
     loop {
         tokio::time::sleep(LOOK).await;
         let of = Arc::clone(&context);
         // A disk that hangs keeps this task, and no other.
         let looked = tokio::task::spawn_blocking(move || look(&of));
-        let Ok(facts) = looked.await else { return };
+        let Ok(warnings) = looked.await else { return };
+        let mut facts = of_disks.borrow().clone();
+        facts.warnings.extend(warnings);
         if is_news(&told, &facts) && tell(&context, Event::Facts(facts.clone())) {
             told = facts;
         }
     }
 }
 
-fn look(context: &Context) -> Facts {
-    let server = context.server.as_ref();
-    let disks = server.map(|server| disks(&server.layout.data_dir));
-    Facts {
-        disks: disks.unwrap_or_default(),
-        warnings: certificates(context).collect(),
-    }
+fn look(context: &Context) -> Vec<(String, Trouble)> {
+    let lacks_floor = context.server.as_ref().and_then(|it| it.lacks_floor());
+    let floor = lacks_floor.map(|why| Trouble {
+        text: format!("tables can take the reserve, so a full disk may end PostgreSQL: {why}"),
+        way_out: "give data_dir a path without spaces and colons on a mount without noexec, then `pgha-ctl restart`".to_owned(),
+    });
+    let floor = floor.map(|trouble| ("disk.reserve".to_owned(), trouble));
+    certificates(context).chain(floor).collect()
 }
 
 /// Those that clients check, and that end soon.
@@ -65,32 +66,19 @@ fn certificates(context: &Context) -> impl Iterator<Item = (String, Trouble)> {
     })
 }
 
-/// The disk with the data, and that with the WAL where it is another one.
-fn disks(data_dir: &Path) -> Vec<Disk> {
-    let mut found: Vec<(u64, Disk)> = Vec::new();
-    for (what, directory) in [("data", data_dir), ("WAL", &data_dir.join("pg_wal"))] {
-        let (Ok(file), Ok(disk)) = (directory.metadata(), statvfs(directory)) else {
-            continue;
-        };
-        if let Some((_, known)) = found.iter_mut().find(|(id, _)| *id == file.dev()) {
-            known.holds.push(what.to_owned());
-            continue;
-        }
-        let disk = Disk {
-            holds: vec![what.to_owned()],
-            free_bytes: disk.blocks_available() * disk.fragment_size(),
-            total_bytes: disk.blocks() * disk.fragment_size(),
-        };
-        found.push((file.dev(), disk));
-    }
-    found.into_iter().map(|(_, disk)| disk).collect()
-}
-
 fn is_news(told: &Facts, now: &Facts) -> bool {
     let is_same = |(told, now): (&Disk, &Disk)| {
         let change = told.free_bytes.abs_diff(now.free_bytes);
-        (&told.holds, told.total_bytes) == (&now.holds, now.total_bytes)
-            && change < now.total_bytes / NEWS
+        let rest = |disk: &Disk| {
+            let is_full = disk.spare_bytes == 0;
+            (
+                disk.total_bytes,
+                disk.held_bytes,
+                disk.full_in_seconds,
+                is_full,
+            )
+        };
+        told.holds == now.holds && rest(told) == rest(now) && change <= now.total_bytes / NEWS
     };
     let mut disks = told.disks.iter().zip(&now.disks);
     told.warnings != now.warnings || told.disks.len() != now.disks.len() || !disks.all(is_same)
@@ -101,35 +89,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_and_wal_on_one_disk_are_told_together() {
-        let data_dir = tempfile::tempdir().expect("a directory");
-        let holds = || {
-            let disks = disks(data_dir.path()).into_iter();
-            let holds = disks.map(|disk| disk.holds.join(" and "));
-            holds.collect::<Vec<_>>()
-        };
-        assert_eq!(holds(), ["data"]);
-        let wal = data_dir.path().join("pg_wal");
-        std::fs::create_dir(&wal).expect("made");
-        assert_eq!(holds(), ["data and WAL"]);
-        std::fs::remove_dir(&wal).expect("removed");
-        std::os::unix::fs::symlink("/proc", &wal).expect("linked");
-        assert_eq!(holds(), ["data", "WAL"]);
-        assert!(disks(&data_dir.path().join("missing")).is_empty());
-    }
-
-    #[test]
     fn a_small_change_is_no_news() {
         let facts = |free_bytes| Facts {
             disks: vec![Disk {
                 holds: vec!["data".to_owned()],
                 free_bytes,
                 total_bytes: 1_000_000,
+                ..Disk::default()
             }],
             ..Facts::default()
         };
         assert!(is_news(&Facts::default(), &facts(500_000)));
-        assert!(!is_news(&facts(500_000), &facts(499_001)));
-        assert!(is_news(&facts(500_000), &facts(499_000)));
+        assert!(!is_news(&facts(500_000), &facts(499_000)));
+        assert!(is_news(&facts(500_000), &facts(498_999)));
     }
 }

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::report::{MemberState, Trouble};
+use pgha_core::report::Trouble;
 use pgha_node::context::{Context, Event};
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
 use pgha_postgres::Session;
@@ -17,7 +17,7 @@ use pgha_proxy::Visits;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::tell;
+use crate::{disk, serves, tell};
 
 pub use own_orders::note_order;
 pub use takeover::refused_lines;
@@ -25,18 +25,11 @@ pub use takeover::refused_lines;
 /// Works until the process ends.
 pub fn start(context: &Arc<Context>) {
     own_orders::begin(context);
-    tokio::spawn(facts::watch(Arc::clone(context)));
+    tokio::spawn(facts::watch(Arc::clone(context), disk::start(context)));
     tokio::spawn(takeover::watch(Arc::clone(context)));
     tokio::spawn(watch_rules(Arc::clone(context)));
     tokio::spawn(watch_log(Arc::clone(context)));
     collations::watch(context);
-}
-
-/// Whether PostgreSQL runs as the primary, or streams.
-fn serves(context: &Context) -> bool {
-    let serves = [MemberState::Running, MemberState::Streaming];
-    let joined = context.joined();
-    joined.is_some_and(|joined| serves.contains(&joined.published.borrow().why.state))
 }
 
 /// How soon a change of `log_connections` is noticed.

@@ -101,7 +101,7 @@ pub enum Kind {
     StoreFsyncError,
     /// Every flush of a sidecar takes long.
     StoreFsyncSlow,
-    /// No room for WAL.
+    /// Another program fills the disk of the WAL.
     WalDiskFull,
     /// No room for data; WAL has some.
     DataDiskFull,
@@ -256,7 +256,6 @@ impl Kind {
             Self::AllKilled | Self::RewindInterrupted => (false, AT_ONCE, None, A_MOMENT),
             Self::PostgresFsyncError | Self::StoreFsyncError => (true, AT_ONCE, None, BY_AND_BY),
             Self::StoreRestored => (true, AT_ONCE, None, BY_AND_BY),
-            Self::WalDiskFull => (false, AT_ONCE, None, BY_AND_BY),
             Self::DataRemoved => (true, AT_ONCE, None, NO_TIME),
             // One that was refused has not ended as it should.
             Self::Switchover => (false, AT_ONCE, None, NO_TIME),
@@ -279,7 +278,7 @@ impl Kind {
             Self::ReplicationCut | Self::ClientCut => (true, None, None, A_WHILE),
             Self::PostgresFsyncSlow | Self::StoreFsyncSlow => (true, None, None, BY_AND_BY),
             Self::StoreDiskFull => (true, None, None, BY_AND_BY),
-            Self::DataDiskFull => (false, None, None, BY_AND_BY),
+            Self::WalDiskFull | Self::DataDiskFull => (false, None, None, BY_AND_BY),
             Self::WallClockStep | Self::WallClockRate => (true, None, None, BY_AND_BY),
             Self::CloneInterrupted => (false, None, None, A_MOMENT),
             Self::PromotedByHand | Self::ClockRate => (false, None, None, NO_TIME),

@@ -1,5 +1,7 @@
 //! This process is named primary, or is to make the first data: collect the lease, start or promote, serve.
 
+use std::time::Duration;
+
 use super::local::{DataCluster, JobKind, StopMode};
 use super::revoked::{former_life, settle};
 use super::{
@@ -8,11 +10,14 @@ use super::{
 };
 use crate::command::Adopted;
 use crate::lease::Hold;
-use crate::report::{MemberState, Role};
+use crate::report::{MemberReport, MemberState, Role};
+use crate::room::Room;
 use crate::state::PrimaryRecord;
 use crate::{MemberName, Reason, StartKind};
 
 const DATA_GONE: &str = "its data directory is gone, or cannot be used";
+/// Time for a checkpoint to free WAL, or for a program to delete what it could not finish.
+const EXHAUSTED_MAX: Duration = Duration::from_secs(10);
 
 pub(super) fn primary(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     let local = input.local;
@@ -203,6 +208,7 @@ fn running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
             decision.is(Role::Primary, MemberState::Stopping, Reason::StandbyCluster);
         }
         None if leaves_nobody(input, record, decision) => {}
+        None if makes_way(input, record, decision) => {}
         Some(_) | None => serve(input, record, decision),
     }
 }
@@ -228,6 +234,38 @@ fn leaves_nobody(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decis
     decision.act(Action::DrainGate(record.epoch));
     stop(input, StopMode::Fast, decision);
     decision.is(Role::Primary, MemberState::Stopping, Reason::ShuttingDown);
+    true
+}
+
+/// Stops a primary whose disk has been without its reserve for a while, if a replica with room keeps up. Commits wait
+/// here as soon as they need a new WAL file. Without such a replica the primary stays: it still serves reads.
+fn makes_way(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) -> bool {
+    let local = input.local;
+    let lasts = input.now >= local.room_since + EXHAUSTED_MAX;
+    if local.room != Room::Exhausted || !lasts || input.state.paused {
+        return false;
+    }
+    let end = local.probe.as_ref().map(|probe| probe.received);
+    let takes_over = |report: &MemberReport| {
+        let lag = report
+            .received
+            .zip(end)
+            .map(|(has, end)| has.bytes_behind(end));
+        report.room.is_enough()
+            && report.state == MemberState::Streaming
+            && report.timeline == Some(record.timeline)
+            && lag.is_some_and(|lag| lag <= input.state.settings.max_lag_on_failover)
+    };
+    let others = input.state.data_members();
+    let mut others = others.filter(|(_, member)| member.kept_from_leading().is_none());
+    if !others.any(|(name, _)| input.fresh(name).is_some_and(takes_over)) {
+        return false;
+    }
+    // A fast stop sends the replicas the rest of the WAL, even if its checkpoint never ends.
+    decision.act(Action::DrainGate(record.epoch));
+    stop(input, StopMode::Fast, decision);
+    decision.is(Role::Primary, MemberState::Stopping, Reason::Handover);
+    decision.why.detail = Some("its disk is full, and so is the reserve".to_owned());
     true
 }
 

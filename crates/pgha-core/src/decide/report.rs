@@ -38,6 +38,7 @@ pub fn report(input: &Input<'_>, why: &Why) -> Option<MemberReport> {
         is_busy: false,
         own_orders: Vec::new(),
         facts: Facts::default(),
+        room: local.room,
         role: why.role,
         state: why.state,
         reason: why.reason,

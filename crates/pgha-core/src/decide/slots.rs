@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::{Action, Decision, Input, Probe, slot_name};
-use crate::report::{MemberState, SlotReport};
+use crate::report::{MemberReport, MemberState, SlotReport};
 use crate::state::PrimaryRecord;
 use crate::{Lsn, Member, MemberName};
 
@@ -50,6 +50,7 @@ fn keep(
         .filter(|(name, _)| **name != record.node)
         .map(|(name, _)| (name, slot_name(record.timeline, name)))
         .filter(|(name, slot)| is_kept(input, name, find(slot).is_some()))
+        .filter(|(name, slot)| !find(slot).is_some_and(|slot| overfills(input, probe, name, slot)))
         .map(|(_, slot)| slot)
         .collect();
     // `db10.x` comes after `db1.x`, but the slot of `db10.x` before that of `db1.x`.
@@ -131,4 +132,13 @@ fn is_kept(input: &Input<'_>, member: &MemberName, exists: bool) -> bool {
     } else {
         away < AWAY_AFTER
     }
+}
+
+/// Whether the slot keeps more WAL than the disk has room for, while its member does not read it.
+fn overfills(input: &Input<'_>, probe: &Probe, member: &MemberName, slot: &SlotReport) -> bool {
+    let kept = slot.restart_lsn.map(|lsn| lsn.bytes_behind(probe.received));
+    let is_stopped = |report: &MemberReport| report.state == MemberState::Stopped;
+    let is_absent = input.living(member).is_none_or(is_stopped);
+    let most = input.local.absent_wal_max;
+    is_absent && most.is_some_and(|most| kept > Some(most))
 }

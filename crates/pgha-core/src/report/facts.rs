@@ -45,21 +45,30 @@ pub struct PoolReport {
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Facts {
-    /// The disks of its PostgreSQL. None of a witness and of a member of an earlier release.
+    /// Its disks. None of a member of an earlier release.
     pub disks: Vec<Disk>,
     /// What works today and will need people soon, by names that stay the same.
     pub warnings: BTreeMap<String, Trouble>,
 }
 
-/// A disk of a PostgreSQL.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A disk of a member.
+#[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Disk {
-    /// What is on it: `data`, `WAL`, or both.
+    /// What is on it: `data`, `WAL`, `tablespace OID`, `Raft store`, `backups`.
     pub holds: Vec<String>,
-    /// What PostgreSQL can still write there.
+    /// A directory on it.
+    pub path: String,
+    /// What is free, as `df` shows it.
     pub free_bytes: u64,
     /// Its size.
     pub total_bytes: u64,
+    /// What is free beside the reserve. At 0 the disk counts as full.
+    pub spare_bytes: u64,
+    /// The part of the reserve that the sidecar holds now. `df` shows it as used.
+    pub held_bytes: u64,
+    /// When it will be full, if it goes on filling as it did.
+    pub full_in_seconds: Option<u64>,
 }
 
 /// Work on a member's own PostgreSQL that an operator ordered. It changes nothing that the members agree on, so no entry of the

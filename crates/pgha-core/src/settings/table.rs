@@ -163,7 +163,7 @@ settings! {
     #[serde(skip_serializing_if = "is_slot_wal_default")]
     max_slot_wal: u64 = MAX_SLOT_WAL,
         "max_slot_wal", SizeOrNone { min: 64 << 20, max: 1 << 50 }, Level::SECOND,
-        "How much WAL a slot keeps at most, 0 for any amount; a member that needs more copies the data anew";
+        "How much WAL a slot keeps at most, 0 for any amount; a member that needs more copies the data anew. With the default a small disk lowers it";
     /// Slots that the users declared, by name. None: it was declared once, and the replicas have to drop it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     slots: BTreeMap<String, Option<DeclaredSlot>> = BTreeMap::new();

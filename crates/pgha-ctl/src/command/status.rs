@@ -196,7 +196,6 @@ fn sentences(status: &Status) -> Vec<String> {
     let notices = status.notices.iter();
     sentences.extend(notices.map(|notice| format!("{}: {notice}", status.cluster)));
     sentences.extend(status.members.iter().filter_map(waiting));
-    sentences.extend(status.members.iter().flat_map(full_disks));
     sentences.extend(status.members.iter().flat_map(warnings));
     sentences.extend(versions(status).map(|versions| {
         format!("an upgrade is under way: {versions}; see `pgha-ctl upgrade --check`")
@@ -284,17 +283,6 @@ fn waiting(member: &Member) -> Option<String> {
 fn warnings(member: &Member) -> impl Iterator<Item = String> {
     let warnings = member.facts.warnings.values();
     warnings.map(|it| format!("{}: {}; {}", member.name, it.text, it.way_out))
-}
-
-/// Where less than a tenth is free.
-fn full_disks(member: &Member) -> impl Iterator<Item = String> {
-    let disks = member.facts.disks.iter();
-    let full = disks.filter(|disk| disk.free_bytes < disk.total_bytes / 10);
-    full.map(|disk| {
-        let (name, holds) = (&member.name, disk.holds.join(" and "));
-        let (free, total) = (human_bytes(disk.free_bytes), human_bytes(disk.total_bytes));
-        format!("{name}: only {free} of {total} are free on the disk with {holds}; docs/troubleshooting.md says what may be deleted")
-    })
 }
 
 fn sentence(who: &str, reason: Option<&str>, detail: Option<&str>) -> Option<String> {

@@ -61,14 +61,15 @@ async fn status_for_people() {
 #[tokio::test]
 async fn what_a_member_says_of_itself_is_shown_as_it_is() {
     let mut fake = Fake::new();
-    let facts = r#"{"to_come":1,"disks":[{"free_bytes":2147483648,"total_bytes":53687091200,"holds":["data","WAL"]}]}"#;
+    let facts = r#"{"to_come":1,"disks":[{"free_bytes":2147483648,"total_bytes":53687091200,"holds":["data","WAL"]}],
+        "warnings":{"disk of data":{"text":"it is nearly full","way_out":"make room"}}}"#;
     fake.status.members[0].facts = facts.to_owned();
     let json = out(fake.clone(), &["status", "--output", "json"]).await;
     let json: serde_json::Value = serde_json::from_str(&json).expect("json");
     let disk = &json["members"][0]["disks"][0];
     assert_eq!(disk["free_bytes"], 2_147_483_648_u64);
     let text = out(fake, &["status"]).await;
-    let full = "n1: only 2.0 GiB of 50.0 GiB are free on the disk with data and WAL; docs/troubleshooting.md";
+    let full = "n1: it is nearly full; make room";
     assert!(text.contains(full), "{text}");
 }
 

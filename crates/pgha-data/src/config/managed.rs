@@ -54,12 +54,37 @@ pub struct ManagedSettings {
     pub apply_delay_ms: u64,
     /// How many bytes of WAL a slot keeps at most, 0 for any number; absent: as many as in release 0.1.0.
     pub max_slot_wal: Option<u64>,
+    /// What the room on the disk allows of WAL.
+    pub wal_bounds: WalBounds,
     /// What PostgreSQL offers TLS with, where the users' parameters say nothing of it.
     pub certificate: Option<ServerCertificate>,
     /// Members talk to this PostgreSQL, and it to them, by TLS alone.
     pub require_tls: bool,
     /// The users' parameters.
     pub parameters: UserParameters,
+}
+
+/// Limits in bytes that replace the defaults where a disk has too little room for these. The users' parameters go before them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WalBounds {
+    /// `max_wal_size`.
+    pub between_checkpoints: Option<u64>,
+    /// `wal_keep_size`.
+    pub without_slot: Option<u64>,
+    /// `max_slot_wal_keep_size`.
+    pub for_slots: Option<u64>,
+}
+
+impl WalBounds {
+    fn settings(self) -> Vec<(&'static str, String)> {
+        let all = [
+            ("max_wal_size", self.between_checkpoints),
+            ("wal_keep_size", self.without_slot),
+            ("max_slot_wal_keep_size", self.for_slots),
+        ];
+        let given = |(name, bytes): (_, Option<u64>)| Some((name, format!("{}MB", bytes? >> 20)));
+        all.into_iter().filter_map(given).collect()
+    }
 }
 
 /// Files in PEM.
@@ -109,6 +134,7 @@ impl ManagedSettings {
         let slot_wal = slot_wal
             .as_deref()
             .map(|size| ("max_slot_wal_keep_size", size));
+        let bounds = self.wal_bounds.settings();
         let owned = [
             ("primary_conninfo", conninfo.as_str()),
             ("primary_slot_name", slot.unwrap_or_default()),
@@ -135,6 +161,7 @@ impl ManagedSettings {
         for (name, value) in DEFAULTS
             .into_iter()
             .chain(slot_wal)
+            .chain(bounds.iter().map(|(name, size)| (*name, size.as_str())))
             .chain(tls(false))
             .chain(self.parameters.iter())
             .chain(tls(true))

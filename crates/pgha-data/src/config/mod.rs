@@ -35,7 +35,8 @@ pub use include::{
     BEFORE, INCLUDE_FILE, WRITTEN_BY, has_unread_rules, mark_unread, restore_include,
 };
 pub use managed::{
-    ManagedSettings, NO_STANDBY, Place, ServerCertificate, Upstream, place_of, standby_names,
+    ManagedSettings, NO_STANDBY, Place, ServerCertificate, Upstream, WalBounds, place_of,
+    standby_names,
 };
 pub use parameters::{ParameterError, ParameterRefusal, ParameterTrust, UserParameters, is_shared};
 pub use port_rules::{ClientAuth, PROBE, PortRules, has_turn};

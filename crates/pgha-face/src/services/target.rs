@@ -2,6 +2,7 @@
 //! do.
 
 use pgha_core::report::{MemberReport, MemberState, Role};
+use pgha_core::room::Room;
 use pgha_core::{ClusterState, Lsn, Member, MemberName};
 use pgha_node::peers::LatestReports;
 
@@ -40,6 +41,12 @@ impl Targets<'_> {
         let member = self.state.members.get(target);
         if let Some(why) = member.and_then(Member::kept_from_leading) {
             let text = format!("{target} is not to become primary, {why}: name another member");
+            return Err(Refused::because("not_eligible", text));
+        }
+        if report.room == Room::Exhausted {
+            let text = format!(
+                "the disk of {target} is full, and so is its reserve: make room there, or name another member"
+            );
             return Err(Refused::because("not_eligible", text));
         }
         if report.role != Role::Replica || report.state != MemberState::Streaming {

@@ -6,6 +6,7 @@ use pgha_core::decide::{Compared, JobDone, JobKind, Maintenance, SourceSeen, Tre
 use pgha_core::lineage::Position;
 use pgha_core::order::SlotMade;
 use pgha_core::report::{BackupReport, Facts, MemberReport, OwnOrder, PoolReport, WaitingValue};
+use pgha_core::room::Room;
 use pgha_core::sync::SyncSet;
 use pgha_core::{Epoch, MemberName};
 
@@ -74,6 +75,8 @@ pub enum Event {
     Backup(Box<BackupReport>),
     /// What people read of this member has changed.
     Facts(Facts),
+    /// The room that PostgreSQL has, and how many bytes of WAL its disk can keep for a member that is away.
+    Room(Room, Option<u64>),
     /// The last orders for this member's PostgreSQL.
     OwnOrders(Vec<OwnOrder>),
     /// The source that the cluster follows since the order with this Raft index answered, or did not.

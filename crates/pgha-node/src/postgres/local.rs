@@ -8,10 +8,11 @@ use std::sync::{Arc, Mutex};
 
 use pgha_guard::GuardOptions;
 use pgha_postgres::config::{
-    CheckError, OwnNetworks, PortRules, UserParameters, archives_by_file, check_parameters,
+    CheckError, OwnNetworks, PortRules, UserParameters, WalBounds, archives_by_file,
+    check_parameters,
 };
 use pgha_postgres::session::SessionOptions;
-use pgha_postgres::{Installation, InstallationError, Layout};
+use pgha_postgres::{Installation, InstallationError, Layout, floor};
 use pgha_process::config::{Config, PostgresConfig};
 use pgha_process::scripts::Occasion;
 use tokio::sync::Notify;
@@ -108,6 +109,30 @@ impl LocalPostgres {
         parameters.without(left_out.map(|(name, _)| name.as_str()))
     }
 
+    /// Takes effect when the parameters are applied next. Returns whether they have to be.
+    pub fn bound_wal(&self, bounds: WalBounds) -> bool {
+        std::mem::replace(&mut *lock(&self.known.wal_bounds), bounds) != bounds
+    }
+
+    /// The variables by which PostgreSQL keeps off the reserve. It starts without them where they do not work.
+    pub(super) fn floor(&self) -> Option<floor::Variables> {
+        let provided = floor::provide(&self.layout.run_dir, self.config.reserve?);
+        let known = lock(&self.known.loads_floor).clone();
+        let tried = provided.and_then(|variables| {
+            if known != Some(Ok(())) {
+                floor::try_out(&self.installation.program("postgres"), &variables)?;
+            }
+            Ok(variables)
+        });
+        *lock(&self.known.loads_floor) = Some(tried.clone().map(drop));
+        tried.ok()
+    }
+
+    /// Why PostgreSQL was last started without the library that keeps it off the reserve.
+    pub fn lacks_floor(&self) -> Option<String> {
+        lock(&self.known.loads_floor).clone()?.err()
+    }
+
     /// Whether PostgreSQL archives by a command that its own files give.
     pub(super) async fn archives_by_file(&self) -> Option<bool> {
         archives_by_file(&self.installation, &self.layout.data_dir, STATEMENT_MAX).await
@@ -157,6 +182,10 @@ pub(crate) struct Known {
     pub(super) superuser: Mutex<Option<String>>,
     /// The last rules for logins of a former server that were all understood.
     pub(super) of_server: Mutex<Vec<String>>,
+    /// What the room on the disk allows of WAL.
+    pub(super) wal_bounds: Mutex<WalBounds>,
+    /// Whether PostgreSQL loads the library that keeps it off the reserve. Absent before the first start.
+    pub(super) loads_floor: Mutex<Option<Result<(), String>>>,
     /// Rules for clients of the ports.
     pub(super) rules: KnownRules,
 }

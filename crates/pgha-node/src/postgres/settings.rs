@@ -16,6 +16,7 @@ use crate::lock;
 
 /// The last changes reach the repository at least this soon.
 const ARCHIVE_TIMEOUT: &str = "5min";
+const KEEP: &str = "wal_keep_size";
 
 /// Parameters that PostgreSQL starts with, and those that had to be left out for it, by name.
 #[derive(Default)]
@@ -35,6 +36,12 @@ impl ExclusiveSession {
         self.settings.certificate = self.server.certificate();
         self.settings.require_tls = self.server.requires_tls(state);
         let mut given = declared::parameters(state, self.server.installation.version.major);
+        self.settings.wal_bounds = *lock(&self.server.known.wal_bounds);
+        let is_given = state.settings.postgres_parameters.contains_key(KEEP);
+        if self.settings.wal_bounds.without_slot.is_some() && !is_given {
+            // What `use_slots` asks for is a default too.
+            given.remove(KEEP);
+        }
         if self.server.config.backup.is_some() {
             given
                 .entry("archive_timeout".to_owned())

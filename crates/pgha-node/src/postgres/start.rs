@@ -126,6 +126,7 @@ fn plan(
         .filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?)))
         .collect();
     env.insert("LC_ALL".to_owned(), "C.UTF-8".to_owned());
+    env.extend(server.floor().into_iter().flatten());
     let socket_lock = format!(".s.PGSQL.{}.lock", server.config.postgres.listen.port());
     let socket_lock = server.layout.socket_dir.join(socket_lock);
     if let Some(pid) = dead_postmaster(data_dir, Some(&socket_lock)) {

@@ -20,8 +20,6 @@ const TRIAL_MAX: Duration = Duration::from_secs(10);
 /// Limit for the trials that find the parameters that prevent a start: the next start waits for them.
 const TRIALS_MAX: Duration = Duration::from_secs(30);
 const LOGIN_MAX: Duration = Duration::from_secs(2);
-/// A promotion writes a segment of WAL, and a checkpoint after it.
-const ROOM_MIN: u64 = 64 << 20;
 /// How much of the log a message about a failed start quotes.
 const TAIL_LINES: usize = 3;
 const TAIL_BYTES_MAX: u64 = 16 * 1024;
@@ -118,18 +116,11 @@ impl LocalPostgres {
         if let Err(error) = Session::connect(&self.session_options(), LOGIN_MAX).await {
             found.push(format!("pgha cannot log in: {error}"));
         }
-        for directory in ["", "pg_wal"] {
-            let directory = self.layout.data_dir.join(directory);
-            if let Some(left) = room(&directory).filter(|left| *left < ROOM_MIN) {
-                let left = left >> 20;
-                found.push(format!("{left} MiB are free in {}", directory.display()));
-            }
-        }
         found
     }
 
     /// Where PostgreSQL's output goes.
-    pub(super) fn log_path(&self) -> PathBuf {
+    pub fn log_path(&self) -> PathBuf {
         self.layout.run_dir.join("postgres.log")
     }
 

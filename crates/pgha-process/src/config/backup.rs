@@ -39,6 +39,8 @@ pub struct BackupConfig {
     pub proof: Times,
     /// WAL that may wait for the repository, in bytes.
     pub wal_max: u64,
+    /// That limit was set by hand, so the room on the disk does not lower it.
+    pub is_wal_max_given: bool,
     /// Data of this size is copied from the repository, in bytes.
     pub clone_min: u64,
     /// Where pgBackRest's own files are.
@@ -90,6 +92,7 @@ pub(super) fn parse(
         keep,
         proof,
         wal_max,
+        is_wal_max_given: resolver.is_given(WAL_MAX),
         clone_min,
         directory,
         parameters: parameters.map_err(|error| resolver.refusal(REPOSITORY, error.to_string()))?,

@@ -223,7 +223,7 @@ keys! {
     "backup.proof", Given::Flag("backup-proof"), Text, "TIMES", "0 5 * * 0",
         "When the last backup is restored beside the data, read and thrown away, to prove that it can be";
     "backup.wal_max", Given::Flag("backup-wal-max"), Text, "SIZE", "16GiB",
-        "WAL that waits for a repository that cannot be reached; what comes then is given up";
+        "WAL that waits for a repository that cannot be reached; what comes then is given up. Unless this is given, a small disk lowers it";
     "backup.clone_min", Given::Flag("backup-clone-min"), Text, "SIZE", "10GiB",
         "From this size on a new copy of the data comes from the repository, where otherwise the primary would have to send it";
     "virtual_ip", Given::Flag("virtual-ip"), Text, "IP/PREFIX", "none",
@@ -278,6 +278,8 @@ keys! {
         "How long each of the two may take (100 to 25000)";
     "notify_file", Given::Flag("notify-file"), Text, "FILE", "none",
         "Who hears of changes of primary, losses and problems: docs/monitoring.md has an example";
+    "disk.reserve", Given::Flag("disk-reserve"), Text, "SIZE", "auto",
+        "Room on each disk that tables may not take, so that a full disk stops only growth: `auto` for 1/32 of the disk within 128MiB and 1GiB, a size from 128MiB on, or 0 for none";
     "watchdog.device", Given::Flag("watchdog-device"), Text, "FILE", "none",
         "A watchdog device, `/dev/watchdog`, that resets this host where the PostgreSQL of a primary that lost its lease does not end";
     "agent_stall_ms", Given::Flag("agent-stall-ms"), Text, "MS", "3000",

@@ -32,6 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use pgha_core::room::Reserve;
 use pgha_core::{Addresses, MemberName, Settings};
 use pgha_tls::{OwnFiles, Secrets};
 
@@ -85,6 +86,8 @@ pub struct Config {
     pub witness: bool,
     /// The host's watchdog device, which is armed while this member is the primary.
     pub watchdog: Option<PathBuf>,
+    /// The reserve on each disk. None: there is none.
+    pub reserve: Option<Reserve>,
     /// The pooler in front of the ports. None: there is none.
     pub pooler: Option<PoolerConfig>,
     /// Backups. None: there are none.

@@ -112,6 +112,7 @@ pub(super) fn parse(
         tls,
         witness,
         watchdog: paths::parse_watchdog(resolver, is_new)?,
+        reserve: paths::parse_reserve(resolver)?,
         pooler,
         backup,
         virtual_ip,

@@ -5,6 +5,9 @@ use std::{fs, io};
 
 use nix::unistd::{AccessFlags, access};
 
+use pgha_core::room::Reserve;
+use pgha_core::settings::{format_size, parse_size};
+
 use super::error::ConfigError;
 use super::resolver::Resolver;
 
@@ -85,6 +88,22 @@ pub fn watchdog_obstacle(device: &Path) -> Option<String> {
     let error = access(device, AccessFlags::W_OK).err()?;
     let user = nix::unistd::geteuid();
     Some(format!("user {user} cannot write to it: {}", error.desc()))
+}
+
+/// Each half of the reserve has to take a few WAL files.
+const RESERVE_MIN: u64 = 128 << 20;
+
+pub(super) fn parse_reserve(resolver: &mut Resolver) -> Result<Option<Reserve>, ConfigError> {
+    let shown = resolver.required("disk.reserve", |text| match parse_size(text) {
+        None if text.eq_ignore_ascii_case("auto") => Ok("auto".to_owned()),
+        Some(bytes @ (0 | RESERVE_MIN..)) => Ok(format_size(bytes)),
+        _ => Err("expected auto, a size of at least 128MiB, or 0 for no reserve".to_owned()),
+    })?;
+    Ok(match parse_size(&shown) {
+        None => Some(Reserve::AUTO),
+        Some(0) => None,
+        Some(bytes) => Some(Reserve::fixed(bytes)),
+    })
 }
 
 #[cfg(test)]

@@ -49,6 +49,16 @@ impl Store {
         numbers.map(|number| path(dir, number)).collect()
     }
 
+    /// The stores that were moved aside and are not needed: the newest one shows that the member is not new, and one with the
+    /// newest mark what ruled it out.
+    pub fn spare_quarantines(dir: &Path) -> Vec<PathBuf> {
+        let mut aside = Self::quarantines(dir);
+        aside.pop();
+        let newest = Self::ruled_out_by(dir);
+        aside.retain(|path| mark(path).is_ok_and(|mark| mark.is_none() || mark < newest));
+        aside
+    }
+
     /// The newest generation that ruled out a store of this member; `None` if none did.
     pub fn ruled_out_by(dir: &Path) -> Option<Generation> {
         let aside = Self::quarantines(dir).into_iter();

@@ -201,7 +201,7 @@ pub enum Mend {
 /// What stays broken at one member after everything else is mended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// Its disk is full: neither a promotion nor a start as primary succeeds.
+    /// Its file system is broken: neither a promotion nor a start as primary succeeds.
     Promotions,
     /// PostgreSQL does not start at all.
     Starts,

@@ -55,6 +55,8 @@ pub struct Profile {
     pub clings: bool,
     /// Users consume changes through a slot, load much data at once, and connect through poolers.
     pub users: bool,
+    /// Disks fill, and get room again.
+    pub full_disks: bool,
 }
 
 impl Profile {
@@ -81,6 +83,7 @@ impl Profile {
             begins_alone: false,
             clings: false,
             users: false,
+            full_disks: false,
         }
     }
 
@@ -108,6 +111,7 @@ impl Profile {
             && percents.iter().all(|percent| *percent == 0)
             && self.once.is_none()
             && !self.orders
+            && !self.full_disks
             && !self.wild_clocks
     }
 
@@ -135,6 +139,7 @@ impl Profile {
                 let usual = Settings::default().max_lag_on_failover;
                 Self {
                     users: seed % 4 == 3 && !drawn.synchronous && drawn.max_lag == usual,
+                    full_disks: seed % 8 == 5,
                     ..drawn
                 }
             }
@@ -203,6 +208,7 @@ impl Profile {
             begins_alone: rng.random_range(0..10) == 0,
             clings: rng.random_range(0..6) == 0,
             users: false,
+            full_disks: false,
         }
     }
 }

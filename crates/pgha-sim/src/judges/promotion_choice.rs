@@ -6,6 +6,7 @@ use pgha_core::decide::Heard;
 use pgha_core::invariant::Violation;
 use pgha_core::journal::Cause;
 use pgha_core::report::MemberReport;
+use pgha_core::room::Room;
 use pgha_core::state::Fitness;
 use pgha_core::{Phase, StartKind};
 
@@ -16,6 +17,7 @@ use crate::model::reader::HELD;
 impl Judges {
     /// A Raft leader proposes a promotion: no member on the line whose answer the leader has may have more WAL.
     pub(super) fn check_choice(&mut self, world: &World, leader: usize, primary: &Primary) {
+        self.check_room(world, leader, primary);
         if primary.kind != StartKind::Promotion {
             return;
         }
@@ -48,9 +50,10 @@ impl Judges {
             let data = world.nodes[other].disk.data.as_ref()?;
             let further = data.timeline() == primary.parent && data.end() > primary.lsn;
             let on_line = world.is_on_line(other);
-            // That member has had its turn, or an operator keeps it from leading.
+            // That member has had its turn, its disk is full, or an operator keeps it from leading.
             let member = world.truth.members.get(&heard.report.name)?;
             let fails = world.truth.keeps_failing(&heard.report.name)
+                || !heard.report.room.is_enough()
                 || member.kept_from_leading().is_some();
             (further && on_line && !fails && heard.report.name != primary.node)
                 .then(|| (heard.report.name.clone(), data.end()))
@@ -66,6 +69,24 @@ impl Judges {
             ),
         };
         self.fail(world, passed_over);
+    }
+
+    /// No epoch goes to a member that has said that it cannot write WAL.
+    fn check_room(&mut self, world: &World, leader: usize, primary: &Primary) {
+        let Some(sidecar) = &world.nodes[leader].sidecar else {
+            return;
+        };
+        let heard = sidecar.peers.get(&primary.node);
+        let room = heard.map_or(sidecar.local.room, |heard| heard.report.room);
+        let starts = matches!(primary.kind, StartKind::Promotion | StartKind::Restart);
+        if starts && room == Room::Exhausted {
+            let spent = Violation::Promoted {
+                epoch: primary.epoch,
+                node: primary.node.clone(),
+                why: "its disk has no room for WAL".to_owned(),
+            };
+            self.fail(world, spent);
+        }
     }
 }
 

@@ -119,6 +119,7 @@ impl World {
     pub(super) fn gather(&mut self, node: usize) {
         let believes = self.is(Mutant::LeaseBelieved);
         let forgetful = self.is(Mutant::ToldForgotten);
+        let room = self.room(node);
         let now = self.nodes[node].now(self.now);
         let n = &mut self.nodes[node];
         let about = n.disk.state.granted_epoch();
@@ -127,6 +128,8 @@ impl World {
             return;
         };
         sidecar.local.adopted = n.disk.adopted;
+        let absent_wal_max = (!room.is_enough()).then_some(0);
+        sidecar.local.finds_room(room, absent_wal_max, now);
         let held_since = sidecar.held_since;
         let holder = sidecar.holder.as_mut();
         let view = holder.map(|holder| LeaseView::of(holder, now, held_since));

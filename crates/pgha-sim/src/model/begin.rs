@@ -255,6 +255,7 @@ fn node(index: usize, witness: bool, rho_times: i64, rng: &mut StdRng) -> Node {
         apply_slow: false,
         disk_stalls: false,
         data_disk_stalls: false,
+        room: pgha_core::room::Room::Enough,
         waiting_for_disk: Vec::new(),
         lost: false,
     }

@@ -7,7 +7,6 @@ use pgha_core::decide::{JobDone, JobKind, slot_name};
 use pgha_core::{Epoch, Lsn, Phase, SystemIdentifier};
 use rand::Rng;
 
-use crate::faults::fault::Trouble;
 use crate::kinds::Kind;
 use crate::model::World;
 use crate::model::event::NodeEvent;
@@ -116,8 +115,7 @@ impl World {
         if let (Some(data), Some(sidecar)) = (&mut n.disk.data, &n.sidecar) {
             data.drop_unsafe_copies(&sidecar.local.copies);
         }
-        if self.has(node, Trouble::Promotions) || self.fault_chance(self.profile.job_fails_percent)
-        {
+        if !self.can_lead(node) || self.fault_chance(self.profile.job_fails_percent) {
             self.count("promotion failed");
             return self.job_failed(node, "the promotion failed");
         }

@@ -1,5 +1,6 @@
 //! One node: its disk, its PostgreSQL, its guard, and the sidecar process that may or may not run.
 
+use pgha_core::room::Room;
 use pgha_core::{
     ClusterState, Epoch, Generation, Level, Lsn, MemberKind, MemberName, Mono, RaftId,
 };
@@ -66,6 +67,8 @@ pub struct Node {
     pub disk_stalls: bool,
     /// Nothing reaches the disk of its PostgreSQL's data.
     pub data_disk_stalls: bool,
+    /// The room that a script has left on that disk.
+    pub room: Room,
     /// Events that wait until that disk accepts writes again.
     pub waiting_for_disk: Vec<Event>,
     /// It stays without power until an operator has gone on without it.

@@ -57,8 +57,7 @@ impl World {
             ordered,
             kill_at: None,
         });
-        let broken =
-            self.has(node, Trouble::Starts) || (primary && self.has(node, Trouble::Promotions));
+        let broken = self.has(node, Trouble::Starts) || (primary && !self.can_lead(node));
         if broken || self.fault_chance(self.profile.start_fails_percent) {
             let delay = self.span(10, 200);
             let why = "it does not start".to_owned();

@@ -122,6 +122,11 @@ impl Stage {
                 let node = self.who(&who)?;
                 self.trial.world.mend(Mend::DataDisk(node));
             }
+            Order::LeaveRoom(who, room) => {
+                let node = self.who(&who)?;
+                self.trial.world.nodes[node].room = room;
+                self.trial.world.dirty(node);
+            }
             other => return self.operate(other),
         }
         Ok(Vec::new())

@@ -9,6 +9,8 @@ mod parse;
 mod people;
 mod play;
 
+use pgha_core::room::Room;
+
 use crate::script::parse::Line;
 use crate::script::play::Stage;
 use crate::time::Nanos;
@@ -135,6 +137,8 @@ enum Order {
     /// Nothing reaches the disk of PostgreSQL's data.
     StallDataDisk(Who),
     MendDataDisk(Who),
+    /// The disks of PostgreSQL have this room from now on.
+    LeaveRoom(Who, Room),
     PromoteByHand(Who),
     /// At the next promotion an operator promotes another replica by hand to the same timeline number.
     PromoteTwin,

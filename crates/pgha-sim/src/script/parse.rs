@@ -1,5 +1,7 @@
 //! From text to orders.
 
+use pgha_core::room::Room;
+
 use crate::model::Shape;
 use crate::script::{Goal, Order, Part, Work};
 use crate::time::{MS, Nanos, SECOND};
@@ -86,6 +88,9 @@ fn parse_order(words: &[&str]) -> Option<Order> {
         ["mend", "disk", "of", who] => Order::MendDisk(own(who)),
         ["stall", "data", "disk", "of", who] => Order::StallDataDisk(own(who)),
         ["mend", "data", "disk", "of", who] => Order::MendDataDisk(own(who)),
+        ["fill", "disk", "of", who] => Order::LeaveRoom(own(who), Room::Full),
+        ["exhaust", "disk", "of", who] => Order::LeaveRoom(own(who), Room::Exhausted),
+        ["free", "disk", "of", who] => Order::LeaveRoom(own(who), Room::Enough),
         ["promote", "twin", "by", "hand"] => Order::PromoteTwin,
         ["promote", who, "by", "hand"] => Order::PromoteByHand(own(who)),
         ["hang", who] => Order::Hang(own(who)),

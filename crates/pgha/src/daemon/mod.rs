@@ -80,6 +80,7 @@ async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
     let (shutdown, hurry) = end::signals()?;
     let replacement = replace::requests()?;
     let reload = end::hangups()?;
+    pgha_care::disk::make_room_to_start(&config);
     let held = rundir::prepare(&config)?;
     let mut claimed = Claimed::claim(&config).await?;
     let leftovers = claimed.leftovers.clone();

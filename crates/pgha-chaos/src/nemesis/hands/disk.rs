@@ -65,6 +65,13 @@ pub(super) async fn prepare(
         cluster.disks.push((label, disk));
     }
     let member = cluster.member_mut(name)?;
+    // Filling makes the disk smaller, which must not free a reserve. The store is to meet a disk that is really full.
+    let reserve = if volume == Volume::Store {
+        "0"
+    } else {
+        "128MiB"
+    };
+    member.set_flag("--disk-reserve", reserve);
     let postgres = member.postgres_directory();
     match volume {
         Volume::Wal => {
@@ -172,6 +179,7 @@ impl Ballast {
         })
         .await;
         let complained = self.complained(cluster);
+        disk(cluster, &self.label)?.free()?;
         disk(cluster, &self.label)?.grow(MEBIBYTES)?;
         super::processes::start(cluster, &[self.name])?;
         self.need.abort();

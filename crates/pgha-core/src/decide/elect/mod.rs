@@ -6,6 +6,7 @@ mod choose;
 mod entry;
 mod fetch;
 mod lag;
+mod room;
 
 use std::time::Duration;
 
@@ -39,12 +40,20 @@ pub(super) fn elect(
     decision: &mut Decision,
 ) {
     let mut candidates = candidate::candidates(input, reports, revoked);
+    room::pass_over(input, reports, revoked, &mut candidates);
     pass_over(input, reports, revoked, &mut candidates);
     let seen = input.state.epoch;
     let waiting = waits(input, reports, revoked, &candidates, decision);
     let returning = returns(input, reports, &candidates, decision);
     let wait = Wait { waiting, returning };
-    let chosen = choose::choose(input, reports, revoked, &candidates, wait);
+    let chosen = match choose::choose(input, reports, revoked, &candidates, wait) {
+        Choice::Elect(full)
+            if room::awaits(input, reports, revoked, &candidates, full, decision) =>
+        {
+            Choice::Wait
+        }
+        chosen => chosen,
+    };
     if let Some(text) = fetches_first(input, reports, revoked, &candidates, &chosen, decision) {
         decision.why.cluster = Some((Reason::NoPrimary, format!("epoch {seen}: {text}")));
         return;
@@ -191,7 +200,7 @@ const REST_MAX: Duration = Duration::from_secs(30);
 /// The longest pause where every try takes a new timeline: their numbers must not be used up in a night.
 const PROMOTION_REST_MAX: Duration = Duration::from_secs(60);
 
-/// Refuses members whose promotions keep failing, if another member can be promoted. A full disk or a broken file
+/// Refuses members whose promotions keep failing, if another member can be promoted. A broken file
 /// system hardly mends itself, and the member with the most data would be chosen for ever.
 fn pass_over(
     input: &Input<'_>,

@@ -17,6 +17,7 @@ use crate::lease::{Deadlines, Hold, LeaseHolder};
 use crate::lineage::Position;
 use crate::order::SlotMade;
 use crate::report::{BackupReport, Fetch, LeftOut, PoolReport, ReleaseNote};
+use crate::room::Room;
 use crate::{Epoch, HeardSource, Lsn, MemberName, Mono, Reason, SystemIdentifier, TimelineId};
 
 pub use copies::{Compared, Copies};
@@ -68,6 +69,12 @@ pub struct Local {
     pub removed: bool,
     /// The running PostgreSQL has not answered for longer than it may.
     pub hung: bool,
+    /// The room that PostgreSQL has.
+    pub room: Room,
+    /// Since when.
+    pub room_since: Mono,
+    /// How many bytes of WAL the disk can keep for a member that is away, where no limit was set by hand.
+    pub absent_wal_max: Option<u64>,
     /// Where the WAL ended of the primary that this member ran last, if no PostgreSQL can report it any more: the data
     /// is gone, or PostgreSQL does not start on it.
     pub gone: Option<(TimelineId, Lsn)>,

@@ -9,6 +9,7 @@ use super::{
 };
 use crate::order::SlotMade;
 use crate::report::Fetch;
+use crate::room::Room;
 use crate::{Epoch, Lsn, MemberName, Mono, TimelineId};
 
 /// If PostgreSQL is still a standby this long after `standby.signal` was removed, the removal was no promotion.
@@ -259,6 +260,14 @@ impl Local {
     /// Whether the running PostgreSQL has not answered for longer than it may.
     pub fn hangs(&mut self, hung: bool) {
         self.hung = hung && matches!(self.tree, Tree::Standby { .. } | Tree::Primary { .. });
+    }
+
+    /// The disks were measured.
+    pub fn finds_room(&mut self, room: Room, absent_wal_max: Option<u64>, now: Mono) {
+        if self.room != room {
+            (self.room, self.room_since) = (room, now);
+        }
+        self.absent_wal_max = absent_wal_max;
     }
 
     /// An operator orders maintenance.

@@ -17,6 +17,7 @@ mod maintenance;
 mod primary;
 mod read;
 mod replacing;
+mod room;
 mod scene;
 mod slots;
 mod standby_cluster;

@@ -1,6 +1,6 @@
 //! This member: its role, its place in the Raft group, its ports and poolers, and what it knows of its backups.
 
-use pgha_core::report::{PoolReport, Role};
+use pgha_core::report::{Disk, PoolReport, Role};
 use pgha_node::context::Context;
 use pgha_node::postgres::room;
 use pgha_proxy::Stats;
@@ -138,6 +138,40 @@ pub(super) fn of_the_pools(health: &Health) -> Vec<MetricFamily> {
             |pool| pool.servers,
         ),
     ]
+}
+
+/// None in the first seconds of a sidecar.
+pub(super) fn of_the_disks(health: &Health) -> Vec<MetricFamily> {
+    let published = health
+        .joined()
+        .map(|joined| joined.published.borrow().clone());
+    let disks = published.iter().flat_map(|it| &it.facts.disks);
+    let of_each = |name, help, value: fn(&Disk) -> Option<u64>| {
+        let sample = |disk: &Disk| Some((vec![disk.holds.join(",")], value(disk)? as f64));
+        let samples: Vec<_> = disks.clone().filter_map(sample).collect();
+        (!samples.is_empty()).then(|| labelled(name, help, MetricType::GAUGE, &["holds"], samples))
+    };
+    let all = [
+        of_each("pgha_disk_total_bytes", "Size of the disk.", |disk| {
+            Some(disk.total_bytes)
+        }),
+        of_each(
+            "pgha_disk_spare_bytes",
+            "What is free beside the reserve.",
+            |disk| Some(disk.spare_bytes),
+        ),
+        of_each(
+            "pgha_disk_held_bytes",
+            "The part of the reserve that the sidecar holds.",
+            |disk| Some(disk.held_bytes),
+        ),
+        of_each(
+            "pgha_disk_full_in_seconds",
+            "When the disk is full at its present pace.",
+            |disk| disk.full_in_seconds,
+        ),
+    ];
+    all.into_iter().flatten().collect()
 }
 
 pub(super) fn of_the_ports(stats: &Stats) -> impl Iterator<Item = MetricFamily> {

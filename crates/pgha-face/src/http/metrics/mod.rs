@@ -15,7 +15,9 @@ use prometheus::{TEXT_FORMAT, TextEncoder};
 
 use super::Health;
 use cluster::of_the_cluster;
-use member::{of_the_backups, of_the_clients, of_the_member, of_the_pools, of_the_ports};
+use member::{
+    of_the_backups, of_the_clients, of_the_disks, of_the_member, of_the_pools, of_the_ports,
+};
 use postgres::of_postgresql;
 
 pub(super) use postgres::{PostgresStatistics, statistics};
@@ -49,6 +51,7 @@ fn families(health: &Health) -> Vec<MetricFamily> {
     families.extend(health.joined().into_iter().flat_map(of_the_cluster));
     families.push(of_the_clients(health));
     families.extend(of_the_pools(health));
+    families.extend(of_the_disks(health));
     families.extend(of_the_backups(health));
     families.extend(of_the_ports(&health.stats));
     families.extend(health.holder.renewal_times.collect());

@@ -4,6 +4,8 @@ mod guard;
 mod probe;
 mod tree;
 
+use pgha_guard::clock;
+
 use crate::agent::execute::Order;
 use crate::agent::{Agent, Event};
 use crate::postgres::Found;
@@ -83,6 +85,9 @@ impl Agent {
             Event::Pool(report) => self.local.pool_reports(report),
             Event::Backup(report) => self.local.backup = Some(*report),
             Event::Facts(facts) => self.keep(|published| published.facts = facts),
+            Event::Room(room, absent_wal_max) => {
+                self.local.finds_room(room, absent_wal_max, clock::now());
+            }
             Event::OwnOrders(orders) => self.keep(|published| published.own_orders = orders),
             Event::PoolEnded { read_only } => self.local.pool_ended(read_only),
             Event::Source(index, answer) => self.take_source(index, answer),

@@ -11,7 +11,7 @@ use crate::config::keys::{KEYS, Key};
 const BEGIN: &str = "<!-- keys: begin -->\n";
 const END: &str = "<!-- keys: end -->\n";
 /// The first key of each section, and the heading above it.
-const SECTIONS: [(&str, &str); 12] = [
+const SECTIONS: [(&str, &str); 13] = [
     ("cluster", "Node and members"),
     ("secret_file", "Security"),
     ("http.listen", "HTTP port"),
@@ -22,6 +22,7 @@ const SECTIONS: [(&str, &str); 12] = [
     ("postgres.listen", "PostgreSQL"),
     ("initdb.args", "First start"),
     ("scripts.before_stop", "Scripts and notifications"),
+    ("disk.reserve", "Disks"),
     ("watchdog.device", "Patience"),
     ("log_format", "Log"),
 ];

@@ -157,6 +157,7 @@ fn what_cannot_be_is_refused() {
         backup.options: {stanza: x}                     => pgha sets stanza itself
         backup.full: daily                              => as for cron
         backup.keep: 2w                                 => 14d
+        disk.reserve: 1MiB                              => 128MiB
         backup.wal_max: 1MiB                            => 64MiB
         backup.credentials_file: /no/such/file          => No such file";
     refuses(table, |more| {

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use pgha_core::decide::StopMode;
+use pgha_core::room::Room;
 use pgha_core::{Epoch, Fitness, MemberKind, MemberName};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -18,6 +19,9 @@ use crate::time::{MS, Nanos, SECOND};
 
 /// The longest time that the last blow waits until another member has whole data.
 const BLOW_MAX: Nanos = 60 * SECOND;
+
+/// Longer than a primary stays without its reserve.
+const ROOM_LASTS: Nanos = 14 * SECOND;
 
 /// The member that stays broken.
 #[derive(Clone, Debug)]
@@ -148,6 +152,26 @@ impl World {
         let end = |node: &usize| self.nodes[*node].disk.data.as_ref().map(DataDirectory::end);
         let best = others.max_by_key(end)?;
         Some(self.nodes[best].name.clone())
+    }
+
+    /// The room on the disks of `node`. It follows from the seed and the time alone, so that the rest of the run stays the same.
+    pub(crate) fn room(&self, node: usize) -> Room {
+        if !self.profile.full_disks || self.healed.is_some() {
+            return self.nodes[node].room;
+        }
+        let spell = (self.now + node as u64 * 3 * SECOND) / ROOM_LASTS;
+        let mut rng = StdRng::seed_from_u64(self.seed ^ (spell << 40) ^ ((node as u64) << 56));
+        match rng.random_range(0..10) {
+            _ if spell == 0 => Room::Enough,
+            0..5 => Room::Enough,
+            5..8 => Room::Full,
+            _ => Room::Exhausted,
+        }
+    }
+
+    /// Whether `node` can write the WAL that a new primary begins with.
+    pub(crate) fn can_lead(&self, node: usize) -> bool {
+        !self.has(node, Trouble::Promotions) && self.room(node) != Room::Exhausted
     }
 
     /// Whether `node` has this trouble.

@@ -1,0 +1,244 @@
+//! Tells people of disks that fill, and makes room where no data is at stake.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use pgha_core::report::{Disk, Facts, Trouble};
+use pgha_core::room::Room;
+use pgha_core::text::human_bytes;
+use pgha_node::context::Context;
+use tokio::sync::watch;
+
+use super::leftovers;
+use super::places::{self, DATA, Measured, STORE, TEMPORARY, bytes_below, has_postgres, holds};
+use super::trend::{Trend, about};
+use crate::serves;
+
+const GIB: u64 = 1 << 30;
+const HOUR: u64 = 3600;
+/// To find what takes most reads every directory, and each new text is a line in the log.
+const TEXT_LASTS: Duration = Duration::from_secs(300);
+/// Each checkpoint frees a little, and that is no all-clear.
+const FALLS_AFTER: Duration = Duration::from_secs(5);
+/// Time for the warning to reach people, and for a query's temporary files to go, before anything is deleted.
+const DELETES_AFTER: Duration = Duration::from_secs(120);
+
+/// How near a disk is to full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Level {
+    /// `status` and `doctor` warn.
+    Low,
+    /// People are notified.
+    Short,
+    Full,
+    Exhausted,
+}
+
+impl Level {
+    fn of(disk: &Disk, room: Room) -> Option<Self> {
+        let within = |seconds| disk.full_in_seconds.is_some_and(|full| full < seconds);
+        match disk.spare_bytes {
+            0 if room == Room::Exhausted && has_postgres(disk) => Some(Self::Exhausted),
+            0 => Some(Self::Full),
+            _ if is_short(disk) || within(6 * HOUR) => Some(Self::Short),
+            spare if spare < (disk.total_bytes / 10).min(50 * GIB) => Some(Self::Low),
+            _ => within(48 * HOUR).then_some(Self::Low),
+        }
+    }
+}
+
+fn is_short(disk: &Disk) -> bool {
+    disk.spare_bytes < (disk.total_bytes / 20).min(5 * GIB)
+}
+
+/// What is known of one disk.
+#[derive(Default)]
+struct Watched {
+    trend: Trend,
+    told: Option<(Level, Instant, Trouble)>,
+    /// When the disk was last at the level that was told.
+    seen: Option<Instant>,
+    short_since: Option<Instant>,
+}
+
+/// Works until the process ends.
+pub(super) async fn watch(
+    context: Arc<Context>,
+    mut measured: watch::Receiver<Measured>,
+    tells: watch::Sender<Facts>,
+) {
+    let began = Instant::now();
+    let mut watched = BTreeMap::new();
+    while measured.changed().await.is_ok() {
+        let (now, of) = (measured.borrow_and_update().clone(), Arc::clone(&context));
+        let work = move || (look(&of, now, &mut watched, began.elapsed()), watched);
+        let Ok((facts, kept)) = tokio::task::spawn_blocking(work).await else {
+            return;
+        };
+        watched = kept;
+        tells.send_replace(facts);
+    }
+}
+
+fn look(
+    context: &Context,
+    measured: Measured,
+    watched: &mut BTreeMap<String, Watched>,
+    at: Duration,
+) -> Facts {
+    let mut facts = Facts::default();
+    let mut gone = std::mem::take(watched);
+    for mut disk in measured.disks {
+        let name = format!("disk of {}", disk.holds[0]);
+        let mut known = gone.remove(&name).unwrap_or_default();
+        known.trend.note(at, disk.spare_bytes);
+        disk.full_in_seconds = known.trend.full_in();
+        known.tidy(context, &disk);
+        let problem = match known.judge(context, &disk, measured.room) {
+            Some((Level::Low, warning)) => {
+                facts.warnings.insert(name.clone(), warning);
+                None
+            }
+            told => told.map(|(_, problem)| problem),
+        };
+        context.troubles.note(&name, problem);
+        watched.insert(name, known);
+        facts.disks.push(disk);
+    }
+    for name in gone.keys() {
+        context.troubles.note(name, None);
+    }
+    facts
+}
+
+impl Watched {
+    fn tidy(&mut self, context: &Context, disk: &Disk) {
+        if let Some(server) = context.server.as_ref().filter(|_| holds(disk, STORE))
+            && let Err(error) =
+                leftovers::shorten_log(&server.log_path(), leftovers::log_limit(disk))
+        {
+            tracing::debug!(%error, "PostgreSQL's log was not shortened");
+        }
+        let since = self.short_since.unwrap_or_else(Instant::now);
+        self.short_since = is_short(disk).then_some(since);
+        // Until a copy has proved itself, the data before it may be all that this member has.
+        if since.elapsed() >= DELETES_AFTER && serves(context) {
+            leftovers::delete(context, disk);
+            self.short_since = None;
+        }
+    }
+
+    fn judge(&mut self, context: &Context, disk: &Disk, room: Room) -> Option<(Level, Trouble)> {
+        let told = self.told.take();
+        let (level, before) = (Level::of(disk, room), told.as_ref().map(|told| told.0));
+        if level >= before {
+            self.seen = Some(Instant::now());
+        }
+        let lingers = self.seen.is_some_and(|at| at.elapsed() < FALLS_AFTER);
+        let level = level.max(before.filter(|_| lingers))?;
+        let told = told.filter(|(told, at, _)| *told == level && at.elapsed() < TEXT_LASTS);
+        let told = told.unwrap_or_else(|| (level, Instant::now(), describe(context, disk, level)));
+        Some((level, self.told.insert(told).2.clone()))
+    }
+}
+
+fn describe(context: &Context, disk: &Disk, level: Level) -> Trouble {
+    let (path, total) = (&disk.path, human_bytes(disk.total_bytes));
+    let state = match level {
+        Level::Exhausted => "is full, and so is its reserve: PostgreSQL waits for room".to_owned(),
+        Level::Full if has_postgres(disk) && context.config.reserve.is_some() => {
+            "is full: tables cannot grow, while reads, DELETE, TRUNCATE, DROP and VACUUM go on"
+                .to_owned()
+        }
+        Level::Full => "is full".to_owned(),
+        Level::Low | Level::Short => {
+            let soon = disk.full_in_seconds.map(about);
+            let soon = soon.map(|span| format!(", and is full in {span}"));
+            let spare = human_bytes(disk.spare_bytes);
+            format!("has {spare} left{}", soon.unwrap_or_default())
+        }
+    };
+    let aside = leftovers::set_aside(context, disk);
+    let takes = takes(context, disk, &aside).into_iter().take(3);
+    let takes = takes.map(|(bytes, what)| format!("{what} {}", human_bytes(bytes)));
+    let takes = takes.collect::<Vec<_>>().join(", ");
+    let mut way_out =
+        "enlarge the disk or make room; docs/troubleshooting.md says what may be deleted"
+            .to_owned();
+    if !aside.is_empty() {
+        let aside: Vec<_> = aside.iter().map(|it| it.display().to_string()).collect();
+        let aside = aside.join(", ");
+        way_out +=
+            &format!(". pgha deletes {aside} before the disk is full: save what you need of it");
+    }
+    Trouble {
+        text: format!("the disk of {total} with {path} {state}. Largest: {takes}"),
+        way_out,
+    }
+}
+
+/// What takes the room, the largest first.
+fn takes(context: &Context, disk: &Disk, aside: &[PathBuf]) -> Vec<(u64, String)> {
+    let mut takes = Vec::new();
+    let mut add = |what: &str, bytes| takes.push((bytes, what.to_owned()));
+    let directories = places::directories(context).into_iter();
+    for (what, path) in directories.filter(|(what, _)| holds(disk, what)) {
+        match what.as_str() {
+            DATA => {
+                let temporary = bytes_below(&path.join(TEMPORARY));
+                let all = bytes_below(&path.join("base"));
+                add("tables", all.saturating_sub(temporary));
+                add("temporary files", temporary);
+                add(
+                    "the logs of logging_collector",
+                    bytes_below(&path.join("log")),
+                );
+            }
+            STORE => add(
+                "the log",
+                bytes_below(&context.config.run_dir()).saturating_sub(disk.held_bytes),
+            ),
+            _ => add(&what, bytes_below(&path)),
+        }
+    }
+    add(
+        "data moved aside",
+        aside.iter().map(|it| bytes_below(it)).sum(),
+    );
+    let known: u64 = takes.iter().map(|(bytes, _)| bytes).sum();
+    let others = disk.free_bytes + disk.held_bytes + known;
+    takes.push((
+        disk.total_bytes.saturating_sub(others),
+        "other files".to_owned(),
+    ));
+    takes.retain(|(bytes, _)| *bytes >= disk.total_bytes / 100);
+    takes.sort_by(|one, other| other.cmp(one));
+    takes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_alarms_by_its_room_and_by_its_pace() {
+        let level = |total: u64, spare: u64, hours: Option<u64>| {
+            let disk = Disk {
+                total_bytes: total * GIB,
+                spare_bytes: spare * GIB,
+                full_in_seconds: hours.map(|hours| hours * HOUR),
+                ..Disk::default()
+            };
+            Level::of(&disk, Room::Enough)
+        };
+        assert_eq!(level(100, 10, None), None);
+        assert_eq!(level(100, 9, None), Some(Level::Low));
+        assert_eq!(level(100, 4, None), Some(Level::Short));
+        assert_eq!(level(100, 0, None), Some(Level::Full));
+        assert_eq!(level(10_000, 400, Some(100)), None);
+        assert_eq!(level(10_000, 400, Some(30)), Some(Level::Low));
+        assert_eq!(level(10_000, 400, Some(5)), Some(Level::Short));
+    }
+}

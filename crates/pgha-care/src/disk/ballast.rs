@@ -1,0 +1,120 @@
+//! The half of the reserve that the sidecar holds against other programs.
+
+use std::fs::{File, OpenOptions};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::{FallocateFlags, fallocate};
+use pgha_node::postgres::room;
+use pgha_process::config::Config;
+
+/// A running sidecar keeps this much for the next one, which has to open the Raft store.
+const KEPT: u64 = 8 << 20;
+/// Less is not worth a call.
+const STEP_MIN: u64 = 1 << 20;
+
+/// A file that only takes room.
+#[derive(Debug)]
+pub(super) enum Ballast {
+    /// On the disk of the sidecar. It outlives the process, so that the next one can start on a full disk.
+    Named(PathBuf),
+    /// Among the files of PostgreSQL, where a backup would copy one with a name.
+    Nameless(Option<File>),
+}
+
+/// Gives a sidecar that starts on a full disk the room for that.
+pub fn make_room_to_start(config: &Config) {
+    if room(&config.run_dir()).is_some_and(|free| free < KEPT / 2) {
+        let ballast = Ballast::of_sidecar(config);
+        ballast.shrink_to(ballast.bytes().saturating_sub(KEPT / 2));
+    }
+}
+
+impl Ballast {
+    pub(super) fn of_sidecar(config: &Config) -> Self {
+        Self::Named(config.run_dir().join("reserve"))
+    }
+
+    /// Asks the file each time: people may have deleted it.
+    pub(super) fn bytes(&self) -> u64 {
+        let file = match self {
+            Self::Named(path) => path.metadata().ok(),
+            Self::Nameless(file) => file.as_ref().and_then(|file| file.metadata().ok()),
+        };
+        file.map_or(0, |file| file.len())
+    }
+
+    pub(super) fn releasable(&self) -> u64 {
+        self.bytes().saturating_sub(KEPT)
+    }
+
+    fn open(&self) -> Option<File> {
+        match self {
+            Self::Named(path) => {
+                let mut options = OpenOptions::new();
+                options
+                    .append(true)
+                    .create(true)
+                    .mode(0o600)
+                    .open(path)
+                    .ok()
+            }
+            Self::Nameless(file) => file.as_ref()?.try_clone().ok(),
+        }
+    }
+
+    /// Returns how many bytes that freed.
+    pub(super) fn shrink_to(&self, bytes: u64) -> u64 {
+        let less = self.bytes().saturating_sub(bytes);
+        let is_done = less > 0 && self.open().is_some_and(|file| file.set_len(bytes).is_ok());
+        if is_done { less } else { 0 }
+    }
+
+    /// Gives up to `needed` bytes free. Returns how many.
+    pub(super) fn release(&self, needed: u64) -> u64 {
+        self.shrink_to(self.bytes().saturating_sub(needed).max(KEPT))
+    }
+
+    /// Takes more room on the disk of `directory`, up to `wanted` in all, of the `spare` bytes that are there. Returns how much.
+    pub(super) fn fill(&mut self, directory: &Path, wanted: u64, spare: u64) -> u64 {
+        let held = self.bytes();
+        let more = wanted.saturating_sub(held).min(spare);
+        if more < STEP_MIN {
+            return 0;
+        }
+        if let Self::Nameless(file @ None) = self {
+            *file = tempfile::tempfile_in(directory).ok();
+        }
+        let Some(file) = self.open() else { return 0 };
+        let (from, length) = (held.cast_signed(), more.cast_signed());
+        if let Err(error) = fallocate(&file, FallocateFlags::empty(), from, length) {
+            tracing::debug!(%error, directory = %directory.display(), "no reserve is held");
+            // A call that fails may keep a part.
+            let _ = file.set_len(held);
+            return 0;
+        }
+        more
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
+    use super::*;
+
+    #[test]
+    fn it_takes_real_room_and_keeps_a_rest() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let named = Ballast::Named(directory.path().join("reserve"));
+        for (mut ballast, names) in [(Ballast::Nameless(None), 0), (named, 1)] {
+            assert_eq!(ballast.fill(directory.path(), 16 << 20, 6 << 20), 6 << 20);
+            assert_eq!(ballast.fill(directory.path(), 16 << 20, 1 << 30), 10 << 20);
+            let file = ballast.open().expect("a file");
+            assert!(file.metadata().expect("there").blocks() * 512 >= 16 << 20);
+            assert_eq!(directory.path().read_dir().expect("listed").count(), names);
+            assert_eq!(ballast.release(1 << 30), 8 << 20);
+            assert_eq!((ballast.release(1 << 30), ballast.bytes()), (0, KEPT));
+        }
+    }
+}

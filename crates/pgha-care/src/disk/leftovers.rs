@@ -1,0 +1,89 @@
+//! Files that only people read: PostgreSQL's log, and what was moved aside.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Seek as _, SeekFrom};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use pgha_core::report::Disk;
+use pgha_node::context::Context;
+use pgha_postgres::swap::{asides, discard_asides};
+use pgha_raft::Store;
+
+use super::places::{DATA, STORE, holds};
+
+/// The log may take this part of its disk, and its older half as much again.
+const LOG_PART: u64 = 50;
+const LOG_MIN: u64 = 2 << 20;
+const LOG_MAX: u64 = 1 << 30;
+
+/// How long the log on this disk may get.
+pub(super) fn log_limit(disk: &Disk) -> u64 {
+    let part = (disk.total_bytes / LOG_PART).min(disk.spare_bytes / 4);
+    part.clamp(LOG_MIN, LOG_MAX)
+}
+
+/// Moves the end of a log that is too long to `.log.old`, and empties it. PostgreSQL keeps the file open, so it cannot be renamed.
+pub(super) fn shorten_log(log: &Path, limit: u64) -> io::Result<()> {
+    let length = log.metadata()?.len();
+    if length <= limit {
+        return Ok(());
+    }
+    let mut file = OpenOptions::new().read(true).write(true).open(log)?;
+    file.seek(SeekFrom::Start(length - limit))?;
+    let mut old = OpenOptions::new();
+    let old = old.write(true).create(true).truncate(true).mode(0o600);
+    let copy = |mut old: File| io::copy(&mut file, &mut old);
+    let copied = old.open(log.with_extension("log.old")).and_then(copy);
+    // Room goes before old lines.
+    file.set_len(0)?;
+    copied.map(drop)
+}
+
+/// What was moved aside on this disk, and may be deleted for room.
+pub(super) fn set_aside(context: &Context, disk: &Disk) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    if let Some(server) = context.server.as_ref().filter(|_| holds(disk, DATA)) {
+        let asides = asides(&server.layout.data_dir).unwrap_or_default();
+        found.extend(asides.into_iter().map(|(_, path)| path));
+    }
+    if holds(disk, STORE) {
+        found.extend(Store::spare_quarantines(&context.config.raft_dir()));
+    }
+    found
+}
+
+/// Deletes that.
+pub(super) fn delete(context: &Context, disk: &Disk) {
+    for path in set_aside(context, disk) {
+        tracing::warn!(path = %path.display(), "deleting what was moved aside: the disk is nearly full");
+    }
+    if let Some(server) = context.server.as_ref().filter(|_| holds(disk, DATA)) {
+        discard_asides(&server.layout.data_dir, 0);
+    }
+    // What stays is named by the next warning.
+    for path in set_aside(context, disk) {
+        let _ = fs::remove_dir_all(path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    #[test]
+    fn a_long_log_keeps_its_end_and_its_writer() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let log = directory.path().join("postgres.log");
+        let writer = OpenOptions::new().append(true).create(true).open(&log);
+        let mut writer = writer.expect("made");
+        writer.write_all(b"first\nsecond\n").expect("written");
+        shorten_log(&log, 13).expect("left alone");
+        shorten_log(&log, 7).expect("shortened");
+        writer.write_all(b"third\n").expect("written");
+        let text = |ending| fs::read_to_string(log.with_extension(ending)).expect("there");
+        assert_eq!([text("log.old"), text("log")], ["second\n", "third\n"]);
+    }
+}

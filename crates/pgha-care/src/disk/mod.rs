@@ -1,0 +1,65 @@
+//! Keeps the disks of this member from filling, and a full one from stopping it (decision 0042).
+//!
+//! Three tasks, so that a slow one holds up no other: this one measures and gives the reserve free, `wal` limits what is kept,
+//! and `alarm` tidies up and warns.
+
+mod alarm;
+mod ballast;
+mod leftovers;
+mod places;
+mod trend;
+mod wal;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pgha_core::report::Facts;
+use pgha_core::room::{Keeper, Room};
+use pgha_node::context::{Context, Event};
+use tokio::sync::watch;
+
+use crate::tell;
+use places::{Measured, Places};
+
+pub use ballast::make_room_to_start;
+
+/// No disk fills faster than this many bytes a second, except by a program that only allocates.
+const RATE_MAX: f64 = 2e9;
+const LOOK_MIN: Duration = Duration::from_millis(250);
+const LOOK_MAX: Duration = Duration::from_secs(2);
+
+/// Works until the process ends. Returns what people read of the disks.
+pub(crate) fn start(context: &Arc<Context>) -> watch::Receiver<Facts> {
+    let (measures, measured) = watch::channel(Measured::default());
+    let (tells, facts) = watch::channel(Facts::default());
+    tokio::spawn(measure(Arc::clone(context), measures));
+    tokio::spawn(wal::watch(Arc::clone(context), measured.clone()));
+    tokio::spawn(alarm::watch(Arc::clone(context), measured, tells));
+    facts
+}
+
+async fn measure(context: Arc<Context>, measures: watch::Sender<Measured>) {
+    let mut places = Places::default();
+    let mut told = (Room::Enough, None);
+    loop {
+        let of = Arc::clone(&context);
+        // A disk that hangs keeps this task, and no other.
+        let looked = tokio::task::spawn_blocking(move || (places.measure(&of), places));
+        let Ok((measured, kept)) = looked.await else {
+            return;
+        };
+        places = kept;
+        let absent_wal_max = measured.wal.limit(Keeper::AbsentMember);
+        let now = (
+            measured.room,
+            absent_wal_max.filter(|limit| wal::lowers_slots(&context, *limit)),
+        );
+        if now != told && tell(&context, Event::Room(now.0, now.1)) {
+            told = now;
+        }
+        let spare = measured.disks.iter().map(|disk| disk.spare_bytes).min();
+        let until_full = Duration::from_secs_f64(spare.unwrap_or_default() as f64 / RATE_MAX);
+        measures.send_replace(measured);
+        tokio::time::sleep(until_full.clamp(LOOK_MIN, LOOK_MAX)).await;
+    }
+}

@@ -1,0 +1,237 @@
+//! Finds the disks of this member, measures them, and keeps their reserves.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use nix::sys::statvfs::statvfs;
+use pgha_core::report::Disk;
+use pgha_core::room::{LAST_BYTES, Room, WalRoom};
+use pgha_node::context::Context;
+
+use super::ballast::Ballast;
+
+pub(super) const DATA: &str = "data";
+pub(super) const WAL: &str = "WAL";
+pub(super) const STORE: &str = "Raft store";
+pub(super) const BACKUPS: &str = "backups";
+/// Below the data directory.
+pub(super) const TEMPORARY: &str = "base/pgsql_tmp";
+
+/// The floor of a disk without PostgreSQL's files: the Raft store takes a few MiB.
+const STORE_FLOOR: u64 = 32 << 20;
+const USUAL_SEGMENT: u64 = 16 << 20;
+/// Timeline, log and segment in hexadecimal.
+const SEGMENT_CHARS: usize = 24;
+/// Tables stop a little short of the floor, or beyond it: less than this counts as nothing.
+const SPARE_MIN: u64 = 1 << 20;
+
+/// The disks at one moment.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Measured {
+    pub(super) disks: Vec<Disk>,
+    /// Of the fullest disk with files of PostgreSQL.
+    pub(super) room: Room,
+    /// All zero where there is no WAL.
+    pub(super) wal: WalRoom,
+}
+
+/// Each disk by its device.
+#[derive(Debug, Default)]
+pub(super) struct Places(BTreeMap<u64, Place>);
+
+#[derive(Debug)]
+struct Place {
+    ballast: Ballast,
+    is_full: bool,
+    /// What was free at the last look.
+    free: u64,
+}
+
+impl Place {
+    fn new(context: &Context, disk: &Disk) -> Self {
+        let ballast = match holds(disk, STORE) {
+            true => Ballast::of_sidecar(&context.config),
+            false => Ballast::Nameless(None),
+        };
+        Self {
+            ballast,
+            is_full: false,
+            free: 0,
+        }
+    }
+
+    /// Gives ballast free or takes it back, and notes in `disk` what is left then.
+    fn keep_reserve(&mut self, disk: &mut Disk, floor: u64, segment: u64) -> Room {
+        // PostgreSQL waits where less is free.
+        let needed = LAST_BYTES + segment;
+        // A program that is still writing would take the ballast too. Most give up at the full disk.
+        if disk.free_bytes + SPARE_MIN > self.free {
+            let wanted = (needed + segment).min(floor);
+            disk.free_bytes += self.ballast.release(wanted.saturating_sub(disk.free_bytes));
+        }
+        // `disk.reserve` may be less than at the last start.
+        disk.free_bytes += self.ballast.shrink_to(floor);
+        let above = disk.free_bytes.saturating_sub(floor);
+        disk.free_bytes -= self.ballast.fill(disk.path.as_ref(), floor, above);
+        (self.free, disk.held_bytes) = (disk.free_bytes, self.ballast.bytes());
+        let spare = disk.free_bytes.saturating_sub(floor);
+        // WAL files come and go: the room of one or two of them does not end a full disk.
+        self.is_full = spare < SPARE_MIN || self.is_full && spare < (3 * segment).min(floor);
+        disk.spare_bytes = if self.is_full { 0 } else { spare };
+        match self.is_full {
+            true if disk.free_bytes + self.ballast.releasable() < needed => Room::Exhausted,
+            true => Room::Full,
+            false => Room::Enough,
+        }
+    }
+}
+
+impl Places {
+    pub(super) fn measure(&mut self, context: &Context) -> Measured {
+        let data_dir = context.server.as_ref().map(|it| &it.layout.data_dir);
+        let (used, segment) = data_dir.map_or((0, USUAL_SEGMENT), |at| wal_files(at));
+        let found = disks(directories(context));
+        self.0.retain(|id, _| found.iter().any(|(it, _)| it == id));
+        let mut measured = Measured::default();
+        for (device, mut disk) in found {
+            let floor = floor(context, &disk);
+            let place = self
+                .0
+                .entry(device)
+                .or_insert_with(|| Place::new(context, &disk));
+            let room = place.keep_reserve(&mut disk, floor, segment);
+            if has_postgres(&disk) {
+                measured.room = measured.room.max(room);
+            }
+            if holds(&disk, WAL) {
+                let is_urgent = disk.free_bytes + disk.held_bytes < floor / 4 * 3;
+                // These end with their query, and must not cost a slot.
+                let temporary = data_dir.filter(|_| holds(&disk, DATA) && !is_urgent);
+                let temporary = temporary.map_or(0, |at| bytes_below(&at.join(TEMPORARY)));
+                measured.wal = WalRoom {
+                    used,
+                    spare: disk.spare_bytes + temporary,
+                    segment,
+                    is_urgent,
+                };
+            }
+            measured.disks.push(disk);
+        }
+        measured
+    }
+}
+
+pub(super) fn holds(disk: &Disk, what: &str) -> bool {
+    disk.holds.iter().any(|held| held == what)
+}
+
+pub(super) fn has_postgres(disk: &Disk) -> bool {
+    let is_other = |held: &String| held == STORE || held == BACKUPS;
+    !disk.holds.iter().all(is_other)
+}
+
+fn floor(context: &Context, disk: &Disk) -> u64 {
+    let reserve = context.config.reserve;
+    match reserve.map_or(0, |reserve| reserve.floor(disk.total_bytes)) {
+        floor if has_postgres(disk) => floor,
+        floor if holds(disk, STORE) => floor.min(STORE_FLOOR),
+        _ => 0,
+    }
+}
+
+/// What this member writes, and where.
+pub(super) fn directories(context: &Context) -> Vec<(String, PathBuf)> {
+    let mut all = Vec::new();
+    if let Some(server) = &context.server {
+        let data_dir = &server.layout.data_dir;
+        all.push((DATA.to_owned(), data_dir.clone()));
+        all.push((WAL.to_owned(), data_dir.join("pg_wal")));
+        let links = fs::read_dir(data_dir.join("pg_tblspc"));
+        let links = links.into_iter().flatten().flatten();
+        let mut links: Vec<_> = links.map(|it| (it.file_name(), it.path())).collect();
+        links.sort();
+        let named =
+            |(oid, path): (std::ffi::OsString, _)| (format!("tablespace {}", oid.display()), path);
+        all.extend(links.into_iter().map(named));
+    }
+    all.push((STORE.to_owned(), context.config.data_dir.clone()));
+    let backup = context.config.backup.as_ref();
+    let repository = backup.and_then(|backup| backup.repository.directory());
+    all.extend(repository.map(|path| (BACKUPS.to_owned(), path.into())));
+    all
+}
+
+/// Each disk once, with its device. Leaves out what is missing, and file systems that do not tell their size.
+fn disks(directories: Vec<(String, PathBuf)>) -> Vec<(u64, Disk)> {
+    let mut found: Vec<(u64, Disk)> = Vec::new();
+    for (what, directory) in directories {
+        let Ok(device) = directory.metadata().map(|file| file.dev()) else {
+            continue;
+        };
+        if let Some((_, known)) = found.iter_mut().find(|(id, _)| *id == device) {
+            known.holds.push(what);
+        } else if let Some(disk) = statvfs(&directory).ok().filter(|disk| disk.blocks() > 0) {
+            let path = fs::read_link(&directory).ok().filter(|to| to.is_absolute());
+            let disk = Disk {
+                holds: vec![what],
+                path: path.unwrap_or(directory).display().to_string(),
+                free_bytes: disk.blocks_available() * disk.fragment_size(),
+                total_bytes: disk.blocks() * disk.fragment_size(),
+                ..Disk::default()
+            };
+            found.push((device, disk));
+        }
+    }
+    found
+}
+
+/// The bytes of all WAL files, and of one.
+fn wal_files(data_dir: &Path) -> (u64, u64) {
+    let files = fs::read_dir(data_dir.join("pg_wal")).into_iter().flatten();
+    let files = files.flatten();
+    let mut files = files.filter(|file| file.file_name().len() == SEGMENT_CHARS);
+    let first = files.next().and_then(|file| file.metadata().ok());
+    // A copy that is under way has a shorter one.
+    let segment = first.map(|file| file.len());
+    let segment = segment.filter(|bytes| bytes.is_power_of_two() && *bytes >= 1 << 20);
+    let segment = segment.unwrap_or(USUAL_SEGMENT);
+    ((1 + files.count() as u64) * segment, segment)
+}
+
+/// What `path` and all below it take of their disk. Links and other disks do not count.
+pub(super) fn bytes_below(path: &Path) -> u64 {
+    fn walk(path: &Path, device: u64) -> u64 {
+        let entries = fs::read_dir(path).into_iter().flatten().flatten();
+        let bytes = |entry: fs::DirEntry| match entry.metadata() {
+            Ok(file) if file.dev() != device => 0,
+            Ok(file) if file.is_dir() => walk(&entry.path(), device),
+            Ok(file) => file.blocks() * 512,
+            Err(_) => 0,
+        };
+        entries.map(bytes).sum()
+    }
+    let top = path.metadata();
+    top.map_or(0, |top| top.blocks() * 512 + walk(path, top.dev()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_shares_a_disk_is_told_together() {
+        let here = tempfile::tempdir().expect("a directory");
+        let directories = [
+            (DATA, here.path().to_owned()),
+            (WAL, "/dev/shm".into()),
+            ("tablespace 1", here.path().join("missing")),
+            ("tablespace 2", "/proc".into()),
+            (STORE, here.path().to_owned()),
+        ];
+        let found = disks(directories.map(|(what, at)| (what.to_owned(), at)).into());
+        let holds: Vec<_> = found.iter().map(|(_, it)| it.holds.join(", ")).collect();
+        assert_eq!(holds, ["data, Raft store", "WAL"]);
+    }
+}

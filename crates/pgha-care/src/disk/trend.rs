@@ -1,0 +1,90 @@
+//! When a disk will be full.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+const SAMPLE_EVERY: Duration = Duration::from_secs(30);
+/// Half an hour: long enough to span several checkpoints, which free WAL in steps.
+const SAMPLES_MAX: usize = 61;
+const SAMPLES_MIN: usize = 9;
+const PARTS: usize = 4;
+/// Half an hour says nothing about the time beyond.
+const FORESEEN_MAX: f64 = 7.0 * 86_400.0;
+
+/// The spare bytes of one disk over time.
+#[derive(Debug, Default)]
+pub(super) struct Trend(VecDeque<(Duration, u64)>);
+
+impl Trend {
+    pub(super) fn note(&mut self, at: Duration, spare: u64) {
+        if self
+            .0
+            .back()
+            .is_none_or(|(last, _)| at >= *last + SAMPLE_EVERY)
+        {
+            self.0.push_back((at, spare));
+        }
+        if self.0.len() > SAMPLES_MAX {
+            self.0.pop_front();
+        }
+    }
+
+    /// Seconds until nothing is spare, at the pace of the slowest quarter of the time seen: one large file is no trend.
+    pub(super) fn full_in(&self) -> Option<u64> {
+        let last = self.0.len().checked_sub(1)?;
+        if self.0.len() < SAMPLES_MIN {
+            return None;
+        }
+        let pace = |part| {
+            let (from, to) = (
+                self.0[last * part / PARTS],
+                self.0[last * (part + 1) / PARTS],
+            );
+            from.1.saturating_sub(to.1) as f64 / to.0.saturating_sub(from.0).as_secs_f64()
+        };
+        let slowest = (0..PARTS).map(pace).fold(f64::INFINITY, f64::min);
+        let seconds = self.0[last].1 as f64 / slowest;
+        (seconds < FORESEEN_MAX).then_some(seconds as u64)
+    }
+}
+
+/// A span as exact as a forecast is.
+pub(super) fn about(seconds: u64) -> String {
+    let rounded = |unit: u64| (seconds + unit / 2) / unit;
+    match seconds {
+        0..90 => "about a minute".to_owned(),
+        90..5400 => format!("about {} minutes", rounded(60)),
+        5400..172_800 => format!("about {} hours", rounded(3600)),
+        _ => format!("about {} days", rounded(86_400)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(minutes: u64, spare: impl Fn(u64) -> u64) -> Option<String> {
+        let mut trend = Trend::default();
+        for second in 0..=minutes * 60 {
+            trend.note(Duration::from_secs(second), spare(second));
+        }
+        trend.full_in().map(about)
+    }
+
+    #[test]
+    fn steady_growth_is_foreseen() {
+        let steady = |second| (7 * 3600 - second) * 1000;
+        assert_eq!(after(3, steady), None);
+        assert_eq!(after(4, steady).as_deref(), Some("about 7 hours"));
+        assert_eq!(after(60, steady).as_deref(), Some("about 6 hours"));
+    }
+
+    #[test]
+    fn one_large_file_and_wal_that_comes_and_goes_are_no_trend() {
+        let one_file = |second| if second < 200 { 1 << 30 } else { 1 << 20 };
+        assert_eq!(after(6, one_file), None);
+        let checkpoints = |second: u64| (1 << 30) - second % 300 * (1 << 20);
+        assert_eq!(after(60, checkpoints), None);
+        assert_eq!(after(60, |_| 0), None);
+    }
+}

@@ -1,0 +1,286 @@
+//! Keeps WAL within the room on its disk: lowers PostgreSQL's limits, gives up slots, and has the files removed.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use pgha_backup::archive;
+use pgha_core::decide::is_member_slot;
+use pgha_core::report::Trouble;
+use pgha_core::room::{Keeper, WalRoom};
+use pgha_core::text::human_bytes;
+use pgha_core::{Lsn, Settings};
+use pgha_node::context::{Context, Event};
+use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
+use pgha_postgres::Session;
+use pgha_postgres::config::conf::read_conf;
+use pgha_postgres::config::{INCLUDE_FILE, WalBounds, altered};
+use pgha_postgres::files::on_disk;
+use pgha_postgres::session::{KeepingSlot, KeptWal};
+use tokio::sync::watch;
+
+use super::places::Measured;
+use crate::tell;
+
+const TROUBLE: &str = "kept WAL";
+/// `max_wal_size` as PostgreSQL has it, and `wal_keep_size` with slots and without.
+const USUAL_BETWEEN_CHECKPOINTS: u64 = 1 << 30;
+const USUAL_KEPT: u64 = 128 << 20;
+const USUAL_KEPT_WITHOUT_SLOTS: u64 = 1 << 30;
+/// A limit falls at once and rises after this time, so that PostgreSQL does not reload at every look.
+const RISES_AFTER: Duration = Duration::from_secs(30);
+/// On a full disk even one file is worth a checkpoint after this time.
+const CHECKPOINT_PAUSE: Duration = Duration::from_secs(3);
+const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
+
+/// Whether `limit` replaces that of slots. One that was set by hand counts.
+pub(super) fn lowers_slots(context: &Context, limit: u64) -> bool {
+    let usual = Settings::default().max_slot_wal;
+    let is_usual = || {
+        let state = context.joined()?.raft.state().borrow().state.clone();
+        let given = context.server.as_ref()?.parameters(&state);
+        Some(state.settings.max_slot_wal == usual && given.get("max_slot_wal_keep_size").is_none())
+    };
+    limit < usual && is_usual() == Some(true)
+}
+
+struct Watch {
+    context: Arc<Context>,
+    server: Arc<LocalPostgres>,
+    /// Open only while WAL takes much of its room.
+    session: Option<Session>,
+    /// PostgreSQL's limits, the size of the room that they were made for, and when.
+    bounded: Option<(WalBounds, u64, Instant)>,
+    /// The last checkpoint ordered here: what was kept at its begin, and when that was.
+    checkpointed: Option<(Lsn, Instant)>,
+    checkpoint: Option<tokio::task::JoinHandle<()>>,
+    /// What the trouble names.
+    warned: Option<String>,
+}
+
+/// Works until the process ends.
+pub(super) async fn watch(context: Arc<Context>, mut measured: watch::Receiver<Measured>) {
+    let Some(server) = context.server.clone() else {
+        return;
+    };
+    let mut watch = Watch {
+        context,
+        server,
+        session: None,
+        bounded: None,
+        checkpointed: None,
+        checkpoint: None,
+        warned: None,
+    };
+    while measured.changed().await.is_ok() {
+        let room = measured.borrow_and_update().wal;
+        if room.segment > 0 {
+            watch.look(room).await;
+        }
+    }
+}
+
+impl Watch {
+    async fn look(&mut self, room: WalRoom) {
+        let is_near = room.used >= room.size() / 4;
+        let files = || on_disk(|| archive::waiting_files(&self.server.layout.data_dir));
+        let waiting = if is_near { files() * room.segment } else { 0 };
+        let archive = self.limit_archive(room, waiting);
+        let kept = self.ask(is_near).await;
+        let slots = kept.iter().flat_map(|kept| &kept.slots);
+        let slots: Vec<_> = slots.filter_map(|slot| self.limit_of(slot, room)).collect();
+        // The agent drops the slot of an absent member: PostgreSQL's own limit would take other slots along.
+        let is_over = |held: &&Held| held.bytes > held.limit && held.keeper != Keeper::AbsentMember;
+        let over = slots.iter().filter(is_over);
+        // A checkpoint takes the slots that keep more than this. Half a file less, as PostgreSQL counts whole ones.
+        let for_slots = over.map(|held| held.limit - room.segment / 2).max();
+        self.bound(room, for_slots);
+        self.warn(slots.iter().chain(&archive));
+        self.warn_of_own_archiver(room, waiting);
+        if let Some(kept) = kept {
+            let slots = kept.slots.iter().map(|slot| slot.bytes);
+            let from = Lsn(kept.end.0.saturating_sub(slots.fold(waiting, u64::max)));
+            self.remove_files(room, from, kept.is_replica, for_slots.is_some());
+        }
+    }
+
+    async fn ask(&mut self, is_near: bool) -> Option<KeptWal> {
+        if !is_near {
+            self.session = None;
+            return None;
+        }
+        if self.session.as_ref().is_none_or(Session::is_closed) {
+            let options = self.server.session_options();
+            self.session = Session::connect(&options, STATEMENT_MAX).await.ok();
+        }
+        self.session.as_ref()?.kept_wal(STATEMENT_MAX).await.ok()
+    }
+
+    /// Tells the archiver its limit.
+    fn limit_archive(&self, room: WalRoom, waiting: u64) -> Option<Held> {
+        let backup = self.context.config.backup.as_ref()?;
+        let lowers = |limit: &u64| *limit < backup.wal_max && !backup.is_wal_max_given;
+        let limit = room.limit(Keeper::Archive).filter(lowers);
+        on_disk(|| archive::note_room(&backup.directory, limit));
+        Some(Held {
+            keeper: Keeper::Archive,
+            name: "the archive".to_owned(),
+            limit: limit?,
+            bytes: waiting,
+        })
+    }
+
+    fn limit_of(&self, slot: &KeepingSlot, room: WalRoom) -> Option<Held> {
+        let idle = room.limit(Keeper::IdleSlot)?;
+        let keeper = match slot.is_read {
+            true => Keeper::SlowReader,
+            // A member that answers and does not read loses its slot with the other idle ones.
+            false if is_member_slot(&slot.name) && slot.bytes <= idle => Keeper::AbsentMember,
+            false => Keeper::IdleSlot,
+        };
+        let limit = room.limit(keeper)?;
+        lowers_slots(&self.context, limit).then(|| Held {
+            keeper,
+            name: format!("the slot {}", slot.name),
+            bytes: slot.bytes,
+            limit,
+        })
+    }
+
+    fn bound(&mut self, room: WalRoom, for_slots: Option<u64>) {
+        let stays =
+            |(_, size, at): &(_, u64, Instant)| *size <= room.size() && at.elapsed() < RISES_AFTER;
+        let bounded = self.bounded.filter(stays);
+        let bounded = bounded.unwrap_or_else(|| (self.bounds(room), room.size(), Instant::now()));
+        self.bounded = Some(bounded);
+        let bounds = WalBounds {
+            for_slots,
+            ..bounded.0
+        };
+        if self.server.bound_wal(bounds) {
+            let shown = |bytes: Option<u64>| bytes.map_or_else(|| "as set".to_owned(), human_bytes);
+            tracing::info!(
+                max_wal_size = shown(bounds.between_checkpoints),
+                wal_keep_size = shown(bounds.without_slot),
+                max_slot_wal_keep_size = shown(bounds.for_slots),
+                "the limits for WAL follow the room on its disk"
+            );
+            tell(&self.context, Event::ApplyParameters);
+        }
+    }
+
+    fn bounds(&self, room: WalRoom) -> WalBounds {
+        let state = self.context.joined().map(|joined| joined.raft.state());
+        let uses_slots = state.is_none_or(|state| state.borrow().state.settings.use_slots);
+        let usual_kept = if uses_slots {
+            USUAL_KEPT
+        } else {
+            USUAL_KEPT_WITHOUT_SLOTS
+        };
+        let lower = room.between_checkpoints(USUAL_BETWEEN_CHECKPOINTS);
+        WalBounds {
+            between_checkpoints: lower.filter(|_| !has_own_wal_size(&self.server.layout.data_dir)),
+            without_slot: room.kept_without_slot(usual_kept),
+            for_slots: None,
+        }
+    }
+
+    /// Names what is given up first, from half of its limit on.
+    fn warn<'a>(&mut self, all: impl Iterator<Item = &'a Held>) {
+        let near = all.filter(|held| held.bytes > held.limit / 2);
+        let first = near.min_by_key(|held| held.keeper);
+        let name = first.map(|held| held.name.clone());
+        if self.warned != name {
+            self.warned = name;
+            self.context
+                .troubles
+                .note(TROUBLE, first.map(Held::trouble));
+        }
+    }
+
+    /// Only its owner can make up for a gap in another archive, so none of its WAL is given up.
+    fn warn_of_own_archiver(&self, room: WalRoom, waiting: u64) {
+        let half = room.limit(Keeper::Archive).unwrap_or_default() / 2;
+        let piles_up = self.context.config.backup.is_none() && waiting > half;
+        let trouble = piles_up.then(|| Trouble {
+            text: "WAL that waits for archive_command takes a third of its room, and will fill the disk".to_owned(),
+            way_out: "mend the command: run/postgres.log has what it says".to_owned(),
+        });
+        self.context.troubles.note("archive_command", trouble);
+    }
+
+    /// Orders a checkpoint where one frees room that is needed: PostgreSQL would wait for minutes, and spread it.
+    fn remove_files(&mut self, room: WalRoom, needed_from: Lsn, is_replica: bool, gives_up: bool) {
+        let is_worth = self.checkpointed.is_none_or(|(from, at)| {
+            let freed = from.bytes_behind(needed_from);
+            // A replica frees files only at a checkpoint of its primary, and the order costs nothing before.
+            let may_free = freed >= room.segment || is_replica;
+            freed >= (room.spare / 4).max(2 * room.segment)
+                || room.spare == 0 && may_free && at.elapsed() >= CHECKPOINT_PAUSE
+        });
+        let runs = self.checkpoint.as_ref().is_some_and(|it| !it.is_finished());
+        if runs || !(gives_up || is_worth && room.used > room.spare) {
+            return;
+        }
+        self.checkpointed = Some((needed_from, Instant::now()));
+        let options = self.server.session_options();
+        self.checkpoint = Some(tokio::spawn(async move {
+            let ordered = async {
+                let session = Session::connect(&options, STATEMENT_MAX).await?;
+                session.checkpoint(CHECKPOINT_MAX).await
+            };
+            if let Err(error) = ordered.await {
+                tracing::debug!(%error, "no checkpoint has freed WAL");
+            }
+        }));
+    }
+}
+
+/// Whether the files of PostgreSQL give `max_wal_size` another value than `initdb` did.
+fn has_own_wal_size(data_dir: &Path) -> bool {
+    const NAME: &str = "max_wal_size";
+    on_disk(|| {
+        let given = read_conf(&data_dir.join("postgresql.conf")).unwrap_or_default();
+        let mut given = given
+            .iter()
+            .filter(|it| it.name == NAME && it.value != "1GB");
+        let is_of_people = |file: &Path| !file.ends_with(INCLUDE_FILE);
+        given.any(|it| it.file.as_deref().is_some_and(is_of_people))
+            || altered(data_dir).contains_key(NAME)
+    })
+}
+
+/// WAL that is kept, and the limit that the disk sets.
+struct Held {
+    keeper: Keeper,
+    name: String,
+    bytes: u64,
+    limit: u64,
+}
+
+impl Held {
+    fn trouble(&self) -> Trouble {
+        let (then, way_out) = match self.keeper {
+            Keeper::AbsentMember => (
+                "its member copies the data anew",
+                "start that member, or mend what keeps it from streaming",
+            ),
+            Keeper::Archive => ("the backups have a gap", "make the repository answer"),
+            Keeper::IdleSlot => (
+                "its consumer has to begin anew",
+                "start the consumer, or drop the slot",
+            ),
+            Keeper::SlowReader => (
+                "its reader has to begin anew",
+                "write less until the reader has caught up",
+            ),
+        };
+        let (name, limit) = (&self.name, human_bytes(self.limit));
+        Trouble {
+            text: format!(
+                "{name} keeps more than half of the {limit} of WAL that the disk has room for: at that limit pgha gives it up, and {then}"
+            ),
+            way_out: format!("{way_out}, or enlarge the disk"),
+        }
+    }
+}

@@ -1,0 +1,21 @@
+//! Builds the library that keeps PostgreSQL off the last room of its disks. The sidecar carries it.
+
+use std::path::PathBuf;
+
+const SOURCE: &str = "src/floor/floor.c";
+
+fn main() {
+    println!("cargo::rerun-if-changed={SOURCE}");
+    let out = PathBuf::from(std::env::var_os("OUT_DIR").expect("cargo names it"));
+    let compiler = cc::Build::new().opt_level(2).debug(false).get_compiler();
+    // Without the flags of the target, which may ask for a static program.
+    let status = std::process::Command::new(compiler.path())
+        .args(["-shared", "-fPIC", "-O2", "-s", "-Wall", "-Wextra"])
+        // PostgreSQL may use another C library than this build. With `now` a missing function shows at the start.
+        .args(["-nostdlib", "-fno-stack-protector", "-U_FORTIFY_SOURCE"])
+        .args(["-Wl,-z,now,-z,relro,-z,noexecstack", SOURCE, "-o"])
+        .arg(out.join("floor.so"))
+        .status();
+    let is_built = status.is_ok_and(|status| status.success());
+    assert!(is_built, "{:?} did not build {SOURCE}", compiler.path());
+}
