@@ -202,11 +202,14 @@ async fn metrics(member: &Member, leads: bool) -> anyhow::Result<()> {
     assert!(unknown.is_empty(), "{unknown:?}");
     assert!(told.contains("pg_stat_database_xact_commit"), "{told:?}");
     let kinds = metrics.iter().map(|(name, metric)| (name, &metric.kind));
+    // These come some seconds after the start, and have a test on a full disk.
+    let kinds = kinds.filter(|(name, _)| !name.starts_with("pgha_disk_"));
     // These members have none.
     let absent = [
         "pgha_backup_",
         "pgha_certificate_",
         "pgha_client_sessions",
+        "pgha_disk_",
         "pgha_pool_",
         "pgha_last_change_",
     ];

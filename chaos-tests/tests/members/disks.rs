@@ -118,13 +118,10 @@ async fn full_is_not_down() -> anyhow::Result<()> {
     ensure!(rows > 100_000, "only {rows} rows");
     ensure!(port.value::<i64>("SELECT count(*) FROM big").await? == rows);
     // More WAL than the reserve has room for.
-    for part in 0..4 {
-        let from = part * rows / 7 / 5;
-        let pages = format!(
-            "ctid >= '({from},0)' AND ctid < '({},0)'",
-            from + rows / 7 / 5
-        );
-        port.run(&format!("DELETE FROM big WHERE {pages}")).await?;
+    let pages = rows / 7 / 10;
+    for from in (0..8).map(|part| part * pages) {
+        let part = format!("ctid >= '({from},0)' AND ctid < '({},0)'", from + pages);
+        port.run(&format!("DELETE FROM big WHERE {part}")).await?;
     }
     port.run("VACUUM kept").await?;
     port.run("TRUNCATE big").await?;
@@ -258,6 +255,38 @@ async fn an_archive_that_is_away_does_not_fill_a_disk() -> anyhow::Result<()> {
     is_undisturbed(&cluster)
         .await
         .context("without an archive")?;
+    cluster.finish();
+    Ok(())
+}
+
+/// pgha must not give this WAL up, so it takes the reserve too.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_return_when_an_archive_command_is_mended() -> anyhow::Result<()> {
+    let test = "writes_return_when_an_archive_command_is_mended";
+    let Some(mut cluster) = on_small_disks(test, ClusterOptions::new(1)).await? else {
+        return Ok(());
+    };
+    let mended = cluster.scratch.path().join("mended");
+    let command = format!("archive_command=test -e {}", shown(&mended));
+    let flags = [
+        "--pg-parameters",
+        "archive_mode=on",
+        "--pg-parameters",
+        &command,
+    ];
+    cluster.members[0].flags.extend(flags.map(str::to_owned));
+    let port = begin(&mut cluster).await?;
+    let writer = port.clone();
+    let writer = tokio::spawn(async move { write_wal(&writer, 30).await });
+    let words = ["waits for archive_command", "so is its reserve"];
+    until_told(&cluster.ctl(), &["status"], &words).await?;
+    ensure!(port.value::<i32>("SELECT n FROM kept").await? == 42);
+    fs::write(mended, "")?;
+    // PostgreSQL tries the command again after a minute, or when it is woken.
+    cluster.ctl().done(&["reload"]).await?;
+    writer.abort();
+    wait::until("writes", WITHIN, || port.run(GROW)).await?;
+    is_undisturbed(&cluster).await?;
     cluster.finish();
     Ok(())
 }

@@ -184,6 +184,7 @@ fn takes(context: &Context, disk: &Disk, aside: &[PathBuf]) -> Vec<(u64, String)
     let mut takes = Vec::new();
     let mut add = |what: &str, bytes| takes.push((bytes, what.to_owned()));
     let directories = places::directories(context).into_iter();
+    let directories = directories.chain(places::repository(context));
     for (what, path) in directories.filter(|(what, _)| holds(disk, what)) {
         match what.as_str() {
             DATA => {

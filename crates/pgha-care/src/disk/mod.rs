@@ -13,7 +13,7 @@ mod wal;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::report::Facts;
+use pgha_core::report::{Disk, Facts};
 use pgha_core::room::{Keeper, Room};
 use pgha_node::context::{Context, Event};
 use tokio::sync::watch;
@@ -41,10 +41,11 @@ pub(crate) fn start(context: &Arc<Context>) -> watch::Receiver<Facts> {
 async fn measure(context: Arc<Context>, measures: watch::Sender<Measured>) {
     let mut places = Places::default();
     let mut told = (Room::Enough, None);
+    let repository = watch_repository(&context);
     loop {
-        let of = Arc::clone(&context);
+        let (of, repository) = (Arc::clone(&context), repository.borrow().clone());
         // A disk that hangs keeps this task, and no other.
-        let looked = tokio::task::spawn_blocking(move || (places.measure(&of), places));
+        let looked = tokio::task::spawn_blocking(move || (places.measure(&of, repository), places));
         let Ok((measured, kept)) = looked.await else {
             return;
         };
@@ -62,4 +63,20 @@ async fn measure(context: Arc<Context>, measures: watch::Sender<Measured>) {
         measures.send_replace(measured);
         tokio::time::sleep(until_full.clamp(LOOK_MIN, LOOK_MAX)).await;
     }
+}
+
+/// A repository is often a mount of another host. If it hangs, the reserves must be kept all the same.
+fn watch_repository(context: &Context) -> watch::Receiver<Option<(u64, Disk)>> {
+    let (tells, told) = watch::channel(None);
+    if let Some(repository) = places::repository(context) {
+        tokio::spawn(async move {
+            loop {
+                let directories = vec![repository.clone()];
+                let looked = tokio::task::spawn_blocking(|| places::disks(directories).pop());
+                tells.send_replace(looked.await.unwrap_or_default());
+                tokio::time::sleep(LOOK_MAX).await;
+            }
+        });
+    }
+    told
 }

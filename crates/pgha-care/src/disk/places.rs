@@ -89,10 +89,20 @@ impl Place {
 }
 
 impl Places {
-    pub(super) fn measure(&mut self, context: &Context) -> Measured {
+    pub(super) fn measure(
+        &mut self,
+        context: &Context,
+        repository: Option<(u64, Disk)>,
+    ) -> Measured {
         let data_dir = context.server.as_ref().map(|it| &it.layout.data_dir);
         let (used, segment) = data_dir.map_or((0, USUAL_SEGMENT), |at| wal_files(at));
-        let found = disks(directories(context));
+        let mut found = disks(directories(context));
+        if let Some((device, disk)) = repository {
+            match found.iter_mut().find(|(id, _)| *id == device) {
+                Some((_, shared)) => shared.holds.extend(disk.holds),
+                None => found.push((device, disk)),
+            }
+        }
         self.0.retain(|id, _| found.iter().any(|(it, _)| it == id));
         let mut measured = Measured::default();
         for (device, mut disk) in found {
@@ -141,7 +151,7 @@ fn floor(context: &Context, disk: &Disk) -> u64 {
     }
 }
 
-/// What this member writes, and where.
+/// What this member and its PostgreSQL write, and where.
 pub(super) fn directories(context: &Context) -> Vec<(String, PathBuf)> {
     let mut all = Vec::new();
     if let Some(server) = &context.server {
@@ -157,14 +167,17 @@ pub(super) fn directories(context: &Context) -> Vec<(String, PathBuf)> {
         all.extend(links.into_iter().map(named));
     }
     all.push((STORE.to_owned(), context.config.data_dir.clone()));
-    let backup = context.config.backup.as_ref();
-    let repository = backup.and_then(|backup| backup.repository.directory());
-    all.extend(repository.map(|path| (BACKUPS.to_owned(), path.into())));
     all
 }
 
+/// The repository for backups, if it is a directory.
+pub(super) fn repository(context: &Context) -> Option<(String, PathBuf)> {
+    let directory = context.config.backup.as_ref()?.repository.directory()?;
+    Some((BACKUPS.to_owned(), directory.into()))
+}
+
 /// Each disk once, with its device. Leaves out what is missing, and file systems that do not tell their size.
-fn disks(directories: Vec<(String, PathBuf)>) -> Vec<(u64, Disk)> {
+pub(super) fn disks(directories: Vec<(String, PathBuf)>) -> Vec<(u64, Disk)> {
     let mut found: Vec<(u64, Disk)> = Vec::new();
     for (what, directory) in directories {
         let Ok(device) = directory.metadata().map(|file| file.dev()) else {

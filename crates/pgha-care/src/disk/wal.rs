@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 use pgha_backup::archive;
 use pgha_core::decide::is_member_slot;
 use pgha_core::report::Trouble;
-use pgha_core::room::{Keeper, WalRoom};
+use pgha_core::room::{Keeper, Room, WalRoom};
 use pgha_core::text::human_bytes;
 use pgha_core::{Lsn, Settings};
 use pgha_node::context::{Context, Event};
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
-use pgha_postgres::Session;
 use pgha_postgres::config::conf::read_conf;
 use pgha_postgres::config::{INCLUDE_FILE, WalBounds, altered};
 use pgha_postgres::files::on_disk;
 use pgha_postgres::session::{KeepingSlot, KeptWal};
+use pgha_postgres::{Session, remove_old_wal};
 use tokio::sync::watch;
 
 use super::places::Measured;
@@ -29,7 +29,7 @@ const USUAL_KEPT: u64 = 128 << 20;
 const USUAL_KEPT_WITHOUT_SLOTS: u64 = 1 << 30;
 /// A limit falls at once and rises after this time, so that PostgreSQL does not reload at every look.
 const RISES_AFTER: Duration = Duration::from_secs(30);
-/// On a full disk even one file is worth a checkpoint after this time.
+/// Between two tries of a replica with a full disk.
 const CHECKPOINT_PAUSE: Duration = Duration::from_secs(3);
 const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 
@@ -73,15 +73,17 @@ pub(super) async fn watch(context: Arc<Context>, mut measured: watch::Receiver<M
         warned: None,
     };
     while measured.changed().await.is_ok() {
-        let room = measured.borrow_and_update().wal;
-        if room.segment > 0 {
-            watch.look(room).await;
+        let Measured { wal, room, .. } = *measured.borrow_and_update();
+        if wal.segment > 0 {
+            watch
+                .look(wal, room == Room::Exhausted && wal.is_urgent)
+                .await;
         }
     }
 }
 
 impl Watch {
-    async fn look(&mut self, room: WalRoom) {
+    async fn look(&mut self, room: WalRoom, is_stuck: bool) {
         let is_near = room.used >= room.size() / 4;
         let files = || on_disk(|| archive::waiting_files(&self.server.layout.data_dir));
         let waiting = if is_near { files() * room.segment } else { 0 };
@@ -98,6 +100,9 @@ impl Watch {
         self.warn(slots.iter().chain(&archive));
         self.warn_of_own_archiver(room, waiting);
         if let Some(kept) = kept {
+            if is_stuck {
+                self.free_for_a_checkpoint(room, &kept);
+            }
             let slots = kept.slots.iter().map(|slot| slot.bytes);
             let from = Lsn(kept.end.0.saturating_sub(slots.fold(waiting, u64::max)));
             self.remove_files(room, from, kept.is_replica, for_slots.is_some());
@@ -209,14 +214,31 @@ impl Watch {
         self.context.troubles.note("archive_command", trouble);
     }
 
+    /// A checkpoint has to write WAL before it removes any. Without this a mended archive would not end the wait.
+    fn free_for_a_checkpoint(&self, room: WalRoom, kept: &KeptWal) {
+        let needed_from = kept
+            .slots
+            .iter()
+            .map(|slot| slot.from)
+            .fold(kept.redo, Lsn::min);
+        let wal_dir = self.server.layout.data_dir.join("pg_wal");
+        match on_disk(|| remove_old_wal(&wal_dir, needed_from, room.segment)) {
+            Ok(files) if files.is_empty() => {}
+            Ok(files) => tracing::warn!(
+                ?files,
+                "removed WAL that is not needed any more, as PostgreSQL waits for room"
+            ),
+            Err(error) => tracing::debug!(%error, "no old WAL was removed"),
+        }
+    }
+
     /// Orders a checkpoint where one frees room that is needed: PostgreSQL would wait for minutes, and spread it.
     fn remove_files(&mut self, room: WalRoom, needed_from: Lsn, is_replica: bool, gives_up: bool) {
         let is_worth = self.checkpointed.is_none_or(|(from, at)| {
             let freed = from.bytes_behind(needed_from);
             // A replica frees files only at a checkpoint of its primary, and the order costs nothing before.
-            let may_free = freed >= room.segment || is_replica;
-            freed >= (room.spare / 4).max(2 * room.segment)
-                || room.spare == 0 && may_free && at.elapsed() >= CHECKPOINT_PAUSE
+            freed >= (room.spare / 4).max(room.segment)
+                || room.spare == 0 && is_replica && at.elapsed() >= CHECKPOINT_PAUSE
         });
         let runs = self.checkpoint.as_ref().is_some_and(|it| !it.is_finished());
         if runs || !(gives_up || is_worth && room.used > room.spare) {

@@ -3,7 +3,7 @@
  * PostgreSQL's writes pass through here. Three rules:
  *
  * - Below the floor a statement cannot grow a table, an index or a temporary file. It gets ENOSPC, as from a full disk.
- * - Below the floor new WAL files come slowly, so that checkpoints can free old ones.
+ * - Below the floor WAL is written slowly, so that checkpoints can free old ones.
  * - A write whose failure would end the server waits for room.
  *
  * No byte is ever changed, and no write is reported that the kernel did not take. The few functions that this calls are the same
@@ -41,10 +41,12 @@ extern int wal_segment_size __attribute__((weak));
 #define PLENTY_BYTES (512 << 20)
 #define PLENTY_LASTS_MS 100
 #define WAIT_MS 100
-#define NEW_SEGMENT_MS 500
+/* The pause for each MiB of WAL at the floor. It grows as the room shrinks. */
+#define PAUSE_MS 30
+#define PAUSE_MAX_MS 250
 #define REMEMBERED 64
 
-/* From PGHA_FLOOR, which `floor.rs` writes. */
+/* From PGHA_FLOOR, which `mod.rs` writes. */
 static struct {
     uint64_t min, max, part, part_max, last;
 } rule;
@@ -83,21 +85,29 @@ enum room { PLENTY, ENOUGH, SHORT, FULL, EXHAUSTED };
 
 #define WAL_DISK (-1)
 
-/* The room on the disk of `fd`. A disk that does not tell its size has plenty. */
+struct disk {
+    uint64_t left, floor;
+};
+
+/* A disk that does not tell its size has no end. */
+static struct disk disk_of(int fd) {
+    struct statfs seen;
+    long failed = fd == WAL_DISK ? syscall(SYS_statfs, "pg_wal", &seen) : syscall(SYS_fstatfs, (long)fd, &seen);
+    if (failed || !seen.f_blocks)
+        return (struct disk){UINT64_MAX, 0};
+    uint64_t total = seen.f_blocks * (uint64_t)seen.f_frsize, floor = total / rule.part;
+    floor = floor < rule.min ? rule.min : floor > rule.max ? rule.max : floor;
+    floor = floor > total / rule.part_max ? total / rule.part_max : floor;
+    return (struct disk){seen.f_bavail * (uint64_t)seen.f_frsize, floor};
+}
+
 static enum room room_of(int fd) {
-    struct statfs disk;
-    long failed = fd == WAL_DISK ? syscall(SYS_statfs, "pg_wal", &disk) : syscall(SYS_fstatfs, (long)fd, &disk);
-    if (failed || !disk.f_blocks)
+    struct disk disk = disk_of(fd);
+    if (disk.left >= 2 * disk.floor + PLENTY_BYTES)
         return PLENTY;
-    uint64_t total = disk.f_blocks * (uint64_t)disk.f_frsize, left = disk.f_bavail * (uint64_t)disk.f_frsize;
-    uint64_t least = total / rule.part;
-    least = least < rule.min ? rule.min : least > rule.max ? rule.max : least;
-    least = least > total / rule.part_max ? total / rule.part_max : least;
-    if (left >= 2 * least + PLENTY_BYTES)
-        return PLENTY;
-    if (left >= least)
-        return left >= least + least / 2 ? ENOUGH : SHORT;
-    return left < rule.last + (uint64_t)wal_segment_size ? EXHAUSTED : FULL;
+    if (disk.left >= disk.floor)
+        return disk.left >= disk.floor + disk.floor / 2 ? ENOUGH : SHORT;
+    return disk.left < rule.last + (uint64_t)wal_segment_size ? EXHAUSTED : FULL;
 }
 
 /* Asks the kernel ten times a second at most: on a network file system each question is a round trip. */
@@ -175,6 +185,20 @@ static bool is_refused(int fd, off_t end) {
     return refused;
 }
 
+/* A primary writes its WAL in a critical section. It holds locks there that a checkpoint needs, so the pauses are many and short.
+ * Replicas make none: their slots would keep the primary's files. */
+static void slow_wal(off_t from, off_t to) {
+    if (!is_on || !CritSectionCount || from >> 20 == to >> 20)
+        return;
+    int before = errno;
+    struct disk disk = disk_of(WAL_DISK);
+    if (disk.left < disk.floor) {
+        uint64_t ms = PAUSE_MS * (uint64_t)((to >> 20) - (from >> 20)) * disk.floor / (disk.left + 1);
+        sleep_ms(ms < PAUSE_MAX_MS ? (long)ms : PAUSE_MAX_MS);
+    }
+    errno = before;
+}
+
 /* Waits after a call that lacked room, and says whether to call again. The log is not worth waiting for. */
 static bool waited(int fd, long result) {
     if (result >= 0 || errno != ENOSPC || fd <= STDERR_FILENO || may_fail())
@@ -206,6 +230,7 @@ ssize_t write(int fd, const void *bytes, size_t count) {
 ssize_t pwrite(int fd, const void *bytes, size_t count, off_t offset) {
     if (offset < 0)
         return errno = EINVAL, -1;
+    slow_wal(offset, offset + (off_t)count);
     return is_refused(fd, offset + (off_t)count) ? -1 : write_all(fd, bytes, count, offset);
 }
 
@@ -234,19 +259,14 @@ int posix_fallocate(int fd, off_t offset, off_t length) {
     return result ? errno : 0;
 }
 
-/* PostgreSQL begins each new WAL file by removing what is left of an earlier try. Recycled files do not pass here. */
+/* PostgreSQL begins each new WAL file by removing what is left of an earlier try. The file must not take the last room. */
 int unlink(const char *path) {
     static const char NEW_SEGMENT[] = "pg_wal/xlogtemp.";
-    if (is_on && !strncmp(path, NEW_SEGMENT, sizeof NEW_SEGMENT - 1) && room_of(WAL_DISK) >= FULL) {
-        long result = syscall(SYS_unlinkat, (long)AT_FDCWD, path, 0L);
-        int error = errno;
-        /* A primary writes WAL in a critical section. Its replicas must be quicker, or their slots would keep its files. */
-        sleep_ms(CritSectionCount ? NEW_SEGMENT_MS : WAIT_MS);
-        while (room_of(WAL_DISK) == EXHAUSTED)
-            sleep_ms(WAIT_MS);
-        errno = error;
-        return (int)result;
-    }
+    bool is_new_segment = is_on && !strncmp(path, NEW_SEGMENT, sizeof NEW_SEGMENT - 1);
+    /* To remove such a file that is there makes room. */
+    is_new_segment = is_new_segment && syscall(SYS_faccessat, (long)AT_FDCWD, path, (long)F_OK);
+    while (is_new_segment && room_of(WAL_DISK) == EXHAUSTED)
+        sleep_ms(WAIT_MS);
     return (int)syscall(SYS_unlinkat, (long)AT_FDCWD, path, 0L);
 }
 

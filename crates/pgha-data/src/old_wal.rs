@@ -1,0 +1,76 @@
+//! Removes WAL that the next checkpoint would remove, for a PostgreSQL that lacks the room to make that checkpoint.
+
+use std::fs;
+use std::path::Path;
+
+use pgha_core::Lsn;
+
+use crate::files::{At as _, FileError, names_in};
+use crate::segment_number;
+
+/// Enough for what waits to go on, and for a checkpoint after it.
+const FILES_MAX: usize = 3;
+
+/// Removes the oldest files that end before `needed_from`, up to the first that is not archived yet. Returns their names.
+/// `needed_from` must be no later than the redo point of the last checkpoint, and than any slot.
+pub fn remove_old_wal(
+    wal_dir: &Path,
+    needed_from: Lsn,
+    segment_bytes: u64,
+) -> Result<Vec<String>, FileError> {
+    let numbered = names_in(wal_dir)?.into_iter().filter_map(|name| {
+        let name = name.into_string().ok()?;
+        Some((segment_number(&name, segment_bytes)?, name))
+    });
+    let mut files: Vec<_> = numbered.collect();
+    files.sort();
+    let mut removed = Vec::new();
+    for (number, name) in files.into_iter().take(FILES_MAX) {
+        let status = |state| wal_dir.join(format!("archive_status/{name}.{state}"));
+        if number >= needed_from.0 / segment_bytes || status("ready").exists() {
+            break;
+        }
+        let path = wal_dir.join(&name);
+        fs::remove_file(&path).at("remove", &path)?;
+        // There is none without an archive.
+        let _ = fs::remove_file(status("done"));
+        removed.push(name);
+    }
+    Ok(removed)
+}
+
+#[cfg(test)]
+mod tests {
+    use pgha_core::TimelineId;
+
+    use super::*;
+    use crate::segment_name;
+
+    const SEGMENT: u64 = 16 << 20;
+
+    #[test]
+    fn what_recovery_or_the_archive_needs_stays() {
+        let wal = tempfile::tempdir().expect("a directory");
+        fs::create_dir(wal.path().join("archive_status")).expect("made");
+        // The timeline changes with the third file.
+        let name = |number| {
+            segment_name(
+                TimelineId(1 + u32::from(number > 255)),
+                Lsn(number * SEGMENT),
+                SEGMENT,
+            )
+        };
+        let touch = |name: &str| fs::write(wal.path().join(name), "").expect("written");
+        (254..262).for_each(|number| touch(&name(number)));
+        touch("00000002.history");
+        let waits = format!("archive_status/{}.ready", name(255));
+        touch(&waits);
+        let remove = |from: u64| remove_old_wal(wal.path(), Lsn(from), SEGMENT).expect("removed");
+        assert_eq!(remove(255 * SEGMENT - 1), [""; 0]);
+        assert_eq!(remove(260 * SEGMENT), [name(254)]);
+        fs::remove_file(wal.path().join(waits)).expect("archived");
+        assert_eq!(remove(260 * SEGMENT), [255, 256, 257].map(name));
+        assert_eq!(remove(260 * SEGMENT + 1), [258, 259].map(name));
+        assert!(wal.path().join("00000002.history").exists());
+    }
+}
