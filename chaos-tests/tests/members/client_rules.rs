@@ -249,8 +249,11 @@ async fn they_hold_behind_a_balancer_and_a_pooler() -> anyhow::Result<()> {
     .await?;
     let server = cluster.member(&primary)?;
     let told = format!("is that of the client host={} port=", welcome.from);
-    wait::until_true("the client in the log", WITHIN, || {
-        server.postgres_log_text().contains(&told)
+    // The sidecar notices `log_connections` some seconds after the start.
+    wait::until("the client in the log", WITHIN, || async {
+        welcome.connect(at(trusted)).await?;
+        ensure!(server.postgres_log_text().contains(&told));
+        Ok(())
     })
     .await?;
     cluster.finish();

@@ -72,6 +72,10 @@ pub fn synchronous(view: &StateView, seen: &LatestReports) -> v1::SyncStatus {
     let synchronous = state.synchronous.as_ref().filter(|_| waits);
     let primary = state.primary().and_then(|record| seen.report(&record.node));
     let standbys = primary.and_then(|primary| primary.standbys.as_ref());
+    // Until PostgreSQL acts on the set, a commit may be missing at the receiver.
+    let done = standbys.and_then(|standbys| standbys.done);
+    let is_done = done == state.synchronous.as_ref().map(|it| it.index);
+    let receiver = set.receiver().filter(|_| is_done);
     v1::SyncStatus {
         mode: state.settings.sync_mode.word().to_owned(),
         standbys: names.map(|name| name.0.clone()).collect(),
@@ -80,7 +84,7 @@ pub fn synchronous(view: &StateView, seen: &LatestReports) -> v1::SyncStatus {
         unconfirmed: standbys.map_or(0, |standbys| standbys.unconfirmed),
         behind_bytes: primary.and_then(|primary| behind(state, seen, primary)),
         keeps_commits: synchronous.is_some_and(|synchronous| synchronous.is_promised),
-        receiver: set.receiver().map(|receiver| receiver.0.clone()),
+        receiver: receiver.map(|receiver| receiver.0.clone()),
     }
 }
 
