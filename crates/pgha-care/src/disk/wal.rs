@@ -249,7 +249,10 @@ impl Watch {
         self.checkpoint = Some(tokio::spawn(async move {
             let ordered = async {
                 let session = Session::connect(&options, STATEMENT_MAX).await?;
-                session.checkpoint(CHECKPOINT_MAX).await
+                match room.spare == 0 && !is_replica {
+                    true => session.urge_checkpoint(CHECKPOINT_MAX).await,
+                    false => session.checkpoint(CHECKPOINT_MAX).await,
+                }
             };
             if let Err(error) = ordered.await {
                 tracing::debug!(%error, "no checkpoint has freed WAL");

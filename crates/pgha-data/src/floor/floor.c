@@ -41,9 +41,10 @@ extern int wal_segment_size __attribute__((weak));
 #define PLENTY_BYTES (512 << 20)
 #define PLENTY_LASTS_MS 100
 #define WAIT_MS 100
-/* The pause for each MiB of WAL at the floor. It grows as the room shrinks. */
-#define PAUSE_MS 30
-#define PAUSE_MAX_MS 250
+/* The pause after each step of WAL at the floor. It grows as the room shrinks. */
+#define STEP (4 << 20)
+#define PAUSE_MS 120
+#define PAUSE_MAX_MS 900
 #define REMEMBERED 64
 
 /* From PGHA_FLOOR, which `mod.rs` writes. */
@@ -185,15 +186,16 @@ static bool is_refused(int fd, off_t end) {
     return refused;
 }
 
-/* A primary writes its WAL in a critical section. It holds locks there that a checkpoint needs, so the pauses are many and short.
- * Replicas make none: their slots would keep the primary's files. */
+/* A primary writes its WAL in a critical section. It holds locks there that a checkpoint needs a few times: a step is short, so
+ * that little WAL goes by meanwhile, and long enough for the checkpointer to wake.
+ * Replicas make no pause: their slots would keep the primary's files. */
 static void slow_wal(off_t from, off_t to) {
-    if (!is_on || !CritSectionCount || from >> 20 == to >> 20)
+    if (!is_on || !CritSectionCount || from / STEP == to / STEP)
         return;
     int before = errno;
     struct disk disk = disk_of(WAL_DISK);
     if (disk.left < disk.floor) {
-        uint64_t ms = PAUSE_MS * (uint64_t)((to >> 20) - (from >> 20)) * disk.floor / (disk.left + 1);
+        uint64_t ms = PAUSE_MS * (uint64_t)(to / STEP - from / STEP) * disk.floor / (disk.left + 1);
         sleep_ms(ms < PAUSE_MAX_MS ? (long)ms : PAUSE_MAX_MS);
     }
     errno = before;

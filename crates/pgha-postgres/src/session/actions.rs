@@ -9,6 +9,10 @@ use super::{Session, SessionError};
 use pgha_data::config::quote_literal;
 use pgha_data::control::StandbyFloor;
 
+const CHECKPOINTER: &str =
+    "SELECT pid FROM pg_catalog.pg_stat_get_activity(NULL) WHERE backend_type = 'checkpointer'";
+const URGE_EVERY: Duration = Duration::from_micros(500);
+
 /// Which sessions to end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionFilter {
@@ -26,6 +30,26 @@ impl Session {
     /// A checkpoint; on a standby a restartpoint.
     pub async fn checkpoint(&self, limit: Duration) -> Result<(), SessionError> {
         self.query("CHECKPOINT", limit).await.map(|_| ())
+    }
+
+    /// The same while WAL is written slowly for lack of room. A checkpoint waits until no session is in the middle of certain
+    /// records, and looks every 10 ms; a session that is slowed down is nearly always in one. Each signal makes it look again.
+    pub async fn urge_checkpoint(&self, limit: Duration) -> Result<(), SessionError> {
+        let pid = self
+            .rows(CHECKPOINTER, limit)
+            .await?
+            .one()?
+            .required("pid")?;
+        let urge = async {
+            loop {
+                signal(pid, Signal::SIGUSR1)?;
+                tokio::time::sleep(URGE_EVERY).await;
+            }
+        };
+        tokio::select! {
+            done = self.checkpoint(limit) => done,
+            failed = urge => failed,
+        }
     }
 
     /// The size of the data without tablespaces of the users, which may be on other disks.
@@ -64,8 +88,11 @@ impl Session {
     /// backends wait at all depends on a flag that the checkpointer sets at its own reload. So this
     /// signals the checkpointer once more; the checkpoint that follows proves that it has reloaded.
     pub async fn synchronous_barrier(&self, limit: Duration) -> Result<(), SessionError> {
-        let sql = "SELECT pid FROM pg_catalog.pg_stat_get_activity(NULL) WHERE backend_type = 'checkpointer'";
-        let pid = self.rows(sql, limit).await?.one()?.required("pid")?;
+        let pid = self
+            .rows(CHECKPOINTER, limit)
+            .await?
+            .one()?
+            .required("pid")?;
         signal(pid, Signal::SIGHUP)?;
         self.checkpoint(limit).await
     }

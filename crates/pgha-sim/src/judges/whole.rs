@@ -40,7 +40,9 @@ pub(super) fn missing(world: &World) -> Option<String> {
     if let Some(missing) = votes_missing(world).or_else(|| level_missing(world)) {
         return Some(missing);
     }
-    let runs = world.nodes.iter().filter_map(|node| node.sidecar.as_ref());
+    // An agent that hangs ends no pause of its pooler, as it changes no route of its ports.
+    let acts = (0..world.nodes.len()).filter(|node| !world.has(*node, Trouble::Agent));
+    let runs = acts.filter_map(|node| world.nodes[node].sidecar.as_ref());
     let mut pools = runs.flat_map(|sidecar| &sidecar.local.pools);
     if pools.any(|pool| pool.paused.is_some()) {
         return Some("a pooler holds its clients".to_owned());
