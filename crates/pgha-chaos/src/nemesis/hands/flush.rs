@@ -1,7 +1,7 @@
 //! Flushes that fail or take long, by a tracer on the processes that flush.
 
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -98,7 +98,8 @@ impl Tracer {
             log,
             name: name.to_owned(),
         };
-        let traced = || pids.iter().any(|pid| is_traced(*pid));
+        // The first flush that fails may end the processes between two looks.
+        let traced = || pids.iter().any(|pid| is_traced(*pid)) || has_struck(&tracer.log);
         wait::until_true("the tracer to attach", ATTACHED_WITHIN, traced).await?;
         Ok(tracer)
     }
@@ -108,11 +109,14 @@ impl Tracer {
         let Self { process, log, name } = self;
         drop(process);
         super::processes::start(cluster, &[name])?;
-        let text = std::fs::read_to_string(&log).unwrap_or_default();
-        let struck = text.contains("(INJECTED)") || text.contains("(DELAYED)");
-        anyhow::ensure!(struck, "nothing was flushed: {}", log.display());
+        anyhow::ensure!(has_struck(&log), "nothing was flushed: {}", log.display());
         Ok(())
     }
+}
+
+fn has_struck(log: &Path) -> bool {
+    let text = std::fs::read_to_string(log).unwrap_or_default();
+    text.contains("(INJECTED)") || text.contains("(DELAYED)")
 }
 
 fn is_traced(pid: i32) -> bool {
