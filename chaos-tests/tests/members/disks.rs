@@ -69,7 +69,7 @@ async fn write_wal(port: &Target, files: u32) -> anyhow::Result<()> {
     for _ in 0..files {
         port.run("UPDATE kept SET n = n; SELECT pg_switch_wal()")
             .await?;
-        // As fast as a busy database: pgha looks four times a second.
+        // This sets the pace, 160 MiB a second at most, and waits for no event.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     Ok(())
@@ -207,13 +207,14 @@ async fn what_is_not_read_does_not_fill_a_disk() -> anyhow::Result<()> {
     until_value(&port, lost, "lost").await?;
     wait::until("writes", BACK_WITHIN, || port.run(GROW)).await?;
 
-    // As failed logins do, a log of more than the disk has.
+    // A log of 10 MB, where a fiftieth of the disk is the limit. PostgreSQL may write on after the sidecar has emptied it.
     let log = cluster.member(&primary)?.directory.join("run/postgres.log");
     let shout =
         "DO $$ BEGIN FOR n IN 1..100 LOOP RAISE LOG '%', repeat('x', 100000); END LOOP; END $$";
     port.run(shout).await?;
     wait::until_true("a shorter log", WITHIN, || {
-        log.metadata().is_ok_and(|log| log.len() < 1 << 20)
+        log.metadata()
+            .is_ok_and(|log| log.len() <= (u64::from(MEBIBYTES) << 20) / 50)
     })
     .await?;
 

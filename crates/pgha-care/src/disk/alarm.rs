@@ -58,7 +58,7 @@ fn is_short(disk: &Disk) -> bool {
 struct Watched {
     trend: Trend,
     told: Option<(Level, Instant, Trouble)>,
-    /// When the disk was last at the level that was told.
+    /// When the disk last reached the level of the current alarm.
     seen: Option<Instant>,
     short_since: Option<Instant>,
 }

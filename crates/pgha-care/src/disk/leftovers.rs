@@ -53,7 +53,7 @@ pub(super) fn set_aside(context: &Context, disk: &Disk) -> Vec<PathBuf> {
     found
 }
 
-/// Deletes that.
+/// Deletes what [`set_aside`] lists.
 pub(super) fn delete(context: &Context, disk: &Disk) {
     for path in set_aside(context, disk) {
         tracing::warn!(path = %path.display(), "deleting what was moved aside: the disk is nearly full");
@@ -61,9 +61,11 @@ pub(super) fn delete(context: &Context, disk: &Disk) {
     if let Some(server) = context.server.as_ref().filter(|_| holds(disk, DATA)) {
         discard_asides(&server.layout.data_dir, 0);
     }
-    // What stays is named by the next warning.
-    for path in set_aside(context, disk) {
-        let _ = fs::remove_dir_all(path);
+    if holds(disk, STORE) {
+        for path in Store::spare_quarantines(&context.config.raft_dir()) {
+            // The next warning names a store that stays.
+            let _ = fs::remove_dir_all(path);
+        }
     }
 }
 
