@@ -46,7 +46,9 @@ in_memory() {
 
 end() {
     cat "$said"
-    rm "$said"
+    # Again at the very end: a long output is often cut in the middle.
+    grep -a -A2 -E '^Error: |panicked at' "$tested" | cut -c1-1500 | head -40 || true
+    rm "$said" "$tested"
     # With its whole process group: cargo leaves the test program running.
     [ -z "$beside" ] || kill -- "-$beside" 2>/dev/null || true
     [ "${PGHA_TEST_DIR:-}" = "$memory" ] || return 0
@@ -58,6 +60,7 @@ end() {
 }
 
 said=$(mktemp)
+tested=$(mktemp)
 beside=
 trap end EXIT
 if [ -z "${PGHA_TEST_DIR:-}" ] && in_memory; then
@@ -71,7 +74,7 @@ set +m
 
 failed=0
 # One cluster for each processor: with more, members wait for a processor until their leases lapse.
-RUST_TEST_THREADS=$(nproc) "$cargo" test "${selection[@]}" --no-fail-fast "${others[@]}" || failed=$?
+RUST_TEST_THREADS=$(nproc) "$cargo" test "${selection[@]}" --no-fail-fast "${others[@]}" | tee "$tested" || failed=$?
 on_newer_postgresql || failed=$?
 wait "$beside" || failed=$?
 beside=

@@ -19,11 +19,24 @@ async fn every_member_tells_the_same_and_settings_are_whole() -> anyhow::Result<
     let primary = cluster.primary().await?;
     for name in cluster.names() {
         let ctl = cluster.ctl_of(&name)?;
-        let status: Status = ctl.json(&["status"]).await?;
-        assert_eq!(status.ailment(&cluster.names()), None);
+        // The member that was asked first may have heard the last report first.
+        let status = wait::until("the same view", WITHIN, || async {
+            let status: Status = ctl.json(&["status"]).await?;
+            anyhow::ensure!(status.ailment(&cluster.names()).is_none(), "{status:?}");
+            Ok(status)
+        })
+        .await?;
         assert_eq!(status.primary.as_deref(), Some(primary.as_str()));
         told(&ctl, &["status"], &["n1", "n2", "n3"]).await?;
     }
+    // While the Raft leadership moves away from the primary, no member has a quorum.
+    wait::until("another Raft leader", WITHIN, || async {
+        let status = cluster.status().await?;
+        let leader = status.raft.leader.as_ref();
+        anyhow::ensure!(leader.is_some_and(|it| *it != primary), "{status:?}");
+        Ok(())
+    })
+    .await?;
     settings_change_as_a_whole(&cluster).await?;
     parameters_reach_postgresql(&cluster).await?;
     usage_errors(&cluster).await?;
@@ -188,6 +201,7 @@ async fn metrics(member: &Member, leads: bool) -> anyhow::Result<()> {
         anyhow::ensure!(answer.status == 200, "{}: {}", member.name, answer.status);
         let metrics = http::parse(&answer.body)?;
         let is_up = metrics["pg_up"].samples["pg_up"] == 1.0;
+        let is_up = is_up && (leads || metrics.contains_key("pgha_replay_lag_bytes"));
         anyhow::ensure!(is_up, "{}: {}", member.name, answer.body);
         Ok(metrics)
     })

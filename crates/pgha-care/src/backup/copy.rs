@@ -70,6 +70,8 @@ pub async fn copy(
     };
     match &made {
         Ok(text) => {
+            // Before the work ends: by the list from before, the same backup would be due again.
+            let _ = backups.ask(ANSWER_MAX).await;
             tracing::info!("{text}");
             backups.known().failed = None;
             if has_gap {
