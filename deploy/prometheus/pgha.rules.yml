@@ -104,6 +104,28 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The database {{ $labels.datname }} has used {{ $value | humanize }} of 2.1G transactions without being frozen
+      - alert: PghaVacuumHeld
+        expr: pgha_vacuum_held_transactions > 2e8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Something at {{ $labels.instance }} holds vacuum back by {{ $value | humanize }} transactions
+      - alert: PghaLockQueue
+        expr: min_over_time(pgha_lock_queue_sessions[1m]) > 0 or increase(pgha_lock_queues_cancelled_total[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Sessions at {{ $labels.instance }} have queued behind a statement that waits for a table
+      - alert: PghaSortsDifferently
+        expr: pgha_sorts_differently == 1 or pgha_stale_indexes > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} sorts text in another order than the indexes have'
+      - alert: PghaDamagedPages
+        expr: increase(pgha_damage_found_total[1h]) > 0 or pgha_damaged_pages > 0
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} has damaged pages, or had some within the last hour'
       - alert: PghaSlotKeepsWal
         expr: pg_replication_slots_pg_wal_lsn_diff > 8 * 1024 * 1024 * 1024
         for: 5m

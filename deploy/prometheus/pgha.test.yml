@@ -130,6 +130,11 @@ tests:
       - {series: 'pg_database_wraparound_age_datminmxid_seconds{instance="n1",datname="a"}', values: '7x30'}
       - {series: 'pg_database_wraparound_age_datfrozenxid_seconds{instance="n1",datname="b"}', values: '200000000x30'}
       - {series: 'pg_replication_slots_pg_wal_lsn_diff{instance="n1",slot_name="backup",database=""}', values: '10737418240x30'}
+      - {series: 'pgha_vacuum_held_transactions{instance="n1"}', values: '300000000x30'}
+      - {series: 'pgha_lock_queue_sessions{instance="n1"}', values: '0x10 50x19'}
+      - {series: 'pgha_sorts_differently{instance="n2"}', values: '1x30'}
+      - {series: 'pgha_damaged_pages{instance="n2"}', values: '0x30'}
+      - {series: 'pgha_damage_found_total{instance="n2"}', values: '0x10 1x19'}
       - {series: 'pgha_disk_total_bytes{instance="n1",holds="data"}', values: '107374182400x30'}
       - {series: 'pgha_disk_spare_bytes{instance="n1",holds="data"}', values: '1073741824x10 0x19'}
       - {series: 'pgha_disk_full_in_seconds{instance="n2",holds="WAL"}', values: '90000x10 3600x19'}
@@ -157,6 +162,28 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, datname: a}
             exp_annotations: {summary: The database a has used 1.2G of 2.1G transactions without being frozen}
+      - alertname: PghaVacuumHeld
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations: {summary: Something at n1 holds vacuum back by 300M transactions}
+      - {alertname: PghaLockQueue, eval_time: 9m, exp_alerts: []}
+      - alertname: PghaLockQueue
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations: {summary: Sessions at n1 have queued behind a statement that waits for a table}
+      - alertname: PghaSortsDifferently
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: n2}
+            exp_annotations: {summary: n2 sorts text in another order than the indexes have}
+      - {alertname: PghaDamagedPages, eval_time: 9m, exp_alerts: []}
+      - alertname: PghaDamagedPages
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: n2}
+            exp_annotations: {summary: 'n2 has damaged pages, or had some within the last hour'}
       - alertname: PghaDiskLow
         eval_time: 9m
         exp_alerts:

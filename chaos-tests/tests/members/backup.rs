@@ -7,14 +7,14 @@ use pgha_chaos::sql::Target;
 use pgha_chaos::{Cluster, ClusterOptions, http, plain, wait};
 
 use crate::access::{FLAG, new_secret};
-use crate::steps::{WITHIN, lacks, lose, set, shown, third, told, until_told};
+use crate::steps::{WITHIN, lacks, lose, set, shown, third, told, until_logged, until_told};
 use crate::synchronous::receive;
 
-const PROGRAM: &str = "/usr/bin/pgbackrest";
+pub(crate) const PROGRAM: &str = "/usr/bin/pgbackrest";
 
 /// A cluster with a secret and a first backup, whose members share a repository: `keeper` is empty, or `NAME:` of the
 /// member that has it.
-async fn backed_up(keeper: &str) -> anyhow::Result<Cluster> {
+pub(crate) async fn backed_up(keeper: &str) -> anyhow::Result<Cluster> {
     // Backups and restores keep the processors busy, and must not cause a failover.
     let mut cluster = Cluster::prepare(ClusterOptions::new(3).initial("lease_ms", 4_000))?;
     let secret = new_secret(cluster.scratch.path(), "secret", &cluster.account)?;
@@ -34,6 +34,9 @@ async fn backed_up(keeper: &str) -> anyhow::Result<Cluster> {
         Ok(())
     })
     .await?;
+    // The repository lists it before its work has ended.
+    let primary = cluster.member(&cluster.primary().await?)?;
+    until_logged(primary, "has made the full backup").await?;
     Ok(cluster)
 }
 

@@ -284,3 +284,12 @@ pub(crate) async fn ends_whole(cluster: Cluster) -> anyhow::Result<()> {
     cluster.finish();
     Ok(())
 }
+
+/// The value of a metric without labels.
+pub(crate) async fn metric_of(cluster: &Cluster, name: &str, metric: &str) -> anyhow::Result<u64> {
+    let text = http::get(cluster.member(name)?.addresses.http, "/metrics")
+        .await?
+        .body;
+    let value = http::metric(&text, metric).with_context(|| format!("no {metric} in {text}"))?;
+    Ok(value as u64)
+}

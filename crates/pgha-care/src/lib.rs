@@ -6,6 +6,7 @@
 )]
 
 pub mod backup;
+pub mod checks;
 pub mod describe;
 pub mod disk;
 pub mod doctor;

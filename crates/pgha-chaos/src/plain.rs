@@ -26,6 +26,8 @@ pub struct Plain {
     pub directory: PathBuf,
     /// Where it listens.
     pub port: u16,
+    /// Variables for its next start.
+    pub environment: Vec<(String, String)>,
     account: Account,
     child: Option<Child>,
     settings: Vec<(String, String)>,
@@ -100,6 +102,7 @@ impl Plain {
         Self {
             directory: directory.to_owned(),
             port,
+            environment: Vec::new(),
             account: account.clone(),
             child: None,
             settings: Vec::new(),
@@ -115,6 +118,7 @@ impl Plain {
     pub async fn start(&mut self, certificate: Option<&Certificate>) -> anyhow::Result<()> {
         let mut command = self.account.command(binaries()?.join("postgres"), None);
         command.arg("-D").arg(&self.directory).current_dir("/");
+        command.envs(self.environment.clone());
         let mut settings = vec![
             ("listen_addresses".to_owned(), "127.0.0.1".to_owned()),
             ("port".to_owned(), self.port.to_string()),

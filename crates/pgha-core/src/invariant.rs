@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::{Epoch, Generation, Lsn, MemberName, RaftId};
 
 pub use data::{
-    new_enough, one_history, one_line_read, promoted, started_whole, synchronous_kept,
+    flaw_heeded, new_enough, one_history, one_line_read, promoted, started_whole, synchronous_kept,
     synchronous_kept_by,
 };
 pub use loss::{LossBound, MissingWrite, kept_in_place, loss_bounded, loss_reported};
@@ -198,6 +198,14 @@ pub enum Violation {
         member: MemberName,
         /// Since when nothing has arrived there that the primary wrote.
         age: Duration,
+    },
+    /// P13.
+    #[error("P13 flaws: {member} {does}")]
+    FlawServed {
+        /// The member.
+        member: MemberName,
+        /// What it does in spite of a flaw.
+        does: &'static str,
     },
     /// P11.
     #[error("P11 role: epoch {epoch} began although nothing was taken from the primary")]

@@ -20,10 +20,11 @@ impl Level {
     /// What release 0.2.0 understands: settings resolved by the Raft leader, members that join and leave, orders, synchronous
     /// replication, standby clusters, notices. It names this level 7: no release had those between.
     pub const SECOND: Self = Self(7);
-    /// Rules for logins judge the clients of the ports by their own addresses ([`crate::stand_in`]).
-    pub const CLIENT_ADDRESSES: Self = Self(8);
+    /// What release 0.3.0 understands: rules for logins judge the clients of the ports by their own addresses
+    /// ([`crate::stand_in`]), and the settings for pages, vacuum and locks.
+    pub const THIRD: Self = Self(8);
     /// The highest that this program understands.
-    pub const KNOWN: Self = Self::CLIENT_ADDRESSES;
+    pub const KNOWN: Self = Self::THIRD;
 
     /// Whether release 0.1.0 understands it: then it is not written, as that release has no field for it.
     pub fn is_first(&self) -> bool {

@@ -116,6 +116,10 @@ reasons! {
     DataForeign => "data_foreign", "the data directory belongs to another cluster: move it away or correct postgres.data_dir";
     /// The major version differs.
     MajorVersionDiffers => "major_version_differs", "the data directory is of another major version than the PostgreSQL found: install that version or set postgres.bin_dir";
+    /// The host sorts text differently.
+    SortsDifferently => "sorts_differently", "this host sorts text in another order than the indexes have, so it serves no clients: `pgha-ctl doctor` names the indexes and the ways out";
+    /// Pages have wrong checksums.
+    DamagedPages => "damaged_pages", "pages are damaged here, so it serves no readers: the data is copied anew once the primary has proved clean";
     /// The last job failed.
     JobFailed => "job_failed", "the last step failed and will be tried again: see detail";
     /// PostgreSQL could not be started.
@@ -190,6 +194,8 @@ impl Reason {
             | Self::DataUnreadable
             | Self::DataForeign
             | Self::MajorVersionDiffers
+            | Self::SortsDifferently
+            | Self::DamagedPages
             | Self::JobFailed
             | Self::StartFailed
             | Self::Removed
@@ -210,6 +216,8 @@ impl Reason {
             | Self::StoppedByOperator
             | Self::RestartOrdered
             | Self::TakesSlots
+            | Self::SortsDifferently
+            | Self::DamagedPages
             | Self::Paused => Level::SECOND,
             _ => Level::FIRST,
         }

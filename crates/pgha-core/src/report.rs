@@ -9,6 +9,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::command::Opened;
+use crate::flaws::Flaws;
 use crate::journal::{LostRange, Step};
 use crate::lineage::Position;
 use crate::order::SlotMade;
@@ -258,6 +259,9 @@ pub struct MemberReport {
     #[serde(default, deserialize_with = "known_word")]
     #[serde(skip_serializing_if = "Room::is_enough")]
     pub room: Room,
+    /// What is wrong with its data.
+    #[serde(default, skip_serializing_if = "Flaws::is_empty")]
+    pub flaws: Flaws,
     /// It has begun what was ordered, and is not done with it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_busy: bool,
@@ -301,6 +305,31 @@ impl MemberReport {
     #[must_use]
     pub fn says_it_has_no_data(&self) -> bool {
         self.wants_clone || self.reason == Some(Reason::DataMissing)
+    }
+
+    /// Why it cannot take writes, whatever WAL it has.
+    pub fn unable_to_lead(&self) -> Option<String> {
+        if self.flaws.bars_writes() {
+            return Some(format!(
+                "it sorts text in another order than the indexes have: `pgha-ctl accept-sorting {}` lets it lead, \
+                 and lists the indexes to rebuild",
+                self.name
+            ));
+        }
+        let is_exhausted = self.room == Room::Exhausted;
+        is_exhausted
+            .then(|| "its disk is full, and so is the reserve: delete a file there".to_owned())
+    }
+
+    /// Why it would be a poor primary.
+    pub fn impairment(&self) -> Option<&'static str> {
+        let damaged = self.flaws.damage.map(|_| "it has damaged pages");
+        damaged.or_else(|| (!self.room.is_enough()).then_some("its disk is full"))
+    }
+
+    /// Whether neither its disk nor its data speak against it as the primary.
+    pub fn is_sound(&self) -> bool {
+        self.impairment().is_none() && !self.flaws.bars_writes()
     }
 
     /// The report of a process that has just begun, and knows nothing yet.
@@ -360,6 +389,7 @@ impl MemberReport {
             backup: None,
             troubles: BTreeMap::new(),
             room: Room::Enough,
+            flaws: Flaws::default(),
             is_busy: false,
             own_orders: Vec::new(),
             facts: Facts::default(),

@@ -11,6 +11,7 @@ pub mod installation;
 pub mod layout;
 pub mod marker;
 pub mod old_wal;
+pub mod pages;
 pub mod postmaster;
 pub mod removal;
 pub mod restored;

@@ -10,9 +10,14 @@ use crate::wake::Wake;
 /// The trouble of a replica whose replay people have paused.
 pub const PAUSED: &str = "replay";
 
+/// The trouble of a member with damaged pages.
+pub const PAGES: &str = "pages";
+
 /// By names that stay the same: `pooler`, `notifications`.
 pub struct Troubles {
     known: Mutex<BTreeMap<String, Trouble>>,
+    /// What works today and will need people soon.
+    warnings: Mutex<BTreeMap<String, Trouble>>,
     /// Brings news to the other members.
     wake: Wake,
 }
@@ -21,6 +26,7 @@ impl Troubles {
     pub fn new(wake: Wake) -> Self {
         Self {
             known: Mutex::default(),
+            warnings: Mutex::default(),
             wake,
         }
     }
@@ -31,6 +37,7 @@ impl Troubles {
 
     /// The trouble called `name` is this one from now on, or is over.
     pub fn note(&self, name: &str, trouble: Option<Trouble>) {
+        let trouble = trouble.map(on_one_line);
         let mut known = self.lock();
         if known.get(name) == trouble.as_ref() {
             return;
@@ -49,7 +56,27 @@ impl Troubles {
         self.wake.wake();
     }
 
+    pub fn warnings(&self) -> BTreeMap<String, Trouble> {
+        let warnings = self.warnings.lock();
+        warnings.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The warning called `name` is this one from now on, or is over.
+    pub fn warn(&self, name: &str, warning: Option<Trouble>) {
+        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        match warning {
+            Some(warning) => warnings.insert(name.to_owned(), on_one_line(warning)),
+            None => warnings.remove(name),
+        };
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Trouble>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Users name tables and roles, and must not write lines of the log by that.
+fn on_one_line(Trouble { text, way_out }: Trouble) -> Trouble {
+    let [text, way_out] = [text, way_out].map(|it| it.replace(char::is_control, " "));
+    Trouble { text, way_out }
 }

@@ -135,6 +135,18 @@ pub(super) fn troubles(backups: &Backups, leads: bool) -> BTreeMap<String, (Stri
     if !leads {
         return found;
     }
+    let newest = known
+        .stanza
+        .as_ref()
+        .and_then(|stanza| stanza.backups.last());
+    if let Some(Backup { label, .. }) = newest.filter(|backup| backup.has_errors) {
+        let way_out = "once `pgha-ctl verify` finds none, `pgha-ctl backup now --kind full`";
+        add(
+            "pages",
+            format!("the backup {label} has damaged pages"),
+            way_out,
+        );
+    }
     let lasts = |(since, _): &(i64, _)| now() - since > FAILING_SECONDS;
     if let Some((since, why)) = failing(directory).filter(lasts) {
         let text = format!("no WAL reaches {repository} since {}: {why}", time(since));

@@ -233,6 +233,11 @@ fn summary(backups: &[Backup]) -> KeptBackups {
         ended: newest.map_or(0, |backup| seconds(backup.ended)),
         bytes: newest.map_or(0, |backup| backup.bytes),
         stored_bytes: backups.iter().map(|backup| backup.stored_bytes).sum(),
+        damaged: newest.filter(|it| it.has_errors).map(|it| it.label.clone()),
+        sound: backups
+            .iter()
+            .rfind(|it| !it.has_errors)
+            .map(|it| it.label.clone()),
     }
 }
 

@@ -9,6 +9,7 @@ use pgha_core::journal::JournalEntry;
 use pgha_core::notice::{About, Notice, Notices};
 use pgha_core::{ClusterState, Command, MemberName, StartKind};
 use pgha_node::context::{Context, Joined, PROPOSE_MAX};
+use pgha_process::troubles::PAGES;
 use tokio::time::{Instant, sleep};
 
 use super::leading;
@@ -112,7 +113,9 @@ impl ProblemTimers {
         let mut news = Vec::new();
         for (name, (text, way_out)) in found {
             let since = *self.there.entry(name.clone()).or_insert(now);
-            if now - since >= LASTS && !open.contains_key(name.as_str()) {
+            // pgha mends damaged pages sooner than that, and the disk needs people all the same.
+            let is_urgent = name.starts_with(&format!("{PAGES} on "));
+            if (is_urgent || now - since >= LASTS) && !open.contains_key(name.as_str()) {
                 news.push((About::Problem(name), text, way_out));
             }
         }

@@ -25,6 +25,7 @@ pub(super) async fn watch(context: Arc<Context>, of_disks: watch::Receiver<Facts
         let Ok(warnings) = looked.await else { return };
         let mut facts = of_disks.borrow().clone();
         facts.warnings.extend(warnings);
+        facts.warnings.extend(context.troubles.warnings());
         if is_news(&told, &facts) && tell(&context, Event::Facts(facts.clone())) {
             told = facts;
         }

@@ -1,6 +1,5 @@
 //! Looks after the local PostgreSQL while it runs: what people change there must not cost a failover, rows or clients.
 
-mod collations;
 mod facts;
 mod own_orders;
 mod takeover;
@@ -11,13 +10,13 @@ use std::time::Duration;
 
 use pgha_core::report::Trouble;
 use pgha_node::context::{Context, Event};
-use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
+use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::Session;
 use pgha_proxy::Visits;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::{disk, serves, tell};
+use crate::{checks, disk, serves, tell};
 
 pub use own_orders::note_order;
 pub use takeover::refused_lines;
@@ -28,34 +27,44 @@ pub fn start(context: &Arc<Context>) {
     tokio::spawn(facts::watch(Arc::clone(context), disk::start(context)));
     tokio::spawn(takeover::watch(Arc::clone(context)));
     tokio::spawn(watch_rules(Arc::clone(context)));
-    tokio::spawn(watch_log(Arc::clone(context)));
-    collations::watch(context);
+    tokio::spawn(keep_session(Arc::clone(context)));
+    checks::start(context);
 }
 
 /// How soon a change of `log_connections` is noticed.
 const LOOK: Duration = Duration::from_secs(5);
+const RECONNECT: Duration = Duration::from_secs(1);
 /// Connections that wait to be told of. Those beyond are left out of the log.
 const WAITING_MAX: usize = 10_000;
 /// Told of by one statement.
 const TOGETHER_MAX: usize = 500;
 
-/// Works until the process ends.
-async fn watch_log(context: Arc<Context>) {
+/// Works until the process ends. One session does for all that looks at other sessions: users count their connections.
+async fn keep_session(context: Arc<Context>) {
     let (Some(server), Some(visits)) = (context.server.clone(), context.visits.get()) else {
         return;
     };
     loop {
-        if let Err(error) = follow(&server, visits).await {
-            tracing::debug!(%error, "PostgreSQL's log is not told of clients");
+        if let Ok(session) = Session::connect(&server.session_options(), STATEMENT_MAX).await {
+            let log = async {
+                while let Err(error) = tell_log(&session, visits).await {
+                    tracing::debug!(%error, "PostgreSQL's log does not get the clients");
+                    sleep(LOOK).await;
+                }
+            };
+            tokio::select! {
+                () = log => {}
+                () = checks::watch_sessions(&context, &session) => {}
+            }
         }
         visits.tell(None);
-        sleep(LOOK).await;
+        sleep(RECONNECT).await;
     }
 }
 
-/// Returns once the session has ended.
-async fn follow(server: &LocalPostgres, visits: &Visits) -> anyhow::Result<()> {
-    let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
+/// Returns only when a statement fails.
+async fn tell_log(session: &Session, visits: &Visits) -> anyhow::Result<()> {
+    visits.tell(None);
     let mut clients: Option<mpsc::Receiver<(SocketAddr, SocketAddr)>> = None;
     loop {
         let is_wanted = session.logs_connections(STATEMENT_MAX).await?;

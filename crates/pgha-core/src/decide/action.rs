@@ -74,6 +74,8 @@ pub enum Action {
     ReconnectStandbys(Vec<MemberName>),
     /// Let this member copy data or restart for copies of slots, and no other.
     GiveTurn(Option<MemberName>),
+    /// Copy the data anew, as it has this damage.
+    Repair(crate::flaws::Damage),
     /// Let a member fetch WAL that another one has, before it can become primary.
     OrderFetch(Fetch),
     /// Ask the poolers of all members to hold their clients for this handover.

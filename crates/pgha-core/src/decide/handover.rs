@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::local::{JobKind, StopMode};
 use super::{Action, Decision, Input, Local, begin, stop};
 use crate::report::{MemberReport, MemberState, PoolReport, Role};
-use crate::room::Room;
 use crate::state::{Handover, PrimaryRecord};
 use crate::{MemberName, Reason};
 
@@ -70,7 +69,7 @@ fn has_successor(input: &Input<'_>, record: &PrimaryRecord, handover: &Handover)
     others.any(|report| {
         let follows =
             report.state == MemberState::Streaming && report.timeline == Some(record.timeline);
-        follows && report.room != Room::Exhausted && may(&report.name)
+        follows && report.unable_to_lead().is_none() && may(&report.name)
     })
 }
 

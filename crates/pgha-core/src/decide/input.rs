@@ -7,9 +7,9 @@ use super::RaftView;
 use super::local::{Local, Unreplayed};
 use crate::journal::Step;
 use crate::lineage::Position;
-use crate::report::MemberReport;
-use crate::state::Fitness;
-use crate::{ClusterState, ForkId, Level, MemberKind, MemberName, Mono, Nonce};
+use crate::report::{MemberReport, MemberState};
+use crate::state::{Fitness, PrimaryRecord};
+use crate::{ClusterState, ForkId, Level, Lsn, MemberKind, MemberName, Mono, Nonce};
 
 /// A member that was not heard for this long does not live.
 const LIVES_FOR: Duration = Duration::from_secs(3);
@@ -49,6 +49,26 @@ impl<'a> Input<'a> {
     pub(super) fn living(&self, name: &MemberName) -> Option<&'a MemberReport> {
         let heard = self.peers.get(name)?;
         heard.lives(self.now).then_some(&heard.report)
+    }
+
+    /// Whether the member of `report` could take over from the primary of `record`, whose WAL ends at `end`, and would be
+    /// a good primary.
+    pub(super) fn is_successor(
+        &self,
+        report: &MemberReport,
+        record: &PrimaryRecord,
+        end: Option<Lsn>,
+    ) -> bool {
+        let member = self.state.members.get(&report.name);
+        let lag = report
+            .received
+            .zip(end)
+            .map(|(has, end)| has.bytes_behind(end));
+        member.is_some_and(|member| member.kept_from_leading().is_none())
+            && report.is_sound()
+            && report.state == MemberState::Streaming
+            && report.timeline == Some(record.timeline)
+            && lag.is_some_and(|lag| lag <= self.state.settings.max_lag_on_failover)
     }
 
     /// What the data holds, once that is certain. Until replay has come to its end, the received WAL may have a newer

@@ -19,6 +19,7 @@ mod plan;
 mod primary;
 mod raft_view;
 mod read;
+mod repair;
 mod report;
 mod reports;
 mod revoked;

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::command::Adopted;
 use crate::lease::Hold;
-use crate::report::{MemberReport, MemberState, Role};
+use crate::report::{MemberState, Role};
 use crate::room::Room;
 use crate::state::PrimaryRecord;
 use crate::{MemberName, Reason, StartKind};
@@ -167,6 +167,9 @@ fn running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
         stop(input, StopMode::Immediate, decision);
         return decision.is(Role::None, MemberState::Stopping, Reason::JobFailed);
     }
+    if !record.opened && local.gate_open != Some(record.epoch) && local.flaws.bars_writes() {
+        return keeps_clients_out(input, record, decision);
+    }
     let promoted = local
         .promoted
         .as_ref()
@@ -213,6 +216,17 @@ fn running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     }
 }
 
+/// This host sorts differently, and found that out after it was named (P13). A first primary has the only data, and stays up
+/// so that an operator can rebuild the indexes. Any other one ends its epoch, as another member may sort alike.
+fn keeps_clients_out(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
+    decision.is(Role::None, MemberState::Fenced, Reason::SortsDifferently);
+    // Until PostgreSQL answers, the finding is one of its last run.
+    let is_certain = input.local.probe.is_some();
+    if (record.kind != StartKind::Initial && is_certain) || input.local.shutting_down {
+        stop(input, StopMode::Fast, decision);
+    }
+}
+
 /// Stops PostgreSQL cleanly while the lease lasts, if this member was asked to stop and no quorum renews the lease any
 /// more. There is no member to hand over to, and at the end of the lease PostgreSQL would be stopped in the middle of
 /// its work. Writes that it acknowledges until then are on this member alone.
@@ -246,19 +260,8 @@ fn makes_way(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision)
         return false;
     }
     let end = local.probe.as_ref().map(|probe| probe.received);
-    let takes_over = |report: &MemberReport| {
-        let lag = report
-            .received
-            .zip(end)
-            .map(|(has, end)| has.bytes_behind(end));
-        report.room.is_enough()
-            && report.state == MemberState::Streaming
-            && report.timeline == Some(record.timeline)
-            && lag.is_some_and(|lag| lag <= input.state.settings.max_lag_on_failover)
-    };
-    let others = input.state.data_members();
-    let mut others = others.filter(|(_, member)| member.kept_from_leading().is_none());
-    if !others.any(|(name, _)| input.fresh(name).is_some_and(takes_over)) {
+    let mut others = input.peers.keys().filter_map(|name| input.fresh(name));
+    if !others.any(|report| input.is_successor(report, record, end)) {
         return false;
     }
     // A fast stop sends the replicas the rest of the WAL, even if its checkpoint never ends.

@@ -18,6 +18,7 @@ pub fn reading(input: &Input<'_>) -> Reading {
         return Reading::Refused;
     }
     match serving(input) {
+        _ if input.local.flaws.reason().is_some() => Reading::Refused,
         Some(record) if input.raft.quorum && !streams(input.local, record.epoch) => Reading::Behind,
         Some(_) | None => Reading::Current,
     }

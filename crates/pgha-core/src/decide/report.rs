@@ -39,6 +39,7 @@ pub fn report(input: &Input<'_>, why: &Why) -> Option<MemberReport> {
         own_orders: Vec::new(),
         facts: Facts::default(),
         room: local.room,
+        flaws: local.flaws.clone(),
         role: why.role,
         state: why.state,
         reason: why.reason,

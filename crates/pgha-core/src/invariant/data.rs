@@ -42,6 +42,20 @@ pub fn one_line_read(member: &MemberName, foreign: bool) -> Result<(), Violation
     Err(Violation::ForkRead { member })
 }
 
+/// P13: no client is served, and no data is replaced, by data with a known flaw. `is_flawed` is about the data that `member`
+/// relies on for what it `does`.
+pub fn flaw_heeded(
+    member: &MemberName,
+    does: &'static str,
+    is_flawed: bool,
+) -> Result<(), Violation> {
+    if !is_flawed {
+        return Ok(());
+    }
+    let member = member.clone();
+    Err(Violation::FlawServed { member, does })
+}
+
 /// P12: load balancers are led to a replica only while it gets what the primary writes, and for `most` after that. `age`
 /// says for how long nothing has arrived there.
 pub fn new_enough(member: &MemberName, age: Duration, most: Duration) -> Result<(), Violation> {

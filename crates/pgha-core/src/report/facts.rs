@@ -132,6 +132,10 @@ pub struct KeptBackups {
     pub bytes: u64,
     /// What all of them take in the repository, without WAL.
     pub stored_bytes: u64,
+    /// The label of the newest one, if it has damaged pages.
+    pub damaged: Option<String>,
+    /// The label of the newest one without damaged pages.
+    pub sound: Option<String>,
 }
 
 /// Data from a backup beside that of a member, or in its place.

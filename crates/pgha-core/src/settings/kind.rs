@@ -191,6 +191,29 @@ impl Kind for SizeOrNone {
     }
 }
 
+/// A number within limits, or 0.
+pub(super) struct NumberOrNone {
+    pub(super) min: u64,
+    pub(super) max: u64,
+}
+
+impl Kind for NumberOrNone {
+    type Value = u64;
+
+    fn accepted(&self) -> String {
+        format!("0, or {} to {}", self.min, self.max)
+    }
+
+    fn read(&self, text: &str) -> Result<u64, String> {
+        let good = |number: &u64| *number == 0 || (self.min..=self.max).contains(number);
+        text.parse().ok().filter(good).ok_or_else(|| self.refusal())
+    }
+
+    fn show(&self, number: u64) -> String {
+        number.to_string()
+    }
+}
+
 /// True or false.
 pub(super) struct Switch;
 

@@ -113,6 +113,27 @@ impl ReadMode {
     ];
 }
 
+/// What holds vacuum back, from the least costly to end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HolderKind {
+    /// A session: its transaction is rolled back.
+    #[default]
+    Session,
+    /// A prepared transaction: its coordinator may have committed it elsewhere.
+    Prepared,
+    /// A slot: its consumer has to begin anew.
+    Slot,
+}
+
+impl HolderKind {
+    const WORDS: &[(&str, Self)] = &[
+        ("sessions", Self::Session),
+        ("prepared", Self::Prepared),
+        ("all", Self::Slot),
+    ];
+}
+
 /// A slot that exists on every member and follows a change of primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::kind::{
-    Kind, LeaseTime, LongSpan, Milliseconds, Number, ShortSpan, Size, SizeOrNone, Switch, Word,
+    Kind, LeaseTime, LongSpan, Milliseconds, Number, NumberOrNone, ShortSpan, Size, SizeOrNone,
+    Switch, Word,
 };
-use super::{DeclaredSlot, OnPrimaryCrash, ReadMode, SyncMode, SyncSite, kind};
+use super::{DeclaredSlot, HolderKind, OnPrimaryCrash, ReadMode, SyncMode, SyncSite, kind};
 use crate::Level;
 use crate::member::{is_false, is_zero};
 use crate::sync::Method;
@@ -18,33 +19,19 @@ const SLOT_TTL_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 const METHODS: &[(&str, Method)] = &[("quorum", Method::Quorum), ("priority", Method::Priority)];
 /// As release 0.1.0 has it.
 const MAX_SLOT_WAL: u64 = 16 << 30;
+const VERIFY_EVERY_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+const VERIFY_RATE: u64 = 8 << 20;
 
 #[expect(
     clippy::trivially_copy_pass_by_ref,
     reason = "serde passes a reference"
 )]
-const fn is_slot_ttl_default(ms: &u64) -> bool {
-    *ms == SLOT_TTL_MS
-}
-
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde passes a reference"
-)]
-const fn is_slot_wal_default(bytes: &u64) -> bool {
-    *bytes == MAX_SLOT_WAL
+const fn is<const DEFAULT: u64>(value: &u64) -> bool {
+    *value == DEFAULT
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
-}
-
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde passes a reference"
-)]
-const fn is_one(count: &u64) -> bool {
-    *count == 1
 }
 
 #[expect(
@@ -156,11 +143,11 @@ settings! {
     member_ttl_ms: u64 = 0,
         "member_ttl", LongSpan, Level::SECOND,
         "After which time without an answer a member is taken out, 0 for never; it joins again by itself";
-    #[serde(skip_serializing_if = "is_slot_ttl_default")]
+    #[serde(skip_serializing_if = "is::<SLOT_TTL_MS>")]
     slot_ttl_ms: u64 = SLOT_TTL_MS,
         "slot_ttl", LongSpan, Level::SECOND,
         "How long the primary keeps WAL for a member that does not answer, 0 for ever";
-    #[serde(skip_serializing_if = "is_slot_wal_default")]
+    #[serde(skip_serializing_if = "is::<MAX_SLOT_WAL>")]
     max_slot_wal: u64 = MAX_SLOT_WAL,
         "max_slot_wal", SizeOrNone { min: 64 << 20, max: 1 << 50 }, Level::SECOND,
         "How much WAL a slot keeps at most, 0 for any amount; a member that needs more copies the data anew. With the default a small disk lowers it";
@@ -187,7 +174,7 @@ settings! {
         "Whether members and `pgha-ctl` have to prove that they belong to the cluster; true from the start where it was formed with a secret";
     #[serde(skip_serializing_if = "is_false")]
     client_addresses: bool = false,
-        "proxy.client_addresses", Switch, Level::CLIENT_ADDRESSES,
+        "proxy.client_addresses", Switch, Level::THIRD,
         "Whether lines of `pg_hba.conf` judge the clients of the ports by their own addresses, as a server without pgha does; true in new clusters, and it stays true";
     #[serde(skip_serializing_if = "is_default")]
     sync_mode: SyncMode = SyncMode::Async,
@@ -205,7 +192,7 @@ settings! {
     sync_site: SyncSite = SyncSite::Any,
         "sync.site", Word(SyncSite::WORDS), Level::SECOND,
         "Where these replicas stand: `any` site, or an `other` one than the primary";
-    #[serde(skip_serializing_if = "is_one")]
+    #[serde(skip_serializing_if = "is::<1>")]
     sync_count: u64 = 1,
         "sync.count", Number { min: 1, max: 8 }, Level::SECOND,
         "How many replicas a commit waits for, where it waits for any";
@@ -213,4 +200,24 @@ settings! {
     sync_method: Method = Method::Quorum,
         "sync.method", Word(METHODS), Level::SECOND,
         "Which replicas these are: `quorum` the first that confirm, `priority` those with the highest priority";
+    #[serde(skip_serializing_if = "is::<VERIFY_EVERY_MS>")]
+    verify_every_ms: u64 = VERIFY_EVERY_MS,
+        "verify.every", LongSpan, Level::THIRD,
+        "How often each member reads all of its pages to find damaged ones, 0 for never";
+    #[serde(skip_serializing_if = "is::<VERIFY_RATE>")]
+    verify_max_rate: u64 = VERIFY_RATE,
+        "verify.max_rate", SizeOrNone { min: 1 << 20, max: 1 << 30 }, Level::THIRD,
+        "How many bytes a second it reads for that at most, 0 for half of what the disk gives";
+    #[serde(skip_serializing_if = "is_zero")]
+    vacuum_hold_max: u64 = 0,
+        "vacuum.hold_max", NumberOrNone { min: 10_000, max: 2_000_000_000 }, Level::THIRD,
+        "By how many transactions something may hold vacuum back before pgha ends it, 0 for any number";
+    #[serde(skip_serializing_if = "is_default")]
+    vacuum_ends: HolderKind = HolderKind::Session,
+        "vacuum.ends", Word(HolderKind::WORDS), Level::THIRD,
+        "What pgha ends then: `sessions`, `prepared` transactions too, or `all`, which includes slots without a reader";
+    #[serde(skip_serializing_if = "is_zero")]
+    lock_queue_max_ms: u64 = 0,
+        "lock_queue_max", ShortSpan, Level::THIRD,
+        "How long a schema change may wait for a table while others queue behind it before pgha cancels it, 0 for any time";
 }

@@ -16,8 +16,8 @@ use crate::endpoint::Endpoint;
 use crate::output::Output;
 use foreign::Typed;
 use operate::{
-    BackupCommand, DemoteArgs, MemberCommand, NameArgs, NamesArgs, PauseArgs, PlanArgs,
-    PromoteArgs, ReinitArgs, RestartArgs, RestoreArgs, StopArgs, WorkCommand,
+    BackupCommand, DemoteArgs, MemberCommand, NameArgs, NamesArgs, OneMember, PauseArgs, PlanArgs,
+    PromoteArgs, RestartArgs, RestoreArgs, StopArgs, WorkCommand,
 };
 
 pub(crate) use look::{
@@ -117,7 +117,9 @@ pub(crate) enum Command {
     Work(WorkCommand),
     /// Replace a replica's data by a copy.
     #[command(visible_alias = "rebuild")]
-    Reinit(ReinitArgs),
+    Reinit(OneMember),
+    /// Let a member become primary although it sorts text differently, and list the indexes to rebuild then.
+    AcceptSorting(OneMember),
     /// Prepare a member for work on its host: it serves nothing that another member can serve.
     Drain(NameArgs),
     /// Put a drained member back to work.

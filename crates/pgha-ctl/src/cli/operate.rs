@@ -30,6 +30,8 @@ pub(crate) enum WorkCommand {
     Reload(OneOrAll),
     /// Have PostgreSQL write everything to disk, on one member or all: a restart or switchover after it is short.
     Checkpoint(OneOrAll),
+    /// Read every page now to find damaged ones, on one member or all; it ends with 1 if there are any.
+    Verify(OneOrAll),
 }
 
 impl WorkCommand {
@@ -38,6 +40,7 @@ impl WorkCommand {
         match self {
             Self::Reload(members) => (What::Reload, members),
             Self::Checkpoint(members) => (What::Checkpoint, members),
+            Self::Verify(members) => (What::Verify, members),
         }
     }
 }
@@ -128,10 +131,10 @@ pub(crate) struct RestartArgs {
     pub(crate) dry: DryRun,
 }
 
-/// A new copy.
+/// Work on one member that needs a yes.
 #[derive(Debug, Args)]
-pub(crate) struct ReinitArgs {
-    /// The replica.
+pub(crate) struct OneMember {
+    /// The member.
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
     #[command(flatten)]

@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::change::{Handover, TO_THE_END, done, possible, print};
 use super::{change, wait};
 use crate::cli::operate::{
-    NameArgs, OneOrAll, PauseArgs, PlanArgs, ReinitArgs, StopArgs, WorkCommand,
+    NameArgs, OneMember, OneOrAll, PauseArgs, PlanArgs, StopArgs, WorkCommand,
 };
 use crate::cli::{DryRun, WaitArgs};
 use crate::confirm::Permission;
@@ -23,6 +23,8 @@ use crate::session::{Contact, Session};
 
 /// How long a replica may take to be copied or restarted, unless the operator says otherwise.
 pub(super) const ONE_MEMBER: Duration = Duration::from_secs(600);
+/// Terabytes take hours, and the member reports its progress.
+const ALL_PAGES: Duration = Duration::from_secs(24 * 3600);
 /// The primary stops, then its replicas, and a stop that takes long becomes a harder one.
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
 
@@ -183,7 +185,7 @@ pub(crate) async fn work(session: &Session, command: WorkCommand) -> Result {
     }
 }
 
-pub(crate) async fn reinit(session: &Session, args: ReinitArgs) -> Result {
+pub(crate) async fn reinit(session: &Session, args: OneMember) -> Result {
     let (name, dry) = (&args.name, args.dry);
     let permission = Permission::from_flag(args.wait.yes || dry.dry_run)?;
     permission.obtain(&format!(
@@ -199,6 +201,19 @@ pub(crate) async fn reinit(session: &Session, args: ReinitArgs) -> Result {
     print(session, ended)
 }
 
+pub(crate) async fn accept_sorting(session: &Session, args: OneMember) -> Result {
+    let (name, dry) = (&args.name, args.dry);
+    let permission = Permission::from_flag(args.wait.yes || dry.dry_run)?;
+    permission.obtain(&format!(
+        "Let {name} become primary? Until its indexes are rebuilt they miss rows, and unique ones take duplicates."
+    ))?;
+    let ended = maintain(session, name, What::AcceptSorting, dry, &args.wait).await?;
+    if dry.dry_run {
+        return possible(session, &format!("{name} may become primary"));
+    }
+    print(session, ended)
+}
+
 /// Orders work on one member, and watches it to the end.
 pub(super) async fn maintain(
     session: &Session,
@@ -210,6 +225,7 @@ pub(super) async fn maintain(
     let within = match what {
         // A copy takes as long as there is data.
         What::Reinit => session.timeout,
+        What::Verify => session.timeout.max(ALL_PAGES),
         _ => session.timeout.max(ONE_MEMBER),
     };
     let request = v1::MaintainRequest {

@@ -2,7 +2,6 @@
 //! do.
 
 use pgha_core::report::{MemberReport, MemberState, Role};
-use pgha_core::room::Room;
 use pgha_core::{ClusterState, Lsn, Member, MemberName};
 use pgha_node::peers::LatestReports;
 
@@ -43,10 +42,12 @@ impl Targets<'_> {
             let text = format!("{target} is not to become primary, {why}: name another member");
             return Err(Refused::because("not_eligible", text));
         }
-        if report.room == Room::Exhausted {
-            let text = format!(
-                "the disk of {target} is full, and so is its reserve: make room there, or name another member"
-            );
+        let damaged = report
+            .flaws
+            .damage
+            .map(|_| "it has damaged pages".to_owned());
+        if let Some(why) = report.unable_to_lead().or(damaged) {
+            let text = format!("{target} cannot take over, {why}; or name another member");
             return Err(Refused::because("not_eligible", text));
         }
         if report.role != Role::Replica || report.state != MemberState::Streaming {

@@ -100,7 +100,7 @@ impl Agent {
         troubles.note("rules for logins", idle_lines(state));
         troubles.note("postgres.hba", worker.server().refused_own(state));
         // Once all members have this version, the choice is that of people, and `doctor` speaks of it.
-        let is_mixed = state.level < Level::CLIENT_ADDRESSES;
+        let is_mixed = state.level < Level::THIRD;
         let hidden = is_mixed.then(|| worker.server().hidden_clients(state));
         troubles.note("addresses of clients", hidden.flatten());
         match worker.server().write_access(state) {

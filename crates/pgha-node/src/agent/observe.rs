@@ -31,6 +31,10 @@ impl Agent {
         if local.lease.hold == Hold::Over {
             local.given_up = local.given_up.max(local.lease.epoch);
         }
+        if let Some(server) = &self.context.server {
+            local.flaws.sorts_differently = !server.differing_collations().is_empty();
+            local.flaws.sorting_accepted = server.is_sorting_accepted();
+        }
         local.adopted = self.joined.grants.adopted();
         if local.gate_open.is_some() && !self.context.gate.is_open() {
             local.gate_open = None;

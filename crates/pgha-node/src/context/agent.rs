@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pgha_core::decide::{Compared, JobDone, JobKind, Maintenance, SourceSeen, Tree, Upstream, Why};
+use pgha_core::flaws::Flaws;
 use pgha_core::lineage::Position;
 use pgha_core::order::SlotMade;
 use pgha_core::report::{BackupReport, Facts, MemberReport, OwnOrder, PoolReport, WaitingValue};
@@ -77,6 +78,8 @@ pub enum Event {
     Facts(Facts),
     /// The room that PostgreSQL has, and how many bytes of WAL its disk can keep for a member that is away.
     Room(Room, Option<u64>),
+    /// What is known of the pages. Sorting is left out: the agent reads that itself.
+    Pages(Flaws),
     /// The last orders for this member's PostgreSQL.
     OwnOrders(Vec<OwnOrder>),
     /// The source that the cluster follows since the order with this Raft index answered, or did not.

@@ -1,6 +1,7 @@
 //! What every service may see of this member.
 
 mod agent;
+mod checks;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -27,6 +28,7 @@ use crate::postgres::LocalPostgres;
 use crate::store_rollback::OwnStore;
 
 pub use agent::{Event, Published, StandbysApplied};
+pub use checks::{Checks, Verifying};
 
 /// Limit for a proposal, and for the proof that a quorum is there.
 pub const PROPOSE_MAX: Duration = Duration::from_secs(5);
@@ -67,6 +69,8 @@ pub struct Context {
     pub pools_paused: watch::Sender<Option<u64>>,
     /// What does not work here and needs people.
     pub troubles: Troubles,
+    /// What the checks of the data and of the sessions have found.
+    pub checks: Checks,
     /// Who hears of what happens.
     pub notified: watch::Sender<Arc<Vec<Target>>>,
     joined: OnceLock<Arc<Joined>>,
@@ -183,6 +187,7 @@ impl Context {
             stats,
             holder: Arc::new(HolderShared::default()),
             troubles: Troubles::new(wake.clone()),
+            checks: Checks::default(),
             wake,
             pools_paused: watch::Sender::new(None),
             notified: watch::Sender::default(),

@@ -48,7 +48,7 @@ impl Formation {
         let level = self.agreed().map(|note| note.level);
         let kept = self
             .existing
-            .keep(level.is_some_and(|level| level >= Level::CLIENT_ADDRESSES));
+            .keep(level.is_some_and(|level| level >= Level::THIRD));
         kept.map_err(failed)
     }
 

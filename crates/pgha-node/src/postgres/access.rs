@@ -216,7 +216,7 @@ impl LocalPostgres {
                 "through the ports these lines of pg_hba.conf do not judge clients by their addresses: `{}`",
                 lines.join("`, `")
             ),
-            way_out: match state.level < Level::CLIENT_ADDRESSES {
+            way_out: match state.level < Level::THIRD {
                 true => "install this version on every member".to_owned(),
                 false => "`pgha-ctl settings set proxy.client_addresses=true` puts them in force as they are written; whom they do \
                           not mean is shut out then"

@@ -186,6 +186,8 @@ pub(crate) struct Known {
     pub(super) wal_bounds: Mutex<WalBounds>,
     /// Whether PostgreSQL loads the library that keeps it off the reserve. Absent before the first start.
     pub(super) loads_floor: Mutex<Option<Result<(), String>>>,
+    /// How this host sorts text.
+    pub(super) sorting: Mutex<super::sorting::Sorting>,
     /// Rules for clients of the ports.
     pub(super) rules: KnownRules,
 }

@@ -62,11 +62,12 @@ struct Shared {
 }
 
 impl Prober {
-    /// Begins to watch the PostgreSQL that was just started.
+    /// Begins to watch the PostgreSQL that was just started. `moves_in`: it is the first primary of a cluster.
     pub fn start(
         server: &Arc<LocalPostgres>,
         holder: Arc<HolderShared>,
         flush_interval: Duration,
+        moves_in: bool,
         reports: impl Fn(ProbeReport) + Send + Sync + 'static,
     ) -> Self {
         let reports: Reports = Arc::new(reports);
@@ -88,6 +89,7 @@ impl Prober {
             server: Arc::clone(server),
             shared: Arc::clone(&shared),
             reports,
+            moves_in,
             silent_since: None,
             refusal: None,
             reading: JoinSet::new(),
@@ -136,6 +138,8 @@ struct Run {
     server: Arc<LocalPostgres>,
     shared: Arc<Shared>,
     reports: Reports,
+    /// The data has not been examined since it moved in.
+    moves_in: bool,
     /// When the first query was sent that PostgreSQL has not answered, if it has answered none since.
     silent_since: Option<Mono>,
     /// The refusal that was last reported to the agent.
@@ -181,6 +185,11 @@ impl Run {
     async fn watch(&mut self, mut session: Session) {
         self.server.known.rules.postgres_answers();
         self.watch_recovery();
+        // Before the first answer, as no client is let in without one (P13).
+        if std::mem::take(&mut self.moves_in) {
+            self.server.examine_sorting(&session).await;
+        }
+        self.server.compare_sorting(&session).await;
         let mut door = None;
         let catches_up_until = clock::now() + CATCHES_UP_WITHIN;
         let mut replayed = None;

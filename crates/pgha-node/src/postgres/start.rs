@@ -26,7 +26,9 @@ use super::{LocalPostgres, Worker};
 
 /// Variables that PostgreSQL gets from the sidecar's environment; nothing else, as there may be
 /// secrets in it.
-const ENV_KEPT: [&str; 8] = [
+const ENV_KEPT: [&str; 10] = [
+    "LOCPATH",
+    "LOCALE_ARCHIVE",
     "HOME",
     "LD_LIBRARY_PATH",
     "PATH",

@@ -62,6 +62,27 @@ impl Session {
         self.value(sql, UNLIMITED).await
     }
 
+    /// Another session of the same role, in `database`.
+    pub(super) async fn visit(
+        &self,
+        database: &str,
+        limit: Duration,
+    ) -> Result<Self, SessionError> {
+        within(limit, Self::open_in(database, &self.role, &self.options)).await
+    }
+
+    /// The name of a database. None if it is gone, or admits no sessions.
+    pub(super) async fn database_name(
+        &self,
+        oid: u32,
+        limit: Duration,
+    ) -> Result<Option<String>, SessionError> {
+        let sql = format!(
+            "SELECT datname FROM pg_database WHERE oid = {oid} AND datallowconn AND datconnlimit <> -2"
+        );
+        self.value(&sql, limit).await
+    }
+
     pub(super) async fn open_in(
         database: &str,
         role: &str,

@@ -166,14 +166,13 @@ fn text_that_another_system_has_sorted_is_named() {
         let fill = "CREATE TABLE t (a text COLLATE \"en-x-icu\" PRIMARY KEY);
              UPDATE pg_collation SET collversion = '1' WHERE collname = 'en-x-icu'";
         execute(&client, fill).await;
-        let options = node.session_options();
-        let found = Session::sorted_elsewhere(&options, None, LIMIT).await;
+        let found = session.stale_collation_versions(true, None, LIMIT).await;
         let found = found.unwrap();
         assert_eq!(found.keys().collect::<Vec<_>>(), ["my shop"]);
         for statement in &found["my shop"] {
             execute(&client, statement).await;
         }
-        let found = Session::sorted_elsewhere(&options, None, LIMIT).await;
+        let found = session.stale_collation_versions(true, None, LIMIT).await;
         assert!(found.unwrap().is_empty());
     });
 }

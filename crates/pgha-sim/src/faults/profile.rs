@@ -57,6 +57,8 @@ pub struct Profile {
     pub users: bool,
     /// Disks fill, and get room again.
     pub full_disks: bool,
+    /// Hosts sort differently for a while, and pages are damaged.
+    pub flaws: bool,
 }
 
 impl Profile {
@@ -84,6 +86,7 @@ impl Profile {
             clings: false,
             users: false,
             full_disks: false,
+            flaws: false,
         }
     }
 
@@ -112,6 +115,7 @@ impl Profile {
             && self.once.is_none()
             && !self.orders
             && !self.full_disks
+            && !self.flaws
             && !self.wild_clocks
     }
 
@@ -140,6 +144,7 @@ impl Profile {
                 Self {
                     users: seed % 4 == 3 && !drawn.synchronous && drawn.max_lag == usual,
                     full_disks: seed % 8 == 5,
+                    flaws: seed % 8 == 6,
                     ..drawn
                 }
             }
@@ -209,6 +214,7 @@ impl Profile {
             clings: rng.random_range(0..6) == 0,
             users: false,
             full_disks: false,
+            flaws: false,
         }
     }
 }

@@ -6,6 +6,7 @@
 mod commits;
 pub mod coverage;
 pub mod failure;
+mod flaws;
 mod flush_positions;
 mod leases;
 mod loss_bound;
@@ -81,7 +82,10 @@ impl Observer for Judges {
                 history_ahead,
             } => self.check_promotion(world, node, end, history_ahead),
             Observation::PromotedByHand(node) => self.note_fork(world, node),
-            Observation::ReplicasRead => self.check_reads(world),
+            Observation::ReplicasRead => {
+                self.check_reads(world);
+                self.check_flawed_reads(world);
+            }
             Observation::Consumed { node, from, read } if read.is_some_and(|read| read < from) => {
                 let member = world.nodes[node].name.to_string();
                 self.fail(world, Failure::ChangesSkipped { member });

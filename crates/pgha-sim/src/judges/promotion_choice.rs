@@ -50,10 +50,10 @@ impl Judges {
             let data = world.nodes[other].disk.data.as_ref()?;
             let further = data.timeline() == primary.parent && data.end() > primary.lsn;
             let on_line = world.is_on_line(other);
-            // That member has had its turn, its disk is full, or an operator keeps it from leading.
+            // That member has had its turn, its disk is full, its data is flawed, or an operator keeps it from leading.
             let member = world.truth.members.get(&heard.report.name)?;
             let fails = world.truth.keeps_failing(&heard.report.name)
-                || !heard.report.room.is_enough()
+                || !heard.report.is_sound()
                 || member.kept_from_leading().is_some();
             (further && on_line && !fails && heard.report.name != primary.node)
                 .then(|| (heard.report.name.clone(), data.end()))

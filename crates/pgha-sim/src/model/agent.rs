@@ -119,6 +119,7 @@ impl World {
     pub(super) fn gather(&mut self, node: usize) {
         let believes = self.is(Mutant::LeaseBelieved);
         let forgetful = self.is(Mutant::ToldForgotten);
+        self.find_flaws(node);
         let room = self.room(node);
         let now = self.nodes[node].now(self.now);
         let n = &mut self.nodes[node];

@@ -256,6 +256,7 @@ fn node(index: usize, witness: bool, rho_times: i64, rng: &mut StdRng) -> Node {
         disk_stalls: false,
         data_disk_stalls: false,
         room: pgha_core::room::Room::Enough,
+        flaws: super::flaws::TrueFlaws::default(),
         waiting_for_disk: Vec::new(),
         lost: false,
     }

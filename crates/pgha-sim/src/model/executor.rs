@@ -77,6 +77,12 @@ impl World {
             }
             Action::Synchronize { set, barrier } => self.synchronize(node, set, barrier),
             Action::ReconnectStandbys(standbys) => self.reconnect(node, &standbys),
+            Action::Repair(damage) => {
+                if let Some(sidecar) = &mut self.nodes[node].sidecar {
+                    sidecar.local.repairs(damage);
+                }
+                self.dirty(node);
+            }
             Action::GiveTurn(name) => {
                 let now = self.nodes[node].now(self.now);
                 if let Some(sidecar) = &mut self.nodes[node].sidecar {

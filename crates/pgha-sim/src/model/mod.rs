@@ -8,6 +8,7 @@ pub mod clients;
 mod dispatch;
 pub mod event;
 pub mod executor;
+pub mod flaws;
 pub mod grants;
 pub mod guard;
 pub mod job;

@@ -69,6 +69,8 @@ pub struct Node {
     pub data_disk_stalls: bool,
     /// The room that a script has left on that disk.
     pub room: Room,
+    /// What is wrong with its data.
+    pub flaws: super::flaws::TrueFlaws,
     /// Events that wait until that disk accepts writes again.
     pub waiting_for_disk: Vec<Event>,
     /// It stays without power until an operator has gone on without it.

@@ -68,6 +68,7 @@ impl World {
             Some(copy) => {
                 self.count_fork(node, &copy);
                 self.nodes[node].disk.data = Some(copy);
+                self.nodes[node].flaws.is_copied(self.now);
                 self.count("clone");
                 self.unmark(node, REPLACED);
             }

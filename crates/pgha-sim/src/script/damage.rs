@@ -127,6 +127,18 @@ impl Stage {
                 self.trial.world.nodes[node].room = room;
                 self.trial.world.dirty(node);
             }
+            Order::Sort(who, differently) => {
+                let node = self.who(&who)?;
+                self.trial.world.nodes[node].flaws.sorts_differently = differently;
+                self.trial.world.dirty(node);
+            }
+            Order::DamagePage(who) => {
+                let node = self.who(&who)?;
+                let world = &mut self.trial.world;
+                let damage = pgha_core::flaws::Damage(world.now + node as u64);
+                world.nodes[node].flaws.damage = Some(damage);
+                world.dirty(node);
+            }
             other => return self.operate(other),
         }
         Ok(Vec::new())

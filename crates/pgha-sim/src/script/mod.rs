@@ -139,6 +139,10 @@ enum Order {
     MendDataDisk(Who),
     /// The disks of PostgreSQL have this room from now on.
     LeaveRoom(Who, Room),
+    /// The host sorts differently from now on, or alike.
+    Sort(Who, bool),
+    /// A page of the data is damaged.
+    DamagePage(Who),
     PromoteByHand(Who),
     /// At the next promotion an operator promotes another replica by hand to the same timeline number.
     PromoteTwin,

@@ -70,7 +70,7 @@ pub(super) async fn found(raft: Arc<RaftNode>, context: Arc<Context>) {
             let Some(binding) = binding else { return };
             let mut settings = context.config.initial.clone();
             settings.require_secret = context.access.has_secret();
-            let knows = agreed.level >= Level::CLIENT_ADDRESSES;
+            let knows = agreed.level >= Level::THIRD;
             settings.client_addresses = context.config.client_addresses.unwrap_or(knows);
             keep(&mut settings, agreed.parameters);
             let create = Create {

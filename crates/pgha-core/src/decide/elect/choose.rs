@@ -6,7 +6,6 @@ use super::candidate::Candidate;
 use super::lag::{Behind, behind, is_complete};
 use super::{Input, Reports, Wait};
 use crate::journal::Cause;
-use crate::room::Room;
 use crate::settings::OnPrimaryCrash;
 use crate::state::Revoked;
 use crate::{Lsn, MemberName, Reason, StartKind};
@@ -161,7 +160,7 @@ fn auto<'a, 'b>(
 /// operator who accepts the loss may choose it. Data that cannot prove its timeline may not be chosen.
 fn may_be_named(revoked: &Revoked, candidate: &Candidate<'_>) -> bool {
     let accepted = revoked.cause.accepts_loss_for() == Some(&candidate.report.name);
-    let can_write = candidate.report.room != Room::Exhausted;
+    let can_write = candidate.report.unable_to_lead().is_none();
     candidate.refused.is_none() || (accepted && candidate.diverged && can_write)
 }
 

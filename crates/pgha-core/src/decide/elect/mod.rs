@@ -5,8 +5,8 @@ mod candidate;
 mod choose;
 mod entry;
 mod fetch;
+mod impaired;
 mod lag;
-mod room;
 
 use std::time::Duration;
 
@@ -40,15 +40,15 @@ pub(super) fn elect(
     decision: &mut Decision,
 ) {
     let mut candidates = candidate::candidates(input, reports, revoked);
-    room::pass_over(input, reports, revoked, &mut candidates);
+    impaired::pass_over(input, reports, revoked, &mut candidates);
     pass_over(input, reports, revoked, &mut candidates);
     let seen = input.state.epoch;
     let waiting = waits(input, reports, revoked, &candidates, decision);
     let returning = returns(input, reports, &candidates, decision);
     let wait = Wait { waiting, returning };
     let chosen = match choose::choose(input, reports, revoked, &candidates, wait) {
-        Choice::Elect(full)
-            if room::awaits(input, reports, revoked, &candidates, full, decision) =>
+        Choice::Elect(best)
+            if impaired::awaits(input, reports, revoked, &candidates, best, decision) =>
         {
             Choice::Wait
         }

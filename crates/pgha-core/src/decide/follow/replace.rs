@@ -81,7 +81,13 @@ fn clone_source(input: &Input<'_>, record: &PrimaryRecord) -> MemberName {
         .as_ref()
         .is_some_and(|failure| matches!(failure.kind, JobKind::Clone { .. }));
     let good = |report: &MemberReport| {
-        report.state == MemberState::Streaming && report.timeline == Some(record.timeline)
+        let is_clean = match input.local.flaws.damage {
+            Some(damage) => report.flaws.is_clean_after(damage),
+            None => report.flaws.damage.is_none(),
+        };
+        is_clean
+            && report.state == MemberState::Streaming
+            && report.timeline == Some(record.timeline)
     };
     let may_give = |heard: &&Heard| !failed && heard.refused_at.is_none() && good(&heard.report);
     let named = wanted.and_then(|name| input.peers.get(name));

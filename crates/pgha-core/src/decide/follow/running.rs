@@ -14,7 +14,9 @@ use crate::decide::maintenance::restarts;
 use crate::decide::revoked::{
     leave_unfollowed, lets_go_by_a_start, settle, starts_with_higher_settings,
 };
-use crate::decide::{Action, Decision, Input, begin, copies, declared, slots, stop, synchronous};
+use crate::decide::{
+    Action, Decision, Input, begin, copies, declared, repair, slots, stop, synchronous,
+};
 use crate::lineage::Verdict;
 use crate::report::{MemberState, Role};
 use crate::state::PrimaryRecord;
@@ -107,11 +109,13 @@ fn attached(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) 
         let primary = primary_report(input, record);
         if let Some((primary, probe)) = primary.zip(input.local.probe.as_ref()) {
             declared::on_replica(input, primary, probe, decision);
+            repair::copy_anew(input, primary, decision);
             if copies::restarts(input, primary, decision) {
                 return;
             }
         }
-        return decision.is(Role::Replica, MemberState::Streaming, None);
+        let flaw = input.local.flaws.reason();
+        return decision.is(Role::Replica, MemberState::Streaming, flaw);
     };
     decision.is(Role::Replica, MemberState::Starting, Reason::NotStreaming);
     if !input.raft.quorum && input.local.probe.is_some() {

@@ -12,6 +12,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use crate::command::Opened;
+use crate::flaws::{Damage, Flaws};
 use crate::journal::LostRange;
 use crate::lease::{Deadlines, Hold, LeaseHolder};
 use crate::lineage::Position;
@@ -73,6 +74,10 @@ pub struct Local {
     pub room: Room,
     /// Since when.
     pub room_since: Mono,
+    /// What is wrong with the data.
+    pub flaws: Flaws,
+    /// The damage for which a copy was ordered last. If that copy fails, the next one takes an operator.
+    pub repaired: Option<Damage>,
     /// How many bytes of WAL the disk can keep for a member that is away, where no limit was set by hand.
     pub absent_wal_max: Option<u64>,
     /// Where the WAL ended of the primary that this member ran last, if no PostgreSQL can report it any more: the data

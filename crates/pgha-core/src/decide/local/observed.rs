@@ -7,6 +7,7 @@ use super::{
     Data, Failures, Local, Maintenance, Probe, Receivers, Releasable, SourceSeen, StopMode,
     Synchronized, Tree, Upstream,
 };
+use crate::flaws::Damage;
 use crate::order::SlotMade;
 use crate::report::Fetch;
 use crate::room::Room;
@@ -278,6 +279,12 @@ impl Local {
         // The operator has seen the failures, and may have mended what caused them.
         self.failed = None;
         self.start_failures.count = 0;
+    }
+
+    /// The data is to be copied anew for this damage.
+    pub fn repairs(&mut self, damage: Damage) {
+        self.repaired = Some(damage);
+        self.maintains(Maintenance::Reinit);
     }
 
     /// The data directory of the running PostgreSQL is gone.

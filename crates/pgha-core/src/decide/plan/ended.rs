@@ -88,6 +88,7 @@ fn a_replica_may(input: &Input<'_>, reports: &Reports<'_>, record: &PrimaryRecor
     let near = |end: Lsn| end.bytes_behind(known_end) <= settings.max_lag_on_failover;
     let fit = |report: &MemberReport| {
         report.role == Role::Replica
+            && report.unable_to_lead().is_none()
             && report.timeline == Some(record.timeline)
             && report.received.is_some_and(near)
     };

@@ -6,7 +6,7 @@ use super::ended::ended;
 use super::leadership::transfer_leadership;
 use super::{Reports, TRANSFER_PAUSE, own_orders, synchronous};
 use crate::command::Revoke;
-use crate::decide::{Decision, Input};
+use crate::decide::{Decision, Input, repair};
 use crate::report::{MemberReport, MemberState};
 use crate::state::PrimaryRecord;
 use crate::{Command, Reason};
@@ -40,6 +40,12 @@ pub(super) fn watch(
         if let Some(opened) = opened {
             return decision.propose(Command::Opened(opened));
         }
+        if let Some(holder) = holder.filter(|report| report.flaws.bars_writes()) {
+            let why = holder.unable_to_lead().unwrap_or_default();
+            let text = format!("{}: {why}", record.node);
+            decision.why.cluster = Some((Reason::SortsDifferently, text));
+            return;
+        }
         let text = format!(
             "{} is becoming primary of epoch {}",
             record.node, record.epoch
@@ -50,6 +56,9 @@ pub(super) fn watch(
     lost(input, reports, decision);
     synchronous::keep(input, record, holder, decision);
     handover(input, record, holder, decision);
+    if let Some(holder) = holder {
+        repair::hand_over(input, reports, record, holder, decision);
+    }
     transfer_leadership(input, reports, record, decision);
     own_orders::keep_time(input, record, decision);
     own_orders::journal_slots(input, holder, decision);

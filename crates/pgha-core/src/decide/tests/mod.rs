@@ -9,6 +9,7 @@ mod elect_waits;
 mod ended;
 mod existing;
 mod fetch;
+mod flaws;
 mod follow;
 mod handover;
 mod lets_go;

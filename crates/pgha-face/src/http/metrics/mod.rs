@@ -1,6 +1,7 @@
 //! What `/metrics` answers, in Prometheus' text format.
 
 pub(super) mod cached;
+mod checks;
 mod cluster;
 mod member;
 mod postgres;
@@ -52,6 +53,7 @@ fn families(health: &Health) -> Vec<MetricFamily> {
     families.push(of_the_clients(health));
     families.extend(of_the_pools(health));
     families.extend(of_the_disks(health));
+    families.extend(checks::of_the_checks(health));
     families.extend(of_the_backups(health));
     families.extend(of_the_ports(&health.stats));
     families.extend(health.holder.renewal_times.collect());

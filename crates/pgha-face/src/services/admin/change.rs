@@ -129,7 +129,11 @@ impl AdminService {
             seen: &seen,
             primary: serving.as_ref(),
         };
-        targets.answering(&target)?;
+        // The election would refuse it, after the epoch of a primary that may be well has ended.
+        if let Some(why) = targets.answering(&target)?.unable_to_lead() {
+            let text = format!("{target} cannot take over, {why}");
+            return Err(Refused::because("not_eligible", text).into());
+        }
         let epoch = view.state.epoch;
         if request.dry_run {
             let text = format!("{target} would become primary, and epoch {epoch} would end");

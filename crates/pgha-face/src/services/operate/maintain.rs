@@ -1,14 +1,14 @@
-//! Work on one member's PostgreSQL: a restart, new configuration files, a checkpoint, or a new copy of the data.
+//! Work on one member's PostgreSQL: a restart, new configuration files, a checkpoint, a check, or a new copy of the data.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_care::upkeep;
+use pgha_care::{checks, upkeep};
 use pgha_core::decide::Maintenance;
 use pgha_core::report::{MemberState, OwnOrder, Role, Trouble};
 use pgha_core::{ClusterState, MemberName};
-use pgha_node::context::{Context, Event, Joined, Published, wall_clock};
+use pgha_node::context::{Context, Event, Joined, Published, Verifying, wall_clock};
 use pgha_node::postgres::LocalPostgres;
 use pgha_postgres::{Session, SessionError};
 use pgha_proto::v1;
@@ -75,6 +75,13 @@ pub(super) async fn own(
         (What::Checkpoint, _) => (
             "writes everything to disk",
             Box::pin(here.checkpoint(within)),
+        ),
+        (What::Verify, _) => ("has its pages checked", Box::pin(here.verify())),
+        (What::AcceptSorting, _) => (
+            "may become primary although it sorts text differently",
+            Box::pin(
+                async move { done(checks::accept_sorting(&here.context, &here.server).await) },
+            ),
         ),
         (What::Restart, Some(_)) if view.state.paused && !serves(joined) => {
             return refused(format!(
@@ -216,6 +223,30 @@ impl Here {
                 (Kind::Failed, text)
             }
         }
+    }
+
+    async fn verify(self) -> Ended {
+        let name = self.name();
+        // So that a caller that does not wait can leave.
+        progress(&self.sender, format!("{name} reads its pages")).await;
+        self.context.checks.collations.send_modify(String::clear);
+        let (listener, mut heard) = mpsc::channel(PROGRESS_MAX);
+        if let Some(orders) = self.context.checks.verify.get() {
+            let _ = orders.send(listener).await;
+        } else {
+            drop(listener);
+        }
+        while let Some(news) = heard.recv().await {
+            match news {
+                Verifying::Progress(text) => progress(&self.sender, format!("{name} {text}")).await,
+                Verifying::Clean(text) => return done(format!("{name} {text}")),
+                Verifying::Failed(text) => return (Kind::Failed, format!("{name} {text}")),
+            }
+        }
+        (
+            Kind::Failed,
+            format!("the sidecar of {name} is starting or ending"),
+        )
     }
 
     /// Reports what this member does, until the order is carried out and PostgreSQL serves again.

@@ -23,7 +23,15 @@ pub(super) async fn obstacle(
     match what {
         What::Restart => would_not_start(server, &server.parameters(state)).await,
         What::Reinit => cannot_copy(server, state).await,
-        What::Reload | What::Checkpoint | What::Unspecified => None,
+        What::AcceptSorting if server.differing_collations().is_empty() => Some(format!(
+            "{} sorts text as the indexes have it: there is nothing to accept",
+            server.config.name
+        )),
+        What::Reload
+        | What::Checkpoint
+        | What::Verify
+        | What::AcceptSorting
+        | What::Unspecified => None,
     }
 }
 

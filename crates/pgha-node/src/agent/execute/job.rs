@@ -46,7 +46,8 @@ impl Agent {
                 .filter(|_| self.local.unreplayed.is_none()),
             copies: self.local.copies.clone(),
             restored: match &kind {
-                JobKind::Clone { from, .. } => {
+                // A backup may have the same damage.
+                JobKind::Clone { from, .. } if self.local.flaws.damage.is_none() => {
                     let spares = self.spares.as_ref();
                     spares.and_then(|spares| spares(from))
                 }

@@ -60,6 +60,13 @@ impl Agent {
             Action::Synchronize { set, barrier } => self.synchronize(set, *barrier),
             Action::ReconnectStandbys(standbys) => self.reconnect(standbys),
             Action::GiveTurn(name) => self.local.gives_turn(name.clone(), clock::now()),
+            Action::Repair(damage) => {
+                tracing::warn!(
+                    "the data has damaged pages, and is copied anew from a clean member"
+                );
+                self.local.repairs(*damage);
+                self.context.wake.wake();
+            }
             Action::OrderFetch(fetch) => self.local.orders_fetch(fetch.clone(), clock::now()),
             Action::PausePools(index) => self.local.pausing = Some((*index, clock::now())),
             Action::Release { epoch, why } => self.release(*epoch, why),

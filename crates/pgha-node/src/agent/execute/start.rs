@@ -122,11 +122,17 @@ impl Agent {
             return;
         };
         let events = self.events();
-        let interval = self.state.borrow().state.settings.lease().renew_interval();
+        let state = self.state.borrow().state.clone();
+        let interval = state.settings.lease().renew_interval();
+        let is_first = state
+            .primary()
+            .is_some_and(|record| record.kind == pgha_core::StartKind::Initial);
+        let moves_in = is_first && matches!(self.local.tree, Tree::Primary { .. });
         self.prober = Some(Prober::start(
             worker.server(),
             Arc::clone(&self.context.holder),
             interval,
+            moves_in,
             move |report| drop(events.send(Event::Probe(report))),
         ));
     }

@@ -64,11 +64,11 @@ pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDo
                 }
             }
             let mut exclusive = context.worker.exclusive().await;
-            exclusive
-                .session()
-                .await?
-                .checkpoint(CHECKPOINT_MAX)
-                .await?;
+            let session = exclusive.session().await?;
+            if handover.is_some() {
+                context.worker.server().renew_sorting(session).await;
+            }
+            session.checkpoint(CHECKPOINT_MAX).await?;
             Ok(JobDone::Checkpointed(handover))
         }
     }

@@ -1,10 +1,10 @@
-//! Databases whose text was sorted by other rules than those of this system's libraries: indexes on it miss rows then, and
-//! unique ones take duplicates (manual, "ALTER COLLATION", "ALTER DATABASE").
+//! Databases for which PostgreSQL has noted another version of a library than this host has. The order may be the same all the
+//! same (manual, "ALTER COLLATION", "ALTER DATABASE").
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{OWN_ROLE, Session, SessionError, SessionOptions, within};
+use crate::session::{Session, SessionError};
 use pgha_data::config::quote_identifier;
 
 /// From this version on PostgreSQL notes for each database by which version of the library it sorts.
@@ -44,28 +44,31 @@ const BY_LOCALE: &str = "WITH own AS (
     UNION ALL SELECT 'SELECT pg_import_system_collations(''pg_catalog'')' FROM own WHERE NOT EXISTS (SELECT FROM named)";
 
 impl Session {
-    /// The databases with such indexes, each with the statements to run in it. Only those of `among` are looked at, if given.
-    pub async fn sorted_elsewhere(
-        options: &SessionOptions,
+    /// These databases, each with the statements to run in it. Only those of `among` are looked at, if given. Where the server
+    /// `writes`, a missing version is noted as unknown first.
+    pub async fn stale_collation_versions(
+        &self,
+        writes: bool,
         among: Option<&BTreeSet<String>>,
         limit: Duration,
     ) -> Result<BTreeMap<String, Vec<String>>, SessionError> {
-        let session = Self::connect(options, limit).await?;
-        let is_noted = session.version.major >= NOTED_SINCE;
+        let is_noted = self.version.major >= NOTED_SINCE;
         let is_asked = |name: &String| among.is_none_or(|among| among.contains(name));
         let mut found = BTreeMap::<String, Vec<String>>::new();
         if is_noted {
-            session.query(NOTE_DATABASES, limit).await?;
-            let databases = session.rows(DATABASES, limit).await?.first_column();
+            if writes {
+                self.query(NOTE_DATABASES, limit).await?;
+            }
+            let databases = self.rows(DATABASES, limit).await?.first_column();
             for name in databases.into_iter().filter(is_asked) {
                 let quoted = quote_identifier(&name)?;
                 let refresh = format!("ALTER DATABASE {quoted} REFRESH COLLATION VERSION");
                 found.insert(name, vec![refresh]);
             }
         }
-        let databases = session.rows(TO_VISIT, limit).await?.first_column();
+        let databases = self.rows(TO_VISIT, limit).await?.first_column();
         for name in databases.into_iter().filter(is_asked) {
-            let statements = Self::refreshed_in(&name, options, is_noted, limit).await?;
+            let statements = self.refreshed_in(&name, writes, limit).await?;
             if !statements.is_empty() {
                 found.entry(name).or_default().extend(statements);
             }
@@ -78,20 +81,22 @@ impl Session {
 
     /// What notes the present versions of collations in a database, once its indexes are made anew.
     async fn refreshed_in(
+        &self,
         database: &str,
-        options: &SessionOptions,
-        is_noted: bool,
+        writes: bool,
         limit: Duration,
     ) -> Result<BTreeSet<String>, SessionError> {
-        let session = within(limit, Self::open_in(database, OWN_ROLE, options)).await?;
-        session.query(NOTE_COLLATIONS, limit).await?;
+        let session = self.visit(database, limit).await?;
+        if writes {
+            session.query(NOTE_COLLATIONS, limit).await?;
+        }
         let stale = format!(
             "SELECT 'ALTER COLLATION ' || collnamespace::regnamespace || '.' || quote_ident(collname) || ' REFRESH VERSION'
             FROM pg_collation WHERE {USED} AND collversion <> pg_collation_actual_version(oid)"
         );
         let stale = session.rows(&stale, limit).await?.first_column();
         let mut statements = BTreeSet::from_iter(stale);
-        if !is_noted {
+        if self.version.major < NOTED_SINCE {
             statements.extend(session.rows(BY_LOCALE, limit).await?.first_column());
         }
         Ok(statements)

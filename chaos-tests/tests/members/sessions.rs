@@ -1,0 +1,113 @@
+//! Sessions that harm all others: one that holds vacuum back, and one that makes them queue for a table.
+
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use futures_util::future::try_join_all;
+use pgha_chaos::{Cluster, ClusterOptions};
+
+use crate::steps::{WITHIN, metric_of, set, told, until_told, until_value};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_schema_change_with_a_queue_is_named_and_cancelled_by_rule() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1).await?;
+    let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
+    port.run("CREATE TABLE shop AS SELECT 1 AS n").await?;
+    let reader = port.connect(WITHIN).await?;
+    reader.run("BEGIN; SELECT FROM shop").await?;
+    let mut clients = Vec::new();
+    for _ in 0..50 {
+        clients.push(port.connect(WITHIN).await?);
+    }
+    let alter = "ALTER TABLE shop ADD COLUMN price int";
+    let queue = || async {
+        until_value(
+            &port,
+            "SELECT count(*) FROM pg_locks WHERE NOT granted",
+            &1_i64,
+        )
+        .await?;
+        let began = Instant::now();
+        try_join_all(
+            clients
+                .iter()
+                .map(|client| client.value::<i32>("SELECT n FROM shop")),
+        )
+        .await?;
+        anyhow::Ok(began.elapsed())
+    };
+
+    let cause = "wants AccessExclusiveLock on table public.shop of database postgres, which is held by process";
+    let operator = async {
+        until_told(
+            &ctl,
+            &["status"],
+            &[cause, "idle in transaction", "pg_cancel_backend"],
+        )
+        .await?;
+        ensure!(metric_of(&cluster, "n1", "pgha_lock_queue_sessions").await? == 50);
+        set(&cluster, &["lock_queue_max=2s"]).await
+    };
+    let (altered, waited, operated) = tokio::join!(port.run(alter), queue(), operator);
+    operated?;
+    ensure!(altered.is_err() && waited? > Duration::from_secs(2));
+
+    let (altered, waited) = tokio::join!(port.run(alter), queue());
+    let waited = waited?;
+    ensure!(
+        altered.is_err() && (1..6).contains(&waited.as_secs()),
+        "{waited:?}"
+    );
+    until_told(&ctl, &["events"], &["with 50 sessions behind it", cause]).await?;
+    ensure!(cluster.member("n1")?.postgres_log_text().contains(cause));
+
+    // Alone it may wait, and the holder was never touched.
+    let commit = async {
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        reader.run("SELECT n FROM shop; COMMIT").await
+    };
+    tokio::try_join!(port.run(alter), commit)?;
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_holds_vacuum_back_is_named_and_ended_by_rule() -> anyhow::Result<()> {
+    let options =
+        ClusterOptions::new(1).initial("postgres.parameters.max_prepared_transactions", 2);
+    let cluster = Cluster::start_with(options.initial("vacuum.hold_max", 10_000)).await?;
+    let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
+    port.run("BEGIN; CREATE TABLE forgotten (); PREPARE TRANSACTION 'it''s old'")
+        .await?;
+    let (idle, bystander) = (port.connect(WITHIN).await?, port.connect(WITHIN).await?);
+    idle.run("BEGIN; SELECT txid_current()").await?;
+    bystander
+        .run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+        .await?;
+    let session = port.connect(WITHIN).await?;
+    session.run("SET synchronous_commit = off").await?;
+    session
+        .run("DO 'BEGIN FOR n IN 1..11000 LOOP PERFORM txid_current(); COMMIT; END LOOP; END'")
+        .await?;
+
+    let words = [
+        "vacuum is held back by the prepared transaction 'it's old' of postgres",
+        "11000 transactions old",
+        "`ROLLBACK PREPARED 'it''s old'` in postgres",
+    ];
+    until_told(&ctl, &["status"], &words).await?;
+    told(
+        &ctl,
+        &["events"],
+        &["vacuum.hold_max of 10000 ended on n1: process"],
+    )
+    .await?;
+    ensure!(idle.run("SELECT 1").await.is_err());
+    // Its snapshot is as old, and only because of the others.
+    bystander.run("COMMIT").await?;
+    ensure!(metric_of(&cluster, "n1", "pgha_vacuum_held_transactions").await? >= 11_000);
+    set(&cluster, &["vacuum.ends=prepared"]).await?;
+    until_value(&port, "SELECT count(*) FROM pg_prepared_xacts", &0_i64).await?;
+    cluster.finish();
+    Ok(())
+}

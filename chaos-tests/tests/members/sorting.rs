@@ -1,0 +1,164 @@
+//! Hosts whose C library sorts text in another order: none of them serves an index that it would misread.
+
+use std::process::Command;
+
+use anyhow::ensure;
+use pgha_chaos::member::Part;
+use pgha_chaos::plain::Plain;
+use pgha_chaos::{Cluster, ClusterOptions, process, wait};
+
+use crate::existing::as_before;
+use crate::steps::{WITHIN, metric_of, shown, told, until_member, until_told, until_value};
+
+const KEYS: &str =
+    "SELECT CASE n % 2 WHEN 0 THEN 'a' ELSE 'B' END || n FROM generate_series(1, 3000) AS n";
+const COUNT: &str = "SELECT count(*) FROM keys";
+
+type Environment = Vec<(String, String)>;
+
+/// Two hosts that both have a locale `en_US.utf8`: the first sorts as Debian does, the second by bytes, as Alpine does.
+fn hosts(cluster: &Cluster) -> anyhow::Result<[Environment; 2]> {
+    let [debian, alpine] = ["debian", "alpine"].map(|name| cluster.scratch.path().join(name));
+    for directory in [&debian, &alpine] {
+        cluster.account.directory(directory, 0o755)?;
+    }
+    let (define, copy) = (
+        ["-i", "en_US", "-f", "UTF-8"],
+        ["-r", "/usr/lib/locale/C.utf8"],
+    );
+    process::done(
+        Command::new("localedef")
+            .args(define)
+            .arg(debian.join("en_US.utf8")),
+    )?;
+    process::done(Command::new("cp").args(copy).arg(alpine.join("en_US.utf8")))?;
+    Ok([debian, alpine].map(|directory| vec![("LOCPATH".to_owned(), shown(&directory))]))
+}
+
+fn insert() -> String {
+    format!("INSERT INTO keys {KEYS} ON CONFLICT DO NOTHING")
+}
+
+fn table() -> String {
+    format!(
+        "CREATE COLLATION english (locale = 'en_US.utf8'); CREATE TABLE keys (key text COLLATE english PRIMARY KEY); {}",
+        insert()
+    )
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_sorts_differently_leads_only_by_an_order() -> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(ClusterOptions::new(3))?;
+    let [debian, alpine] = hosts(&cluster)?;
+    for (member, host) in cluster.members.iter_mut().zip([&debian, &debian, &alpine]) {
+        member.environment.clone_from(host);
+    }
+    cluster.restart_fallen()?;
+    let first = cluster.wait_healthy(WITHIN).await?.primary;
+    ensure!(first.as_deref() == Some("n1"), "{first:?}");
+    let (ctl, port) = (cluster.ctl(), cluster.read_write("n3")?);
+    port.run(&table()).await?;
+
+    // No member has looked at the new index yet.
+    let switched = ctl.run(&["switchover", "--to", "n3", "--yes"]).await?;
+    ensure!(switched.code == 1, "{switched:?}");
+    let words = [
+        "n3: this host sorts text in another order than the indexes have (libc en_US.utf8 UTF8)",
+        "in postgres `REINDEX INDEX public.keys_pkey`",
+    ];
+    until_told(&ctl, &["status"], &words).await?;
+    ensure!(metric_of(&cluster, "n3", "pgha_sorts_differently").await? == 1);
+    cluster.wait_healthy(WITHIN).await?;
+    for order in ["switchover", "failover"] {
+        let answer = ctl.run(&[order, "--to", "n3", "--yes"]).await?;
+        ensure!(
+            answer.code == 1 && answer.stderr.contains("pgha-ctl accept-sorting n3"),
+            "{answer:?}"
+        );
+    }
+    let by_index = format!(
+        "SELECT count(*) FROM ({KEYS}) AS wanted (key) WHERE (SELECT true FROM keys WHERE key = wanted.key)"
+    );
+    for _ in 0..6 {
+        let found: i64 = cluster.read_only("n3")?.value(&by_index).await?;
+        ensure!(found == 3000, "a reader finds {found} rows");
+    }
+
+    // n2 keeps its vote, and has no data to lead with.
+    ctl.done(&["stop", "n2", "--yes"]).await?;
+    cluster.member_mut("n1")?.kill(Part::Node)?;
+    let ctl = cluster.ctl_of("n3")?;
+    until_told(
+        &ctl,
+        &["status"],
+        &["primary -", "n3: it sorts text in another order"],
+    )
+    .await?;
+    told(
+        &ctl,
+        &["accept-sorting", "n3", "--yes"],
+        &["REINDEX INDEX public.keys_pkey"],
+    )
+    .await?;
+    until_told(
+        &ctl,
+        &["status"],
+        &["primary n3", "indexes were built in another order"],
+    )
+    .await?;
+    ensure!(metric_of(&cluster, "n3", "pgha_stale_indexes").await? == 1);
+    port.run("REINDEX INDEX public.keys_pkey").await?;
+    port.run(&insert()).await?;
+    until_value(&port, COUNT, &3000_i64).await?;
+    wait::until("the end of the trouble", WITHIN, || async {
+        let status = ctl.done(&["status"]).await?.stdout;
+        ensure!(!status.contains("another order"), "{status}");
+        Ok(())
+    })
+    .await?;
+
+    // The order of n3 is the data's now.
+    ctl.done(&["start", "n2"]).await?;
+    until_member(&cluster, "n2", "another order", |it| {
+        it.reason.as_deref() == Some("sorts_differently")
+    })
+    .await?;
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_from_a_host_that_sorts_differently_takes_no_client_until_it_is_mended()
+-> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(ClusterOptions::new(1))?;
+    let [debian, alpine] = hosts(&cluster)?;
+    let directory = cluster.member("n1")?.postgres_directory();
+    let mut server = Plain::init(&cluster.account, &directory, cluster.ports.take()?)?;
+    server.environment = alpine;
+    server.start(None).await?;
+    server.target().run(&table()).await?;
+    server.stop()?;
+    cluster.member_mut("n1")?.environment = debian;
+    cluster.restart_fallen()?;
+    let words = [
+        "primary -",
+        "clients are kept out",
+        "in postgres `REINDEX INDEX public.keys_pkey`",
+    ];
+    until_told(&cluster.ctl(), &["status"], &words).await?;
+    let port = as_before(cluster.read_write("n1")?);
+    ensure!(
+        port.connect(std::time::Duration::from_secs(1))
+            .await
+            .is_err(),
+        "a client got in"
+    );
+
+    let direct = as_before(cluster.direct("n1")?);
+    direct.run("REINDEX INDEX public.keys_pkey").await?;
+    cluster.wait_healthy(WITHIN).await?;
+    port.run(&insert()).await?;
+    ensure!(port.value::<i64>(COUNT).await? == 3000);
+    cluster.finish();
+    Ok(())
+}

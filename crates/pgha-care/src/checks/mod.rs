@@ -1,0 +1,108 @@
+//! Finds what would serve wrong rows or stop clients later: another order of text, damaged pages, what holds vacuum back, and
+//! queues for locks (decision 0043).
+
+mod locks;
+mod pages;
+mod sorting;
+mod vacuum;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use pgha_core::Settings;
+use pgha_core::report::OwnOrder;
+use pgha_node::context::{Context, wall_clock};
+use pgha_node::postgres::STATEMENT_MAX;
+use pgha_postgres::{Session, SessionError};
+use tokio::time::{Instant, sleep};
+
+use crate::upkeep::note_order;
+
+pub use sorting::accept as accept_sorting;
+
+const GLANCE: Duration = Duration::from_secs(2);
+/// While `lock_queue_max` is set: a queue is cancelled at most twice this late.
+const LOCKS_LOOK: Duration = Duration::from_millis(200);
+const VACUUM_LOOK: Duration = Duration::from_secs(10);
+
+/// Works until the process ends.
+pub(crate) fn start(context: &Arc<Context>) {
+    if let Some(server) = &context.server {
+        tokio::spawn(sorting::watch(Arc::clone(context), Arc::clone(server)));
+        pages::start(context, server);
+    }
+}
+
+/// Returns when PostgreSQL does not answer the session.
+pub(crate) async fn watch_sessions(context: &Context, session: &Session) {
+    let Err(error) = look_on(context, session).await;
+    tracing::debug!(%error, "the sessions are not watched");
+    locks::Queues::default().tell(context);
+    vacuum::tell(context, &[], None);
+}
+
+async fn look_on(
+    context: &Context,
+    session: &Session,
+) -> Result<std::convert::Infallible, SessionError> {
+    let mut queues = locks::Queues::default();
+    let mut vacuum_due = Instant::now();
+    loop {
+        let glance = session.glance(STATEMENT_MAX).await?;
+        let checks = &context.checks;
+        checks
+            .checksum_failures
+            .store(glance.checksum_failures, Relaxed);
+        if *checks.collations.borrow() != glance.collations {
+            checks.collations.send_replace(glance.collations.clone());
+        }
+        let settings = settings(context);
+        if Instant::now() >= vacuum_due {
+            vacuum::look(context, session, &glance, &settings).await?;
+            vacuum_due = Instant::now() + VACUUM_LOOK;
+        }
+        if glance.in_recovery {
+            sleep(GLANCE).await;
+            continue;
+        }
+        let max =
+            Some(Duration::from_millis(settings.lock_queue_max_ms)).filter(|max| !max.is_zero());
+        let next_glance = Instant::now() + GLANCE;
+        while Instant::now() < next_glance {
+            queues.look(context, session, max).await?;
+            sleep(max.map_or(GLANCE, |_| LOCKS_LOOK)).await;
+        }
+    }
+}
+
+fn settings(context: &Context) -> Settings {
+    let joined = context.joined();
+    joined.map_or_else(Settings::default, |it| {
+        it.raft.state().borrow().state.settings.clone()
+    })
+}
+
+/// Puts what pgha has found or done by itself into its log and into `pgha-ctl events`.
+async fn note_event(context: &Context, kind: &str, text: &str) {
+    let text = text.replace(char::is_control, " ");
+    tracing::warn!("{text}");
+    let joined = context.joined();
+    let order = OwnOrder {
+        index: joined.map_or(0, |joined| joined.raft.state().borrow().applied_index()),
+        at: wall_clock(),
+        by: "pgha".to_owned(),
+        kind: kind.to_owned(),
+        text,
+    };
+    note_order(context, order).await;
+}
+
+/// The first `most` of `items`, and how many more there are.
+fn some_of(items: impl ExactSizeIterator<Item = String>, most: usize, separator: &str) -> String {
+    let more = items.len().checked_sub(most).filter(|more| *more > 0);
+    let told = items
+        .take(most)
+        .chain(more.map(|more| format!("and {more} more")));
+    told.collect::<Vec<_>>().join(separator)
+}

@@ -1,0 +1,142 @@
+//! One pass over the files, in steps, so that its caller sets the pace.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fs::File;
+use std::io::{Read, Seek, SeekFrom};
+use std::path::Path;
+use std::sync::Arc;
+
+use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
+use pgha_postgres::Session;
+use pgha_postgres::pages::{Checked, PageFormat, RelationFile, check_pages, relation_files};
+use tokio::task::spawn_blocking;
+
+use super::known::DamagedFile;
+
+const STEP_PAGES: u32 = 128;
+const LOG_TAIL_BYTES: u64 = 64 << 10;
+
+pub(super) struct Pass {
+    server: Arc<LocalPostgres>,
+    pub(super) format: PageFormat,
+    files: VecDeque<RelationFile>,
+    /// Of the first of the files: the next page, and the damage so far.
+    next: u32,
+    found: Option<DamagedFile>,
+    pub(super) total_bytes: u64,
+    pub(super) read_bytes: u64,
+}
+
+/// What is known of a file after a step.
+pub(super) struct Finding {
+    pub(super) path: String,
+    pub(super) damage: Option<DamagedFile>,
+    /// The file was read to its end.
+    pub(super) is_whole: bool,
+}
+
+impl Pass {
+    /// Over the files whose paths are `wanted`.
+    pub(super) async fn new(
+        server: &Arc<LocalPostgres>,
+        wanted: impl Fn(&str) -> bool,
+    ) -> anyhow::Result<Self> {
+        let format = connect(server).await?.page_format(STATEMENT_MAX).await?;
+        let (data_dir, major) = (
+            server.layout.data_dir.clone(),
+            server.installation.version.major,
+        );
+        let mut files = spawn_blocking(move || relation_files(&data_dir, major)).await??;
+        files.retain(|(file, _)| wanted(&file.path));
+        Ok(Self {
+            server: Arc::clone(server),
+            format,
+            total_bytes: files.iter().map(|(_, bytes)| bytes).sum(),
+            files: files.into_iter().map(|(file, _)| file).collect(),
+            next: 0,
+            found: None,
+            read_bytes: 0,
+        })
+    }
+
+    /// Begins with the relations that PostgreSQL's log has named last. The log decides nothing: users can write to it.
+    pub(super) async fn follow_log(&mut self) {
+        let path = self.server.log_path();
+        let tail = spawn_blocking(move || tail(&path).unwrap_or_default())
+            .await
+            .unwrap_or_default();
+        let named = tail.split([' ', '"', '\n']).filter_map(RelationFile::parse);
+        let named: BTreeSet<_> = named.map(|it| (it.database, it.filenode)).collect();
+        let files = self.files.make_contiguous();
+        files.sort_by_key(|file| !named.contains(&(file.database, file.filenode)));
+    }
+
+    /// Reads a megabyte at most. None at the end.
+    pub(super) async fn step(&mut self) -> anyhow::Result<Option<Finding>> {
+        let Some(file) = self.files.front().cloned() else {
+            return Ok(None);
+        };
+        let checked = check(&self.server, &file, self.format, (self.next, STEP_PAGES)).await?;
+        self.read_bytes += u64::from(checked.pages) * self.format.page_bytes as u64;
+        if let (None, Some(first)) = (&self.found, checked.damaged.first()) {
+            self.found = relation(&self.server, &file)
+                .await
+                .map(|relation| DamagedFile {
+                    relation,
+                    first: *first,
+                    count: 0,
+                });
+        }
+        if let Some(found) = &mut self.found {
+            found.count += checked.damaged.len() as u64;
+        }
+        let finding = Finding {
+            path: file.path,
+            damage: self.found.clone(),
+            is_whole: checked.pages < STEP_PAGES,
+        };
+        self.next += STEP_PAGES;
+        if finding.is_whole {
+            self.files.pop_front();
+            (self.next, self.found) = (0, None);
+        }
+        Ok(Some(finding))
+    }
+}
+
+pub(super) async fn check(
+    server: &LocalPostgres,
+    file: &RelationFile,
+    format: PageFormat,
+    pages: (u32, u32),
+) -> anyhow::Result<Checked> {
+    let (data_dir, file) = (server.layout.data_dir.clone(), file.clone());
+    Ok(spawn_blocking(move || check_pages(&data_dir, &file, format, pages)).await??)
+}
+
+pub(super) async fn connect(server: &LocalPostgres) -> anyhow::Result<Session> {
+    Ok(Session::connect(&server.session_options(), STATEMENT_MAX).await?)
+}
+
+/// None if no relation has the file. The damage may be in the catalog that would tell.
+async fn relation(server: &LocalPostgres, file: &RelationFile) -> Option<String> {
+    let asked = async {
+        anyhow::Ok(
+            connect(server)
+                .await?
+                .relation_of(file, STATEMENT_MAX)
+                .await?,
+        )
+    };
+    let unknown = |_| Some("a relation that PostgreSQL cannot name".to_owned());
+    asked.await.unwrap_or_else(unknown)
+}
+
+fn tail(path: &Path) -> std::io::Result<String> {
+    let mut file = File::open(path)?;
+    let start = file.metadata()?.len().saturating_sub(LOG_TAIL_BYTES);
+    file.seek(SeekFrom::Start(start))?;
+    let mut bytes = Vec::new();
+    file.take(LOG_TAIL_BYTES).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}

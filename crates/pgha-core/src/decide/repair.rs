@@ -1,0 +1,82 @@
+//! Damaged pages: a primary hands over, and a replica is copied anew. Each takes a member that has proved clean (P13).
+
+use std::time::Duration;
+
+use super::reports::Reports;
+use super::{Action, Decision, Input};
+use crate::journal::{Cause, JournalEntry};
+use crate::order::{Change, Order};
+use crate::report::{MemberReport, MemberState};
+use crate::settings::SyncMode;
+use crate::state::PrimaryRecord;
+use crate::{Command, Level};
+
+/// A handover that fails interrupts writes, and most likely fails again.
+const RETRY_PAUSE: Duration = Duration::from_secs(300);
+const DEADLINE_MS: u64 = 20_000;
+
+/// The Raft leader orders a primary with damaged pages to hand over.
+pub(super) fn hand_over(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    record: &PrimaryRecord,
+    holder: &MemberReport,
+    decision: &mut Decision,
+) {
+    let state = input.state;
+    let may = !state.paused && state.handover.is_none() && state.level >= Level::SECOND;
+    let Some(damage) = holder.flaws.damage.filter(|_| may) else {
+        return;
+    };
+    let was_given_up = input.since.handover > input.since.phase;
+    let came_back = state.journal.last().is_some_and(is_futile_switchover);
+    let tried = input.since.handover.max(input.since.phase);
+    if (was_given_up || came_back) && input.now < tried + RETRY_PAUSE {
+        return;
+    }
+    let clean = reports.all_fresh().filter(|report| {
+        report.flaws.is_clean_after(damage)
+            && !report.flaws.sorts_differently
+            && input.is_successor(report, record, holder.received)
+    });
+    let priority = |report: &&MemberReport| Some(state.members.get(&report.name)?.priority);
+    if let Some(next) = clean.max_by_key(priority) {
+        decision.propose(Command::Order(Order {
+            by: format!("pgha, as {} has damaged pages", record.node),
+            at: input.fresh.at.clone(),
+            change: Change::Switchover {
+                epoch: record.epoch,
+                to: Some(next.name.clone()),
+                deadline_ms: DEADLINE_MS,
+            },
+        }));
+    }
+}
+
+fn is_futile_switchover(entry: &JournalEntry) -> bool {
+    entry.cause == Cause::Switchover && entry.primary == entry.previous_primary
+}
+
+/// A streaming replica with damaged pages orders a copy for itself. A delayed one does not: its past is what it is kept for.
+pub(super) fn copy_anew(input: &Input<'_>, primary: &MemberReport, decision: &mut Decision) {
+    let local = input.local;
+    let Some(damage) = local.flaws.damage.filter(|it| local.repaired != Some(*it)) else {
+        return;
+    };
+    let own = input.state.members.get(&input.me.name);
+    let is_delayed = own.is_some_and(|own| own.tags.apply_delay_ms > 0);
+    let may = !input.state.paused && !is_delayed && !local.flaws.lacks_room_for_copy;
+    if may && primary.flaws.is_clean_after(damage) && !holds_commits(input) {
+        decision.act(Action::Repair(damage));
+    }
+}
+
+/// Whether commits would wait for as long as the copy takes.
+fn holds_commits(input: &Input<'_>) -> bool {
+    let settings = &input.state.settings;
+    let others = input.state.data_members().filter(|(name, member)| {
+        let streams = |report: &MemberReport| report.state == MemberState::Streaming;
+        member.counts() && input.living(name).is_some_and(streams)
+    });
+    settings.sync_mode == SyncMode::Strict && (others.count() as u64) < settings.sync_count
+}

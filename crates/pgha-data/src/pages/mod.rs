@@ -1,0 +1,236 @@
+//! Finds damaged pages in the files of a PostgreSQL that runs. `pg_checksums` needs one that is stopped, and a base backup
+//! names no more than five pages of a file, in its log.
+
+mod checksum;
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::time::Duration;
+
+use nix::libc;
+
+use crate::files::{At, FileError};
+
+/// What direct reads have to be aligned to, on any disk.
+const ALIGNMENT: usize = 4096;
+/// PostgreSQL may be writing a page while it is read. A page is damaged if it stays the same over these pauses.
+const REREAD_PAUSE: Duration = Duration::from_millis(50);
+const REREADS: u32 = 3;
+const GLOBAL_TABLESPACE: u32 = 1664;
+
+/// What PostgreSQL was built and initialised with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PageFormat {
+    /// The size of a page.
+    pub page_bytes: usize,
+    /// How many pages a file has at most.
+    pub pages_per_file: u32,
+    /// Whether pages have checksums.
+    pub checksums: bool,
+}
+
+/// A file with rows of a table or entries of an index.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RelationFile {
+    /// Below the data directory, as PostgreSQL's messages have it.
+    pub path: String,
+    /// Its database; 0 for a catalog of all databases.
+    pub database: u32,
+    /// Its tablespace; 0 for the default one.
+    pub tablespace: u32,
+    /// The number that `pg_filenode_relation` takes.
+    pub filenode: u32,
+    /// Which part of the relation it is.
+    pub segment: u32,
+}
+
+impl RelationFile {
+    /// None for any other file. PostgreSQL makes maps of free space and of visibility anew where they are damaged.
+    pub fn parse(path: &str) -> Option<Self> {
+        let parts: Vec<&str> = path.split('/').collect();
+        let (tablespace, database, name) = match parts[..] {
+            ["global", name] => (GLOBAL_TABLESPACE, 0, name),
+            ["base", database, name] => (0, database.parse().ok()?, name),
+            ["pg_tblspc", space, _, database, name] => {
+                (space.parse().ok()?, database.parse().ok()?, name)
+            }
+            _ => return None,
+        };
+        let (filenode, segment) = name.split_once('.').unwrap_or((name, "0"));
+        Some(Self {
+            path: path.to_owned(),
+            database,
+            tablespace,
+            filenode: filenode.parse().ok()?,
+            segment: segment.parse().ok()?,
+        })
+    }
+}
+
+/// The files of PostgreSQL `major` that other members have as well, with their sizes, in the order of their paths.
+pub fn relation_files(data_dir: &Path, major: u32) -> Result<Vec<(RelationFile, u64)>, FileError> {
+    let mut parents = vec!["base".to_owned()];
+    for space in entries(data_dir, "pg_tblspc")? {
+        let own = |path: &String| path.contains(&format!("/PG_{major}_"));
+        parents.extend(entries(data_dir, &space)?.into_iter().filter(own));
+    }
+    let mut directories = vec!["global".to_owned()];
+    for parent in parents {
+        directories.extend(entries(data_dir, &parent)?);
+    }
+    let mut files = Vec::new();
+    for directory in directories {
+        let paths = entries(data_dir, &directory)?;
+        for file in paths.iter().filter_map(|path| RelationFile::parse(path)) {
+            // An unlogged table is on the primary alone, and a handover would empty it.
+            let unlogged = format!("{directory}/{}_init", file.filenode);
+            let size = fs::metadata(data_dir.join(&file.path)).map(|it| it.len());
+            if paths.binary_search(&unlogged).is_err() {
+                files.push((file, size.unwrap_or_default()));
+            }
+        }
+    }
+    files.sort_by(|(one, _), (other, _)| one.path.cmp(&other.path));
+    Ok(files)
+}
+
+/// Sorted. A directory may be dropped meanwhile.
+fn entries(data_dir: &Path, directory: &str) -> Result<Vec<String>, FileError> {
+    let path = data_dir.join(directory);
+    let listed = match fs::read_dir(&path) {
+        Err(error) if is_gone(&error) => return Ok(Vec::new()),
+        listed => listed.at("list", &path)?,
+    };
+    let mut paths = Vec::new();
+    for entry in listed {
+        let name = entry.at("list", &path)?.file_name();
+        paths.push(format!("{directory}/{}", name.to_string_lossy()));
+    }
+    paths.sort();
+    Ok(paths)
+}
+
+fn is_gone(error: &io::Error) -> bool {
+    [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&error.kind())
+}
+
+/// The result of [`check_pages`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Checked {
+    /// How many pages were there. Fewer than were asked for at the end of the file.
+    pub pages: u32,
+    /// The damaged ones, counted from the beginning of the file.
+    pub damaged: Vec<u32>,
+}
+
+/// Reads up to `count` pages from `first` on. Blocks.
+pub fn check_pages(
+    data_dir: &Path,
+    file: &RelationFile,
+    format: PageFormat,
+    (first, count): (u32, u32),
+) -> Result<Checked, FileError> {
+    let path = data_dir.join(&file.path);
+    // Past the kernel's cache: it would hide the disk, and lose what clients read.
+    let mut options = File::options();
+    let direct = options.read(true).custom_flags(libc::O_DIRECT).open(&path);
+    let source = match direct.or_else(|_| File::open(&path)) {
+        Err(error) if is_gone(&error) => return Ok(Checked::default()),
+        opened => opened.at("open", &path)?,
+    };
+    let reader = Reader {
+        source,
+        format,
+        first_block: file.segment.wrapping_mul(format.pages_per_file),
+    };
+    reader.check(first, count).at("read", &path)
+}
+
+struct Reader {
+    source: File,
+    format: PageFormat,
+    first_block: u32,
+}
+
+impl Reader {
+    fn check(&self, first: u32, count: u32) -> io::Result<Checked> {
+        let mut suspects = self.suspects(first, count)?;
+        let pages = self.source.metadata()?.len() / self.format.page_bytes as u64;
+        let pages = pages.saturating_sub(first.into()).min(count.into()) as u32;
+        for _ in 0..REREADS {
+            if suspects.is_empty() {
+                break;
+            }
+            std::thread::sleep(REREAD_PAUSE);
+            let again = self.suspects(first, count)?;
+            suspects.retain(|suspect| again.contains(suspect));
+        }
+        let damaged = suspects.into_iter().map(|(page, _)| page).collect();
+        Ok(Checked { pages, damaged })
+    }
+
+    /// The pages that PostgreSQL would refuse, with their bytes: none where the disk cannot read them.
+    fn suspects(&self, first: u32, count: u32) -> io::Result<Vec<(u32, Vec<u8>)>> {
+        let size = self.format.page_bytes;
+        let mut memory = vec![0; size * count as usize + ALIGNMENT];
+        let start = memory.as_ptr().align_offset(ALIGNMENT);
+        let buffer = &mut memory[start..start + size * count as usize];
+        match self.source.read_at(buffer, u64::from(first) * size as u64) {
+            Ok(read) => {
+                let pages = (first..).zip(buffer[..read].chunks_exact(size));
+                let refused = pages.filter(|(number, page)| {
+                    let block = self.first_block.wrapping_add(*number);
+                    !checksum::is_sound(page, block, self.format.checksums)
+                });
+                Ok(refused
+                    .map(|(number, page)| (number, page.to_vec()))
+                    .collect())
+            }
+            Err(error) if error.raw_os_error() != Some(libc::EIO) => Err(error),
+            Err(_) if count == 1 => Ok(vec![(first, Vec::new())]),
+            Err(_) => {
+                let each = (first..first + count).map(|page| self.suspects(page, 1));
+                Ok(each.collect::<io::Result<Vec<_>>>()?.concat())
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_files_that_every_member_has_are_listed() {
+        let dir = tempfile::tempdir().unwrap();
+        let listed = [
+            "base/5/100",
+            "base/5/100.1",
+            "global/1262",
+            "pg_tblspc/9/PG_15_202209061/5/300",
+        ];
+        let others = [
+            "base/5/100_fsm",
+            "base/5/100_vm",
+            "base/5/200",
+            "base/5/200.1",
+            "base/5/200_init",
+            "base/5/t3_400",
+            "base/5/pg_internal.init",
+            "base/pgsql_tmp/7",
+            "base/a note",
+            "global/pg_control",
+            "pg_tblspc/9/PG_14_202107181/5/300",
+        ];
+        for path in listed.iter().chain(&others) {
+            let path = dir.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, "").unwrap();
+        }
+        let files = relation_files(dir.path(), 15).unwrap();
+        let paths: Vec<_> = files.iter().map(|(file, _)| file.path.as_str()).collect();
+        assert_eq!(paths, listed);
+    }
+}

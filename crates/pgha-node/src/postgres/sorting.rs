@@ -1,0 +1,75 @@
+//! What this member knows of how its host sorts text. The agent reads it for each decision.
+
+use std::time::Duration;
+
+use pgha_core::Mono;
+use pgha_guard::clock;
+use pgha_postgres::Session;
+use pgha_postgres::session::sorting::{Compared, Occasion};
+
+use super::{LocalPostgres, STATEMENT_MAX};
+use crate::lock;
+
+/// An election may wait for a comparison.
+const COMPARE_MAX: Duration = Duration::from_secs(1);
+/// A handover waits no longer for the newest collations.
+const RENEW_MAX: Duration = Duration::from_secs(1);
+/// Time for a switchover. A forgotten order must not allow a failover weeks later.
+const ACCEPTED_FOR: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Default)]
+pub(super) struct Sorting {
+    compared: Compared,
+    accepted_until: Mono,
+}
+
+impl LocalPostgres {
+    /// The collations that this host sorted differently at the last comparison.
+    pub fn differing_collations(&self) -> Vec<String> {
+        lock(&self.known.sorting).compared.differing.clone()
+    }
+
+    /// Lets this member become primary although it sorts differently. Returns for how long.
+    pub fn accept_sorting(&self) -> Duration {
+        lock(&self.known.sorting).accepted_until = clock::now() + ACCEPTED_FOR;
+        ACCEPTED_FOR
+    }
+
+    pub(crate) fn is_sorting_accepted(&self) -> bool {
+        clock::now() < lock(&self.known.sorting).accepted_until
+    }
+
+    /// Sorts anew, as the host's libraries may have changed.
+    pub async fn compare_sorting(&self, session: &Session) {
+        self.compare_after(session, None).await;
+    }
+
+    /// Sorts anew if replay has brought another note.
+    pub(super) async fn follow_sorting(&self, session: &Session) {
+        let last = lock(&self.known.sorting).compared.clone();
+        self.compare_after(session, Some(last)).await;
+    }
+
+    /// Without an answer the last finding stands: a busy PostgreSQL must not cost a failover.
+    async fn compare_after(&self, session: &Session, last: Option<Compared>) {
+        match session.compare_sorting(last, COMPARE_MAX).await {
+            Ok(compared) => lock(&self.known.sorting).compared = compared,
+            Err(error) => tracing::debug!(%error, "the order of text is not compared"),
+        }
+    }
+
+    /// Judges the data that a cluster begins with, before a client writes to it.
+    pub(super) async fn examine_sorting(&self, session: &Session) {
+        if let Err(error) = session.note_sorting(Occasion::MovesIn, STATEMENT_MAX).await {
+            tracing::warn!(%error, "the order of the indexes is not checked");
+        }
+    }
+
+    /// Brings the note up to date, so that the next primary is compared by all collations.
+    pub(super) async fn renew_sorting(&self, session: &Session) {
+        let noted = session.note_sorting(Occasion::Serves, RENEW_MAX);
+        if !matches!(tokio::time::timeout(RENEW_MAX, noted).await, Ok(Ok(_))) {
+            tracing::debug!("the handover goes by the collations that were noted before");
+        }
+    }
+}

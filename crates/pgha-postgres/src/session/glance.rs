@@ -1,0 +1,38 @@
+//! One cheap statement that tells whether a closer look is worth its cost.
+
+use std::time::Duration;
+
+use super::sorting::{NOTE, OF_DATABASES};
+use super::{Session, SessionError};
+
+/// What [`Session::glance`] returns.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Glance {
+    /// The server is a standby.
+    pub in_recovery: bool,
+    /// Its sessions can hold vacuum back: it is the primary, or tells the primary of them.
+    pub holds_vacuum: bool,
+    /// How many pages PostgreSQL itself has read with a wrong checksum.
+    pub checksum_failures: u64,
+    /// Changes with the note about sorting, and with the default collations of the databases.
+    pub collations: String,
+}
+
+impl Session {
+    /// See [`Glance`].
+    pub async fn glance(&self, limit: Duration) -> Result<Glance, SessionError> {
+        let sql = format!(
+            "SELECT pg_is_in_recovery() AS in_recovery, current_setting('hot_standby_feedback')::bool AS feedback,
+            (SELECT sum(pg_stat_get_db_checksum_failures(oid)) FROM (SELECT oid FROM pg_database UNION ALL SELECT 0) AS d) AS failures,
+            concat(hashtext({NOTE}), (SELECT string_agg(DISTINCT name, '') FROM ({OF_DATABASES}) AS d)) AS collations"
+        );
+        let rows = self.rows(&sql, limit).await?;
+        let row = rows.one()?;
+        Ok(Glance {
+            in_recovery: row.flag("in_recovery"),
+            holds_vacuum: !row.flag("in_recovery") || row.flag("feedback"),
+            checksum_failures: row.optional("failures")?.unwrap_or_default(),
+            collations: row.required("collations")?,
+        })
+    }
+}

@@ -1,0 +1,129 @@
+//! What keeps vacuum from freezing old rows (manual, "Preventing Transaction ID Wraparound Failures").
+
+use std::time::Duration;
+
+use pgha_core::settings::HolderKind;
+use pgha_data::config::quote_literal;
+
+use super::{Session, SessionError};
+
+/// Every snapshot is as old as the oldest open transaction, through no fault of its own. So a snapshot counts only where it
+/// is older than this statement's, and where its session has had a minute to end after that transaction did.
+const HOLDERS: &str = "WITH activity AS MATERIALIZED (SELECT * FROM pg_stat_activity),
+    own AS (SELECT age(backend_xmin) AS newest FROM activity WHERE pid = pg_backend_pid()),
+    holders (kind, id, age, since, role, database, state) AS (
+        SELECT 'prepared', gid, age(transaction), prepared, owner, database, NULL FROM pg_prepared_xacts WHERE NOT pg_is_in_recovery()
+        UNION ALL SELECT 'slot', slot_name::text, greatest(age(xmin), age(catalog_xmin)), NULL, NULL, NULL, CASE WHEN active THEN 'active' END
+            FROM pg_replication_slots, own WHERE greatest(age(xmin), age(catalog_xmin)) > newest AND NOT pg_is_in_recovery()
+        UNION ALL SELECT 'session', pid::text, greatest(age(backend_xid), CASE
+                WHEN age(backend_xmin) > newest AND coalesce(xact_start < now() - interval '1 minute', true) THEN age(backend_xmin) END),
+            xact_start, usename, datname, CASE backend_type WHEN 'walsender' THEN 'a replica' ELSE state END
+            FROM activity, own WHERE backend_type IN ('client backend', 'walsender') AND usename <> current_user
+            AND pid NOT IN (SELECT pid FROM pg_stat_get_progress_info('VACUUM'))
+    )
+    SELECT kind, id, age, role, database, state, date_trunc('second', since) AS since, extract(epoch FROM now() - since)::int8 AS seconds
+    FROM holders WHERE age > 0 ORDER BY age DESC, id LIMIT 20";
+
+/// Something that holds vacuum back.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Holder {
+    /// What it is.
+    pub kind: HolderKind,
+    /// The process of a session, or else the name.
+    pub id: String,
+    /// By how many transactions.
+    pub age: u64,
+    /// When its transaction began. A slot has no time.
+    pub since: Option<String>,
+    /// The same as an age.
+    pub lasts: Duration,
+    /// The role of a transaction.
+    pub role: Option<String>,
+    /// Its database.
+    pub database: Option<String>,
+    /// What a session does. Of a slot: that it has a reader.
+    pub state: Option<String>,
+}
+
+impl Holder {
+    /// The statement that ends it, in its database.
+    pub fn statement(&self) -> Result<String, SessionError> {
+        let id = quote_literal(&self.id)?;
+        Ok(match self.kind {
+            HolderKind::Session => format!("SELECT pg_terminate_backend({})", self.id),
+            HolderKind::Prepared => format!("ROLLBACK PREPARED {id}"),
+            HolderKind::Slot => format!("SELECT pg_drop_replication_slot({id})"),
+        })
+    }
+}
+
+/// The database with the oldest rows that are not frozen.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unfrozen {
+    /// Its name.
+    pub database: String,
+    /// Their age in transactions or multixacts.
+    pub age: u64,
+}
+
+impl Session {
+    /// The oldest first.
+    pub async fn vacuum_holders(&self, limit: Duration) -> Result<Vec<Holder>, SessionError> {
+        let rows = self.rows(HOLDERS, limit).await?;
+        let holders = rows.iter().map(|row| {
+            let seconds: Option<i64> = row.optional("seconds")?;
+            Ok(Holder {
+                kind: match row.text("kind") {
+                    Some("session") => HolderKind::Session,
+                    Some("prepared") => HolderKind::Prepared,
+                    _ => HolderKind::Slot,
+                },
+                id: row.required("id")?,
+                age: row.required("age")?,
+                since: row.optional("since")?,
+                lasts: Duration::from_secs(seconds.unwrap_or_default().max(0).unsigned_abs()),
+                role: row.optional("role")?,
+                database: row.optional("database")?,
+                state: row.optional("state")?,
+            })
+        });
+        holders.collect()
+    }
+
+    /// Runs [`Holder::statement`].
+    pub async fn end_holder(&self, holder: &Holder, limit: Duration) -> Result<(), SessionError> {
+        let statement = holder.statement()?;
+        let ended = match (holder.kind, &holder.database) {
+            (HolderKind::Prepared, Some(database)) => {
+                self.visit(database, limit)
+                    .await?
+                    .query(&statement, limit)
+                    .await
+            }
+            _ => self.query(&statement, limit).await,
+        };
+        ended.map(drop)
+    }
+
+    /// See [`Unfrozen`].
+    pub async fn unfrozen(&self, limit: Duration) -> Result<Unfrozen, SessionError> {
+        let sql = "SELECT datname, greatest(age(datfrozenxid), mxid_age(datminmxid)) AS age FROM pg_database ORDER BY 2 DESC, oid DESC LIMIT 1";
+        let rows = self.rows(sql, limit).await?;
+        let row = rows.one()?;
+        Ok(Unfrozen {
+            database: row.required("datname")?,
+            age: row.required("age")?,
+        })
+    }
+
+    /// The table of `database` that has these rows.
+    pub async fn oldest_table(
+        &self,
+        database: &str,
+        limit: Duration,
+    ) -> Result<Option<String>, SessionError> {
+        let sql = "SELECT oid::regclass FROM pg_class WHERE relkind IN ('r', 'm', 't')
+            ORDER BY greatest(age(relfrozenxid), mxid_age(relminmxid)) DESC, oid DESC LIMIT 1";
+        self.visit(database, limit).await?.value(sql, limit).await
+    }
+}

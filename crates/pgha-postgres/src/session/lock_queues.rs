@@ -1,0 +1,120 @@
+//! Statements that wait for a table while others queue behind them (manual, "Explicit Locking").
+
+use std::time::Duration;
+
+use pgha_data::config::quote_literal;
+
+use super::{Session, SessionError};
+
+/// `pg_locks` stops all locking for a moment, so it is read only if two sessions wait.
+const ANY: &str =
+    "SELECT count(*) > 1 FROM pg_stat_get_activity(NULL) WHERE wait_event = 'relation'";
+
+/// A session is behind a head if their modes conflict. If a holder is in its way too, the end of the head would not help it.
+/// The conflicts are those of the manual's table, for the modes from the weakest on.
+const QUEUES: &str = "WITH locks AS MATERIALIZED (
+        SELECT pid, database, relation, mode, granted, array_position('{AccessShareLock,RowShareLock,RowExclusiveLock,ShareUpdateExclusiveLock,
+            ShareLock,ShareRowExclusiveLock,ExclusiveLock,AccessExclusiveLock}', mode) AS rank
+        FROM pg_locks WHERE locktype = 'relation'
+    ), conflicts (rank, others) AS (
+        VALUES (1, '{8}'::int[]), (2, '{7,8}'), (3, '{5,6,7,8}'), (4, '{4,5,6,7,8}'), (5, '{3,4,6,7,8}'), (6, '{3,4,5,6,7,8}'),
+            (7, '{2,3,4,5,6,7,8}'), (8, '{1,2,3,4,5,6,7,8}')
+    ), held AS (
+        SELECT database, relation, array_agg(DISTINCT rank) AS ranks FROM locks WHERE granted GROUP BY 1, 2
+    ), heads AS (
+        SELECT head.pid, database, relation, head.mode, count(*) AS behind
+        FROM locks AS head JOIN locks AS next USING (database, relation) JOIN held USING (database, relation)
+            JOIN conflicts ON conflicts.rank = next.rank
+        WHERE NOT head.granted AND NOT next.granted AND head.rank >= 5 AND next.rank < head.rank
+            AND head.rank = ANY (others) AND NOT ranks && others
+        GROUP BY 1, 2, 3, 4
+    )
+    SELECT heads.*, usename, query_start, (
+        SELECT string_agg(CASE WHEN blocker = 0 THEN 'a prepared transaction'
+            ELSE format('process %s of %s (%s since %s)', blocker, coalesce(b.usename, b.backend_type), b.state, date_trunc('second', b.xact_start)) END, ', ')
+        FROM (SELECT DISTINCT blocker FROM unnest(pg_blocking_pids(heads.pid)) AS blocker ORDER BY 1 LIMIT 3) AS blockers
+            LEFT JOIN pg_stat_activity AS b ON b.pid = blocker
+    ) AS holders
+    FROM heads JOIN pg_stat_activity USING (pid) WHERE backend_type = 'client backend' ORDER BY query_start";
+
+/// A statement at the head of a queue. Its text is left out, as it may have secrets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LockQueue {
+    /// Its process.
+    pub pid: i32,
+    /// Its role.
+    pub user: String,
+    /// The lock that it waits for.
+    pub mode: String,
+    /// The sessions that it waits for, in words.
+    pub holders: String,
+    /// How many sessions wait only because of it.
+    pub behind: u64,
+    began: String,
+    database: u32,
+    relation: u32,
+}
+
+impl LockQueue {
+    /// Whether both are the same wait of the same statement.
+    pub fn is_same(&self, other: &Self) -> bool {
+        (self.pid, &self.began, self.relation) == (other.pid, &other.began, other.relation)
+    }
+}
+
+impl Session {
+    /// The oldest first.
+    pub async fn lock_queues(&self, limit: Duration) -> Result<Vec<LockQueue>, SessionError> {
+        if self.value(ANY, limit).await?.as_deref() != Some("t") {
+            return Ok(Vec::new());
+        }
+        let rows = self.rows(QUEUES, limit).await?;
+        let queues = rows.iter().map(|row| {
+            Ok(LockQueue {
+                pid: row.required("pid")?,
+                user: row.optional("usename")?.unwrap_or_default(),
+                mode: row.required("mode")?,
+                holders: row.optional("holders")?.unwrap_or_default(),
+                behind: row.required("behind")?,
+                began: row.optional("query_start")?.unwrap_or_default(),
+                database: row.required("database")?,
+                relation: row.required("relation")?,
+            })
+        });
+        queues.collect()
+    }
+
+    /// The table that it waits for, in words. The queue may have taken the last connection, so a number has to do then.
+    pub async fn awaited(&self, queue: &LockQueue, limit: Duration) -> String {
+        let number = queue.relation.to_string();
+        let named = self.relation(queue.database, &number, limit).await;
+        named
+            .ok()
+            .flatten()
+            .unwrap_or_else(|| format!("relation {number}"))
+    }
+
+    /// Cancels the statement if it still waits, and writes `why` into PostgreSQL's log. Returns whether it did.
+    pub async fn cancel_head(
+        &self,
+        queue: &LockQueue,
+        why: &str,
+        limit: Duration,
+    ) -> Result<bool, SessionError> {
+        let LockQueue { pid, relation, .. } = queue;
+        let sql = format!(
+            "SELECT pg_cancel_backend(pid) FROM pg_locks WHERE pid = {pid} AND relation = {relation} AND NOT granted"
+        );
+        let is_cancelled = self.value(&sql, limit).await?.as_deref() == Some("t");
+        if is_cancelled {
+            let raise = format!("BEGIN RAISE LOG '%', {}; END", quote_literal(why)?);
+            if let Err(error) = self
+                .query(&format!("DO {}", quote_literal(&raise)?), limit)
+                .await
+            {
+                tracing::debug!(%error, "PostgreSQL's log does not say why a statement was cancelled");
+            }
+        }
+        Ok(is_cancelled)
+    }
+}

@@ -1,0 +1,146 @@
+//! The collations in use, and how each sorts on this host.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio_postgres::error::SqlState;
+
+use crate::session::{Session, SessionError};
+
+/// A collation in a database, both by their numbers. A standby can sort only by a collation that a database has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Place {
+    pub(super) database: u32,
+    pub(super) collation: u32,
+}
+
+/// The collation `default`.
+const DEFAULT: u32 = 100;
+/// The result where this host lacks the locale or the library.
+pub(super) const MISSING: &str = "missing";
+
+/// The databases, each with a name for its default collation, or NULL if PostgreSQL sorts that without a library. The
+/// columns differ by version, so they are read through JSON. A session in a template would keep it from being copied.
+pub(in crate::session) const OF_DATABASES: &str = "SELECT oid, datname, CASE
+        WHEN j->>'datlocprovider' = 'i'
+            THEN concat_ws(' ', 'ICU', j->>'daticulocale', j->>'datlocale', hashtext(j->>'daticurules'))
+        WHEN coalesce(j->>'datlocprovider', 'c') = 'c' AND datcollate NOT IN ('C', 'POSIX') THEN 'libc ' || datcollate
+    END || ' ' || pg_encoding_to_char(encoding) AS name
+    FROM pg_database AS d, to_jsonb(d) AS j WHERE datallowconn AND datconnlimit <> -2 AND NOT datistemplate";
+
+/// The same of the other collations that the indexes of this database use.
+const OF_INDEXES: &str = "SELECT oid, CASE collprovider
+        WHEN 'i' THEN concat_ws(' ', 'ICU', collcollate, j->>'colliculocale', j->>'colllocale', hashtext(j->>'collicurules'))
+        ELSE 'libc ' || collcollate
+    END || ' ' || getdatabaseencoding() AS name
+    FROM pg_collation AS c, to_jsonb(c) AS j WHERE oid IN (SELECT unnest(indcollation::oid[]) FROM pg_index)
+    AND (collprovider = 'i' OR collprovider = 'c' AND collcollate NOT IN ('C', 'POSIX')) ORDER BY oid";
+
+/// About 1,100 words: Latin letters, digits and punctuation alone and between others, samples of the large scripts, and the
+/// pairs that languages sort as one letter. Only characters that Unicode has long had: each release of a library sorts its
+/// newest ones anew, and that must not cost a failover. **A change here needs a new name for the note.**
+const WORDS: &str = "WITH letters AS (
+        SELECT c, chr(c) AS letter FROM (VALUES (32, 126, 1), (160, 383, 1), (913, 929, 2), (945, 969, 2), (1025, 1119, 2),
+            (1488, 1514, 3), (1569, 1594, 3), (2309, 2361, 5), (3585, 3630, 4), (8208, 8230, 2), (8364, 8364, 1),
+            (12353, 12435, 7), (12449, 12531, 7), (19968, 40869, 499), (44032, 55203, 997), (65281, 65374, 9)
+        ) AS ranges (low, high, step), generate_series(low, high, step) AS c
+        WHERE c < CASE WHEN getdatabaseencoding() = 'UTF8' THEN 65536
+            WHEN pg_encoding_max_length(pg_char_to_encoding(getdatabaseencoding())) = 1 THEN 256 ELSE 128 END
+    ), words (word) AS (
+        SELECT letter FROM letters UNION ALL SELECT 'a' || letter || 'b' FROM letters WHERE c < 256
+        UNION ALL SELECT letter || letter FROM letters WHERE c < 128
+        UNION ALL SELECT '1' || letter || '1' FROM letters WHERE c < 128
+        UNION ALL SELECT unnest('{11,1-1,2,10,ab,aB,Ab,AB,aa,ae,az,ch,ci,cs,cz,dz,dzs,gy,ij,lj,ll,lz,ng,nj,ny,oe,rr,ss,sz,th,ue,va,vb,wa,wb,zs}'::text[])
+    )";
+
+impl Session {
+    /// By name, each with its places, of which there is one at least. A default collation counts before an index uses it.
+    pub(super) async fn collations_in_use(
+        &self,
+        limit: Duration,
+    ) -> Result<BTreeMap<String, Vec<Place>>, SessionError> {
+        let mut found = BTreeMap::<String, Vec<Place>>::new();
+        let databases = self
+            .rows(&format!("{OF_DATABASES} ORDER BY oid"), limit)
+            .await?;
+        for row in databases.iter() {
+            let database = row.required("oid")?;
+            let mut add = |name: &str, collation| {
+                // The note is read in databases of any encoding.
+                let name = name.replace(|c: char| !c.is_ascii_graphic() && c != ' ', "?");
+                found.entry(name).or_default().push(Place {
+                    database,
+                    collation,
+                });
+            };
+            if let Some(name) = row.text("name") {
+                add(name, DEFAULT);
+            }
+            let session = match self.visit(&row.required::<String>("datname")?, limit).await {
+                // It was dropped meanwhile, or this host lacks its locale.
+                Err(error) if is_dropped(&error) || is_missing(&error) => continue,
+                session => session?,
+            };
+            for row in session.rows(OF_INDEXES, limit).await?.iter() {
+                add(&row.required::<String>("name")?, row.required("oid")?);
+            }
+        }
+        Ok(found)
+    }
+
+    /// A hash of the words in this host's order. None if the place is gone.
+    pub(super) async fn order_at(
+        &self,
+        place: Place,
+        limit: Duration,
+    ) -> Result<Option<String>, SessionError> {
+        let Some(database) = self.database_name(place.database, limit).await? else {
+            return Ok(None);
+        };
+        let order = match database == self.database {
+            true => self.order_by(place.collation, limit).await,
+            false => {
+                async {
+                    self.visit(&database, limit)
+                        .await?
+                        .order_by(place.collation, limit)
+                        .await
+                }
+                .await
+            }
+        };
+        match order {
+            Err(error) if is_missing(&error) => Ok(Some(MISSING.to_owned())),
+            order => order,
+        }
+    }
+
+    async fn order_by(
+        &self,
+        collation: u32,
+        limit: Duration,
+    ) -> Result<Option<String>, SessionError> {
+        let name = format!(
+            "SELECT collnamespace::regnamespace || '.' || quote_ident(collname) FROM pg_collation WHERE oid = {collation}"
+        );
+        let Some(name) = self.value(&name, limit).await? else {
+            return Ok(None);
+        };
+        let sorted =
+            format!("string_agg(word, chr(10) ORDER BY word COLLATE {name}, word COLLATE \"C\")");
+        let hash = format!(
+            "{WORDS} SELECT left(encode(sha256(convert_to({sorted}, getdatabaseencoding())), 'hex'), 16) FROM words"
+        );
+        self.value(&hash, limit).await
+    }
+}
+
+fn is_missing(error: &SessionError) -> bool {
+    error.is_code(&SqlState::INVALID_PARAMETER_VALUE)
+        || error.is_code(&SqlState::FEATURE_NOT_SUPPORTED)
+}
+
+fn is_dropped(error: &SessionError) -> bool {
+    error.is_code(&SqlState::UNDEFINED_DATABASE)
+}

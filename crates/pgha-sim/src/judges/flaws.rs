@@ -1,0 +1,57 @@
+//! Data with a known flaw serves no client and replaces no other data (P13).
+
+use pgha_core::decide::Action;
+use pgha_core::invariant::flaw_heeded;
+use pgha_core::order::Change;
+use pgha_core::{Command, MemberName};
+
+use crate::judges::Judges;
+use crate::model::World;
+
+impl Judges {
+    pub(super) fn check_flaws(&mut self, world: &World, node: usize, action: &Action) {
+        let n = &world.nodes[node];
+        let Some(sidecar) = &n.sidecar else { return };
+        let flaws_of = |name: &MemberName| {
+            let heard = sidecar.peers.get(name);
+            heard.map_or(&sidecar.local.flaws, |heard| &heard.report.flaws)
+        };
+        let record = n.disk.state.primary();
+        let (does, is_flawed) = match action {
+            Action::OpenGate(_) => (
+                "opens an epoch although it sorts differently",
+                sidecar.local.flaws.sorts_differently && record.is_some_and(|it| !it.opened),
+            ),
+            Action::Repair(_) => (
+                "gives up its data beside a damaged primary",
+                record.is_none_or(|it| flaws_of(&it.node).damage.is_some()),
+            ),
+            Action::Propose(command) => match &**command {
+                Command::Primary(primary) if primary.system_identifier.is_none() => (
+                    "names a primary that sorts differently",
+                    flaws_of(&primary.node).sorts_differently,
+                ),
+                Command::Order(order) => match &order.change {
+                    Change::Switchover { to: Some(to), .. } => {
+                        ("hands over to flawed data", flaws_of(to).reason().is_some())
+                    }
+                    _ => return,
+                },
+                _ => return,
+            },
+            _ => return,
+        };
+        self.check(world, flaw_heeded(&n.name, does, is_flawed));
+    }
+
+    pub(super) fn check_flawed_reads(&mut self, world: &World) {
+        for n in world.nodes.iter().filter(|n| n.sidecar_runs()) {
+            let reads = n.sidecar.as_ref().filter(|sidecar| sidecar.serves_readers);
+            let is_flawed = reads.is_some_and(|it| it.local.flaws.reason().is_some());
+            self.check(
+                world,
+                flaw_heeded(&n.name, "lets flawed data be read", is_flawed),
+            );
+        }
+    }
+}

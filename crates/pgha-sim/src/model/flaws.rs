@@ -1,0 +1,60 @@
+//! Hosts that sort differently, and damaged pages.
+
+use pgha_core::flaws::Damage;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use crate::model::World;
+use crate::time::{Nanos, SECOND};
+
+/// Long enough for a proof, a handover and a copy.
+const SPELL: Nanos = 23 * SECOND;
+
+/// The flaws that a script has given to a node.
+#[derive(Clone, Debug, Default)]
+pub struct TrueFlaws {
+    /// Its host sorts differently.
+    pub sorts_differently: bool,
+    /// Its damaged pages.
+    pub damage: Option<Damage>,
+    copied_at: Nanos,
+}
+
+impl TrueFlaws {
+    pub(crate) fn is_copied(&mut self, now: Nanos) {
+        (self.damage, self.copied_at) = (None, now);
+    }
+}
+
+impl World {
+    /// Whether `node` sorts differently, and its damage. In a drawn run both follow from the seed and the time alone, so that
+    /// the rest of the run stays the same.
+    fn flaws(&self, node: usize) -> (bool, Option<Damage>) {
+        let own = &self.nodes[node].flaws;
+        let spell = self.now / SPELL;
+        if !self.profile.flaws || self.healed.is_some() || spell == 0 {
+            return (own.sorts_differently, own.damage);
+        }
+        let case = (spell << 40) ^ ((node as u64) << 56);
+        match StdRng::seed_from_u64(self.seed ^ case).random_range(0..10) {
+            0..2 => (true, None),
+            2..5 if own.copied_at < spell * SPELL => (false, Some(Damage(case))),
+            _ => (false, None),
+        }
+    }
+
+    /// A sidecar finds flaws, and proves its data clean, while its PostgreSQL answers.
+    pub(super) fn find_flaws(&mut self, node: usize) {
+        let (sorts_differently, damage) = self.flaws(node);
+        let sidecar = self.nodes[node].sidecar.as_mut();
+        let Some(sidecar) = sidecar.filter(|sidecar| sidecar.local.probe.is_some()) else {
+            return;
+        };
+        let local = &mut sidecar.local;
+        // The order of a primary that serves is that of the data.
+        local.flaws.sorts_differently = sorts_differently && local.gate_open.is_none();
+        local.flaws.damage = damage;
+        let heard = sidecar.peers.values().filter(|_| damage.is_none());
+        local.flaws.clean_after = heard.filter_map(|it| it.report.flaws.damage).collect();
+    }
+}
