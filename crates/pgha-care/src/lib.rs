@@ -11,6 +11,7 @@ pub mod describe;
 pub mod disk;
 pub mod doctor;
 pub mod notify;
+pub mod own_orders;
 pub mod pooler;
 pub mod status;
 pub mod upkeep;

@@ -17,7 +17,7 @@ use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::{Session, SessionError};
 use tokio::time::{Instant, sleep};
 
-use crate::upkeep::note_order;
+use crate::own_orders::note_order;
 
 pub use sorting::accept as accept_sorting;
 
@@ -38,6 +38,10 @@ pub(crate) fn start(context: &Arc<Context>) {
 pub(crate) async fn watch_sessions(context: &Context, session: &Session) {
     let Err(error) = look_on(context, session).await;
     tracing::debug!(%error, "the sessions are not watched");
+    if error.shows_damage() {
+        // PostgreSQL's own count may be out of reach now.
+        context.checks.checksum_failures.fetch_add(1, Relaxed);
+    }
     locks::Queues::default().tell(context);
     vacuum::tell(context, &[], None);
 }

@@ -1,7 +1,6 @@
 //! Looks after the local PostgreSQL while it runs: what people change there must not cost a failover, rows or clients.
 
 mod facts;
-mod own_orders;
 mod takeover;
 
 use std::net::SocketAddr;
@@ -16,9 +15,8 @@ use pgha_proxy::Visits;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::{checks, disk, serves, tell};
+use crate::{checks, disk, own_orders, serves, tell};
 
-pub use own_orders::note_order;
 pub use takeover::refused_lines;
 
 /// Works until the process ends.

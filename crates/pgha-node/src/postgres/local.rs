@@ -6,12 +6,14 @@ use std::io;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
+use pgha_core::Mono;
 use pgha_guard::GuardOptions;
 use pgha_postgres::config::{
     CheckError, OwnNetworks, PortRules, UserParameters, WalBounds, archives_by_file,
     check_parameters,
 };
 use pgha_postgres::session::SessionOptions;
+use pgha_postgres::session::sorting::Compared;
 use pgha_postgres::{Installation, InstallationError, Layout, floor};
 use pgha_process::config::{Config, PostgresConfig};
 use pgha_process::scripts::Occasion;
@@ -187,7 +189,9 @@ pub(crate) struct Known {
     /// Whether PostgreSQL loads the library that keeps it off the reserve. Absent before the first start.
     pub(super) loads_floor: Mutex<Option<Result<(), String>>>,
     /// How this host sorts text.
-    pub(super) sorting: Mutex<super::sorting::Sorting>,
+    pub(super) sorting: Mutex<Compared>,
+    /// Until when it may become primary although that differs.
+    pub(super) sorting_accepted_until: Mutex<Mono>,
     /// Rules for clients of the ports.
     pub(super) rules: KnownRules,
 }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use pgha_core::Mono;
 use pgha_guard::clock;
 use pgha_postgres::Session;
 use pgha_postgres::session::sorting::{Compared, Occasion};
@@ -17,26 +16,20 @@ const RENEW_MAX: Duration = Duration::from_secs(1);
 /// Time for a switchover. A forgotten order must not allow a failover weeks later.
 const ACCEPTED_FOR: Duration = Duration::from_secs(600);
 
-#[derive(Debug, Default)]
-pub(super) struct Sorting {
-    compared: Compared,
-    accepted_until: Mono,
-}
-
 impl LocalPostgres {
     /// The collations that this host sorted differently at the last comparison.
     pub fn differing_collations(&self) -> Vec<String> {
-        lock(&self.known.sorting).compared.differing.clone()
+        lock(&self.known.sorting).differing.clone()
     }
 
     /// Lets this member become primary although it sorts differently. Returns for how long.
     pub fn accept_sorting(&self) -> Duration {
-        lock(&self.known.sorting).accepted_until = clock::now() + ACCEPTED_FOR;
+        *lock(&self.known.sorting_accepted_until) = clock::now() + ACCEPTED_FOR;
         ACCEPTED_FOR
     }
 
     pub(crate) fn is_sorting_accepted(&self) -> bool {
-        clock::now() < lock(&self.known.sorting).accepted_until
+        clock::now() < *lock(&self.known.sorting_accepted_until)
     }
 
     /// Sorts anew, as the host's libraries may have changed.
@@ -46,14 +39,14 @@ impl LocalPostgres {
 
     /// Sorts anew if replay has brought another note.
     pub(super) async fn follow_sorting(&self, session: &Session) {
-        let last = lock(&self.known.sorting).compared.clone();
+        let last = lock(&self.known.sorting).clone();
         self.compare_after(session, Some(last)).await;
     }
 
     /// Without an answer the last finding stands: a busy PostgreSQL must not cost a failover.
     async fn compare_after(&self, session: &Session, last: Option<Compared>) {
         match session.compare_sorting(last, COMPARE_MAX).await {
-            Ok(compared) => lock(&self.known.sorting).compared = compared,
+            Ok(compared) => *lock(&self.known.sorting) = compared,
             Err(error) => tracing::debug!(%error, "the order of text is not compared"),
         }
     }

@@ -110,6 +110,11 @@ impl SessionError {
         }
     }
 
+    /// Whether PostgreSQL has met a page that it refuses, or cannot read.
+    pub fn shows_damage(&self) -> bool {
+        self.is_code(&SqlState::DATA_CORRUPTED) || self.is_code(&SqlState::IO_ERROR)
+    }
+
     /// Whether the server answered with this SQLSTATE.
     pub(crate) fn is_code(&self, state: &SqlState) -> bool {
         matches!(self, Self::Server { code, .. } if code == state.code())

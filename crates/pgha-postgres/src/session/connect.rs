@@ -58,7 +58,7 @@ impl Session {
     async fn other_database(&self) -> Result<Option<String>, SessionError> {
         // A DROP DATABASE that was interrupted leaves -2.
         let sql = "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND datconnlimit <> -2 \
-                   AND NOT datistemplate ORDER BY oid LIMIT 1";
+                   AND NOT datistemplate AND datname <> 'postgres' ORDER BY oid LIMIT 1";
         self.value(sql, UNLIMITED).await
     }
 
@@ -141,9 +141,10 @@ fn is_no_superuser(error: &SessionError) -> bool {
         || error.is_code(&SqlState::INSUFFICIENT_PRIVILEGE)
 }
 
-/// The database was dropped or renamed, admits no sessions, or has reached its connection limit.
+/// The database was dropped or renamed, admits no sessions, has reached its connection limit, or has a damaged catalog.
 fn is_closed_database(error: &SessionError) -> bool {
     let closed = [
+        SqlState::DATA_CORRUPTED,
         SqlState::INVALID_CATALOG_NAME,
         SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
         SqlState::UNDEFINED_DATABASE,

@@ -8,13 +8,15 @@ use pgha_data::config::quote_literal;
 use super::{Session, SessionError};
 
 /// Every snapshot is as old as the oldest open transaction, through no fault of its own. So a snapshot counts only where it
-/// is older than this statement's, and where its session has had a minute to end after that transaction did.
+/// is older than this statement's, and where its session has had a minute to end after that transaction did. A replica's
+/// logical slots are copies of the primary's.
 const HOLDERS: &str = "WITH activity AS MATERIALIZED (SELECT * FROM pg_stat_activity),
     own AS (SELECT age(backend_xmin) AS newest FROM activity WHERE pid = pg_backend_pid()),
     holders (kind, id, age, since, role, database, state) AS (
         SELECT 'prepared', gid, age(transaction), prepared, owner, database, NULL FROM pg_prepared_xacts WHERE NOT pg_is_in_recovery()
         UNION ALL SELECT 'slot', slot_name::text, greatest(age(xmin), age(catalog_xmin)), NULL, NULL, NULL, CASE WHEN active THEN 'active' END
-            FROM pg_replication_slots, own WHERE greatest(age(xmin), age(catalog_xmin)) > newest AND NOT pg_is_in_recovery()
+            FROM pg_replication_slots, own WHERE greatest(age(xmin), age(catalog_xmin)) > newest
+            AND (slot_type = 'physical' OR NOT pg_is_in_recovery())
         UNION ALL SELECT 'session', pid::text, greatest(age(backend_xid), CASE
                 WHEN age(backend_xmin) > newest AND coalesce(xact_start < now() - interval '1 minute', true) THEN age(backend_xmin) END),
             xact_start, usename, datname, CASE backend_type WHEN 'walsender' THEN 'a replica' ELSE state END

@@ -15,7 +15,7 @@ use pgha_core::report::{KeptBackups, MemberReport, Trouble};
 use pgha_core::text::human_bytes;
 use pgha_node::context::{Context, Event, Verifying};
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX, room};
-use pgha_postgres::pages::RelationFile;
+use pgha_postgres::pages::{PageFormat, RelationFile};
 use pgha_process::troubles::PAGES;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -47,6 +47,7 @@ pub(super) fn start(context: &Arc<Context>, server: &Arc<LocalPostgres>) {
         known: Known::read(&context.config.data_dir),
         saved: Instant::now(),
         flaws: Flaws::default(),
+        format: None,
         slow: None,
         slow_from: Instant::now() + FIRST_PASS_AFTER,
         rests_until: Instant::now(),
@@ -62,6 +63,7 @@ struct Pages {
     known: Known,
     saved: Instant,
     flaws: Flaws,
+    format: Option<PageFormat>,
     /// The slow pass that is under way.
     slow: Option<Pass>,
     slow_from: Instant,
@@ -79,15 +81,15 @@ impl Pages {
             if let Ok(Some(listener)) = timeout(pause, orders.recv()).await {
                 let outcome = match (self.read_all(Some(&listener)).await, self.known.text()) {
                     (Ok(text), None) => Verifying::Clean(text),
-                    (Ok(_), Some(text)) => Verifying::Failed(format!("has {text}")),
-                    (Err(error), _) => {
+                    (_, Some(text)) => Verifying::Failed(format!("has {text}")),
+                    (Err(error), None) => {
                         Verifying::Failed(format!("has not read all pages: {error:#}"))
                     }
                 };
                 let _ = listener.send(outcome).await;
             } else if !serves(&self.context) {
                 // The files may be others by the time that PostgreSQL is back.
-                self.slow = None;
+                (self.slow, self.format) = (None, None);
             } else if let Err(error) = self.look().await {
                 tracing::debug!(error = format!("{error:#}"), "the pages are not read");
                 self.slow = None;
@@ -96,7 +98,19 @@ impl Pages {
         }
     }
 
+    /// Asked as soon as PostgreSQL serves: with a damaged catalog it may let no session in later.
+    async fn format(&mut self) -> anyhow::Result<PageFormat> {
+        if let Some(format) = self.format {
+            return Ok(format);
+        }
+        let session = pass::connect(&self.server).await?;
+        Ok(*self
+            .format
+            .insert(session.page_format(STATEMENT_MAX).await?))
+    }
+
     async fn look(&mut self) -> anyhow::Result<()> {
+        self.format().await?;
         if self.known.damage.is_some() {
             self.look_again().await?;
         }
@@ -124,10 +138,7 @@ impl Pages {
 
     /// Whether the damage is still there: people drop and rebuild, and pgha copies.
     async fn look_again(&mut self) -> anyhow::Result<()> {
-        let format = pass::connect(&self.server)
-            .await?
-            .page_format(STATEMENT_MAX)
-            .await?;
+        let format = self.format().await?;
         let mut changed = BTreeSet::new();
         for (path, damage) in &self.known.files {
             let file = RelationFile::parse(path).context("no file of a relation")?;
@@ -135,7 +146,7 @@ impl Pages {
             changed.extend(checked.damaged.is_empty().then(|| path.clone()));
         }
         if !changed.is_empty() {
-            let mut pass = Pass::new(&self.server, |path| changed.contains(path)).await?;
+            let mut pass = Pass::new(&self.server, format, |path| changed.contains(path)).await?;
             while let Some(finding) = pass.step().await? {
                 changed.remove(&finding.path);
                 self.note(finding).await?;
@@ -158,7 +169,8 @@ impl Pages {
     /// Takes half of the disk's time.
     async fn read_all(&mut self, listener: Option<&Listener>) -> anyhow::Result<String> {
         let (heard, began) = (self.damage_of_others(), Instant::now());
-        let mut pass = Pass::new(&self.server, |_| true).await?;
+        let format = self.format().await?;
+        let mut pass = Pass::new(&self.server, format, |_| true).await?;
         pass.follow_log().await;
         let (mut told, mut owed) = (began, Duration::ZERO);
         loop {
@@ -182,7 +194,7 @@ impl Pages {
         self.flaws.clean_after = heard;
         self.has_read_all();
         let (read, seconds) = (human_bytes(pass.read_bytes), began.elapsed().as_secs());
-        let how = match pass.format.checksums {
+        let how = match format.checksums {
             true => "",
             false => ", as far as their headers show: the data has no checksums",
         };
@@ -204,7 +216,10 @@ impl Pages {
         let passed = self.known.passed.clone();
         let mut pass = match under_way {
             Some(pass) => pass,
-            None => Pass::new(&self.server, |path| Some(path) > passed.as_deref()).await?,
+            None => {
+                let format = self.format().await?;
+                Pass::new(&self.server, format, |path| Some(path) > passed.as_deref()).await?
+            }
         };
         let (began, before) = (Instant::now(), pass.read_bytes);
         let most = Some(settings.verify_max_rate).filter(|rate| *rate > 0);

@@ -18,7 +18,7 @@ const LOG_TAIL_BYTES: u64 = 64 << 10;
 
 pub(super) struct Pass {
     server: Arc<LocalPostgres>,
-    pub(super) format: PageFormat,
+    format: PageFormat,
     files: VecDeque<RelationFile>,
     /// Of the first of the files: the next page, and the damage so far.
     next: u32,
@@ -39,9 +39,9 @@ impl Pass {
     /// Over the files whose paths are `wanted`.
     pub(super) async fn new(
         server: &Arc<LocalPostgres>,
+        format: PageFormat,
         wanted: impl Fn(&str) -> bool,
     ) -> anyhow::Result<Self> {
-        let format = connect(server).await?.page_format(STATEMENT_MAX).await?;
         let (data_dir, major) = (
             server.layout.data_dir.clone(),
             server.installation.version.major,

@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_care::{checks, upkeep};
+use pgha_care::{checks, own_orders, upkeep};
 use pgha_core::decide::Maintenance;
 use pgha_core::report::{MemberState, OwnOrder, Role, Trouble};
 use pgha_core::{ClusterState, MemberName};
@@ -127,7 +127,7 @@ pub(super) async fn own(
         text: format!("PostgreSQL of {name} {does}"),
     };
     tracing::info!(by = order.by, "an operator ordered: {}", order.text);
-    upkeep::note_order(context, order).await;
+    own_orders::note_order(context, order).await;
     tokio::spawn(async move {
         let ended = timeout(within, work).await;
         let (kind, text) = ended.unwrap_or_else(|_| {

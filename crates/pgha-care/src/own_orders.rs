@@ -1,4 +1,4 @@
-//! Keeps what operators ordered of this member's own PostgreSQL, beyond the end of the sidecar: `pgha-ctl events` lists it.
+//! Keeps what operators ordered of this member's own PostgreSQL, and what the checks did to it, beyond the end of the sidecar: `pgha-ctl events` lists it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ pub async fn note_order(context: &Context, order: OwnOrder) {
 }
 
 /// Has the other members know the orders of earlier sidecars.
-pub(super) fn begin(context: &Context) {
+pub(crate) fn begin(context: &Context) {
     tell(context, Event::OwnOrders(noted(&path(context))));
 }
 
