@@ -17,6 +17,7 @@ const COUNT: &str = "SELECT count(*) FROM keys";
 type Environment = Vec<(String, String)>;
 
 /// Two hosts that both have a locale `en_US.utf8`: the first sorts as Debian does, the second by bytes, as Alpine does.
+/// Only the second has `en_NZ.utf8`.
 fn hosts(cluster: &Cluster) -> anyhow::Result<[Environment; 2]> {
     let [debian, alpine] = ["debian", "alpine"].map(|name| cluster.scratch.path().join(name));
     for directory in [&debian, &alpine] {
@@ -32,6 +33,7 @@ fn hosts(cluster: &Cluster) -> anyhow::Result<[Environment; 2]> {
             .arg(debian.join("en_US.utf8")),
     )?;
     process::done(Command::new("cp").args(copy).arg(alpine.join("en_US.utf8")))?;
+    std::os::unix::fs::symlink("en_US.utf8", alpine.join("en_NZ.utf8"))?;
     Ok([debian, alpine].map(|directory| vec![("LOCPATH".to_owned(), shown(&directory))]))
 }
 
@@ -123,6 +125,9 @@ async fn a_member_that_sorts_differently_leads_only_by_an_order() -> anyhow::Res
         it.reason.as_deref() == Some("sorts_differently")
     })
     .await?;
+    port.run("CREATE DATABASE kiwi TEMPLATE template0 LOCALE 'en_NZ.utf8'")
+        .await?;
+    until_told(&ctl, &["status"], &["(libc en_NZ.utf8 UTF8, libc en_US"]).await?;
     cluster.finish();
     Ok(())
 }

@@ -94,7 +94,7 @@ struct Look<'a> {
 }
 
 impl Look<'_> {
-    /// Returns whether all is well.
+    /// Returns whether the next look can wait.
     async fn run(&mut self) -> Result<bool, SessionError> {
         let (context, server) = (self.context, self.server);
         if self.part == Part::None {
@@ -107,7 +107,7 @@ impl Look<'_> {
         }
         let stale = indexes.0.values().map(|names| names.len() as u64).sum();
         context.checks.stale_indexes.store(stale, Relaxed);
-        server.compare_sorting(&session).await;
+        server.compare_sorting(&session).await?;
         context.wake.wake();
         let differing = server.differing_collations();
         if self.part == Part::Replica && !differing.is_empty() {
@@ -116,9 +116,12 @@ impl Look<'_> {
             indexes = listed.unwrap_or_default();
         }
         let trouble = self.trouble(&differing, &indexes);
-        let is_well = trouble.is_none();
+        // A replica is mended by a restart, and may differ for weeks.
+        let is_being_mended = trouble.is_some() && self.part != Part::Replica;
         context.troubles.note(NAME, trouble);
-        Ok(self.versions(&session).await? && is_well)
+        // Without a locale it cannot visit every database.
+        let versions_are_well = !differing.is_empty() || self.versions(&session).await?;
+        Ok(versions_are_well && !is_being_mended)
     }
 
     fn trouble(&self, differing: &[String], indexes: &Indexes) -> Option<Trouble> {

@@ -40,9 +40,21 @@ pub(super) async fn run(context: Arc<Context>) {
             seen = ProblemTimers::default();
             continue;
         };
-        let is_old = |(at, _): &(Instant, Found)| at.elapsed() >= EXAMINE;
-        if examined.as_ref().is_none_or(is_old) {
-            examined = Some((Instant::now(), obstacles(&context).await));
+        let is_due = |(due, _): &(Instant, Found)| Instant::now() >= *due;
+        if examined.as_ref().is_none_or(is_due) {
+            let found = obstacles(&context).await;
+            let is_known = |name| {
+                examined
+                    .as_ref()
+                    .is_some_and(|(_, it)| it.contains_key(name))
+            };
+            // A new obstacle may be a member that just starts: look again before it has lasted.
+            let pause = if found.keys().all(is_known) {
+                EXAMINE
+            } else {
+                LASTS / 2
+            };
+            examined = Some((Instant::now() + pause, found));
         }
         let mut found = problems(&context);
         found.extend(examined.iter().flat_map(|(_, found)| found.clone()));

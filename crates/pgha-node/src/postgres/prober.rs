@@ -189,7 +189,7 @@ impl Run {
         if std::mem::take(&mut self.moves_in) {
             self.server.examine_sorting(&session).await;
         }
-        self.server.compare_sorting(&session).await;
+        self.server.follow_sorting(&session, true).await;
         let mut door = None;
         let catches_up_until = clock::now() + CATCHES_UP_WITHIN;
         let mut replayed = None;

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use pgha_guard::clock;
-use pgha_postgres::Session;
-use pgha_postgres::session::sorting::{Compared, Occasion};
+use pgha_postgres::session::sorting::Occasion;
+use pgha_postgres::{Session, SessionError};
+use tokio::time::timeout;
 
 use super::{LocalPostgres, STATEMENT_MAX};
 use crate::lock;
 
 /// An election may wait for a comparison.
-const COMPARE_MAX: Duration = Duration::from_secs(1);
+const COMPARE_MAX: Duration = Duration::from_secs(2);
 /// A handover waits no longer for the newest collations.
 const RENEW_MAX: Duration = Duration::from_secs(1);
 /// Time for a switchover. A forgotten order must not allow a failover weeks later.
@@ -33,21 +34,20 @@ impl LocalPostgres {
     }
 
     /// Sorts anew, as the host's libraries may have changed.
-    pub async fn compare_sorting(&self, session: &Session) {
-        self.compare_after(session, None).await;
+    pub async fn compare_sorting(&self, session: &Session) -> Result<(), SessionError> {
+        let compared = session.compare_sorting(None, STATEMENT_MAX).await?;
+        *lock(&self.known.sorting) = compared;
+        Ok(())
     }
 
-    /// Sorts anew if replay has brought another note.
-    pub(super) async fn follow_sorting(&self, session: &Session) {
-        let last = lock(&self.known.sorting).clone();
-        self.compare_after(session, Some(last)).await;
-    }
-
-    /// Without an answer the last finding stands: a busy PostgreSQL must not cost a failover.
-    async fn compare_after(&self, session: &Session, last: Option<Compared>) {
-        match session.compare_sorting(last, COMPARE_MAX).await {
-            Ok(compared) => *lock(&self.known.sorting) = compared,
-            Err(error) => tracing::debug!(%error, "the order of text is not compared"),
+    /// Sorts anew after a start, or else if replay has brought another note. Without an answer in time the last finding
+    /// stands: a busy PostgreSQL must not cost a failover.
+    pub(super) async fn follow_sorting(&self, session: &Session, has_started: bool) {
+        let last = Some(lock(&self.known.sorting).clone()).filter(|_| !has_started);
+        match timeout(COMPARE_MAX, session.compare_sorting(last, STATEMENT_MAX)).await {
+            Ok(Ok(compared)) => *lock(&self.known.sorting) = compared,
+            Ok(Err(error)) => tracing::debug!(%error, "the order of text is not compared"),
+            Err(_) => tracing::warn!("the order of text is not compared within {COMPARE_MAX:?}"),
         }
     }
 
@@ -61,7 +61,7 @@ impl LocalPostgres {
     /// Brings the note up to date, so that the next primary is compared by all collations.
     pub(super) async fn renew_sorting(&self, session: &Session) {
         let noted = session.note_sorting(Occasion::Serves, RENEW_MAX);
-        if !matches!(tokio::time::timeout(RENEW_MAX, noted).await, Ok(Ok(_))) {
+        if !matches!(timeout(RENEW_MAX, noted).await, Ok(Ok(_))) {
             tracing::debug!("the handover goes by the collations that were noted before");
         }
     }

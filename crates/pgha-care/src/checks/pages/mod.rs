@@ -33,6 +33,8 @@ const FIRST_PASS_AFTER: Duration = Duration::from_secs(60);
 const SAVE: Duration = Duration::from_secs(60);
 /// After a pass that failed or explained nothing, the member rests ten times as long as it took, and at least this.
 const REST_MIN: Duration = Duration::from_secs(10);
+/// A `DROP` ends the damage on all members. A proof before the others have noticed would cost a handover for nothing.
+const OTHERS_NOTICE: Duration = Duration::from_secs(5);
 const ORDERS_MAX: usize = 8;
 
 type Listener = mpsc::Sender<Verifying>;
@@ -275,6 +277,9 @@ impl Pages {
         };
         if let Some((kind, text)) = event {
             note_event(&self.context, kind, &text).await;
+        }
+        if self.known.damage.is_none() {
+            self.rests_until = Instant::now() + OTHERS_NOTICE;
         }
         self.flaws.lacks_room_for_copy = self.known.damage.is_some() && self.lacks_room().await;
         self.publish();

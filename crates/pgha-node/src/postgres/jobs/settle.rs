@@ -47,7 +47,7 @@ pub(super) async fn settle(context: &JobContext) -> anyhow::Result<JobDone> {
         .cut_receiver(&data_dir, &mut settings, CUT_MAX)
         .await?;
     let (position, unreplayed) = position(session, &data_dir).await?;
-    worker.server().follow_sorting(session).await;
+    worker.server().follow_sorting(session, false).await;
     exclusive.settings = settings;
     Ok(JobDone::Settled {
         position,

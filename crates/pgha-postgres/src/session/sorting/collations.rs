@@ -136,8 +136,11 @@ impl Session {
     }
 }
 
+/// PostgreSQL refuses a database without its locale by no code of its own.
 fn is_missing(error: &SessionError) -> bool {
-    error.is_code(&SqlState::INVALID_PARAMETER_VALUE)
+    let is_about_locale = error.to_string().to_lowercase().contains("locale");
+    (error.is_code(&SqlState::INTERNAL_ERROR) && is_about_locale)
+        || error.is_code(&SqlState::INVALID_PARAMETER_VALUE)
         || error.is_code(&SqlState::FEATURE_NOT_SUPPORTED)
 }
 
