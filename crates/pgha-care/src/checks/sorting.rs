@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use pgha_core::Reason;
 use pgha_core::report::{MemberState, Role, Trouble};
-use pgha_node::context::{Context, Published};
+use pgha_core::{Reason, StartKind};
+use pgha_node::context::{Context, Joined, Published};
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
 use pgha_postgres::config::quote_identifier;
 use pgha_postgres::session::sorting::{Indexes, Occasion};
@@ -97,7 +97,9 @@ impl Look<'_> {
     /// Returns whether the next look can wait.
     async fn run(&mut self) -> Result<bool, SessionError> {
         let (context, server) = (self.context, self.server);
-        if self.part == Part::None {
+        // Any but a first primary is about to stop then, and must leave the note as it is.
+        let is_leaving = self.part == Part::Primary(Occasion::Waits) && !moves_in(context);
+        if self.part == Part::None || is_leaving {
             return Ok(true);
         }
         let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
@@ -177,6 +179,11 @@ impl Look<'_> {
         self.stale_versions = Some(found.into_keys().collect());
         Ok(is_well)
     }
+}
+
+fn moves_in(context: &Context) -> bool {
+    let kind = |joined: &Joined| Some(joined.raft.state().borrow().state.primary()?.kind);
+    context.joined().and_then(kind) == Some(StartKind::Initial)
 }
 
 /// The statements, by database. Many indexes are rebuilt together.

@@ -15,6 +15,7 @@ use pgha_core::report::{KeptBackups, MemberReport, Trouble};
 use pgha_core::text::human_bytes;
 use pgha_node::context::{Context, Event, Verifying};
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX, room};
+use pgha_postgres::FileError;
 use pgha_postgres::pages::{PageFormat, RelationFile};
 use pgha_process::troubles::PAGES;
 use tokio::sync::mpsc;
@@ -94,6 +95,11 @@ impl Pages {
                 (self.slow, self.format) = (None, None);
             } else if let Err(error) = self.look().await {
                 tracing::debug!(error = format!("{error:#}"), "the pages are not read");
+                let warning = error.downcast_ref::<FileError>().map(|error| Trouble {
+                    text: format!("the pages are not checked: {error}"),
+                    way_out: "mend that, then `pgha-ctl verify`".to_owned(),
+                });
+                self.context.troubles.warn(PAGES, warning);
                 self.slow = None;
                 self.rests_until = Instant::now() + REST_MIN;
             }
@@ -113,9 +119,7 @@ impl Pages {
 
     async fn look(&mut self) -> anyhow::Result<()> {
         self.format().await?;
-        if self.known.damage.is_some() {
-            self.look_again().await?;
-        }
+        self.look_again().await?;
         if Instant::now() < self.rests_until {
             self.slow = None;
             return Ok(());
@@ -140,6 +144,9 @@ impl Pages {
 
     /// Whether the damage is still there: people drop and rebuild, and pgha copies.
     async fn look_again(&mut self) -> anyhow::Result<()> {
+        if self.known.damage.is_none() {
+            return Ok(());
+        }
         let format = self.format().await?;
         let mut changed = BTreeSet::new();
         for (path, damage) in &self.known.files {
@@ -170,6 +177,7 @@ impl Pages {
 
     /// Takes half of the disk's time.
     async fn read_all(&mut self, listener: Option<&Listener>) -> anyhow::Result<String> {
+        self.look_again().await?;
         let (heard, began) = (self.damage_of_others(), Instant::now());
         let format = self.format().await?;
         let mut pass = Pass::new(&self.server, format, |_| true).await?;
@@ -193,7 +201,11 @@ impl Pages {
                     listener.try_send(Verifying::Progress(format!("has read {read} of {total}")));
             }
         }
-        self.flaws.clean_after = heard;
+        if self.known.damage.is_some() {
+            self.flaws.clean_after.clear();
+        } else if Instant::now() >= self.rests_until {
+            self.flaws.clean_after = heard;
+        }
         self.has_read_all();
         let (read, seconds) = (human_bytes(pass.read_bytes), began.elapsed().as_secs());
         let how = match format.checksums {
@@ -250,6 +262,7 @@ impl Pages {
 
     fn has_read_all(&mut self) {
         (self.known.verified_at, self.known.passed, self.slow) = (now(), None, None);
+        self.context.troubles.warn(PAGES, None);
         self.save();
         self.publish();
     }
