@@ -126,7 +126,9 @@ impl Pages {
         }
         let counted = self.context.checks.checksum_failures.load(Relaxed);
         let backup = self.backups().and_then(|kept| kept.damaged);
-        let has_counted = counted != self.known.checksum_failures && counted > 0;
+        // PostgreSQL counts from zero after a crash and in a new copy.
+        self.known.checksum_failures = self.known.checksum_failures.min(counted);
+        let has_counted = counted > self.known.checksum_failures;
         let is_suspect = has_counted || (backup.is_some() && backup != self.known.damaged_backup);
         let lacks_proof = !self.damage_of_others().is_subset(&self.flaws.clean_after);
         if self.known.damage.is_some() || !(is_suspect || lacks_proof) {
