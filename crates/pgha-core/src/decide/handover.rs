@@ -107,12 +107,14 @@ fn are_busy(input: &Input<'_>, handover: &Handover, decision: &mut Decision) -> 
     input.now < until
 }
 
-/// The handover for which the poolers are to hold their clients, as the primary reports it.
+/// The handover for which the poolers are to hold their clients, as the primary reports it. A member that is cut off from
+/// the Raft leader never applies the end of the handover, and has to take that from the reports too.
 pub fn paused_for<'a>(
     state: &crate::ClusterState,
-    mut reports: impl Iterator<Item = &'a MemberReport>,
+    mut reports: impl Iterator<Item = &'a MemberReport> + Clone,
 ) -> Option<u64> {
-    let index = state.handover.as_ref()?.index;
+    let &Handover { index, epoch, .. } = state.handover.as_ref()?;
+    let is_over = reports.clone().any(|report| report.gate_open > Some(epoch));
     let says_so = |report: &MemberReport| report.pauses_pools == Some(index);
-    reports.any(says_so).then_some(index)
+    (!is_over && reports.any(says_so)).then_some(index)
 }

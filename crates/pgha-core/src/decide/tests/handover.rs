@@ -232,3 +232,21 @@ fn the_primary_does_not_wait_where_no_pooler_leads_to_it() {
     scene.local.pool_ended(false);
     assert!(stops(&scene));
 }
+
+/// This member is cut off from the Raft leader, and still has the handover in its state.
+#[test]
+fn a_pooler_goes_on_once_the_next_primary_serves() {
+    let mut scene = Scene::new();
+    scene.apply(Command::Handover {
+        epoch: Epoch(1),
+        target: None,
+        deadline_ms: 5000,
+    });
+    let paused = |gate_open| {
+        let (mut former, mut next) = (report_of(2), report_of(3));
+        (former.pauses_pools, next.gate_open) = (Some(scene.index), gate_open);
+        paused_for(&scene.state, [&former, &next].into_iter())
+    };
+    assert_eq!(paused(None), Some(scene.index));
+    assert_eq!(paused(Some(Epoch(2))), None);
+}
