@@ -109,7 +109,8 @@ async fn they_are_those_of_a_plain_server() -> anyhow::Result<()> {
     let directory = cluster.scratch.path().join("plain");
     let mut plain = Plain::init(&cluster.account, &directory, cluster.ports.take()?)?;
     plain.start(None).await?;
-    let seed = rand::random::<u64>();
+    let seed = std::env::var("PGHA_SEED").ok();
+    let seed: u64 = seed.map_or_else(|| Ok(rand::random()), |text| text.parse())?;
     println!("seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let rounds = std::env::var("PGHA_ROUNDS").ok();
@@ -134,7 +135,9 @@ async fn they_are_those_of_a_plain_server() -> anyhow::Result<()> {
         // Refuses one user, by whom a port shows that it has these rules.
         let marked = format!("mark_{round}");
         let mark = format!("host all {marked} all reject");
-        let mut rules = vec![FIRST.to_owned(), mark];
+        // A drawn rule must not refuse the next one too early.
+        let next = format!("host all mark_{} all scram-sha-256", round + 1);
+        let mut rules = vec![FIRST.to_owned(), mark, next];
         rules.extend((0..RULES).map(|_| draw_rule(&mut random)));
         rules.push(LAST.to_owned());
         fs::write(directory.join("pg_hba.conf"), rules.join("\n") + "\n")?;
@@ -143,6 +146,8 @@ async fn they_are_those_of_a_plain_server() -> anyhow::Result<()> {
         let numbered = rules.iter().enumerate();
         let settings = numbered.map(|(at, rule)| format!("postgres.hba.{at:02}={rule}"));
         set(&cluster, &settings.collect::<Vec<_>>()).await?;
+        // A read-only port shows the rules of one replica, and leads other clients to the other.
+        cluster.ctl().done(&["wait"]).await?;
         for port in ports.iter().chain([&plain.target().address]) {
             wait::until("the new rules", WITHIN, || async {
                 let mut config = Config::new();
