@@ -63,7 +63,9 @@ async fn a_schema_change_with_a_queue_is_named_and_cancelled_by_rule() -> anyhow
 
     // Alone it may wait, and the holder was never touched.
     let commit = async {
-        tokio::time::sleep(Duration::from_secs(3)).await;
+        let outlasts_the_rule = "SELECT count(*) FROM pg_stat_activity \
+            WHERE wait_event = 'relation' AND query_start < now() - interval '3 seconds'";
+        until_value(&port, outlasts_the_rule, &1_i64).await?;
         reader.run("SELECT n FROM shop; COMMIT").await
     };
     tokio::try_join!(port.run(alter), commit)?;

@@ -1,4 +1,4 @@
-//! Finds damaged pages in the files of a PostgreSQL that runs. `pg_checksums` needs one that is stopped, and a base backup
+//! Finds damaged pages in the files of a running PostgreSQL. `pg_checksums` needs a stopped server, and a base backup
 //! names no more than five pages of a file, in its log.
 
 mod checksum;

@@ -37,7 +37,7 @@ const OF_INDEXES: &str = "SELECT oid, CASE collprovider
     FROM pg_collation AS c, to_jsonb(c) AS j WHERE oid IN (SELECT unnest(indcollation::oid[]) FROM pg_index)
     AND (collprovider = 'i' OR collprovider = 'c' AND collcollate NOT IN ('C', 'POSIX')) ORDER BY oid";
 
-/// About 1,100 words: Latin letters, digits and punctuation alone and between others, samples of the large scripts, and the
+/// About 950 words: Latin letters, digits and punctuation alone and between others, samples of the large scripts, and the
 /// pairs that languages sort as one letter. Only characters that Unicode has long had: each release of a library sorts its
 /// newest ones anew, and that must not cost a failover. **A change here needs a new name for the note.**
 const WORDS: &str = "WITH letters AS (
