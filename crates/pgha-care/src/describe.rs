@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use pgha_core::journal::Cause;
 use pgha_core::order::Change;
 use pgha_core::settings::ValueChange;
+use pgha_core::upgrade::Step;
 use pgha_core::{Addresses, Member, MemberKind, MemberName, RaftId, StoreId};
 use pgha_proto::v1;
 
@@ -66,6 +67,7 @@ pub fn change(change: &Change) -> String {
         }
         Change::DemoteCluster(source) => format!("the cluster follows {}", source.name()),
         Change::PromoteCluster => "the cluster follows no other one any more".to_owned(),
+        Change::Upgrade(step) => upgrade(step),
         Change::RevokeIdentity(name) => format!("the identity {name} is revoked"),
         Change::RestoreIdentity(name) => format!("the identity {name} counts again"),
         Change::SlotMade(made) => format!(
@@ -89,6 +91,20 @@ pub fn change(change: &Change) -> String {
     }
 }
 
+fn upgrade(step: &Step) -> String {
+    match step {
+        Step::Begin { from, to, lead, .. } => {
+            format!("PostgreSQL {to} is prepared on {lead}, to take the place of PostgreSQL {from}")
+        }
+        Step::Switch { .. } => "the primary stops for the other version of PostgreSQL".to_owned(),
+        Step::Exchange { to, .. } => format!("PostgreSQL {to} takes over"),
+        Step::Back { .. } => "the former version of PostgreSQL is to take over again".to_owned(),
+        Step::Stay { why, .. } => format!("the way back is not taken, and stays open: {why}"),
+        Step::End { why, .. } => format!("the change of version ends: {why}"),
+        Step::Done { why, .. } => format!("the change of version is over: {why}"),
+    }
+}
+
 /// The order as a word for programs: docs/reference/pgha-ctl.md has all of them.
 pub fn kind(change: &Change) -> &'static str {
     match change {
@@ -107,6 +123,7 @@ pub fn kind(change: &Change) -> &'static str {
         Change::RotateSecret { .. } => "secret_rotate",
         Change::DemoteCluster(_) => "demote_cluster",
         Change::PromoteCluster => "promote_cluster",
+        Change::Upgrade(_) => "upgrade_postgres",
         Change::RevokeIdentity(_) => "identity_revoke",
         Change::RestoreIdentity(_) => "identity_unrevoke",
         Change::SlotMade(_) => "slot_made",

@@ -52,6 +52,13 @@ pub enum Cause {
     ClusterDemoted,
     /// An operator ordered that the cluster follows no other one any more.
     ClusterPromoted,
+    /// The cluster went on with another major version of PostgreSQL.
+    VersionChanged {
+        /// The version before.
+        from: u32,
+        /// The version since.
+        to: u32,
+    },
 }
 
 impl Cause {
@@ -68,6 +75,7 @@ impl Cause {
             Self::QuorumRecovered { .. } => "quorum_recovered",
             Self::ClusterDemoted => "cluster_demoted",
             Self::ClusterPromoted => "cluster_promoted",
+            Self::VersionChanged { .. } => "version_changed",
         }
     }
 
@@ -80,6 +88,7 @@ impl Cause {
                 | Self::QuorumRecovered { .. }
                 | Self::ClusterDemoted
                 | Self::ClusterPromoted
+                | Self::VersionChanged { .. }
         )
     }
 
@@ -99,7 +108,8 @@ impl Cause {
             | Self::OperatorFailover { .. }
             | Self::PromotionFailed { .. }
             | Self::ClusterDemoted
-            | Self::ClusterPromoted => None,
+            | Self::ClusterPromoted
+            | Self::VersionChanged { .. } => None,
         }
     }
 }
@@ -129,6 +139,9 @@ impl fmt::Display for Cause {
             Self::PromotionFailed { why } => write!(f, "the promotion failed: {why}"),
             Self::ClusterDemoted => f.write_str("the cluster follows another one"),
             Self::ClusterPromoted => f.write_str("the cluster follows no other one any more"),
+            Self::VersionChanged { from, to } => {
+                write!(f, "PostgreSQL {to} took the place of PostgreSQL {from}")
+            }
             Self::QuorumRecovered {
                 survivor,
                 generation,

@@ -21,7 +21,7 @@ impl Level {
     /// replication, standby clusters, notices. It names this level 7: no release had those between.
     pub const SECOND: Self = Self(7);
     /// What release 0.3.0 understands: rules for logins judge the clients of the ports by their own addresses
-    /// ([`crate::stand_in`]), and the settings for pages, vacuum and locks.
+    /// ([`crate::stand_in`]), the settings for pages, vacuum and locks, and a change of PostgreSQL's major version.
     pub const THIRD: Self = Self(8);
     /// The highest that this program understands.
     pub const KNOWN: Self = Self::THIRD;

@@ -28,6 +28,7 @@ pub mod sync;
 pub mod tags;
 pub mod text;
 mod time;
+pub mod upgrade;
 
 pub use command::Command;
 pub use ids::{

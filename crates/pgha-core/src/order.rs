@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::journal::Revoke;
 use crate::settings::SettingsChange;
+use crate::upgrade::Step;
 use crate::{Epoch, Lsn, MemberName, RaftId, Source, Tags};
 
 /// An operator's order.
@@ -96,6 +97,8 @@ pub enum Change {
     DemoteCluster(Box<Source>),
     /// It follows no other one any more, and chooses a primary.
     PromoteCluster,
+    /// A step of a change of PostgreSQL's major version.
+    Upgrade(Step),
 }
 
 /// A switchover at a time.

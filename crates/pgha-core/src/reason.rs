@@ -116,6 +116,8 @@ reasons! {
     DataForeign => "data_foreign", "the data directory belongs to another cluster: move it away or correct postgres.data_dir";
     /// The major version differs.
     MajorVersionDiffers => "major_version_differs", "the data directory is of another major version than the PostgreSQL found: install that version or set postgres.bin_dir";
+    /// The data of another major version takes over.
+    VersionChanges => "version_changes", "another major version of PostgreSQL takes over: new connections are held";
     /// The host sorts text differently.
     SortsDifferently => "sorts_differently", "this host sorts text in another order than the indexes have, so it serves no clients: `pgha-ctl doctor` names the indexes and the ways out";
     /// Pages have wrong checksums.
@@ -161,6 +163,7 @@ impl Reason {
             | Self::WaitingForCheckpoint
             | Self::WaitingForPrimary
             | Self::Handover
+            | Self::VersionChanges
             | Self::RestartOrdered
             | Self::TakesSlots
             | Self::StandbyCluster
@@ -219,6 +222,7 @@ impl Reason {
             | Self::SortsDifferently
             | Self::DamagedPages
             | Self::Paused => Level::SECOND,
+            Self::VersionChanges => Level::THIRD,
             _ => Level::FIRST,
         }
     }

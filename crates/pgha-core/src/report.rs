@@ -14,6 +14,7 @@ use crate::journal::{LostRange, Step};
 use crate::lineage::Position;
 use crate::order::SlotMade;
 use crate::room::Room;
+use crate::upgrade::TwinReport;
 use crate::{
     Addresses, Epoch, HeardSource, Level, Lsn, Member, MemberKind, MemberName, Nonce, RaftId,
     Reason, StoreId, SystemIdentifier, TimelineId,
@@ -262,6 +263,10 @@ pub struct MemberReport {
     /// What is wrong with its data.
     #[serde(default, skip_serializing_if = "Flaws::is_empty")]
     pub flaws: Flaws,
+    /// Its data under another major version of PostgreSQL.
+    #[serde(default, deserialize_with = "known_word")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub twin: Option<TwinReport>,
     /// It has begun what was ordered, and is not done with it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_busy: bool,
@@ -390,6 +395,7 @@ impl MemberReport {
             troubles: BTreeMap::new(),
             room: Room::Enough,
             flaws: Flaws::default(),
+            twin: None,
             is_busy: false,
             own_orders: Vec::new(),
             facts: Facts::default(),

@@ -98,10 +98,16 @@ impl Installation {
         }
     }
 
-    /// An installation of this major version, among those that [`Self::find`] looks at.
-    pub fn of_major(major: u32) -> Option<Self> {
-        let dirs = candidates(std::env::var_os("PATH").as_deref());
-        let mut found = dirs.iter().filter_map(|dir| Self::in_directory(dir).ok());
+    /// The installation of another major version: in the same path with that number, or among those that [`Self::find`]
+    /// looks at.
+    pub fn of_major(&self, major: u32) -> Option<Self> {
+        let path = self.bin_dir.to_string_lossy();
+        let alike = path.rsplit_once(&self.version.major.to_string());
+        let alike = alike.map(|(before, after)| PathBuf::from(format!("{before}{major}{after}")));
+        let dirs = alike
+            .into_iter()
+            .chain(candidates(std::env::var_os("PATH").as_deref()));
+        let mut found = dirs.filter_map(|dir| Self::in_directory(&dir).ok());
         found.find(|installation| installation.version.major == major)
     }
 

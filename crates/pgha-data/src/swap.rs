@@ -157,7 +157,7 @@ pub fn asides(data_dir: &Path) -> Result<Vec<(u64, PathBuf)>, FileError> {
 }
 
 /// Removes a data directory with its WAL and tablespaces on other disks.
-fn remove_tree(path: &Path) -> Result<(), FileError> {
+pub(crate) fn remove_tree(path: &Path) -> Result<(), FileError> {
     tablespaces::remove(path)?;
     wal_directory::remove(path)?;
     match fs::remove_dir_all(path) {

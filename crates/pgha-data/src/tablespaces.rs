@@ -68,6 +68,11 @@ fn home(location: &Path) -> &Path {
     }
 }
 
+/// Whether a copy has made this location, so that no other server uses it.
+pub(crate) fn is_of_copy(location: &Path) -> bool {
+    home(location) != location
+}
+
 /// Escapes `=`, which separates the two directories of a mapping.
 fn escaped(path: &Path) -> String {
     path.to_string_lossy().replace('=', "\\=")
@@ -118,7 +123,7 @@ pub fn remove(data_dir: &Path) -> Result<(), FileError> {
     }
     let others = links_beside(data_dir)?;
     for location in own.difference(&others).filter(|location| location.exists()) {
-        if home(location) == location {
+        if !is_of_copy(location) {
             tracing::warn!(
                 path = %location.display(),
                 "a tablespace of deleted data takes room: delete its files by hand if no other server uses them"

@@ -124,7 +124,7 @@ pub fn write_pid(config: &Config) -> anyhow::Result<()> {
 /// Refuses a data directory that pgha must not use, before anything is changed.
 pub fn check_data_dir(server: &LocalPostgres) -> anyhow::Result<()> {
     let path = server.layout.data_dir.display();
-    match DataDirectory::inspect(&server.installation, &server.layout.data_dir)? {
+    match DataDirectory::inspect(&server.installation(), &server.layout.data_dir)? {
         DataDirectory::Missing
         | DataDirectory::Empty
         | DataDirectory::Cluster(_)
@@ -136,8 +136,8 @@ pub fn check_data_dir(server: &LocalPostgres) -> anyhow::Result<()> {
         DataDirectory::OtherMajor { major } => bail!(
             "postgres.data_dir = {path} is of PostgreSQL {major}, found is {} in {}: install that \
              version, or set postgres.bin_dir",
-            server.installation.version,
-            server.installation.bin_dir.display()
+            server.installation().version,
+            server.installation().bin_dir.display()
         ),
         DataDirectory::ForeignOwner { uid } => bail!(
             "postgres.data_dir = {path} belongs to user id {uid}, this is {}: run pgha as its \

@@ -36,7 +36,7 @@ kinds! {
         Stop Follow Begin CancelJob KeepSlots AdvanceSlots KeepDeclared CompareCopies GiveTurn Repair OrderFetch PausePools
         Release Propose TransferLeadership Synchronize ReconnectStandbys
     }
-    JobKind { Initialize DetachAndReadEnd Promote Clone Rewind Checkpoint }
+    JobKind { Initialize DetachAndReadEnd Promote Clone Rewind Exchange Checkpoint }
     StopMode { Fast Immediate Kill }
     Refusal {
         Epoch Phase Exists NoSuchMember Timeline Level SettingsVersion Setting Member Unchanged Recovery NoSuchEpoch Revoked
@@ -44,11 +44,11 @@ kinds! {
     RenewalRefusal { OldEpoch Dead Promised StartWait CatchingUp Membership Unbelievable }
     Cause {
         Formation Released Expired HolderRestarted Switchover OperatorFailover PromotionFailed QuorumRecovered
-        ClusterDemoted ClusterPromoted
+        ClusterDemoted ClusterPromoted VersionChanged
     }
     Change {
         Admit Remove Tag Stop Start Pause Resume Schedule Unschedule Switchover Failover BeginScheduled SlotMade Settings
-        RotateSecret RevokeIdentity RestoreIdentity DemoteCluster PromoteCluster
+        RotateSecret RevokeIdentity RestoreIdentity DemoteCluster PromoteCluster Upgrade
     }
     Maintenance { Restart Reinit }
     StartKind { Initial Promotion Restart Reinstatement }

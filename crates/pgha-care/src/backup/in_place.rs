@@ -193,7 +193,7 @@ pub async fn place(context: &Arc<Context>, backups: &Arc<Backups>) -> Result<Str
     }
     let data_dir = server.layout.data_dir.clone();
     let restored = restored_dir(&data_dir);
-    let control = ControlData::read(&server.installation, &restored);
+    let control = ControlData::read(&server.installation(), &restored);
     let segment_bytes = control
         .map_err(|error| error.to_string())?
         .wal_segment_bytes;

@@ -46,7 +46,7 @@ impl Recovery {
     ) -> Self {
         Self {
             tool: backups.tool.clone(),
-            installation: server.installation.clone(),
+            installation: server.installation(),
             data_dir,
             socket_dir: server.layout.run_dir.clone(),
             superuser: server.config.postgres.superuser.clone(),

@@ -216,7 +216,7 @@ impl Pooler {
     /// True where anything has changed.
     async fn take_clients(&mut self) -> anyhow::Result<bool> {
         if let Some(joined) = self.context.joined() {
-            let hold = joined.raft.state().borrow().state.settings.proxy_hold_ms;
+            let hold = joined.raft.state().borrow().state.hold_ms();
             self.files.held = Duration::from_millis(hold);
         }
         let server = self.context.server.as_ref();

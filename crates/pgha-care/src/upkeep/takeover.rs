@@ -160,7 +160,7 @@ impl Watch {
             self.tell(Event::WriteAccess);
         }
         let before = self.database.replace(database);
-        let syncs = self.server.installation.version.major >= SYNCS_SINCE;
+        let syncs = self.server.installation().version.major >= SYNCS_SINCE;
         if syncs && before.is_some() && before != self.database {
             // The worker that copies logical slots reads them in a database.
             self.tell(Event::ApplyParameters);
@@ -220,7 +220,7 @@ pub async fn refused_lines(server: &Arc<LocalPostgres>) -> Option<Trouble> {
 
 fn refused(server: &LocalPostgres) -> Option<Trouble> {
     let data_dir = &server.layout.data_dir;
-    let program = server.installation.program("postgres");
+    let program = server.installation().program("postgres");
     let mut lines = config::refused_lines(&program, data_dir).unwrap_or_default();
     lines.extend(lines_left_out(data_dir));
     (!lines.is_empty()).then(|| Trouble {

@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use super::local::{JobKind, StopMode};
-use super::{Action, Decision, Input, Local, begin, stop};
+use super::{Action, Decision, Input, Local, begin, stop, twins};
 use crate::report::{MemberReport, MemberState, PoolReport, Role};
 use crate::state::{Handover, PrimaryRecord};
+use crate::upgrade::TwinState;
 use crate::{MemberName, Reason};
 
 /// The primary waits no longer for transactions that go on. They are cut.
@@ -60,6 +61,9 @@ pub(super) fn hands_over(
 /// Whether this member hears a replica that may take over. Without this check the primary could stop although no
 /// replica answers the election in time, and would be elected again after a gap.
 fn has_successor(input: &Input<'_>, record: &PrimaryRecord, handover: &Handover) -> bool {
+    if let Some(upgrade) = input.state.switching() {
+        return twins::all_are(input, upgrade, TwinState::Ready(handover.index));
+    }
     if handover.target.as_ref() == Some(&input.me.name) || input.state.source.is_some() {
         // An operator ordered a restart in place, or the cluster is to have no primary.
         return true;

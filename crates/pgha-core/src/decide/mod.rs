@@ -29,6 +29,7 @@ mod standing;
 mod synchronous;
 #[cfg(test)]
 mod tests;
+mod twins;
 
 use std::time::Duration;
 
@@ -85,7 +86,10 @@ fn reconcile(input: &Input<'_>, decision: &mut Decision) {
     if input.local.shutting_down && stops(input, decision) {
         return;
     }
-    if replacing(input, decision) || maintenance::stays_stopped(input, decision) {
+    if replacing(input, decision)
+        || twins::exchanges(input, decision)
+        || maintenance::stays_stopped(input, decision)
+    {
         return;
     }
     match &input.state.phase {
@@ -119,6 +123,7 @@ fn replacing(input: &Input<'_>, decision: &mut Decision) -> bool {
     let (state, reason) = match &job.kind {
         JobKind::Rewind { .. } => (MemberState::Rewinding, Reason::Rewinding),
         JobKind::Clone { .. } => (MemberState::Cloning, Reason::Cloning),
+        JobKind::Exchange => (MemberState::Starting, Reason::VersionChanges),
         JobKind::Initialize
         | JobKind::DetachAndReadEnd
         | JobKind::Promote { .. }

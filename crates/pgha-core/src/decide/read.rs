@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Input, Local, Tree, standby_cluster};
+use super::{Input, Local, Tree, standby_cluster, twins};
 use crate::lineage::{Lineage, Verdict};
 use crate::report::Reading;
 use crate::state::PrimaryRecord;
@@ -14,7 +14,8 @@ pub const READ_ON_MAX: Duration = Duration::from_secs(20);
 
 /// What readers find on this replica.
 pub fn reading(input: &Input<'_>) -> Reading {
-    if !replays(input.local) || !is_on_line(input) || may_have_a_tail(input) {
+    let has_left = !is_on_line(input) || twins::is_outdated(input);
+    if !replays(input.local) || has_left || may_have_a_tail(input) {
         return Reading::Refused;
     }
     match serving(input) {

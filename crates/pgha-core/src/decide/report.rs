@@ -40,6 +40,7 @@ pub fn report(input: &Input<'_>, why: &Why) -> Option<MemberReport> {
         facts: Facts::default(),
         room: local.room,
         flaws: local.flaws.clone(),
+        twin: local.twin.clone(),
         role: why.role,
         state: why.state,
         reason: why.reason,

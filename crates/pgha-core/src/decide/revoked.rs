@@ -158,7 +158,12 @@ fn awaits_restart(input: &Input<'_>, revoked: &Revoked, decision: &mut Decision)
     let until = input.since.phase + FORMER_PRIMARY_PATIENCE;
     // A member that cannot report as the fenced primary has to report as a standby, and the election waits for it
     // meanwhile.
-    if former(input, revoked).is_none() || input.now >= until {
+    // The lead seals its twin by what its own standby shows.
+    let seals = input
+        .state
+        .switching()
+        .is_some_and(|upgrade| upgrade.lead == input.me.name);
+    if former(input, revoked).is_none() || seals || input.now >= until {
         return false;
     }
     decision.wake(input.now, until);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::twins::is_outdated;
 use super::{Data, Input, Tree, is_mine};
 use crate::journal::LostRange;
 use crate::lineage::Position;
@@ -22,6 +23,8 @@ pub(super) fn untold(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
     let mut all = all
         .into_iter()
         .flatten()
+        // Its positions are not those of the cluster's line.
+        .filter(|_| !is_outdated(input))
         .map(|lost| to_the_page(input, lost));
     all.find(|lost| !told(input, lost))
 }
@@ -69,7 +72,7 @@ pub fn standing(input: &Input<'_>) -> Option<Standing> {
     let local = input.local;
     let member = input.state.members.get(&input.me.name)?;
     let unable = local.shutting_down || local.replacing().is_some() || member.tags.stopped;
-    if local.adopted < input.state.epoch || unable {
+    if local.adopted < input.state.epoch || unable || is_outdated(input) {
         return None;
     }
     let Data::Cluster(cluster) = &local.data else {

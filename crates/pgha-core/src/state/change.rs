@@ -5,7 +5,7 @@ use super::{ClusterState, Handover, LastPrimary, Phase, PrimaryRecord, Revoked};
 use crate::command::{Opened, Primary, Revoke};
 use crate::journal::{Cause, JOURNAL_ENTRIES_MAX, JournalEntry};
 use crate::lineage::{Fork, Lineage};
-use crate::{Epoch, MemberName, StartKind};
+use crate::{Epoch, Lsn, MemberName, StartKind};
 
 /// After this many turns in a row that did not open, other members go first.
 const TURNS_MAX: u32 = 2;
@@ -56,11 +56,13 @@ impl ClusterState {
             | Cause::QuorumRecovered { .. }
             | Cause::PromotionFailed { .. }
             | Cause::ClusterDemoted
-            | Cause::ClusterPromoted => self
+            | Cause::ClusterPromoted
+            | Cause::VersionChanged { .. } => self
                 .handover
                 .as_ref()
                 .and_then(|handover| handover.target.clone()),
         };
+        let told = self.sealed_end();
         self.epoch = revoke.expected.next();
         let handover = self.handover.take();
         let planned = matches!(revoke.cause, Cause::Switchover | Cause::ClusterDemoted);
@@ -77,7 +79,7 @@ impl ClusterState {
             cause: revoke.cause.clone(),
             previous,
             target,
-            told: None,
+            told,
         });
         Ok(())
     }
@@ -126,6 +128,7 @@ impl ClusterState {
             Phase::Empty | Phase::Bootstrap { .. } | Phase::Primary(_) => None,
         };
         self.synchronous_moves(index, previous.as_ref(), &primary.node);
+        self.upgrade_meets(primary);
         self.phase = Phase::Primary(PrimaryRecord {
             epoch: primary.epoch,
             node: primary.node.clone(),
@@ -227,8 +230,19 @@ impl ClusterState {
     pub(super) fn end_handover(&mut self, epoch: Epoch) -> Applied {
         self.expect_epoch(epoch)?;
         match self.handover.take() {
-            Some(_) => Ok(()),
+            Some(_) => {
+                self.switch_is_over();
+                Ok(())
+            }
             None => Err(self.out_of_phase("the end of a handover")),
+        }
+    }
+
+    /// See [`Revoked::sealed_end`].
+    pub(super) fn sealed_end(&self) -> Option<Lsn> {
+        match &self.phase {
+            Phase::Revoked(revoked) => revoked.sealed_end(),
+            Phase::Empty | Phase::Bootstrap { .. } | Phase::Primary(_) => None,
         }
     }
 

@@ -10,6 +10,7 @@ mod recover;
 mod refusal;
 mod standby_cluster;
 mod synchronous;
+mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +21,7 @@ use crate::journal::{Cause, JournalEntry};
 use crate::lineage::{Lineage, Position, Verdict};
 use crate::notice::Notices;
 use crate::order::{Event, Removed, Scheduled, SlotMade};
+use crate::upgrade::Upgrade;
 use crate::{
     ClusterId, Epoch, Generation, Level, Lsn, Member, MemberName, Nonce, RaftId, Secret, Settings,
     Source, StartKind, SystemIdentifier, TimelineId,
@@ -99,10 +101,16 @@ pub struct ClusterState {
     /// What this cluster follows; none where it has a primary of its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<Source>,
-    /// The system identifiers that the data had before the cluster followed other ones. Such data is replaced by a copy,
-    /// and not refused as another cluster's.
+    /// The system identifiers that the data had before the cluster followed other ones or changed its version. Such data is
+    /// replaced, and not refused as another cluster's.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub given_up: BTreeSet<SystemIdentifier>,
+    /// The major version of PostgreSQL, where the cluster has changed it: a member without data cannot see it on its disk.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub major: Option<u32>,
+    /// A change of that version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<Upgrade>,
     /// What people are to hear of.
     #[serde(skip_serializing_if = "Notices::is_unused")]
     pub notices: Notices,
@@ -140,7 +148,8 @@ pub struct Revoked {
     pub previous: Option<PrimaryRecord>,
     /// The target of a switchover or failover.
     pub target: Option<MemberName>,
-    /// How far the old primary's WAL goes, if only a process that has ended knew it.
+    /// How far the old primary's WAL goes, if only a process that has ended knew it. Without a previous primary: the end
+    /// of the twin that has taken over.
     #[serde(default)]
     pub told: Option<Lsn>,
 }
@@ -150,6 +159,11 @@ impl Revoked {
     /// may lack what others have, and the order was to lose nothing.
     pub fn ordered(&self) -> Option<&MemberName> {
         self.target.as_ref().filter(|_| self.cause.is_ordered())
+    }
+
+    /// After a change of version: the position up to which the next primary has to have all WAL.
+    pub fn sealed_end(&self) -> Option<Lsn> {
+        self.told.filter(|_| self.previous.is_none())
     }
 }
 

@@ -147,6 +147,7 @@ impl ClusterState {
             }
             Change::DemoteCluster(source) => self.demote(index, source, &order.by),
             Change::PromoteCluster => self.promote(index, order),
+            Change::Upgrade(step) => self.upgrade_step(index, order, step),
         }
     }
 

@@ -14,7 +14,7 @@ impl ClusterState {
     /// The cluster follows `source` from now on. Its primary stops as for a switchover, so that the source gets all that
     /// was written.
     pub(super) fn demote(&mut self, index: u64, source: &Source, by: &str) -> Applied {
-        if matches!(self.phase, Phase::Empty | Phase::Bootstrap { .. }) {
+        if matches!(self.phase, Phase::Empty | Phase::Bootstrap { .. }) || self.upgrade.is_some() {
             return Err(self.out_of_phase("a standby cluster"));
         }
         let source = Source {
@@ -86,6 +86,7 @@ impl ClusterState {
         self.given_up.remove(&line.system_identifier);
         self.lineage = line.lineage(&self.lineage);
         self.synchronous = None;
+        self.major = None;
         Ok(())
     }
 

@@ -150,7 +150,7 @@ fn unmarked(server: &LocalPostgres) -> anyhow::Result<Option<Found>> {
         return Ok(None);
     }
     let data_dir = &server.layout.data_dir;
-    match DataDirectory::inspect(&server.installation, data_dir)? {
+    match DataDirectory::inspect(&server.installation(), data_dir)? {
         DataDirectory::Missing | DataDirectory::Empty => Ok(None),
         DataDirectory::Cluster(cluster) => Ok(Some(found(server, &cluster))),
         DataDirectory::Damaged { reason } => bail!(
@@ -179,7 +179,7 @@ fn refuse_open_rules(access: &[String]) -> anyhow::Result<()> {
 
 /// pgha makes its own role as a superuser that is there already. After a crash the roles on disk may be old ones.
 fn refuse_superuser(server: &LocalPostgres) -> anyhow::Result<()> {
-    let control = ControlData::read(&server.installation, &server.layout.data_dir)?;
+    let control = ControlData::read(&server.installation(), &server.layout.data_dir)?;
     let is_clean = [ClusterState::ShutDown, ClusterState::ShutDownInRecovery];
     if !is_clean.contains(&control.state) {
         return Ok(());
@@ -213,7 +213,7 @@ fn found(server: &LocalPostgres, cluster: &Cluster) -> Found {
         ClusterState::ShutDown => control.checkpoint,
         _ => control.redo.max(control.min_recovery_end),
     };
-    let end = end_of_wal(&server.installation, data_dir, timeline, known);
+    let end = end_of_wal(&server.installation(), data_dir, timeline, known);
     let end = end.unwrap_or_else(|error| {
         tracing::warn!(%error, "how far the WAL of the existing data goes is not known");
         known

@@ -66,7 +66,7 @@ impl Plan {
         if server.is_marked() {
             bail!("postgres.data_dir = {shown} is pgha's already: start it with `pgha run`");
         }
-        let cluster = match DataDirectory::inspect(&server.installation, data_dir)? {
+        let cluster = match DataDirectory::inspect(&server.installation(), data_dir)? {
             DataDirectory::Cluster(cluster) => cluster,
             DataDirectory::Damaged { reason } => {
                 bail!("postgres.data_dir = {shown} is damaged: {reason}")
@@ -82,7 +82,7 @@ impl Plan {
                 .iter()
                 .any(|obstacle| obstacle.what.contains(" runs "))
         {
-            let pg_ctl = server.installation.program("pg_ctl");
+            let pg_ctl = server.installation().program("pg_ctl");
             first.push(Obstacle {
                 what: format!("PostgreSQL runs (process {})", running.pid),
                 command: running::stop_command(&running, &pg_ctl, data_dir),

@@ -45,7 +45,7 @@ impl Agent {
             read_write: self.read_write(view, peers),
             read_only,
             unfit_to_read,
-            hold_timeout: Duration::from_millis(settings.proxy_hold_ms),
+            hold_timeout: Duration::from_millis(view.state.hold_ms()),
             fallback_to_primary: settings.read_fallback_to_primary
                 || settings.read_mode == ReadMode::Primary,
             origins,

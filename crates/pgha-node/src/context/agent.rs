@@ -9,6 +9,7 @@ use pgha_core::order::SlotMade;
 use pgha_core::report::{BackupReport, Facts, MemberReport, OwnOrder, PoolReport, WaitingValue};
 use pgha_core::room::Room;
 use pgha_core::sync::SyncSet;
+use pgha_core::upgrade::TwinReport;
 use pgha_core::{Epoch, MemberName};
 
 use crate::postgres::{Found, ProbeReport, StartJudged};
@@ -80,6 +81,8 @@ pub enum Event {
     Room(Room, Option<u64>),
     /// What is known of the pages. Sorting is left out: the agent reads that itself.
     Pages(Flaws),
+    /// What the twin does.
+    Twin(Option<TwinReport>),
     /// The last orders for this member's PostgreSQL.
     OwnOrders(Vec<OwnOrder>),
     /// The source that the cluster follows since the order with this Raft index answered, or did not.

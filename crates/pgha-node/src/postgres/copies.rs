@@ -103,7 +103,7 @@ impl ExclusiveSession {
         state: &ClusterState,
         copies: &Copies,
     ) -> anyhow::Result<()> {
-        if self.server.installation.version.major >= SYNCS_SINCE {
+        if self.server.installation().version.major >= SYNCS_SINCE {
             return Ok(());
         }
         let declared = state.settings.declared_slots();

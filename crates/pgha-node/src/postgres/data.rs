@@ -8,6 +8,7 @@ use pgha_core::decide::{Data, DataCluster};
 use pgha_core::lineage::Fork;
 use pgha_core::{ClusterState, Epoch, Lsn, Reason, SystemIdentifier, TimelineId};
 use pgha_postgres::control::ClusterState as ControlState;
+use pgha_postgres::twin::major_in;
 use pgha_postgres::{DataDirectory, Marker, WalTail, end_of_wal, rewound_to, timeline};
 
 use super::LocalPostgres;
@@ -84,7 +85,7 @@ impl LocalPostgres {
         let began = ended.fork.as_ref().map_or(Lsn::ZERO, |fork| fork.fork_lsn);
         let from = ended.flush.unwrap_or_else(|| cluster.redo_lsn.max(began));
         let data_dir = &self.layout.data_dir;
-        end_of_wal(&self.installation, data_dir, ended.timeline, from)
+        end_of_wal(&self.installation(), data_dir, ended.timeline, from)
             .inspect_err(|error| tracing::warn!(%error, "the end of WAL is not known"))
             .ok()
             // A crash recovery begins at a record. Without one there, this is not the place to look.
@@ -93,7 +94,7 @@ impl LocalPostgres {
 
     fn end_of_gone(&self, ended: &Ended) -> Option<Lsn> {
         let tail = lock(ended.tail.as_ref()?);
-        match tail.end(&self.installation, ended.timeline, ended.flush?) {
+        match tail.end(&self.installation(), ended.timeline, ended.flush?) {
             Ok(end) => {
                 tracing::warn!(%end, "the data directory is gone; its newest WAL was held open");
                 Some(end)
@@ -125,7 +126,11 @@ impl LocalPostgres {
         if Marker::stands(&self.layout.run_dir)? {
             return Ok(Data::Unfinished);
         }
-        let found = DataDirectory::inspect(&self.installation, &self.layout.data_dir)?;
+        if let Some(major) = major_in(&self.layout.data_dir) {
+            // Without such programs the data shows as that of another version.
+            let _missing = self.use_major(major);
+        }
+        let found = DataDirectory::inspect(&self.installation(), &self.layout.data_dir)?;
         Ok(match found {
             DataDirectory::Missing | DataDirectory::Empty => Data::Missing,
             DataDirectory::OtherMajor { .. } => Data::Unusable(Reason::MajorVersionDiffers),

@@ -33,7 +33,7 @@ impl LocalPostgres {
         if accepted.load(Ordering::Acquire) == fingerprint(data_dir) {
             return None;
         }
-        match leave_out_refused(&self.installation.program("postgres"), data_dir) {
+        match leave_out_refused(&self.installation().program("postgres"), data_dir) {
             Ok(_) => {
                 accepted.store(fingerprint(data_dir), Ordering::Release);
                 None

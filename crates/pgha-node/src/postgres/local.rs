@@ -6,6 +6,7 @@ use std::io;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
+use anyhow::Context as _;
 use pgha_core::Mono;
 use pgha_guard::GuardOptions;
 use pgha_postgres::config::{
@@ -14,6 +15,7 @@ use pgha_postgres::config::{
 };
 use pgha_postgres::session::SessionOptions;
 use pgha_postgres::session::sorting::Compared;
+use pgha_postgres::twin::major_in;
 use pgha_postgres::{Installation, InstallationError, Layout, floor};
 use pgha_process::config::{Config, PostgresConfig};
 use pgha_process::scripts::Occasion;
@@ -22,11 +24,14 @@ use tokio::sync::Notify;
 use super::STATEMENT_MAX;
 use crate::lock;
 
-/// What does not change while the sidecar runs.
+/// The PostgreSQL of this member.
 #[derive(Debug)]
 pub struct LocalPostgres {
     pub config: Config,
-    pub installation: Installation,
+    /// The programs of the data's version, then those of other versions that were found.
+    installations: Mutex<Vec<Installation>>,
+    /// Reserves the directories of the twin.
+    pub twin: tokio::sync::Mutex<()>,
     pub layout: Layout,
     /// Parameters of this member's own, which go before those of the cluster.
     pub own_parameters: UserParameters,
@@ -35,16 +40,14 @@ pub struct LocalPostgres {
     pub(super) known: Known,
 }
 
-/// The PostgreSQL that was named, or else one of the data's own version, or else the newest.
+/// The PostgreSQL of the data's own version, or else the one that was named, or else the newest. The data changes its version
+/// by an order, while the configuration stays.
 pub fn find_programs(config: &PostgresConfig) -> Result<Installation, InstallationError> {
     let newest = Installation::find(config.bin_dir.as_deref())?;
-    if config.bin_dir.is_some() {
-        return Ok(newest);
-    }
-    let version = std::fs::read_to_string(config.data_dir.join("PG_VERSION"));
-    let major = version.ok().and_then(|text| text.trim().parse().ok());
-    let other = major.filter(|major| *major != newest.version.major);
-    Ok(other.and_then(Installation::of_major).unwrap_or(newest))
+    let other = major_in(&config.data_dir).filter(|major| *major != newest.version.major);
+    Ok(other
+        .and_then(|major| newest.of_major(major))
+        .unwrap_or(newest))
 }
 
 impl LocalPostgres {
@@ -52,7 +55,8 @@ impl LocalPostgres {
         let postgres = &config.postgres;
         Self {
             config: config.clone(),
-            installation,
+            installations: Mutex::new(vec![installation]),
+            twin: tokio::sync::Mutex::default(),
             layout: Layout {
                 // Resolve links: a job that replaces the data has to rename the directory, not a link to it on
                 // another disk.
@@ -69,6 +73,37 @@ impl LocalPostgres {
             unusable: Mutex::default(),
             known: Known::default(),
         }
+    }
+
+    /// The programs for its data.
+    pub fn installation(&self) -> Installation {
+        lock(&self.installations)[0].clone()
+    }
+
+    /// The programs of a major version. They are kept, as a search takes time that a change of version does not have.
+    pub fn programs(&self, major: u32) -> anyhow::Result<Installation> {
+        let known = lock(&self.installations).clone();
+        let is_meant = |it: &&Installation| it.version.major == major && it.bin_dir.exists();
+        if let Some(found) = known.iter().find(is_meant) {
+            return Ok(found.clone());
+        }
+        let found = known[0].of_major(major).with_context(|| {
+            format!(
+                "PostgreSQL {major} is not installed: install its server package (Debian: postgresql-{major}, Red Hat: \
+                 postgresql{major}-server), or put its programs into the PATH of pgha"
+            )
+        })?;
+        lock(&self.installations).push(found.clone());
+        Ok(found)
+    }
+
+    /// Goes on with the programs of this major version. No PostgreSQL runs.
+    pub(super) fn use_major(&self, major: u32) -> anyhow::Result<()> {
+        let programs = self.programs(major)?;
+        let mut known = lock(&self.installations);
+        known.retain(|other| *other != programs);
+        known.insert(0, programs);
+        Ok(())
     }
 
     /// How the guard of this PostgreSQL is started, and found again.
@@ -96,8 +131,8 @@ impl LocalPostgres {
             socket_dir: self.layout.socket_dir.clone(),
             port: self.config.postgres.listen.port(),
             superuser: self.superuser_now(),
-            major: self.installation.version.major,
-            postgres: self.installation.program("postgres"),
+            major: self.installation().version.major,
+            postgres: self.installation().program("postgres"),
         }
     }
 
@@ -122,7 +157,7 @@ impl LocalPostgres {
         let known = lock(&self.known.loads_floor).clone();
         let tried = provided.and_then(|variables| {
             if known != Some(Ok(())) {
-                floor::try_out(&self.installation.program("postgres"), &variables)?;
+                floor::try_out(&self.installation().program("postgres"), &variables)?;
             }
             Ok(variables)
         });
@@ -137,13 +172,13 @@ impl LocalPostgres {
 
     /// Whether PostgreSQL archives by a command that its own files give.
     pub(super) async fn archives_by_file(&self) -> Option<bool> {
-        archives_by_file(&self.installation, &self.layout.data_dir, STATEMENT_MAX).await
+        archives_by_file(&self.installation(), &self.layout.data_dir, STATEMENT_MAX).await
     }
 
     /// Lets PostgreSQL itself check the parameters: a parameter that it refuses keeps it from its next start.
     pub async fn check_parameters(&self, parameters: &UserParameters) -> Result<(), CheckError> {
         let data_dir = &self.layout.data_dir;
-        check_parameters(&self.installation, data_dir, parameters, STATEMENT_MAX).await
+        check_parameters(&self.installation(), data_dir, parameters, STATEMENT_MAX).await
     }
 }
 

@@ -236,7 +236,7 @@ impl Run {
                     let rests = asked >= catches_up_until && replayed == probe.replay;
                     replayed = probe.replay;
                     let mut answer = Box::new(translate(probe, too_low));
-                    answer.syncs_slots = self.server.installation.version.major >= SYNCS_SINCE;
+                    answer.syncs_slots = self.server.installation().version.major >= SYNCS_SINCE;
                     answer.lag = worth_telling(answer.lag, rests);
                     (self.reports)(ProbeReport::Answer(answer, shut));
                     primary
@@ -262,7 +262,7 @@ impl Run {
     /// control file has the settings of the primary as replay found them.
     async fn settings_too_low(&self, session: &Session) -> bool {
         let server = Arc::clone(&self.server);
-        let read = move || ControlData::read(&server.installation, &server.layout.data_dir);
+        let read = move || ControlData::read(&server.installation(), &server.layout.data_dir);
         match tokio::task::spawn_blocking(read).await {
             Ok(Ok(control)) => session
                 .is_below(control.floor, PROBE_MAX)

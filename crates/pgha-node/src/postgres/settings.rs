@@ -35,7 +35,7 @@ impl ExclusiveSession {
         self.settings.max_slot_wal = Some(state.settings.max_slot_wal);
         self.settings.certificate = self.server.certificate();
         self.settings.require_tls = self.server.requires_tls(state);
-        let mut given = declared::parameters(state, self.server.installation.version.major);
+        let mut given = declared::parameters(state, self.server.installation().version.major);
         self.settings.wal_bounds = *lock(&self.server.known.wal_bounds);
         let is_given = state.settings.postgres_parameters.contains_key(KEEP);
         if self.settings.wal_bounds.without_slot.is_some() && !is_given {
@@ -276,7 +276,7 @@ impl ExclusiveSession {
         let wanted = config::Upstream {
             host,
             port,
-            major: server.installation.version.major,
+            major: server.installation().version.major,
             user: server.config.postgres.replication_user.clone(),
             database: self.database_to_name(),
             application_name: server.config.name.0.clone(),
@@ -303,7 +303,7 @@ impl ExclusiveSession {
 
     /// The database that the receiver names. Only PostgreSQL 17 and later read it, and another name restarts the receiver.
     fn database_to_name(&self) -> String {
-        match self.server.installation.version.major >= SYNCS_SINCE {
+        match self.server.installation().version.major >= SYNCS_SINCE {
             true => self.database.clone(),
             false => "postgres".to_owned(),
         }

@@ -110,7 +110,7 @@ fn plan(
         }
         StartRole::Standby { .. } => {
             prepare_standby(data_dir)?;
-            let control = ControlData::read(&server.installation, data_dir)?;
+            let control = ControlData::read(&server.installation(), data_dir)?;
             // Timeline numbers that were blocked for a promotion that never happened would be taken for the
             // recovery target.
             timeline::unblock_timelines(data_dir, control.newest_timeline())?;
@@ -152,7 +152,7 @@ impl LocalPostgres {
         parameters: UserParameters,
     ) -> Result<PostgresCommand, StartError> {
         let options = self.start_options(floor, parameters);
-        postgres_command(&self.installation, &self.layout, &options)
+        postgres_command(&self.installation(), &self.layout, &options)
     }
 
     pub(super) fn start_options(
@@ -217,7 +217,7 @@ impl LocalPostgres {
         let running: Vec<String> = running
             .map(|arg| String::from_utf8_lossy(arg).into_owned())
             .collect();
-        let floor = ControlData::read(&self.installation, data_dir)?.floor;
+        let floor = ControlData::read(&self.installation(), data_dir)?.floor;
         let command = self.command(Some(floor), UserParameters::default())?;
         if let Some(name) = changed_argument(&running, &command) {
             bail!("{name} is to be another one than it was started with");

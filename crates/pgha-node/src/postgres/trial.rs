@@ -57,7 +57,7 @@ impl LocalPostgres {
         trial: Trial,
     ) -> Result<(), CheckError> {
         let cannot = |error: anyhow::Error| CheckError::CannotRun {
-            program: self.installation.program("postgres"),
+            program: self.installation().program("postgres"),
             reason: format!("{error:#}"),
         };
         let there = tempfile::Builder::new()
@@ -79,7 +79,7 @@ impl LocalPostgres {
             parameters: parameters.clone(),
             ..ManagedSettings::default()
         };
-        let installation = &self.installation;
+        let installation = &self.installation();
         try_start(installation, layout, &options, &settings, trial, TRIAL_MAX).await
     }
 

@@ -31,7 +31,7 @@ impl World {
                 self.mark(node);
             }
             JobKind::Rewind { from, .. } if self.answers_as_primary(node, from) => self.mark(node),
-            JobKind::Clone { .. } | JobKind::Rewind { .. } => {}
+            JobKind::Clone { .. } | JobKind::Rewind { .. } | JobKind::Exchange => {}
             JobKind::Promote { .. } | JobKind::DetachAndReadEnd | JobKind::Checkpoint { .. } => {}
         }
     }
@@ -79,6 +79,7 @@ impl World {
             (JobKind::Promote { .. }, _) => self.job_failed(node, "it is not on its timeline"),
             (JobKind::Clone { from, .. }, _) => self.clone_from(node, &from),
             (JobKind::Rewind { from, epoch }, _) => self.rewind_to(node, &from, epoch, unassigned),
+            (JobKind::Exchange, _) => self.job_failed(node, "there is no twin"),
             (JobKind::Checkpoint { handover }, _) => self.checkpoint(node, handover),
         }
     }
@@ -221,7 +222,7 @@ impl World {
             JobKind::Initialize => self.span(200, 1500),
             JobKind::DetachAndReadEnd if self.fault_chance(10) => self.span(100, 2500),
             JobKind::DetachAndReadEnd => self.span(2, 25),
-            JobKind::Promote { .. } => self.span(1, 5),
+            JobKind::Promote { .. } | JobKind::Exchange => self.span(1, 5),
             JobKind::Clone { .. } => self.span(300, 3000),
             JobKind::Rewind { .. } => self.span(100, 1500),
             JobKind::Checkpoint { .. } => self.span(20, 400),

@@ -240,6 +240,7 @@ impl World {
         let job = sidecar.and_then(|sidecar| sidecar.job.as_ref());
         job.is_some_and(|job| match job.kind {
             JobKind::Initialize
+            | JobKind::Exchange
             | JobKind::Clone { .. }
             | JobKind::Rewind { .. }
             | JobKind::Checkpoint { .. } => true,

@@ -148,7 +148,7 @@ impl Stage {
             JobKind::Rewind { .. } => work == Work::Rewind,
             JobKind::Promote { .. } => work == Work::Promotion,
             JobKind::Checkpoint { .. } => work == Work::Checkpoint,
-            JobKind::Initialize | JobKind::DetachAndReadEnd => false,
+            JobKind::Initialize | JobKind::DetachAndReadEnd | JobKind::Exchange => false,
         })
     }
 

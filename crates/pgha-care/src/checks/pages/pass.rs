@@ -44,7 +44,7 @@ impl Pass {
     ) -> anyhow::Result<Self> {
         let (data_dir, major) = (
             server.layout.data_dir.clone(),
-            server.installation.version.major,
+            server.installation().version.major,
         );
         let mut files = spawn_blocking(move || relation_files(&data_dir, major)).await??;
         files.retain(|(file, _)| wanted(&file.path));

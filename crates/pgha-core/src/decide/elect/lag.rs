@@ -53,6 +53,15 @@ pub(super) fn behind(
     if candidate.standing.former_primary {
         return None;
     }
+    if let Some(end) = revoked.sealed_end() {
+        // A change of version loses nothing (P14).
+        let lag_bytes = candidate.standing.position.end.bytes_behind(end);
+        let limit_bytes = 0;
+        return (lag_bytes > 0).then_some(Behind::TooFar {
+            lag_bytes,
+            limit_bytes,
+        });
+    }
     if input.state.promised().is_some() {
         // What no standby confirmed was not acknowledged either, however much that is.
         return breaks_promise(input, reports, revoked, candidate).map(Behind::Promised);
@@ -121,7 +130,7 @@ pub(super) fn has(input: &Input<'_>, revoked: &Revoked, position: &Position) -> 
 pub(super) fn known_end(reports: &Reports<'_>, revoked: &Revoked) -> KnownEnd {
     let Some(previous) = &revoked.previous else {
         return KnownEnd {
-            lsn: Lsn::ZERO,
+            lsn: revoked.sealed_end().unwrap_or(Lsn::ZERO),
             is_told: true,
         };
     };

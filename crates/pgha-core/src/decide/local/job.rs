@@ -4,7 +4,7 @@ use super::{Copies, Data, Local, Maintenance, Unreplayed};
 use crate::command::Opened;
 use crate::journal::LostRange;
 use crate::lineage::Position;
-use crate::{Epoch, MemberName, Mono, TimelineId};
+use crate::{Epoch, MemberName, Mono, SystemIdentifier, TimelineId};
 
 /// Copies that fail in a row before an order for one is given up: the first from a replica, the second from the primary.
 const REINIT_FAILURES_MAX: u32 = 2;
@@ -35,6 +35,8 @@ pub enum JobKind {
         /// The epoch of that primary.
         epoch: Epoch,
     },
+    /// Put the twin in the place of the data, if it is the cluster's data now.
+    Exchange,
     /// A checkpoint on the primary: for a handover, by its Raft index, or after a promotion.
     Checkpoint {
         /// The handover.
@@ -46,7 +48,7 @@ impl JobKind {
     /// Whether the job changes the data directory itself, which meanwhile is neither the old data nor the new.
     pub fn replaces_data(&self) -> bool {
         match self {
-            Self::Initialize | Self::Clone { .. } | Self::Rewind { .. } => true,
+            Self::Initialize | Self::Clone { .. } | Self::Rewind { .. } | Self::Exchange => true,
             Self::DetachAndReadEnd | Self::Promote { .. } | Self::Checkpoint { .. } => false,
         }
     }
@@ -126,6 +128,8 @@ pub enum JobDone {
         /// It was rewound to the primary of this epoch.
         rewound: Option<Epoch>,
     },
+    /// The twin with this system identifier is in the place of the data, if there was one.
+    Exchanged(Option<SystemIdentifier>),
     /// A checkpoint was made, for this handover if for one.
     Checkpointed(Option<u64>),
 }
@@ -203,6 +207,13 @@ impl Local {
                 self.maintenance = None;
                 self.gave_up = None;
                 self.lost = lost.or(self.lost);
+            }
+            JobDone::Exchanged(wanted) => {
+                self.exchanged = wanted;
+                // These are about the former data.
+                (self.settled, self.gone, self.rewound) = (None, None, None);
+                self.start_failures.count = 0;
+                self.left_stopped = false;
             }
             JobDone::Checkpointed(handover) => self.prepared = handover.or(self.prepared),
         }

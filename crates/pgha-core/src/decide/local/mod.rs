@@ -19,6 +19,7 @@ use crate::lineage::Position;
 use crate::order::SlotMade;
 use crate::report::{BackupReport, Fetch, LeftOut, PoolReport, ReleaseNote};
 use crate::room::Room;
+use crate::upgrade::TwinReport;
 use crate::{Epoch, HeardSource, Lsn, MemberName, Mono, Reason, SystemIdentifier, TimelineId};
 
 pub use copies::{Compared, Copies};
@@ -141,6 +142,10 @@ pub struct Local {
     pub own_parameters: BTreeMap<String, String>,
     /// The parameters of the cluster that PostgreSQL does not start with here, by name. It is started without them.
     pub left_out: BTreeMap<String, LeftOut>,
+    /// What its twin does.
+    pub twin: Option<TwinReport>,
+    /// The system identifier of the cluster for which it last looked for a twin to put in place.
+    pub exchanged: Option<SystemIdentifier>,
     /// Which synchronous standbys PostgreSQL waits for.
     pub synchronous: Synchronized,
 }

@@ -4,6 +4,7 @@ mod ended;
 mod leadership;
 mod own_orders;
 mod synchronous;
+mod upgrade;
 mod watch;
 
 use std::time::Duration;
@@ -32,6 +33,7 @@ pub(super) fn plan(input: &Input<'_>, decision: &mut Decision) {
         Phase::Bootstrap { node, .. } => initial(input, &reports, node, decision),
         Phase::Revoked(revoked) => match &input.state.source {
             Some(source) => standby_cluster::take_over(input, &reports, source, decision),
+            None if upgrade::exchanges(input, &reports, revoked, decision) => {}
             None => elect::elect(input, &reports, revoked, decision),
         },
         Phase::Primary(record) => watch::watch(input, &reports, record, decision),

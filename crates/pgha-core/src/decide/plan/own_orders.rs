@@ -15,7 +15,7 @@ const LATE_MAX: u64 = 600;
 /// How long the switchover itself may take.
 const DEADLINE_MS: u64 = 20_000;
 
-fn order(input: &Input<'_>, by: &str, change: Change) -> Command {
+pub(super) fn order(input: &Input<'_>, by: &str, change: Change) -> Command {
     Command::Order(Order {
         by: by.to_owned(),
         at: input.fresh.at.clone(),

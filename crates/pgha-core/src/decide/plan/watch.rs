@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::ended::ended;
 use super::leadership::transfer_leadership;
-use super::{Reports, TRANSFER_PAUSE, own_orders, synchronous};
+use super::{Reports, TRANSFER_PAUSE, own_orders, synchronous, upgrade};
 use crate::command::Revoke;
 use crate::decide::{Decision, Input, repair};
 use crate::report::{MemberReport, MemberState};
@@ -56,6 +56,7 @@ pub(super) fn watch(
     lost(input, reports, decision);
     synchronous::keep(input, record, holder, decision);
     handover(input, record, holder, decision);
+    upgrade::go_on(input, record, decision);
     if let Some(holder) = holder {
         repair::hand_over(input, reports, record, holder, decision);
     }

@@ -89,6 +89,7 @@ impl Agent {
                 self.local.finds_room(room, absent_wal_max, clock::now());
             }
             Event::Pages(flaws) => self.local.flaws = flaws,
+            Event::Twin(twin) => self.local.twin = twin,
             Event::OwnOrders(orders) => self.keep(|published| published.own_orders = orders),
             Event::PoolEnded { read_only } => self.local.pool_ended(read_only),
             Event::Source(index, answer) => self.take_source(index, answer),

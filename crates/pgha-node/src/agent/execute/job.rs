@@ -102,7 +102,10 @@ impl Agent {
                     "{did} in {:.1} s",
                     took.unwrap_or_default()
                 );
-                let replaced = matches!(done, JobDone::Initialized | JobDone::Replaced { .. });
+                let replaced = matches!(
+                    done,
+                    JobDone::Initialized | JobDone::Replaced { .. } | JobDone::Exchanged(_)
+                );
                 let told = matches!(done, JobDone::Promoted(..) | JobDone::Checkpointed(_));
                 self.local.finishes(done);
                 if replaced {
@@ -150,6 +153,11 @@ fn texts(kind: &JobKind) -> [String; 2] {
         ),
         JobKind::Clone { from, .. } => ("copying", "copied", format!("the data from {from}")),
         JobKind::Rewind { from, .. } => ("rewinding", "rewound", format!("the data to {from}")),
+        JobKind::Exchange => (
+            "putting",
+            "put",
+            "the data of the other version in place".to_owned(),
+        ),
         JobKind::Checkpoint { .. } => ("making", "made", "a checkpoint".to_owned()),
     };
     [does, did].map(|verb| format!("{verb} {what}"))

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Worker;
 
-pub use replace::reaches;
+pub use replace::{own_copy, reaches};
 
 const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 /// A job without progress for this long is given up.
@@ -55,6 +55,7 @@ pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDo
         JobKind::Promote { epoch } => settle::promote(&context, epoch).await,
         JobKind::Clone { from, epoch } => replace::clone(&context, &from, epoch).await,
         JobKind::Rewind { from, epoch } => replace::rewind(&context, &from, epoch).await,
+        JobKind::Exchange => replace::exchange(&context).await,
         JobKind::Checkpoint { handover } => {
             if handover.is_some() {
                 let ran = context.worker.server().run_script(Occasion::BeforeStop);
@@ -94,7 +95,7 @@ async fn initialize(context: &JobContext) -> anyhow::Result<JobDone> {
     if options.fill.is_some() {
         (context.progress)("the new database is filled".to_owned());
     }
-    initdb(&server.installation, &server.layout, &options).await?;
+    initdb(&server.installation(), &server.layout, &options).await?;
     server.mark_fresh()?;
     server.mark(&context.state);
     Ok(JobDone::Initialized)

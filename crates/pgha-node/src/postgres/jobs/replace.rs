@@ -1,4 +1,4 @@
-//! Replaces this member's data by another member's, by a rewind or a clone.
+//! Replaces this member's data by another member's, by a rewind or a clone, or by its twin.
 
 use std::time::Duration;
 
@@ -7,8 +7,10 @@ use pgha_core::decide::JobDone;
 use pgha_core::journal::LostRange;
 use pgha_core::lineage::Verdict;
 use pgha_core::{ClusterState, Epoch, Lsn, MemberName, Secret};
+use pgha_postgres::files::on_disk;
 use pgha_postgres::job::{CloneOptions, JobOptions, JobOutcome, RewindOptions};
-use pgha_postgres::{Job, commits_between, job};
+use pgha_postgres::twins::end_processes;
+use pgha_postgres::{ControlData, Job, commits_between, job, twin};
 use tokio::time::timeout;
 
 use super::{JobContext, STALL_MAX};
@@ -24,6 +26,9 @@ pub(super) async fn clone(
     epoch: Epoch,
 ) -> anyhow::Result<JobDone> {
     let server = context.worker.server();
+    if let Some(major) = context.state.major {
+        server.use_major(major)?;
+    }
     let options = CloneOptions {
         job: options(server, &context.state, from, epoch)?,
         password: password(&context.state),
@@ -32,7 +37,7 @@ pub(super) async fn clone(
     };
     let lost = lost(context, None);
     let commits = commits(context, lost).await;
-    let running = job::clone(server.installation.clone(), server.layout.clone(), options);
+    let running = job::clone(server.installation(), server.layout.clone(), options);
     let outcome = finish(running, from, "copied", context).await?;
     if let JobOutcome::Cloned { aside: Some(aside) } = &outcome {
         tracing::info!(path = %aside.display(), "the data directory that was here is kept");
@@ -62,7 +67,7 @@ pub(super) async fn rewind(
             .filter(|timeline| context.state.lineage.path_to(*timeline).is_none()),
     };
     let commits = commits(context, lost(context, None)).await;
-    let running = job::rewind(server.installation.clone(), server.layout.clone(), options);
+    let running = job::rewind(server.installation(), server.layout.clone(), options);
     match finish(running, from, "rewound", context).await? {
         JobOutcome::RewindNotNeeded => {
             bail!("pg_rewind found nothing to do, although the data has left the line")
@@ -74,6 +79,37 @@ pub(super) async fn rewind(
         }),
         JobOutcome::Cloned { .. } => bail!("a rewind does not clone"),
     }
+}
+
+/// Lets the data and its twin change places, if the twin is the cluster's data now.
+pub(super) async fn exchange(context: &JobContext) -> anyhow::Result<JobDone> {
+    let server = context.worker.server();
+    let (data_dir, wanted) = (&server.layout.data_dir, context.state.system_identifier);
+    let _twin = server.twin.lock().await;
+    // An earlier sidecar may have left it running.
+    end_processes(data_dir).await?;
+    let directory = twin::directory(data_dir);
+    let programs = twin::major_in(&directory).map(|major| server.programs(major));
+    let control = programs
+        .transpose()?
+        .map(|programs| ControlData::read(&programs, &directory));
+    let found = control
+        .and_then(Result::ok)
+        .map(|control| control.system_identifier);
+    if found == wanted {
+        on_disk(|| twin::exchange(data_dir))?;
+    }
+    Ok(JobDone::Exchanged(wanted))
+}
+
+/// How this member copies the data of its own PostgreSQL.
+pub fn own_copy(server: &LocalPostgres, state: &ClusterState) -> anyhow::Result<CloneOptions> {
+    Ok(CloneOptions {
+        job: options(server, state, &server.config.name, state.epoch)?,
+        password: password(state),
+        max_rate: Some(state.settings.clone_max_rate).filter(|rate| *rate > 0),
+        restored: None,
+    })
 }
 
 /// Whether this member could copy data from that one.
@@ -161,7 +197,7 @@ async fn commits(context: &JobContext, lost: Option<(Epoch, LostRange)>) -> Opti
     let from = opened.map_or(range.from, |opened| range.from.max(opened));
     let server = context.worker.server();
     let data_dir = &server.layout.data_dir;
-    let installation = &server.installation;
+    let installation = &server.installation();
     commits_between(
         installation,
         data_dir,

@@ -1,0 +1,149 @@
+//! The Raft leader's part in a change of PostgreSQL's major version.
+
+use std::time::Duration;
+
+use super::Reports;
+use super::own_orders::order;
+use crate::Reason;
+use crate::decide::twins::{all_are, standbys_are, twin_of};
+use crate::decide::{Decision, Input};
+use crate::journal::Cause;
+use crate::order::Change;
+use crate::state::{PrimaryRecord, Revoked};
+use crate::upgrade::{IN_PLACE_MAX_MS, Seal, Stage, Step, TwinState, Upgrade};
+
+/// For the checkpoints of the primary and of the twins.
+const DEADLINE_MS: u64 = 120_000;
+/// Clients wait meanwhile. After that the version that served goes on.
+const SEAL_MAX: Duration = Duration::from_secs(3);
+/// Each try holds the clients.
+const TRIES_MAX: u32 = 3;
+/// The primary keeps WAL for the lead and refuses changes of the schema, also while the lead is away.
+const AWAY_MAX: Duration = Duration::from_secs(60);
+/// The same for the way back, which cannot be built again.
+const FORMER_AWAY_MAX: Duration = Duration::from_secs(3600);
+
+/// Takes the next step while a primary serves.
+pub(super) fn go_on(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
+    let upgrade = input.state.upgrade.as_ref();
+    if let Some(step) = upgrade.and_then(|upgrade| next(input, record, upgrade)) {
+        decision.propose(order(input, "pgha", Change::Upgrade(step)));
+    }
+}
+
+fn next(input: &Input<'_>, record: &PrimaryRecord, upgrade: &Upgrade) -> Option<Step> {
+    let index = upgrade.index;
+    if let Stage::Ending { why } = &upgrade.stage {
+        let is_gone = twin_of(input, upgrade, &record.node)?.state == TwinState::Gone;
+        let why = why.clone();
+        return is_gone.then_some(Step::Done { index, why });
+    }
+    if !upgrade.has_twins() {
+        let why = format!("PostgreSQL {} serves", upgrade.serves);
+        return Some(Step::End { index, why });
+    }
+    if let Some(why) = failure(input, upgrade) {
+        return Some(Step::End { index, why });
+    }
+    if upgrade.stage != Stage::Preparing {
+        return None;
+    }
+    if upgrade.tries >= if upgrade.in_place { 1 } else { TRIES_MAX } {
+        let last = twin_of(input, upgrade, &upgrade.lead).map_or("", |lead| &lead.text);
+        let why = format!(
+            "PostgreSQL {} could not take over; {}: {last}",
+            upgrade.other, upgrade.lead
+        );
+        return Some(match upgrade.former {
+            Some(_) => Step::Stay { index, why },
+            None => Step::End { index, why },
+        });
+    }
+    let may = input.state.handover.is_none() && !input.state.paused;
+    (may && all_are(input, upgrade, TwinState::Following)).then_some(Step::Switch {
+        index,
+        epoch: record.epoch,
+        deadline_ms: DEADLINE_MS,
+    })
+}
+
+/// Why the twins will never take over, if that is so.
+fn failure(input: &Input<'_>, upgrade: &Upgrade) -> Option<String> {
+    let lead = &upgrade.lead;
+    if !input.state.members.contains_key(lead) {
+        return Some(format!("{lead} is no member any more"));
+    }
+    let most = match upgrade.former {
+        Some(_) => FORMER_AWAY_MAX,
+        None => AWAY_MAX,
+    };
+    let heard = input.peers.get(lead).map(|heard| heard.at);
+    let away = input
+        .now
+        .since(heard.unwrap_or_default().max(input.since.phase));
+    if *lead != input.me.name && away > most {
+        return Some(format!("{lead} has not answered for {} s", most.as_secs()));
+    }
+    let names = input.state.members.keys();
+    let mut needed = names.filter(|name| *name == lead || upgrade.former.is_none());
+    needed.find_map(|name| {
+        let twin = twin_of(input, upgrade, name)?;
+        (twin.state == TwinState::Failed).then(|| format!("{name}: {}", twin.text))
+    })
+}
+
+/// Makes the twins the cluster's data once they have all that the primary wrote. False where the election is to go on with the
+/// data that served.
+pub(super) fn exchanges(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    revoked: &Revoked,
+    decision: &mut Decision,
+) -> bool {
+    let switching = input.state.switching();
+    let Some(upgrade) = switching.filter(|_| revoked.cause == Cause::Switchover) else {
+        return false;
+    };
+    let most = match upgrade.in_place {
+        true => Duration::from_millis(IN_PLACE_MAX_MS),
+        false => SEAL_MAX,
+    };
+    let until = input.since.phase + most;
+    match twin_of(input, upgrade, &upgrade.lead).map(|lead| lead.state) {
+        _ if input.now >= until => return false,
+        None | Some(TwinState::Failed | TwinState::Building) => return false,
+        Some(TwinState::Unsealed(index)) if index == revoked.index => return false,
+        Some(TwinState::Sealed(seal)) if is_whole(input, reports, revoked, upgrade, &seal) => {
+            let (index, to) = (upgrade.index, upgrade.other);
+            let step = Step::Exchange { index, to, seal };
+            decision.propose(order(input, "pgha", Change::Upgrade(step)));
+        }
+        Some(_) => {}
+    }
+    decision.wake(input.now, until);
+    let text = format!(
+        "PostgreSQL {} takes over on {}",
+        upgrade.other, upgrade.lead
+    );
+    decision.why.cluster = Some((Reason::VersionChanges, text));
+    true
+}
+
+/// Whether the seal covers the primary's WAL up to its clean stop, and the standbys of the twin have all of the twin's (P14).
+fn is_whole(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    revoked: &Revoked,
+    upgrade: &Upgrade,
+    seal: &Seal,
+) -> bool {
+    let (timeline, has) = seal.has;
+    let covers = revoked.previous.as_ref().is_some_and(|previous| {
+        let stopped = reports
+            .released(previous.epoch)
+            .and_then(|note| note.shutdown_lsn);
+        previous.timeline == timeline && stopped.is_some_and(|end| has >= end)
+    });
+    let holds_all = |state| matches!(state, TwinState::Holds(end) if end >= seal.end.1);
+    seal.revoke == revoked.index && covers && standbys_are(input, upgrade, holds_all)
+}

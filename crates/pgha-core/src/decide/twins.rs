@@ -1,0 +1,76 @@
+//! What a member does about a change of PostgreSQL's major version, and what it knows of the twins.
+
+use super::local::{JobKind, StopMode};
+use super::{Data, Decision, Input, Tree, begin, stop};
+use crate::report::{MemberState, Role};
+use crate::upgrade::{TwinReport, TwinState, Upgrade};
+use crate::{MemberName, Reason};
+
+/// Whether the data here is what the cluster had before it changed its version.
+pub(super) fn is_outdated(input: &Input<'_>) -> bool {
+    let state = input.state;
+    let given_up = matches!(&input.local.data, Data::Cluster(data) if state.given_up.contains(&data.system_identifier));
+    given_up && state.major.is_some()
+}
+
+/// Puts the twin in the place of outdated data. True until that is done; without a twin the data is copied afterwards.
+pub(super) fn exchanges(input: &Input<'_>, decision: &mut Decision) -> bool {
+    let (local, state) = (input.local, input.state);
+    if !is_outdated(input) || local.exchanged == state.system_identifier {
+        return false;
+    }
+    decision.is(Role::None, MemberState::Stopping, Reason::VersionChanges);
+    match local.tree {
+        // A state that is being replayed may name data that the cluster has left again.
+        _ if local.adopted > state.epoch => {}
+        // No election waits for this data, and a checkpoint would keep the clients waiting.
+        Tree::Standby { .. } | Tree::Primary { .. } => stop(input, StopMode::Immediate, decision),
+        Tree::Empty => begin(input, JobKind::Exchange, decision),
+        Tree::Unknown => {}
+    }
+    true
+}
+
+/// What a member that lives reports of its twin.
+pub(super) fn twin_of<'a>(
+    input: &Input<'a>,
+    upgrade: &Upgrade,
+    name: &MemberName,
+) -> Option<&'a TwinReport> {
+    let twin = match *name == input.me.name {
+        true => input.local.twin.as_ref(),
+        false => input.living(name)?.twin.as_ref(),
+    };
+    twin.filter(|twin| twin.index == upgrade.index)
+}
+
+/// Whether the standbys of the lead's twin are as `is_so` asks. The new version is to have the replicas that the old one has.
+/// The way back is for a bad day, and does not wait for a twin that has failed.
+pub(super) fn standbys_are(
+    input: &Input<'_>,
+    upgrade: &Upgrade,
+    is_so: impl Fn(TwinState) -> bool,
+) -> bool {
+    if upgrade.in_place {
+        return true;
+    }
+    let data = twin_of(input, upgrade, &upgrade.lead).and_then(|lead| lead.system_identifier);
+    let others = || {
+        let members = input.state.data_members();
+        members.filter(|(name, _)| **name != upgrade.lead)
+    };
+    let lives = |name: &MemberName| *name == input.me.name || input.living(name).is_some();
+    let twins = others().filter(|(name, member)| lives(name) && !member.tags.stopped);
+    let twins = twins.map(|(name, _)| twin_of(input, upgrade, name));
+    let counts = |twin: &Option<&TwinReport>| twin.is_none_or(|it| it.state != TwinState::Failed);
+    let twins: Vec<_> = twins.filter(counts).collect();
+    let fits = |twin: &TwinReport| twin.system_identifier == data && is_so(twin.state);
+    let may_be_alone = upgrade.former.is_some() || others().next().is_none();
+    twins.iter().all(|twin| twin.is_some_and(fits)) && (may_be_alone || !twins.is_empty())
+}
+
+/// Whether the lead's twin and its standbys are all in this state.
+pub(super) fn all_are(input: &Input<'_>, upgrade: &Upgrade, state: TwinState) -> bool {
+    let lead = twin_of(input, upgrade, &upgrade.lead);
+    lead.is_some_and(|lead| lead.state == state) && standbys_are(input, upgrade, |it| it == state)
+}

@@ -1,0 +1,199 @@
+//! The steps of a change of PostgreSQL's major version.
+
+use super::refusal::{Applied, Refusal};
+use super::{ClusterState, Phase, Revoked};
+use crate::command::Primary;
+use crate::journal::{Cause, JournalEntry};
+use crate::lineage::Lineage;
+use crate::order::Order;
+use crate::upgrade::{Former, Seal, Stage, Step, Upgrade};
+
+impl ClusterState {
+    pub(super) fn upgrade_step(&mut self, at: u64, order: &Order, step: &Step) -> Applied {
+        let next = match step {
+            Step::Begin {
+                epoch,
+                from,
+                to,
+                lead,
+                in_place,
+            } => {
+                self.expect_epoch(*epoch)?;
+                self.expect_data_member(lead)?;
+                let is_free = self.upgrade.is_none() && self.source.is_none();
+                let record = self.primary().filter(|record| record.opened && is_free);
+                let record = record.ok_or_else(|| self.out_of_phase("a new major version"))?;
+                Upgrade {
+                    index: at,
+                    serves: *from,
+                    other: *to,
+                    primary: record.node.clone(),
+                    lead: lead.clone(),
+                    in_place: *in_place,
+                    stage: Stage::Preparing,
+                    tries: 0,
+                    former: None,
+                }
+            }
+            Step::Switch {
+                index,
+                epoch,
+                deadline_ms,
+            } => {
+                let upgrade = self.expect_upgrade(*index, |it| it.stage == Stage::Preparing)?;
+                // Without a seal the same primary goes on, as it alone has the slots.
+                self.begin_handover(at, *epoch, Some(&upgrade.primary), *deadline_ms)?;
+                upgrade.at(Stage::Switching)
+            }
+            Step::Exchange { index, seal, .. } => {
+                let upgrade = self.expect_upgrade(*index, |it| it.stage == Stage::Switching)?;
+                self.exchange(at, order, upgrade, seal)?
+            }
+            Step::Back { index } => {
+                let is_open = |it: &Upgrade| it.stage == Stage::Switched && it.former.is_some();
+                Upgrade {
+                    tries: 0,
+                    ..self.expect_upgrade(*index, is_open)?.at(Stage::Preparing)
+                }
+            }
+            Step::Stay { index, .. } => {
+                let upgrade =
+                    self.expect_upgrade(*index, |it| it.is_live() && it.former.is_some())?;
+                self.stays(upgrade, Stage::Switched)
+            }
+            Step::End { index, why } => {
+                let upgrade = self.expect_upgrade(*index, Upgrade::is_live)?;
+                self.stays(upgrade, Stage::Ending { why: why.clone() })
+            }
+            Step::Done { index, .. } => {
+                self.expect_upgrade(*index, |it| !it.is_live())?;
+                self.upgrade = None;
+                return Ok(());
+            }
+        };
+        self.upgrade = Some(next);
+        Ok(())
+    }
+
+    fn expect_upgrade(
+        &self,
+        index: u64,
+        fits: impl Fn(&Upgrade) -> bool,
+    ) -> Result<Upgrade, Refusal> {
+        let upgrade = self.upgrade.clone();
+        let upgrade = upgrade.filter(|upgrade| upgrade.index == index && fits(upgrade));
+        upgrade.ok_or_else(|| self.out_of_phase("this step of a change of version"))
+    }
+
+    /// The version that serves goes on, so its primary need not stop.
+    fn stays(&mut self, upgrade: Upgrade, stage: Stage) -> Upgrade {
+        self.handover.take_if(|_| upgrade.stage == Stage::Switching);
+        upgrade.at(stage)
+    }
+
+    /// The twins become the cluster's data, and an epoch begins whose primary is one of them. Returns what follows.
+    fn exchange(
+        &mut self,
+        at: u64,
+        order: &Order,
+        upgrade: Upgrade,
+        seal: &Seal,
+    ) -> Result<Upgrade, Refusal> {
+        let previous = match &self.phase {
+            Phase::Revoked(revoked) if revoked.index == seal.revoke => revoked.previous.clone(),
+            _ => None,
+        };
+        let (timeline, end) = seal.end;
+        let is_meant = upgrade.former.as_ref().is_none_or(|former| {
+            former.system_identifier == seal.system_identifier && former.lineage.head == timeline
+        });
+        let (Some(previous), Some(before), true) = (previous, self.system_identifier, is_meant)
+        else {
+            return Err(self.out_of_phase("this exchange of the data"));
+        };
+        let is_last = upgrade.in_place || upgrade.former.is_some();
+        let lineage = Lineage {
+            // A number is assigned once, whichever data has it (P6).
+            highest: self.lineage.highest.max(timeline),
+            ..upgrade
+                .former
+                .map_or_else(|| Lineage::new(timeline), |former| former.lineage)
+        };
+        let former = Former {
+            system_identifier: before,
+            lineage: std::mem::replace(&mut self.lineage, lineage),
+            end: seal.has.1,
+            since: end,
+        };
+        self.system_identifier = Some(seal.system_identifier);
+        self.given_up.insert(before);
+        self.given_up.remove(&seal.system_identifier);
+        self.major = Some(upgrade.other);
+        self.synchronous_moves(at, Some(&previous), &upgrade.lead);
+        self.epoch = self.epoch.next();
+        let cause = Cause::VersionChanged {
+            from: upgrade.serves,
+            to: upgrade.other,
+        };
+        // The epoch that ends had no primary: people see one change, with the time since the primary stopped.
+        let stopped = self.journal.pop();
+        self.journal_push(JournalEntry {
+            previous_primary: Some(previous.node.clone()),
+            leader: stopped.as_ref().and_then(|entry| entry.leader.clone()),
+            steps: stopped.map(|entry| entry.steps).unwrap_or_default(),
+            ..JournalEntry::begun(self.epoch, cause.clone(), order.at.clone())
+        });
+        self.phase = Phase::Revoked(Revoked {
+            index: at,
+            cause,
+            // No position of the former data means anything here.
+            previous: None,
+            target: Some(upgrade.lead.clone()),
+            told: Some(end),
+        });
+        Ok(Upgrade {
+            index: at,
+            serves: upgrade.other,
+            other: upgrade.serves,
+            primary: upgrade.lead,
+            lead: previous.node,
+            in_place: upgrade.in_place,
+            stage: Stage::Switched,
+            tries: 0,
+            former: (!is_last).then_some(former),
+        })
+    }
+
+    /// A primary is named. The twins end with the slots that feed them, and with commits that only they may have now.
+    pub(super) fn upgrade_meets(&mut self, primary: &Primary) {
+        self.switch_is_over();
+        let Some(upgrade) = self.upgrade.as_mut().filter(|it| it.has_twins()) else {
+            return;
+        };
+        if upgrade.primary != primary.node || primary.lost.is_some() {
+            let why = format!(
+                "{} became the primary, and lacks the slots from which PostgreSQL {} took its changes",
+                primary.node, upgrade.other
+            );
+            upgrade.stage = Stage::Ending { why };
+        }
+    }
+
+    /// The primary did not stop in time, or goes on without an exchange.
+    pub(super) fn switch_is_over(&mut self) {
+        if let Some(upgrade) = self
+            .upgrade
+            .as_mut()
+            .filter(|it| it.stage == Stage::Switching)
+        {
+            upgrade.stage = Stage::Preparing;
+            upgrade.tries += 1;
+        }
+    }
+}
+
+impl Upgrade {
+    fn at(self, stage: Stage) -> Self {
+        Self { stage, ..self }
+    }
+}

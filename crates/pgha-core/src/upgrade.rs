@@ -1,0 +1,240 @@
+//! A change of PostgreSQL's major version.
+//!
+//! Each data member keeps a **twin** beside its data: the same rows under the other version. The twin of one member, the
+//! **lead**, follows the primary by logical replication, and the other twins are its standbys. Once the primary has stopped
+//! and the lead has proved that its twin lacks nothing (a [`Seal`]), one entry makes the twins the cluster's data. The former
+//! data are the twins from then on, and follow in the same way: that is the way back.
+
+use serde::{Deserialize, Serialize};
+
+use crate::lineage::Lineage;
+use crate::{ClusterState, Epoch, Lsn, MemberName, Phase, SystemIdentifier, TimelineId};
+
+/// How long clients wait, and the cluster with them, while `pg_upgrade` converts the data in place.
+pub const IN_PLACE_MAX_MS: u64 = 600_000;
+
+/// A change of version that is under way.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Upgrade {
+    /// Raft index of the entry since which these twins are meant.
+    pub index: u64,
+    /// The major version that serves.
+    pub serves: u32,
+    /// That of the twins.
+    pub other: u32,
+    /// The member whose slots feed the lead. No other one has them.
+    pub primary: MemberName,
+    /// The member whose twin takes the changes.
+    pub lead: MemberName,
+    /// The lead's twin is a physical standby, and is converted while clients wait.
+    pub in_place: bool,
+    /// How far it is.
+    pub stage: Stage,
+    /// How often the primary was asked to stop for it in vain.
+    pub tries: u32,
+    /// What the twins are, where they served before.
+    pub former: Option<Former>,
+}
+
+/// How far a change of version is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stage {
+    /// The twins are built and catch up. They take over when they are ready.
+    Preparing,
+    /// The primary stops, and the lead seals its twin.
+    Switching,
+    /// The twins have taken over. The former data follows, where there is a way back.
+    Switched,
+    /// The members delete their twins, and the primary what fed them.
+    Ending {
+        /// Why.
+        why: String,
+    },
+}
+
+/// The data that served before.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Former {
+    /// Its system identifier.
+    pub system_identifier: SystemIdentifier,
+    /// Its timelines.
+    pub lineage: Lineage,
+    /// Where its primary stopped.
+    pub end: Lsn,
+    /// It has every change of the present data before this position.
+    pub since: Lsn,
+}
+
+/// The lead's proof that its twin has stopped with every commit of the primary (P14).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seal {
+    /// Raft index of the Revoke that it answers.
+    pub revoke: u64,
+    /// The twin has every commit of the cluster's data before this position.
+    pub has: (TimelineId, Lsn),
+    /// The twin's system identifier.
+    pub system_identifier: SystemIdentifier,
+    /// The twin's timeline, and the end of its WAL.
+    pub end: (TimelineId, Lsn),
+}
+
+/// One step of a change of version. All but the first name the [`Upgrade::index`] that they are for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Step {
+    /// An operator orders it.
+    Begin {
+        /// The epoch whose primary was checked.
+        epoch: Epoch,
+        /// The major version that serves.
+        from: u32,
+        /// The next one.
+        to: u32,
+        /// See [`Upgrade::lead`].
+        lead: MemberName,
+        /// See [`Upgrade::in_place`].
+        in_place: bool,
+    },
+    /// The twins are ready: the primary is to stop.
+    Switch {
+        /// Which twins.
+        index: u64,
+        /// The epoch that is to end.
+        epoch: Epoch,
+        /// How long it may take until the primary stops, in milliseconds.
+        deadline_ms: u64,
+    },
+    /// The twins become the cluster's data.
+    Exchange {
+        /// Which twins.
+        index: u64,
+        /// Their major version.
+        to: u32,
+        /// The lead's proof.
+        seal: Seal,
+    },
+    /// An operator orders the way back.
+    Back {
+        /// Which twins.
+        index: u64,
+    },
+    /// The way back is not taken now, and stays open.
+    Stay {
+        /// Which twins.
+        index: u64,
+        /// Why.
+        why: String,
+    },
+    /// The twins are given up.
+    End {
+        /// Which twins.
+        index: u64,
+        /// Why.
+        why: String,
+    },
+    /// The primary has removed what fed them.
+    Done {
+        /// Which twins.
+        index: u64,
+        /// Why they were given up.
+        why: String,
+    },
+}
+
+/// What a member reports of its twin.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TwinReport {
+    /// The [`Upgrade::index`] that it is about.
+    pub index: u64,
+    /// What it does.
+    pub state: TwinState,
+    /// Its system identifier, once it has one.
+    pub system_identifier: Option<SystemIdentifier>,
+    /// The same for people.
+    pub text: String,
+}
+
+/// What a twin does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TwinState {
+    /// It is copied or converted, or catches up.
+    Building,
+    /// It keeps up.
+    Following,
+    /// It keeps up, and could stop at once for this handover, by its Raft index.
+    Ready(u64),
+    /// A standby twin whose lead has stopped: its WAL ends here.
+    Holds(Lsn),
+    /// The lead's twin has stopped, and lacks nothing.
+    Sealed(Seal),
+    /// The lead cannot seal its twin for this Revoke, by its Raft index.
+    Unsealed(u64),
+    /// It cannot follow.
+    Failed,
+    /// It is deleted, and on the primary so is all that fed it.
+    Gone,
+}
+
+impl Upgrade {
+    /// Whether the twins are still wanted.
+    pub const fn is_live(&self) -> bool {
+        !matches!(self.stage, Stage::Ending { .. })
+    }
+
+    /// Whether the members are to keep twins.
+    pub fn has_twins(&self) -> bool {
+        self.is_live() && (self.stage != Stage::Switched || self.former.is_some())
+    }
+}
+
+/// What a member may do with the directory of its twin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TwinTask {
+    /// Nothing new: the directory may hold the cluster's data, now or in a moment.
+    Wait,
+    /// Build and run the twin that takes the changes.
+    Lead,
+    /// Build and run a standby of the lead's twin.
+    Follow,
+    /// Delete it.
+    Remove,
+}
+
+impl ClusterState {
+    /// What the member `name` may begin with its twin (P14). `data` is the system identifier of its own data, and `adopted` the
+    /// highest epoch on its disk: a state that is older than that is being replayed, and says nothing of the directories.
+    pub fn twin_task(
+        &self,
+        name: &MemberName,
+        data: Option<SystemIdentifier>,
+        adopted: Epoch,
+    ) -> TwinTask {
+        let has_primary = matches!(self.phase, Phase::Primary(_));
+        if adopted > self.epoch || data.is_none() || data != self.system_identifier || !has_primary
+        {
+            return TwinTask::Wait;
+        }
+        match self.upgrade.as_ref().filter(|upgrade| upgrade.has_twins()) {
+            Some(upgrade) if upgrade.lead == *name => TwinTask::Lead,
+            Some(upgrade) if !upgrade.in_place => TwinTask::Follow,
+            Some(_) | None => TwinTask::Remove,
+        }
+    }
+
+    /// The change of version for which the primary stops, or has stopped.
+    pub fn switching(&self) -> Option<&Upgrade> {
+        let upgrade = self.upgrade.as_ref();
+        upgrade.filter(|upgrade| upgrade.stage == Stage::Switching)
+    }
+
+    /// How long new connections wait for a primary, in milliseconds.
+    pub fn hold_ms(&self) -> u64 {
+        let converts = |upgrade: &Upgrade| upgrade.in_place && upgrade.is_live();
+        match self.upgrade.as_ref().is_some_and(converts) {
+            true => self.settings.proxy_hold_ms.max(IN_PLACE_MAX_MS),
+            false => self.settings.proxy_hold_ms,
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The directory of a member's twin: its data under another major version of PostgreSQL.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+
+use crate::files::{At, FileError, names_in, sibling, sync_parent};
+use crate::swap::remove_tree;
+
+const NAME: &str = "twin";
+
+/// What PostgreSQL or a copy has made in a data directory, beside all that begins with `pg_` and does not end in `.conf`.
+const OF_POSTGRES: [&str; 13] = [
+    "PG_VERSION",
+    "backup_label",
+    "backup_label.old",
+    "backup_manifest",
+    "base",
+    "current_logfiles",
+    "global",
+    "log",
+    "postmaster.opts",
+    "postmaster.pid",
+    "standby.signal",
+    "tablespace_map",
+    "tablespace_map.old",
+];
+
+/// Where the twin of this data is.
+pub fn directory(data_dir: &Path) -> PathBuf {
+    sibling(data_dir, NAME)
+}
+
+/// A directory in which the twin is built.
+pub fn scratch(data_dir: &Path, what: &str) -> PathBuf {
+    sibling(&directory(data_dir), what)
+}
+
+/// The twin's directory and those in which it is built, as far as they exist.
+pub fn directories(data_dir: &Path) -> Vec<PathBuf> {
+    let twin = directory(data_dir);
+    let (Some(parent), Some(name)) = (twin.parent(), twin.file_name()) else {
+        return Vec::new();
+    };
+    let prefix = format!("{}.", name.display());
+    let names = names_in(parent).unwrap_or_default().into_iter();
+    let own = names.filter(|found| found == name || found.to_string_lossy().starts_with(&prefix));
+    own.map(|found| parent.join(found)).collect()
+}
+
+/// The major version of the data in a directory.
+pub fn major_in(directory: &Path) -> Option<u32> {
+    let text = fs::read_to_string(directory.join("PG_VERSION")).ok()?;
+    text.trim().parse().ok()
+}
+
+/// Lets the data and its twin change places. That is one step of the file system, so a crash leaves either as it was.
+pub fn exchange(data_dir: &Path) -> Result<(), FileError> {
+    exchange_with(data_dir, &directory(data_dir))
+}
+
+fn exchange_with(one: &Path, other: &Path) -> Result<(), FileError> {
+    let exchanged = renameat2(AT_FDCWD, one, AT_FDCWD, other, RenameFlags::RENAME_EXCHANGE);
+    exchanged
+        .map_err(io::Error::from)
+        .at("exchange with its twin", one)?;
+    sync_parent(one)
+}
+
+/// Tries an exchange with two empty directories: NFS and older versions of ZFS have none.
+pub fn check_exchange(data_dir: &Path) -> Result<(), FileError> {
+    let [one, other] = ["one", "other"].map(|what| scratch(data_dir, what));
+    let made = [&one, &other].map(|path| fs::create_dir_all(path).at("create", path));
+    let exchanged = made.into_iter().collect::<Result<(), _>>();
+    let exchanged = exchanged.and_then(|()| exchange_with(&one, &other));
+    let _ = (fs::remove_dir(one), fs::remove_dir(other));
+    exchanged
+}
+
+/// Deletes one of [`directories`], with its WAL and tablespaces on other disks.
+pub fn remove(directory: &Path) -> Result<(), FileError> {
+    // `pg_upgrade` puts the files of the new version beside those of the old one, so the location itself may stay in use.
+    if let Some(major) = major_in(directory) {
+        let own = format!("PG_{major}_");
+        let tablespaces = directory.join("pg_tblspc");
+        for link in names_in(&tablespaces)? {
+            let Ok(location) = fs::read_link(tablespaces.join(link)) else {
+                continue;
+            };
+            let names = names_in(&location)?.into_iter();
+            let is_copy = crate::tablespaces::is_of_copy(&location);
+            for name in names.filter(|name| is_copy && name.to_string_lossy().starts_with(&own)) {
+                let path = location.join(name);
+                fs::remove_dir_all(&path).at("remove", &path)?;
+            }
+        }
+    }
+    remove_tree(directory)
+}
+
+/// Brings over what `pg_upgrade` leaves behind: the files of configuration, certificates, and the marks of pgha.
+pub fn bring_files(from: &Path, to: &Path) -> Result<(), FileError> {
+    let is_meant = |name: &str| {
+        let is_own =
+            OF_POSTGRES.contains(&name) || name.starts_with("pg_") && !name.ends_with(".conf");
+        !is_own
+    };
+    let mut names = names_in(from)?;
+    names.retain(|name| is_meant(&name.to_string_lossy()));
+    names
+        .iter()
+        .try_for_each(|name| copy(&from.join(name), &to.join(name)))?;
+    sync_parent(&to.join("PG_VERSION"))
+}
+
+fn copy(from: &Path, to: &Path) -> Result<(), FileError> {
+    if from.is_dir() {
+        fs::create_dir_all(to).at("create", to)?;
+        let names = names_in(from)?;
+        return names
+            .iter()
+            .try_for_each(|name| copy(&from.join(name), &to.join(name)));
+    }
+    fs::copy(from, to).at("copy", from)?;
+    fs::File::open(to)
+        .and_then(|file| file.sync_all())
+        .at("flush", to)
+}
