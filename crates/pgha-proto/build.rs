@@ -3,17 +3,18 @@
 use std::error::Error;
 
 const ROOT: &str = "../../proto";
-const FILES: [&str; 6] = [
+const FILES: [&str; 7] = [
     "pgha/v1/common.proto",
     "pgha/v1/raft.proto",
     "pgha/v1/member.proto",
     "pgha/v1/admin.proto",
     "pgha/v1/operate.proto",
     "pgha/v1/backup.proto",
+    "pgha/v1/upgrade.proto",
 ];
 
 /// Messages that programs read as they are, as JSON. There too the names and the order of the fields are a contract.
-const JSON: [&str; 12] = [
+const JSON: [&str; 18] = [
     "ChangedSetting",
     "Finding",
     "HistoryEntry",
@@ -21,11 +22,17 @@ const JSON: [&str; 12] = [
     "Proof",
     "QuorumMember",
     "RaftStatus",
+    "Rehearsal",
+    "RehearsedStep",
     "Restored",
     "SettingsReply",
     "SyncStatus",
     "Trouble",
+    "TwinStatus",
+    "UpgradeState",
+    "VersionCheck",
     "WaitingValue",
+    "WorsePlan",
 ];
 /// Fields that JSON has in another form.
 const JSON_FIELDS: [(&str, &str); 9] = [

@@ -230,12 +230,11 @@ impl Stanza {
         let system = databases.iter().max_by_key(|database| database.id);
         let system = system.and_then(|database| database.system);
         let is_current = |entry: &Entry| {
+            // Data that served again after another version has the same system identifier, and a gap in its WAL.
+            let is_later =
+                |of: &Database, it: &Database| it.repository == of.repository && it.id > of.id;
             let of = entry.database.as_ref();
-            let mut all = databases.iter();
-            let found = of.and_then(|of| {
-                all.find(|database| (database.id, database.repository) == (of.id, of.repository))
-            });
-            found.is_none_or(|database| database.system == system)
+            of.is_none_or(|of| !databases.iter().any(|it| is_later(of, it)))
         };
         let backups = answer.backup.into_iter().filter(is_current);
         let backups = backups.filter_map(backup);

@@ -14,6 +14,8 @@ pub mod notify;
 pub mod own_orders;
 pub mod pooler;
 pub mod status;
+pub mod tunnel;
+pub mod upgrade;
 pub mod upkeep;
 pub mod virtual_ip;
 

@@ -17,14 +17,15 @@ use pgha_proto::v1::order_request::Change;
 use pgha_proto::v1::{Names, Nothing};
 
 use cli::operate::NamesArgs;
+use cli::upgrade::UpgradeOf;
 use cli::{
     Cli, Command, DryRun, IdentityCommand, NotifyCommand, ProofArgs, QuorumCommand, SecretCommand,
-    SettingsCommand, UpgradeArgs,
+    SettingsCommand,
 };
 use command::{
-    backup, bundle, change, check, doctor, dsn, events, history, member, operate, pool, quorum,
-    restart, restore, secret, settings, standby_cluster, status, top, topology, upgrade, wait,
-    watch,
+    backup, bundle, change, check, doctor, dsn, events, history, major, member, operate, pool,
+    quorum, restart, restore, secret, settings, standby_cluster, status, top, topology, upgrade,
+    wait, watch,
 };
 use error::{CtlError, EXIT_DONE, Result, with_way_out};
 use output::{Output, note, write_out};
@@ -113,7 +114,10 @@ async fn run(session: &Session, proof: &ProofArgs, command: Command) -> Result {
         Command::Doctor => doctor::run(session).await,
         Command::Check(args) => check::run(session, &args).await,
         Command::Psql(args) => dsn::psql(session, args).await,
-        Command::Upgrade(UpgradeArgs { check: _ }) => upgrade::run(session).await,
+        Command::Upgrade(args) => match args.of {
+            Some(UpgradeOf::Postgres(args)) => major::run(session, args).await,
+            None => upgrade::run(session).await,
+        },
         Command::Dsn(args) => dsn::run(session, &args).await,
         Command::Member { command } => member::run(session, command).await,
         Command::Restart(args) => restart::run(session, args).await,

@@ -7,6 +7,7 @@ use pgha_proto::v1;
 use pgha_proto::v1::admin_client::AdminClient;
 use pgha_proto::v1::backup_client::BackupClient;
 use pgha_proto::v1::operate_client::OperateClient;
+use pgha_proto::v1::upgrade_client::UpgradeClient;
 use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::transport::Channel;
@@ -58,6 +59,11 @@ impl Contact {
     /// The same member for backups.
     pub(crate) async fn backup(&self) -> Result<BackupClient<Channel>> {
         Ok(BackupClient::new(self.channel().await?))
+    }
+
+    /// The same member for a change of PostgreSQL's major version.
+    pub(crate) async fn upgrade(&self) -> Result<UpgradeClient<Channel>> {
+        Ok(UpgradeClient::new(self.channel().await?))
     }
 
     async fn channel(&self) -> Result<Channel> {

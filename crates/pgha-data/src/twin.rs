@@ -85,11 +85,11 @@ pub fn remove(directory: &Path) -> Result<(), FileError> {
     if let Some(major) = major_in(directory) {
         let own = format!("PG_{major}_");
         let tablespaces = directory.join("pg_tblspc");
-        for link in names_in(&tablespaces)? {
+        for link in names_in(&tablespaces).unwrap_or_default() {
             let Ok(location) = fs::read_link(tablespaces.join(link)) else {
                 continue;
             };
-            let names = names_in(&location)?.into_iter();
+            let names = names_in(&location).unwrap_or_default().into_iter();
             let is_copy = crate::tablespaces::is_of_copy(&location);
             for name in names.filter(|name| is_copy && name.to_string_lossy().starts_with(&own)) {
                 let path = location.join(name);

@@ -8,6 +8,7 @@ pub mod pooler;
 mod remote;
 pub mod session;
 mod source;
+pub mod twins;
 
 pub use initdb::{Fill, InitdbOptions, initdb};
 pub use job::{Job, JobError, Progress};

@@ -17,6 +17,7 @@ mod remote;
 mod replay;
 mod restore;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -46,7 +47,7 @@ pub use list::{check, list};
 pub use place::begin_anew;
 pub use proof::prove;
 pub use receive::{ReceiveArgs, main as receive};
-pub use remote::{RemoteArgs, RemoteStream, main as connect_remote, serve as serve_remote};
+pub use remote::{RemoteArgs, main as connect_remote, serve as serve_remote};
 pub use restore::{RestoreArgs, main as restore};
 
 /// Tells how it goes on.
@@ -93,6 +94,8 @@ struct Known {
     left_out: Vec<String>,
     /// The data's, by which two clusters of one name differ. None in a standby cluster.
     system: Option<SystemIdentifier>,
+    /// Those that the data had before it changed its version.
+    former_systems: BTreeSet<SystemIdentifier>,
     /// Why the last backup failed, and when.
     failed: Option<(String, Instant)>,
     /// What runs, in words.
@@ -167,8 +170,14 @@ impl Backups {
 
     /// Notes which cluster this is.
     fn belong_to(&self, state: &ClusterState) {
-        let own = state.system_identifier;
-        self.known().system = own.filter(|_| state.source.is_none());
+        let mut known = self.known();
+        known.system = state.system_identifier.filter(|_| state.source.is_none());
+        known.former_systems = state
+            .given_up
+            .iter()
+            .copied()
+            .filter(|_| state.major.is_some())
+            .collect();
     }
 
     /// The backups that were there when the repository was last asked. None before the cluster has its place there.

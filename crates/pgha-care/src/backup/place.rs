@@ -49,6 +49,10 @@ fn primary(joined: &Joined) -> Option<String> {
 
 /// Makes the cluster's place in the repository where it never had one.
 async fn lead(backups: &Backups) -> Duration {
+    if let Err(why) = follow_version(backups).await {
+        backups.known().unreadable = Some(why);
+        return ASK_AGAIN;
+    }
     let Ok(stanza) = backups.ask(ANSWER_MAX).await else {
         return ASK_AGAIN;
     };
@@ -67,6 +71,26 @@ async fn lead(backups: &Backups) -> Duration {
     }
 }
 
+/// After a change of the major version the cluster's place goes on with the new data. The backups of before stay in it.
+async fn follow_version(backups: &Backups) -> Result<(), String> {
+    let former = backups.known().former_systems.clone();
+    if former.is_empty() {
+        return Ok(());
+    }
+    let found = backups
+        .tool
+        .info(ANSWER_MAX)
+        .await
+        .ok()
+        .and_then(|stanza| stanza.system);
+    if found.is_some_and(|found| former.contains(&found)) {
+        let upgraded = backups.tool.run("stanza-upgrade", &[], |_| {}).await;
+        upgraded.map_err(|failure| with_way_out(backups, failure.text))?;
+        tracing::info!("the repository for backups goes on with the data of the other version");
+    }
+    Ok(())
+}
+
 /// Why a repository without the cluster's files is left alone: an empty directory may stand where a disk is not mounted, and
 /// the backups would go to the wrong one.
 pub(super) fn lost(backups: &Backups) -> Option<String> {
@@ -80,7 +104,8 @@ pub(super) fn lost(backups: &Backups) -> Option<String> {
 /// Clusters of one name may find the same place: a trial and what came after it, or those of two teams.
 pub(super) fn of_another(backups: &Backups, stanza: &Stanza) -> Option<String> {
     let (own, found) = (backups.known().system?, stanza.system?);
-    if own == found {
+    // The primary is about to bring the place up to date.
+    if own == found || backups.known().former_systems.contains(&found) {
         return None;
     }
     let name = &backups.tool.stanza;
@@ -90,7 +115,7 @@ pub(super) fn of_another(backups: &Backups, stanza: &Stanza) -> Option<String> {
     Some(format!(
         "it has the backups of another cluster named {name} (system identifier {found}{last}), and this one is {own}: give this \
          cluster another backup.repository. If the other one is no more, move its directories archive/{name} and backup/{name} \
-         away. After pg_upgrade: docs/upgrading.md"
+         away"
     ))
 }
 

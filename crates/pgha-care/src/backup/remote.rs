@@ -4,29 +4,25 @@
 use std::io::{BufRead as _, BufReader as StdReader, Read, Write};
 use std::os::unix::net::UnixStream as StdStream;
 use std::path::PathBuf;
-use std::pin::Pin;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
-use futures_util::Stream;
 use pgha_node::context::Context;
 use pgha_process::config::Config;
 use pgha_proto::v1;
 use pgha_proto::v1::backup_client::BackupClient;
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 use super::Backups;
+use crate::tunnel::{CHUNK_BYTES, CHUNKS, RemoteStream, bytes, receive, send};
 
-const CHUNK_BYTES: usize = 64 << 10;
-/// Chunks on their way.
-const CHUNKS: usize = 16;
 const LINE_BYTES_MAX: u64 = 64 << 10;
 const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
 
@@ -162,39 +158,6 @@ async fn call(
     let answers = client.remote(ReceiverStream::new(receiver)).await;
     Ok((sender, answers.map_err(said)?.into_inner()))
 }
-
-fn bytes(data: Vec<u8>) -> v1::RemoteBytes {
-    v1::RemoteBytes {
-        data,
-        ..v1::RemoteBytes::default()
-    }
-}
-
-/// Ends with what is read, or when the receiver is gone.
-async fn send<T>(
-    mut from: impl AsyncRead + Unpin,
-    to: &mpsc::Sender<T>,
-    message: impl Fn(Vec<u8>) -> T,
-) {
-    let mut chunk = vec![0; CHUNK_BYTES];
-    while let Ok(length) = from.read(&mut chunk).await {
-        if length == 0 || to.send(message(chunk[..length].to_vec())).await.is_err() {
-            return;
-        }
-    }
-}
-
-async fn receive(mut from: Streaming<v1::RemoteBytes>, mut to: impl AsyncWrite + Unpin) {
-    while let Ok(Some(message)) = from.message().await {
-        if to.write_all(&message.data).await.is_err() {
-            return;
-        }
-    }
-    let _ = to.shutdown().await;
-}
-
-/// What the other member's pgBackRest hears.
-pub type RemoteStream = Pin<Box<dyn Stream<Item = Result<v1::RemoteBytes, Status>> + Send>>;
 
 /// Runs the command here, for another member.
 pub fn serve(

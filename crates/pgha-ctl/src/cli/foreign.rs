@@ -3,6 +3,7 @@
 use clap::Subcommand;
 
 use super::operate::{BackupCommand, MemberCommand};
+use super::upgrade::{UpgradeArgs, UpgradeOf};
 use super::{
     Command, DsnArgs, EditArgs, IdentityCommand, Notation, QuorumCommand, SecretCommand,
     SettingsCommand, StatusArgs, SwitchoverArgs,
@@ -115,6 +116,7 @@ impl Command {
             }
             Self::Backup { command } if !matches!(command, BackupCommand::List) => "backup list",
             Self::Restore(_) => "backup list",
+            Self::Upgrade(UpgradeArgs { of: Some(_), .. }) => "upgrade postgres",
             Self::Secret { command } if !matches!(command, SecretCommand::Status) => {
                 "secret status"
             }
@@ -141,6 +143,10 @@ impl Command {
             | Self::PromoteCluster(_)
             | Self::Restore(_)
             | Self::Notify { .. } => true,
+            Self::Upgrade(UpgradeArgs {
+                of: Some(UpgradeOf::Postgres(args)),
+                ..
+            }) => args.to.is_some() || args.word.is_some(),
             Self::Quorum { command } => matches!(command, QuorumCommand::Recover(_)),
             Self::Settings { command } => {
                 !matches!(command, SettingsCommand::Show | SettingsCommand::History)

@@ -6,6 +6,7 @@ pub(crate) mod operate;
 mod proof;
 mod settings;
 mod time;
+pub(crate) mod upgrade;
 
 use std::time::Duration;
 
@@ -170,8 +171,8 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: SecretCommand,
     },
-    /// Say which member gets the new version next, or what has to be mended first.
-    Upgrade(UpgradeArgs),
+    /// Say which member gets the new version of pgha next, or change the major version of PostgreSQL.
+    Upgrade(upgrade::UpgradeArgs),
     /// Print a completion script.
     Completions {
         /// The shell that is to complete.
@@ -283,14 +284,6 @@ pub(crate) struct FailoverArgs {
     pub(crate) dry: DryRun,
     #[command(flatten)]
     pub(crate) wait: WaitArgs,
-}
-
-/// A rollout of a new version.
-#[derive(Debug, Args)]
-pub(crate) struct UpgradeArgs {
-    /// Look only; programs are replaced by the package manager of each node.
-    #[arg(long, required = true)]
-    pub(crate) check: bool,
 }
 
 /// Which change to explain.

@@ -8,6 +8,7 @@ pub(crate) mod doctor;
 pub(crate) mod dsn;
 pub(crate) mod events;
 pub(crate) mod history;
+pub(crate) mod major;
 pub(crate) mod member;
 pub(crate) mod operate;
 pub(crate) mod pool;

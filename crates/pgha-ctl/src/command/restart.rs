@@ -111,6 +111,31 @@ pub(crate) async fn run(session: &Session, args: RestartArgs) -> Result {
     done(session, format!("{listed} restarted"))
 }
 
+/// Restarts the members whose settings wait for that, as a step of another command. No limit is lowered.
+pub(super) async fn pending(session: &Session) -> Result {
+    let contact = session.contact().await?;
+    let names = data_members(&contact).filter(|member| !member.restart_pending.is_empty());
+    let is_replica = |name: &String| Some(name) != contact.status.primary.as_ref();
+    let (replicas, serving): (Vec<_>, Vec<_>) = names
+        .map(|member| member.name.clone())
+        .partition(is_replica);
+    restart_each(session, &replicas, &TO_THE_END).await?;
+    let Some(name) = serving.first() else {
+        return Ok(());
+    };
+    if data_members(&contact).count() == 1 {
+        return restart_primary(session, name, &[]).await;
+    }
+    change::hand_over(
+        session,
+        session.contact().await?,
+        Handover::To(None),
+        &TO_THE_END,
+    )
+    .await?;
+    wait::for_replica(session, name, ONE_MEMBER).await
+}
+
 /// Restarts one replica after the other. `wait` is for the last one: the others have to be back before it.
 async fn restart_each(session: &Session, replicas: &[String], wait: &WaitArgs) -> Result {
     for (at, name) in replicas.iter().enumerate() {

@@ -53,6 +53,17 @@ pub(crate) async fn set(session: &Session, args: SetArgs) -> Result {
     submit(session, shown, change, permission, args.wait.no_wait).await
 }
 
+/// Sets these as a step of another command, which has asked and prints the result.
+pub(super) async fn set_quietly(session: &Session, values: BTreeMap<String, String>) -> Result {
+    let (mut client, before) = read(session).await?;
+    let unset = Vec::new();
+    let request = Change { values, unset }.request(&before, false);
+    session
+        .answer(set_by_leader(&mut client, &request))
+        .await
+        .map(drop)
+}
+
 pub(crate) async fn edit(session: &Session, args: EditArgs) -> Result {
     let permission = Permission::from_flag(args.wait.yes)?;
     let shown = read(session).await?;

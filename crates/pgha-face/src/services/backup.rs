@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_care::backup::{self, Backups, OfReplica, RemoteStream, Tell};
+use pgha_care::backup::{self, Backups, OfReplica, Tell};
+use pgha_care::tunnel::RemoteStream;
 use pgha_core::{MemberName, TimelineId};
 use pgha_node::access;
 use pgha_node::context::Context;

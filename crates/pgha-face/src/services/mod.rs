@@ -7,6 +7,7 @@ mod member;
 mod operate;
 mod orders;
 mod target;
+mod upgrade;
 
 use tonic::{Response, Status};
 
@@ -14,6 +15,7 @@ pub use admin::AdminService;
 pub use backup::BackupService;
 pub use member::MemberService;
 pub use operate::{OperateService, tell_what_cannot_be_copied};
+pub use upgrade::UpgradeService;
 
 /// What a call is answered with.
 type Answer<T> = Result<Response<T>, Status>;

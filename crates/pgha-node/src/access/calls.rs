@@ -42,6 +42,10 @@ pub(super) const CALLS: &[(&str, Needs)] = &[
     ("Backup/List", VIEWER),
     ("Backup/Run", OPERATOR),
     ("Backup/Remote", Member),
+    ("Upgrade/State", VIEWER),
+    // It shows the users' statements, and takes room.
+    ("Upgrade/Examine", ADMIN),
+    ("Upgrade/Reach", Member),
     ("Member/Hello", Member),
     ("Member/Form", Member),
     ("Member/Rejoin", Member),
@@ -86,6 +90,7 @@ pub const fn needed_for(change: &Change) -> Role {
         | Change::RestoreIdentity(_)
         | Change::RotateSecret(_)
         | Change::DemoteCluster(_)
+        | Change::UpgradePostgres(_)
         | Change::PromoteCluster(_) => Role::Admin,
         Change::Stop(_)
         | Change::Start(_)

@@ -33,6 +33,8 @@ pub struct CloneOptions {
     pub max_rate: Option<u64>,
     /// A way to the data that spares the source. Where it fails, the source is copied.
     pub restored: Option<RestoredCopy>,
+    /// The copy keeps its WAL on the disk where this data directory does, and not where the one does that it replaces.
+    pub wal_like: Option<PathBuf>,
 }
 
 type Restoring = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
@@ -113,7 +115,8 @@ async fn copy(
     // PostgreSQL counts in units of 1024 bytes.
     let rate = options.max_rate.map(|bytes| bytes / 1024);
     args.extend(rate.map(|kilobytes| format!("--max-rate={kilobytes}k")));
-    let wal = on_disk(|| wal_directory::of_copy(data_dir))?;
+    let like = options.wal_like.as_deref().unwrap_or(data_dir);
+    let wal = on_disk(|| wal_directory::of_copy(like))?;
     args.extend(wal.map(|directory| format!("--waldir={}", directory.display())));
     let of_source = tablespaces_of(options, control).await?;
     let own = on_disk(|| tablespaces::Own::make(of_source))?;

@@ -63,11 +63,7 @@ impl Session {
     }
 
     /// Another session of the same role, in `database`.
-    pub(super) async fn visit(
-        &self,
-        database: &str,
-        limit: Duration,
-    ) -> Result<Self, SessionError> {
+    pub async fn visit(&self, database: &str, limit: Duration) -> Result<Self, SessionError> {
         within(limit, Self::open_in(database, &self.role, &self.options)).await
     }
 

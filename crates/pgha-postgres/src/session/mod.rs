@@ -14,6 +14,7 @@ mod horizon;
 mod identify;
 mod kept_wal;
 mod lock_queues;
+pub mod logical;
 mod login_probe;
 mod probe;
 mod promote;

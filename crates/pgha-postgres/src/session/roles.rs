@@ -180,7 +180,7 @@ impl Session {
         self.value(&sql, limit).await
     }
 
-    async fn in_silence(&self, sql: &str, limit: Duration) -> Result<(), SessionError> {
+    pub(super) async fn in_silence(&self, sql: &str, limit: Duration) -> Result<(), SessionError> {
         let sql = format!("BEGIN;\n{SILENCE}{sql}COMMIT;");
         let done = self.query(&sql, limit).await;
         if done.is_err() {

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use pgha_care::backup::{self, Backups};
-use pgha_care::{notify, pooler, upkeep, virtual_ip};
+use pgha_care::{notify, pooler, upgrade, upkeep, virtual_ip};
 use pgha_core::Reason;
 use pgha_face::services::tell_what_cannot_be_copied;
 use pgha_guard::clock;
@@ -89,6 +89,7 @@ async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
     let outcome = take_part(&context, claimed, shutdown, hurry, replacement).await;
     // However soon this process ends, the next one must not find a half-ended PostgreSQL.
     let left = leftovers.leave().await;
+    upgrade::end(&context).await;
     drop(held);
     outcome.and(left)
 }
@@ -164,6 +165,7 @@ async fn take_part(
     tell_what_cannot_be_copied(context);
     notify::start(context)?;
     upkeep::start(context);
+    upgrade::start(context);
     pooler::start(context, &context.pools_paused.subscribe());
     if let Some(backups) = &backups {
         backup::start(context, backups)?;

@@ -6,6 +6,7 @@ mod order;
 mod preflight;
 mod rotate;
 mod standby_cluster;
+mod upgrade;
 
 use std::sync::Arc;
 

@@ -14,7 +14,7 @@ use pgha_proto::v1::order_request::Change as Wanted;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::{known, standby_cluster};
+use super::{known, standby_cluster, upgrade};
 use crate::services::orders::{Refused, ordered};
 
 /// Carries the order out, and says what is so then.
@@ -147,6 +147,9 @@ fn resolve(joined: &Joined, state: &ClusterState, wanted: Wanted) -> Result<Chan
                 return Ok(Change::RestoreIdentity(name));
             }
             Err(format!("the identity {name} is not revoked").into())
+        }
+        Wanted::UpgradePostgres(wanted) => {
+            Ok(Change::Upgrade(upgrade::resolve(joined, state, wanted)?))
         }
         Wanted::RotateSecret(to) => Ok(Change::RotateSecret { to: identity(to)? }),
         Wanted::DemoteCluster(_) | Wanted::PromoteCluster(_) => {

@@ -34,6 +34,7 @@ pub(super) async fn clone(
         password: password(&context.state),
         max_rate: Some(context.state.settings.clone_max_rate).filter(|rate| *rate > 0),
         restored: context.restored.clone(),
+        wal_like: None,
     };
     let lost = lost(context, None);
     let commits = commits(context, lost).await;
@@ -109,6 +110,7 @@ pub fn own_copy(server: &LocalPostgres, state: &ClusterState) -> anyhow::Result<
         password: password(state),
         max_rate: Some(state.settings.clone_max_rate).filter(|rate| *rate > 0),
         restored: None,
+        wal_like: None,
     })
 }
 

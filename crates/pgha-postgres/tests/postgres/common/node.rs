@@ -187,6 +187,7 @@ impl Node {
 
     pub(crate) fn clone_options(&self, port: u16) -> CloneOptions {
         CloneOptions {
+            wal_like: None,
             job: self.job_options(port, Epoch(1)),
             password: Secret::new(PASSWORD.to_owned()),
             max_rate: None,

@@ -1,0 +1,218 @@
+//! What would keep this member's data from another major version, found before anything begins.
+
+use std::sync::Arc;
+
+use anyhow::{Context as _, bail, ensure};
+use pgha_core::settings::PARAMETER_PREFIX;
+use pgha_core::text::human_bytes;
+use pgha_core::upgrade::TwinTask;
+use pgha_node::context::Context;
+use pgha_node::postgres::room;
+use pgha_postgres::{Installation, Session, Version, is_mount_point, twin};
+use pgha_proto::v1;
+
+use super::site::{ANSWER_MAX, Site, place};
+
+/// The first version of pgBackRest that knows each of PostgreSQL, as its second number.
+const BACKREST_SINCE: [(u32, u32); 5] = [(14, 34), (15, 41), (16, 46), (17, 53), (18, 55)];
+
+/// Reserves the directories of the twin, unless they are in use or may hold data that is needed.
+pub(super) async fn free_site(context: &Arc<Context>) -> anyhow::Result<Site<'_>> {
+    let reserve = async {
+        loop {
+            match Site::reserve(context) {
+                Some(site) => return site,
+                None => tokio::time::sleep(super::SOON).await,
+            }
+        }
+    };
+    ensure!(context.server.is_some(), "a witness has no data");
+    let state = context
+        .joined()
+        .map(|joined| joined.raft.state().borrow().state.upgrade.is_none());
+    ensure!(
+        state == Some(true),
+        "a change of version is under way: see `pgha-ctl upgrade postgres`"
+    );
+    let site = tokio::time::timeout(ANSWER_MAX, reserve).await;
+    let site = site
+        .ok()
+        .context("another check or rehearsal runs there: wait for its end")?;
+    let report = site
+        .joined
+        .published
+        .borrow()
+        .report
+        .clone()
+        .context("it is no member yet")?;
+    let task = site
+        .state()
+        .twin_task(&report.name, report.system_identifier, report.adopted);
+    ensure!(
+        task == TwinTask::Remove,
+        "it does not have the data of a primary that serves: see `pgha-ctl status`"
+    );
+    site.clear().await?;
+    Ok(site)
+}
+
+/// The programs of the new version.
+pub(super) fn programs(site: &Site<'_>, major: u32) -> anyhow::Result<Installation> {
+    let own = site.server.installation().version.major;
+    ensure!(
+        major > own,
+        "it runs PostgreSQL {own}: name a later version by --to"
+    );
+    ensure!(
+        major <= Version::MAJOR_MAX,
+        "this version of pgha works with PostgreSQL up to {}",
+        Version::MAJOR_MAX
+    );
+    let programs = site.programs(major)?;
+    for name in ["pg_upgrade", "pg_dump", "pg_restore"] {
+        let (directory, is_there) = (programs.bin_dir.display(), programs.program(name).exists());
+        ensure!(
+            is_there,
+            "{directory} lacks {name}: install all programs of PostgreSQL {major}"
+        );
+    }
+    Ok(programs)
+}
+
+/// Fails unless there is room for a second copy of the data, and a tenth more for its WAL. Returns the size of the data.
+pub(super) async fn fits(site: &Site<'_>, own: &Session) -> anyhow::Result<u64> {
+    let bytes = own.data_bytes(ANSWER_MAX * 6).await?;
+    let (needed, around) = (
+        bytes + bytes / 10,
+        site.data_dir().parent().unwrap_or_else(|| site.data_dir()),
+    );
+    if let Some(left) = room(around).filter(|left| *left < needed) {
+        let (left, needed) = (human_bytes(left), human_bytes(needed));
+        bail!(
+            "the data is copied, which takes {needed}, and {left} are free in {}: make room",
+            around.display()
+        );
+    }
+    Ok(bytes)
+}
+
+/// Changes nothing.
+pub async fn check(context: &Arc<Context>, major: u32) -> v1::VersionCheck {
+    let mut found = v1::VersionCheck {
+        member: context.config.name.to_string(),
+        major: context
+            .server
+            .as_ref()
+            .map_or(0, |server| server.installation().version.major),
+        ..v1::VersionCheck::default()
+    };
+    let checked = match free_site(context).await {
+        Ok(site) => {
+            let checked = examine(&site, major, &mut found).await;
+            checked.and(site.clear().await)
+        }
+        Err(error) => Err(error),
+    };
+    found
+        .obstacles
+        .extend(checked.err().map(|error| format!("{error:#}")));
+    found
+}
+
+async fn examine(site: &Site<'_>, major: u32, found: &mut v1::VersionCheck) -> anyhow::Result<()> {
+    let (server, state) = (site.server, site.state());
+    let own = site.own_session().await?;
+    if state
+        .primary()
+        .is_some_and(|record| record.node == server.config.name)
+    {
+        of_primary(site, &own, found).await?;
+    }
+    let to = programs(site, major)?;
+    if site.context.access.is_open() && state.data_members().count() > 1 {
+        found.obstacles.push("members reach each other's twins only where the cluster has a secret: see docs/security.md".to_owned());
+    }
+    let data_dir = site.data_dir();
+    let is_mounted = is_mount_point(data_dir);
+    ensure!(
+        !is_mounted,
+        "{} is a mount point, and cannot change places with its twin: move the data to a directory below it",
+        data_dir.display()
+    );
+    twin::check_exchange(data_dir).context(
+        "its file system cannot exchange two directories, as ext4, XFS, Btrfs and ZFS 2.2 can",
+    )?;
+    found.obstacles.extend(
+        fits(site, &own)
+            .await
+            .err()
+            .map(|error| format!("{error:#}")),
+    );
+    if server.config.backup.is_some() {
+        found.obstacles.extend(of_backups(major).await);
+    }
+    let (from, place, origin) = (server.installation(), place(server), own.origin().await?);
+    let conversion = site.conversion((&from, &to), &place, &origin);
+    found.obstacles.extend(
+        conversion
+            .check(server.config.postgres.listen.port())
+            .await?,
+    );
+    Ok(())
+}
+
+async fn of_primary(
+    site: &Site<'_>,
+    own: &Session,
+    found: &mut v1::VersionCheck,
+) -> anyhow::Result<()> {
+    for obstacle in own.obstacles().await? {
+        match obstacle.only_logical {
+            true => found.obstacles_of_replication.push(obstacle.text),
+            false => found.obstacles.push(obstacle.text),
+        }
+    }
+    found.warnings.extend(
+        own.foreign_standbys(&site.server.config.postgres.replication_user)
+            .await?,
+    );
+    let (level, slots) = own.level_and_slots().await?;
+    let mut needs = |name: &str, value: String| {
+        found
+            .needs
+            .insert(format!("{PARAMETER_PREFIX}{name}"), value)
+    };
+    if level != "logical" {
+        needs("wal_level", "logical".to_owned());
+    }
+    // One for each database and the guard's; for a moment the next primary also has those of the other twins.
+    let more = own.replicated_databases().await?.len() + site.state().data_members().count();
+    let least = slots + u32::try_from(more)?;
+    let limits = own.limits_in_force().await?;
+    for name in ["max_replication_slots", "max_wal_senders"] {
+        if limits.get(name).is_some_and(|limit| *limit < least) {
+            needs(name, (least + 5).to_string());
+        }
+    }
+    Ok(())
+}
+
+/// A pgBackRest that is older than PostgreSQL neither archives its WAL nor copies it.
+async fn of_backups(major: u32) -> Option<String> {
+    let (_, since) = BACKREST_SINCE
+        .into_iter()
+        .find(|(known, _)| *known == major)?;
+    let output = tokio::process::Command::new(pgha_backup::find_program()?)
+        .arg("version")
+        .output()
+        .await
+        .ok()?;
+    let said = String::from_utf8_lossy(&output.stdout);
+    let version = said.trim().strip_prefix("pgBackRest 2.")?;
+    let own: u32 = version
+        .split(|c: char| !c.is_ascii_digit())
+        .next()?
+        .parse()
+        .ok()?;
+    (own < since).then(|| format!("pgBackRest 2.{version} makes no backups of PostgreSQL {major}: install 2.{since} or later"))
+}

@@ -1,0 +1,264 @@
+//! A local socket that leads to the socket of a PostgreSQL on another member. So a twin needs no port, no password and no rule
+//! for logins: the sidecars know each other by the cluster's certificates.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use anyhow::Context as _;
+use pgha_core::{Lsn, MemberName};
+use pgha_node::context::Context;
+use pgha_node::postgres::LocalPostgres;
+use pgha_postgres::config::{Conninfo, replication_options};
+use pgha_postgres::session::OWN_ROLE;
+use pgha_postgres::{Session, SessionOptions, twins};
+use pgha_proto::v1;
+use pgha_proto::v1::upgrade_client::UpgradeClient;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Response, Status, Streaming};
+
+use super::site::{ANSWER_MAX, place};
+use crate::tunnel::{CHUNKS, RemoteStream, bytes, receive, send};
+
+/// Names the socket, beside that of the twin.
+pub(super) const PORT: u16 = 3;
+
+/// Which PostgreSQL of a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Behind {
+    Data,
+    Twin,
+}
+
+impl Behind {
+    const fn word(self) -> &'static str {
+        match self {
+            Self::Data => "data",
+            Self::Twin => "twin",
+        }
+    }
+
+    fn socket(self, server: &LocalPostgres) -> PathBuf {
+        let (directory, port) = match self {
+            Self::Data => (
+                server.layout.socket_dir.clone(),
+                server.config.postgres.listen.port(),
+            ),
+            Self::Twin => (place(server).run_dir, twins::PORT),
+        };
+        directory.join(format!(".s.PGSQL.{port}"))
+    }
+}
+
+/// For each slot, up to which position its subscriber has flushed the changes.
+type Confirmed = Arc<Mutex<BTreeMap<String, Lsn>>>;
+
+/// It closes, with all of its connections, when it is dropped.
+pub(super) struct Door {
+    pub(super) options: SessionOptions,
+    confirmed: Confirmed,
+    _task: JoinSet<()>,
+}
+
+impl Door {
+    /// `major` is the version of the PostgreSQL behind it.
+    pub(super) fn open(
+        context: &Arc<Context>,
+        server: &LocalPostgres,
+        (member, behind): (&MemberName, Behind),
+        major: u32,
+    ) -> anyhow::Result<Self> {
+        let place = place(server);
+        place.make()?;
+        let path = place.run_dir.join(format!(".s.PGSQL.{PORT}"));
+        let _absent = std::fs::remove_file(&path);
+        let listener = UnixListener::bind(&path).with_context(|| path.display().to_string())?;
+        let confirmed = Confirmed::default();
+        let (context, member, noted) =
+            (Arc::clone(context), member.clone(), Arc::clone(&confirmed));
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            let mut connections = JoinSet::new();
+            while let Ok((stream, _)) = listener.accept().await {
+                while connections.try_join_next().is_some() {}
+                let (context, member, noted) =
+                    (Arc::clone(&context), member.clone(), Arc::clone(&noted));
+                connections.spawn(async move {
+                    if let Err(error) = pass(&context, (&member, behind), stream, &noted).await {
+                        tracing::debug!(%member, "a connection of the twin ends: {error:#}");
+                    }
+                });
+            }
+        });
+        let options = SessionOptions {
+            socket_dir: place.run_dir,
+            port: PORT,
+            major,
+            ..server.session_options()
+        };
+        Ok(Self {
+            options,
+            confirmed,
+            _task: task,
+        })
+    }
+
+    pub(super) async fn session(&self) -> anyhow::Result<Session> {
+        Ok(Session::connect(&self.options, ANSWER_MAX).await?)
+    }
+
+    /// How the twin connects through it. A source whose receiver is silent for `patience` ends the stream.
+    pub(super) fn conninfo(
+        &self,
+        database: Option<&str>,
+        patience: &str,
+    ) -> anyhow::Result<Conninfo> {
+        let conninfo = Conninfo::new()
+            .with("host", &self.options.socket_dir.to_string_lossy())?
+            .with("port", &PORT.to_string())?
+            .with("user", OWN_ROLE)?
+            .with("application_name", "pgha upgrade")?
+            .with(
+                "options",
+                &replication_options(self.options.major, patience),
+            )?;
+        Ok(match database {
+            Some(database) => conninfo.with("dbname", database)?,
+            None => conninfo,
+        })
+    }
+
+    /// The position before which the subscribers of all these slots have flushed every commit. The primary's slots would say it
+    /// too, but not once it has stopped.
+    pub(super) fn confirmed(&self, slots: &[String]) -> Lsn {
+        let confirmed = self
+            .confirmed
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let each = slots
+            .iter()
+            .map(|slot| confirmed.get(slot).copied().unwrap_or_default());
+        each.min().unwrap_or_default()
+    }
+}
+
+async fn pass(
+    context: &Context,
+    (member, behind): (&MemberName, Behind),
+    stream: UnixStream,
+    confirmed: &Confirmed,
+) -> anyhow::Result<()> {
+    let (read, mut write) = stream.into_split();
+    let (sender, mut receiver) = mpsc::channel(CHUNKS);
+    let asks = async {
+        let _ended = read_messages(read, sender.clone(), confirmed).await;
+    };
+    if *member == context.config.name {
+        let server = context.server.as_ref().context("a witness has no data")?;
+        let (mut answers, mut requests) = UnixStream::connect(behind.socket(server))
+            .await?
+            .into_split();
+        let passes = async {
+            while let Some(v1::RemoteBytes { data, .. }) = receiver.recv().await {
+                requests.write_all(&data).await?;
+            }
+            Ok::<_, std::io::Error>(())
+        };
+        tokio::select! {
+            () = asks => {}
+            _ = passes => {}
+            _ = tokio::io::copy(&mut answers, &mut write) => {}
+        }
+        return Ok(());
+    }
+    let other = context
+        .joined()
+        .context("there is no cluster yet")?
+        .reach(member)
+        .await?;
+    let first = v1::RemoteBytes {
+        identity: Some(other.identity),
+        arguments: vec![behind.word().to_owned()],
+        data: Vec::new(),
+    };
+    sender.send(first).await?;
+    let answers = UpgradeClient::new(other.channel)
+        .reach(ReceiverStream::new(receiver))
+        .await?;
+    tokio::select! {
+        () = asks => {}
+        () = receive(answers.into_inner(), write) => {}
+    }
+    Ok(())
+}
+
+/// Passes a client's messages on, and notes what it confirms (manual, "Streaming Replication Protocol").
+async fn read_messages(
+    from: impl AsyncRead + Unpin,
+    to: mpsc::Sender<v1::RemoteBytes>,
+    confirmed: &Confirmed,
+) -> anyhow::Result<()> {
+    let mut from = tokio::io::BufReader::new(from);
+    let mut slot = None;
+    // The first message has no type before its length.
+    let mut head = 4;
+    loop {
+        let mut message = vec![0; head];
+        from.read_exact(&mut message).await?;
+        let length = u32::from_be_bytes(message[head - 4..].try_into()?);
+        let rest = u64::from(length.saturating_sub(4));
+        (&mut from).take(rest).read_to_end(&mut message).await?;
+        if head == 5 {
+            slot = slot_in(&message).or(slot);
+            if let Some((slot, flushed)) = slot.clone().zip(flushed_in(&message)) {
+                let mut confirmed = confirmed.lock().unwrap_or_else(PoisonError::into_inner);
+                let known = confirmed.entry(slot).or_default();
+                *known = flushed.max(*known);
+            }
+        }
+        head = 5;
+        to.send(bytes(message)).await?;
+    }
+}
+
+fn slot_in(message: &[u8]) -> Option<String> {
+    let query = message.get(5..).filter(|_| message[0] == b'Q')?;
+    let name = query.strip_prefix(b"START_REPLICATION SLOT \"")?;
+    let name = name.split(|byte| *byte == b'"').next()?;
+    String::from_utf8(name.to_vec()).ok()
+}
+
+/// A standby status update has the positions written, flushed and applied.
+fn flushed_in(message: &[u8]) -> Option<Lsn> {
+    let [b'd', _, _, _, _, b'r', positions @ ..] = message else {
+        return None;
+    };
+    Some(Lsn(u64::from_be_bytes(
+        positions.get(8..16)?.try_into().ok()?,
+    )))
+}
+
+/// Connects another member's door to a PostgreSQL here.
+pub async fn serve(
+    server: &LocalPostgres,
+    arguments: &[String],
+    requests: Streaming<v1::RemoteBytes>,
+) -> Result<Response<RemoteStream>, Status> {
+    let is_meant = |behind: &Behind| arguments == [behind.word()];
+    let behind = [Behind::Data, Behind::Twin].into_iter().find(is_meant);
+    let behind = behind.ok_or_else(|| Status::invalid_argument("expected `data` or `twin`"))?;
+    let stream = UnixStream::connect(behind.socket(server)).await;
+    let (read, write) = stream
+        .map_err(|error| Status::unavailable(error.to_string()))?
+        .into_split();
+    let (sender, receiver) = mpsc::channel(CHUNKS);
+    tokio::spawn(async move {
+        let sends = async move { send(read, &sender, |data| Ok(bytes(data))).await };
+        tokio::join!(receive(requests, write), sends);
+    });
+    Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+}

@@ -1,0 +1,210 @@
+//! What the twins of one change of version have in common: their report, and when they give up.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use pgha_core::journal::Cause;
+use pgha_core::report::{MemberReport, Trouble};
+use pgha_core::upgrade::{TwinReport, TwinState, Upgrade};
+use pgha_core::{ClusterState, Phase, SystemIdentifier};
+use pgha_node::context::Event;
+use pgha_postgres::twins::Twin;
+
+use super::site::Site;
+use crate::tell;
+
+/// Between two looks at a twin that is to take over.
+const LOOK: Duration = Duration::from_millis(250);
+/// The same while it only follows.
+const LOOK_AT_REST: Duration = Duration::from_secs(2);
+/// The name of its warning.
+pub(super) const UPGRADE: &str = "upgrade";
+
+/// An error that another try would not mend.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Lasting(pub(super) String);
+
+/// This member's part in one change of version.
+pub(super) struct Duty<'a> {
+    pub(super) site: Site<'a>,
+    /// As it was when this began: its index, versions and members stay.
+    pub(super) upgrade: Upgrade,
+    report: Mutex<TwinReport>,
+}
+
+impl<'a> Duty<'a> {
+    pub(super) fn new(site: Site<'a>, upgrade: Upgrade) -> Self {
+        let report = Mutex::new(TwinReport {
+            index: upgrade.index,
+            state: TwinState::Building,
+            system_identifier: None,
+            text: String::new(),
+        });
+        Self {
+            site,
+            upgrade,
+            report,
+        }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut TwinReport)) {
+        let mut report = self.report.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = report.clone();
+        change(&mut report);
+        // Users name tables and roles, and must not write lines of the log by that.
+        report.text = report.text.replace(char::is_control, " ");
+        if *report != before {
+            tell(self.site.context, Event::Twin(Some(report.clone())));
+        }
+    }
+
+    pub(super) fn is(&self, state: TwinState, text: String) {
+        self.change(|report| (report.state, report.text) = (state, text));
+    }
+
+    pub(super) fn say(&self, text: String) {
+        self.change(|report| report.text = text);
+    }
+
+    /// The standbys of the lead's twin begin once it has one.
+    pub(super) fn has(&self, identifier: Option<SystemIdentifier>) {
+        self.change(|report| report.system_identifier = identifier);
+    }
+
+    pub(super) fn state(&self) -> TwinState {
+        self.report
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .state
+    }
+
+    /// The twin keeps up, or does not. While the primary stops, a lead that lags still seals its twin if it can.
+    pub(super) fn keeps_up(&self, lag: Option<u64>, prepared: Option<u64>) {
+        let state = self.site.state();
+        let (major, handover) = (self.upgrade.other, handover(&state));
+        let text = match lag {
+            None => format!("PostgreSQL {major} follows"),
+            Some(bytes) => format!(
+                "PostgreSQL {major} catches up: {} of WAL are left",
+                pgha_core::text::human_bytes(bytes)
+            ),
+        };
+        let state = match (lag, handover) {
+            (None, Some(index)) if prepared == handover => TwinState::Ready(index),
+            (Some(_), _) if state.switching().is_none() => TwinState::Building,
+            _ => TwinState::Following,
+        };
+        self.is(state, text);
+    }
+
+    pub(super) fn own_report(&self) -> Option<MemberReport> {
+        self.site.joined.published.borrow().report.clone()
+    }
+
+    /// What the lead reports of its twin.
+    pub(super) fn lead(&self) -> Option<TwinReport> {
+        let twin = self
+            .site
+            .joined
+            .latest()
+            .report(&self.upgrade.lead)?
+            .twin
+            .clone();
+        twin.filter(|twin| twin.index == self.upgrade.index)
+    }
+
+    /// Waits until the next look is due. Fails where the twin has ended, or takes room that the data needs.
+    pub(super) async fn pause(&self, twin: &mut Twin) -> anyhow::Result<()> {
+        let is_at_rest = |state: &ClusterState| {
+            let upgrade = state.upgrade.as_ref();
+            upgrade.is_some_and(|upgrade| upgrade.stage == pgha_core::upgrade::Stage::Switched)
+        };
+        tokio::time::sleep(LOOK).await;
+        let _due = tokio::time::timeout(
+            LOOK_AT_REST,
+            self.until(|state| (!is_at_rest(state)).then_some(())),
+        )
+        .await;
+        self.has_room()?;
+        Ok(twin.runs()?)
+    }
+
+    pub(super) fn has_room(&self) -> Result<(), Lasting> {
+        match self
+            .own_report()
+            .is_none_or(|report| report.room.is_enough())
+        {
+            true => Ok(()),
+            false => Err(Lasting(
+                "its disk is full, and the data that serves needs the room".to_owned(),
+            )),
+        }
+    }
+
+    /// Waits until the replicated state has what `find` looks for.
+    pub(super) async fn until<T>(&self, find: impl Fn(&ClusterState) -> Option<T>) -> T {
+        let mut states = self.site.joined.raft.state();
+        loop {
+            if let Some(found) = find(&states.borrow_and_update().state) {
+                return found;
+            }
+            if states.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Waits until the primary has stopped for these twins. Returns the Raft index of the Revoke.
+    pub(super) async fn primary_stops(&self) -> u64 {
+        self.until(|state| match &state.phase {
+            Phase::Revoked(revoked) if revoked.cause == Cause::Switchover => {
+                state.switching().map(|_| revoked.index)
+            }
+            _ => None,
+        })
+        .await
+    }
+
+    /// Waits until a primary is named: the twins did not take over, or their duty would have ended.
+    pub(super) async fn primary_goes_on(&self) {
+        let is_same = |state: &ClusterState| {
+            state
+                .upgrade
+                .as_ref()
+                .is_some_and(|it| it.index == self.upgrade.index)
+        };
+        self.until(|state| state.primary().filter(|_| is_same(state)).map(drop))
+            .await;
+    }
+
+    /// `doctor` names what the change costs while it lasts.
+    pub(super) fn warn(&self) {
+        let (other, serves) = (self.upgrade.other, self.upgrade.serves);
+        let (text, way_out) = match self.upgrade.former {
+            Some(_) => (
+                format!(
+                    "PostgreSQL {other} is kept as the way back: changes of the schema are refused, and the data takes its room twice"
+                ),
+                "`pgha-ctl upgrade postgres accept` when you are content",
+            ),
+            None => (
+                format!("PostgreSQL {other} is prepared, to take the place of PostgreSQL {serves}"),
+                "`pgha-ctl upgrade postgres` shows how far it is",
+            ),
+        };
+        let way_out = way_out.to_owned();
+        self.site
+            .context
+            .troubles
+            .warn(UPGRADE, Some(Trouble { text, way_out }));
+    }
+}
+
+/// The Raft index of the handover for which the twins are to get ready.
+pub(super) fn handover(state: &ClusterState) -> Option<u64> {
+    state
+        .switching()
+        .and(state.handover.as_ref())
+        .map(|handover| handover.index)
+}

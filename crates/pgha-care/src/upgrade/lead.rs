@@ -1,0 +1,293 @@
+//! The twin that takes the primary's changes by logical replication.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use pgha_core::upgrade::Former;
+use pgha_core::{Lsn, upgrade::TwinState};
+use pgha_postgres::session::logical::{Database, NAME, is_own_slot};
+use pgha_postgres::twins::{Role, Twin};
+use pgha_postgres::{Installation, Session};
+use tokio::time::{Instant, sleep};
+
+use super::door::{Behind, Door};
+use super::duty::{Duty, Lasting, handover};
+use super::seal::{Carrier, seal};
+use super::site::ANSWER_MAX;
+use super::standby::is_standby_slot;
+
+/// Between two looks at roles and large objects.
+const CARRY: Duration = Duration::from_secs(2);
+const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
+
+/// Returns once the twin was sealed in vain, and has to start again.
+pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::Result<()> {
+    let (site, upgrade) = (&duty.site, &duty.upgrade);
+    let programs = site.programs(upgrade.other).map_err(lasting)?;
+    let door = Door::open(
+        site.context,
+        site.server,
+        (&upgrade.primary, Behind::Data),
+        upgrade.serves,
+    )?;
+    let primary = door
+        .session()
+        .await
+        .context("the primary does not answer")?;
+    let databases = primary.replicated_databases().await?;
+    let lead = Lead {
+        duty,
+        door,
+        programs,
+        databases,
+    };
+    let twin = match &upgrade.former {
+        Some(former) => lead.open_way_back(former, &primary).await?,
+        None => match lead.resume(&primary).await {
+            Some(twin) => twin,
+            None => lead.build(&primary).await?,
+        },
+    };
+    let twin = running.insert(twin);
+    let mut carrier = Carrier::open(duty, twin, &lead.databases).await?;
+    carrier.take_changes(true).await?;
+    duty.has(site.identifier(&lead.programs));
+    let revoke = tokio::select! {
+        revoke = duty.primary_stops() => revoke,
+        Err(error) = lead.watch(primary, twin, &mut carrier) => return Err(error),
+    };
+    let confirmed = lead.door.confirmed(&lead.slots());
+    let began = Instant::now();
+    let sealed = tokio::select! {
+        sealed = seal(duty, (twin, &lead.programs), &mut carrier, revoke, confirmed) => sealed,
+        () = duty.primary_goes_on() => Err(anyhow::anyhow!("it took longer than clients may wait")),
+    };
+    match sealed {
+        Ok(seal) => {
+            tracing::info!(
+                "PostgreSQL {} has every commit, and has stopped in {:.2} s",
+                upgrade.other,
+                began.elapsed().as_secs_f32()
+            );
+            duty.is(
+                TwinState::Sealed(seal),
+                "it has every commit, and took too long to take over".to_owned(),
+            );
+        }
+        Err(error) if error.is::<Lasting>() => return Err(error),
+        Err(error) => {
+            tracing::warn!(
+                "PostgreSQL {} does not take over now: {error:#}",
+                upgrade.other
+            );
+            duty.is(TwinState::Unsealed(revoke), format!("{error:#}"));
+        }
+    }
+    duty.primary_goes_on().await;
+    Ok(())
+}
+
+pub(super) fn lasting(error: impl Into<anyhow::Error>) -> anyhow::Error {
+    Lasting(format!("{:#}", error.into())).into()
+}
+
+/// Waits until this member's PostgreSQL would begin a copy of its data behind all that the primary has now. Returns that position.
+pub(super) async fn pass_primary(duty: &Duty<'_>, primary: &Session) -> anyhow::Result<Lsn> {
+    let now = primary.position().await?;
+    // The copy of a standby begins at the last checkpoint that it has replayed.
+    primary.checkpoint(CHECKPOINT_MAX).await?;
+    let (own, end) = (duty.site.own_session().await?, primary.position().await?);
+    while own.position().await? < end {
+        duty.say("it waits for its own PostgreSQL to catch up".to_owned());
+        sleep(Duration::from_millis(100)).await;
+    }
+    Ok(now)
+}
+
+struct Lead<'a> {
+    duty: &'a Duty<'a>,
+    door: Door,
+    programs: Installation,
+    databases: Vec<Database>,
+}
+
+impl Lead<'_> {
+    fn slots(&self) -> Vec<String> {
+        let slot = |database: &Database| database.slot_for(self.duty.upgrade.other);
+        self.databases.iter().map(slot).collect()
+    }
+
+    async fn start(&self, primary: &Session) -> anyhow::Result<Twin> {
+        let role = Role::Subscriber(self.databases.len());
+        let twin = self.duty.site.start(&self.programs, &role, primary).await?;
+        // No consumer reads them here, and they would keep WAL.
+        twin.session()
+            .await?
+            .drop_slots_that(|name| !is_standby_slot(name))
+            .await?;
+        Ok(twin)
+    }
+
+    /// The twin that an earlier try has built, if that was complete.
+    async fn resume(&self, primary: &Session) -> Option<Twin> {
+        self.duty.site.control(&self.programs)?;
+        let twin = self.start(primary).await.ok()?;
+        let session = twin.session().await.ok()?;
+        for database in &self.databases {
+            let there = session.visit(&database.name, ANSWER_MAX).await.ok()?;
+            there
+                .is_subscribed(self.duty.upgrade.index)
+                .await
+                .ok()
+                .filter(|is| *is)?;
+        }
+        Some(twin)
+    }
+
+    async fn build(&self, primary: &Session) -> anyhow::Result<Twin> {
+        let (duty, say) = (self.duty, |text| self.duty.say(text));
+        duty.has(None);
+        duty.site.clear().await?;
+        say("it prepares the primary".to_owned());
+        primary.freeze_schemas(&say).await?;
+        if let Some(obstacle) = primary.obstacles().await?.into_iter().next() {
+            return Err(Lasting(obstacle.text).into());
+        }
+        primary
+            .drop_slots_that(|name| is_own_slot(name) && name != NAME)
+            .await?;
+        for database in &self.databases {
+            let there = primary.visit(&database.name, ANSWER_MAX).await?;
+            there.publish_all(&say).await?;
+            say(format!(
+                "it waits for the transactions that write, to make the slot of database {}",
+                database.name
+            ));
+            there.make_feed(database, duty.upgrade.other).await?;
+        }
+        let slots_begin = pass_primary(duty, primary).await?;
+        let mut copy = duty.site.copy_own(&Role::Standby(None), &say).await?;
+        say(format!(
+            "pg_upgrade converts the copy to PostgreSQL {}",
+            duty.upgrade.other
+        ));
+        let from = duty
+            .site
+            .convert(&mut copy, &self.programs)
+            .await
+            .map_err(lasting)?;
+        ensure!(
+            from >= slots_begin,
+            "the copy ends at {from}, before the slots begin at {slots_begin}"
+        );
+        let twin = self.start(primary).await?;
+        say("it gathers statistics for the planner".to_owned());
+        twin.session().await?.analyze_all(None).await?;
+        self.subscribe(&twin, from).await?;
+        Ok(twin)
+    }
+
+    /// The former data of this member, which was its primary, goes on with the changes since.
+    async fn open_way_back(&self, former: &Former, primary: &Session) -> anyhow::Result<Twin> {
+        let major = self.duty.upgrade.other;
+        if self.duty.site.identifier(&self.programs) != Some(former.system_identifier) {
+            let directory = self.duty.site.directory();
+            return Err(Lasting(format!(
+                "the data of PostgreSQL {major} is not in {} any more",
+                directory.display()
+            ))
+            .into());
+        }
+        // The primary has these from its time as a twin.
+        primary.drop_slots_that(is_standby_slot).await?;
+        for database in &self.databases {
+            primary
+                .visit(&database.name, ANSWER_MAX)
+                .await?
+                .unsubscribe()
+                .await?;
+        }
+        let twin = self.start(primary).await?;
+        let end = twin.session().await?.position().await?;
+        if end < former.end {
+            return Err(Lasting(format!(
+                "the data of PostgreSQL {major} ends at {end}, and served until {}",
+                former.end
+            ))
+            .into());
+        }
+        self.subscribe(&twin, former.since).await?;
+        Ok(twin)
+    }
+
+    async fn subscribe(&self, twin: &Twin, from: Lsn) -> anyhow::Result<()> {
+        let (session, upgrade) = (twin.session().await?, &self.duty.upgrade);
+        for database in &self.databases {
+            let there = session.visit(&database.name, ANSWER_MAX).await?;
+            if !there.is_subscribed(upgrade.index).await? {
+                let source = self.door.conninfo(Some(&database.name), "10min")?;
+                there
+                    .subscribe(
+                        upgrade.index,
+                        (&source, &database.slot_for(upgrade.other)),
+                        from,
+                    )
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports whether the twin keeps up: it has all that the primary had one look ago.
+    async fn watch(
+        &self,
+        primary: Session,
+        twin: &mut Twin,
+        carrier: &mut Carrier,
+    ) -> anyhow::Result<Infallible> {
+        let (duty, slots) = (self.duty, self.slots());
+        let (mut primary, mut prepared, mut carry_at) = (primary, None, Instant::now());
+        loop {
+            let look = async {
+                if primary.is_closed() {
+                    primary = self.door.session().await?;
+                }
+                if let Some(slot) = primary.lost_slot(&slots).await? {
+                    let why = format!(
+                        "the primary has dropped the slot {slot}, or its WAL: see max_slot_wal_keep_size, and its room"
+                    );
+                    return Err(Lasting(why).into());
+                }
+                let handover = handover(&duty.site.state());
+                if handover.is_some() && handover != prepared {
+                    carrier.prepare(duty, &self.databases).await?;
+                    prepared = handover;
+                } else if Instant::now() >= carry_at {
+                    carrier.carry_shared(duty).await?;
+                    carry_at = Instant::now() + CARRY;
+                }
+                anyhow::Ok(primary.position().await?)
+            };
+            let end = look.await;
+            duty.pause(twin).await?;
+            if let Some(error) = twin.errors_of_changes().pop() {
+                let major = duty.upgrade.other;
+                return Err(Lasting(format!(
+                    "PostgreSQL {major} cannot take a change of the primary: {error}"
+                ))
+                .into());
+            }
+            match end {
+                Ok(end) => {
+                    let lag = self.door.confirmed(&slots).bytes_behind(end);
+                    duty.keeps_up(Some(lag).filter(|lag| *lag > 0), prepared);
+                }
+                Err(error) if error.is::<Lasting>() => return Err(error),
+                // The primary may be stopping for this very twin.
+                Err(_) if duty.site.state().switching().is_some() => {}
+                Err(error) => duty.is(TwinState::Building, format!("it waits: {error:#}")),
+            }
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! A change of PostgreSQL's major version: what a member does with its twin. [`pgha_core::upgrade`] has the rules.
+
+mod check;
+mod door;
+mod duty;
+mod in_place;
+mod lead;
+mod rehearse;
+mod seal;
+mod site;
+mod standby;
+mod status;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pgha_core::upgrade::{Stage, TwinReport, TwinState, TwinTask, Upgrade};
+use pgha_core::{ClusterState, Epoch};
+use pgha_node::context::{Context, Event};
+use pgha_postgres::twin;
+use pgha_postgres::twins::{Twin, end_processes};
+use tokio::time::{sleep, timeout};
+
+pub use check::check;
+pub use door::serve as reach;
+pub use rehearse::rehearse;
+pub use status::status;
+
+use crate::tell;
+use duty::{Duty, Lasting, UPGRADE};
+use site::Site;
+
+const AGAIN: Duration = Duration::from_secs(1);
+/// So many tries in a row may fail before the twin is given up. A restart of the primary takes fewer.
+const FAILURES_MAX: u32 = 60;
+/// After a clean stop the next start need not flush every file.
+const STOP_MAX: Duration = Duration::from_secs(10);
+const SOON: Duration = Duration::from_millis(100);
+
+/// Does this member's part from now on.
+pub fn start(context: &Arc<Context>) {
+    tokio::spawn(keep(Arc::clone(context)));
+}
+
+/// Ends the twin with the sidecar. The next one goes on with it.
+pub async fn end(context: &Context) {
+    if let Some(server) = &context.server
+        && let Err(error) = end_processes(&server.layout.data_dir).await
+    {
+        tracing::warn!(%error, "the twin goes on without a sidecar");
+    }
+}
+
+async fn keep(context: Arc<Context>) {
+    let (Some(server), Some(joined)) = (&context.server, context.joined()) else {
+        return;
+    };
+    // An earlier sidecar may have been killed.
+    end(&context).await;
+    let mut states = joined.raft.state();
+    let mut tidied = None;
+    loop {
+        let state = states.borrow_and_update().state.clone();
+        let report = joined.published.borrow().report.clone();
+        let report = report.filter(|_| joined.raft.role().borrow().is_caught_up());
+        let task = report.as_ref().map_or(TwinTask::Wait, |report| {
+            state.twin_task(&report.name, report.system_identifier, report.adopted)
+        });
+        let serves = report.is_some_and(|report| report.gate_open == Some(state.epoch));
+        let site = Site::reserve(&context).filter(|_| task != TwinTask::Wait);
+        let is_done = match (site, state.upgrade.clone()) {
+            (Some(site), Some(upgrade)) if task != TwinTask::Remove => {
+                work(Duty::new(site, upgrade), task).await;
+                continue;
+            }
+            (Some(site), _) => {
+                let removed = remove(&site, &state, serves, &mut tidied).await;
+                removed
+                    .inspect_err(|error| {
+                        tracing::warn!("what a change of version has left stays: {error:#}");
+                    })
+                    .is_ok()
+            }
+            (None, _) => false,
+        };
+        let is_primary = state
+            .primary()
+            .is_some_and(|record| record.node == context.config.name);
+        let is_at_rest = is_done
+            && serves == is_primary
+            && twin::directories(&server.layout.data_dir).is_empty();
+        let pause = if state.upgrade.is_some() && !is_done {
+            SOON
+        } else {
+            AGAIN
+        };
+        tokio::select! {
+            changed = states.changed() => if changed.is_err() { return },
+            () = sleep(pause), if !is_at_rest => {}
+        }
+    }
+}
+
+/// Keeps the twin until the cluster has no use for it, or makes it the data.
+async fn work(duty: Duty<'_>, task: TwinTask) {
+    let mut twin = None;
+    let is_over = |state: &ClusterState| {
+        let lasts = |upgrade: &Upgrade| upgrade.index == duty.upgrade.index && upgrade.has_twins();
+        (!state.upgrade.as_ref().is_some_and(lasts)).then_some(())
+    };
+    if task == TwinTask::Lead {
+        duty.warn();
+    }
+    tokio::select! {
+        biased;
+        () = duty.until(is_over) => {}
+        () = run(&duty, task, &mut twin) => {}
+    }
+    duty.site.context.troubles.warn(UPGRADE, None);
+    if let Some(twin) = &mut twin {
+        let _stopped = timeout(STOP_MAX, twin.stop()).await;
+    }
+    end(duty.site.context).await;
+}
+
+/// Never ends: a failure stays in the report until the Raft leader acts on it.
+async fn run(duty: &Duty<'_>, task: TwinTask, twin: &mut Option<Twin>) {
+    let mut failures = 0;
+    let why = loop {
+        let outcome = match task {
+            TwinTask::Lead if duty.upgrade.in_place => in_place::run(duty, twin).await,
+            TwinTask::Lead => lead::run(duty, twin).await,
+            _ => standby::run(duty, twin).await,
+        };
+        if let Err(error) = outcome {
+            failures = if duty.state() == TwinState::Building {
+                failures + 1
+            } else {
+                1
+            };
+            if error.is::<Lasting>() || failures >= FAILURES_MAX {
+                break format!("{error:#}");
+            }
+            tracing::info!("the twin begins anew: {error:#}");
+            duty.is(TwinState::Building, format!("it tries again: {error:#}"));
+            sleep(AGAIN).await;
+            if let Err(Lasting(why)) = duty.has_room() {
+                break why;
+            }
+        }
+        *twin = None;
+        end(duty.site.context).await;
+        // The entry that makes the twin the data may be on its way.
+        duty.primary_goes_on().await;
+    };
+    tracing::warn!(why, "PostgreSQL {} cannot follow here", duty.upgrade.other);
+    duty.is(TwinState::Failed, why);
+    *twin = None;
+    end(duty.site.context).await;
+    if task == TwinTask::Follow {
+        duty.primary_goes_on().await;
+        let _stays = duty.site.clear().await;
+    }
+    std::future::pending::<()>().await;
+}
+
+/// Deletes the twin. The primary also removes what fed one, and looks for that once in each epoch: a failover or a restore may
+/// bring it back.
+async fn remove(
+    site: &Site<'_>,
+    state: &ClusterState,
+    serves: bool,
+    tidied: &mut Option<(Epoch, Option<u64>)>,
+) -> anyhow::Result<()> {
+    let upgrade = state.upgrade.as_ref();
+    let gone = |text: String| {
+        let report = |upgrade: &Upgrade| TwinReport {
+            index: upgrade.index,
+            state: if text.is_empty() {
+                TwinState::Gone
+            } else {
+                TwinState::Building
+            },
+            system_identifier: None,
+            text: text.replace(char::is_control, " "),
+        };
+        tell(site.context, Event::Twin(upgrade.map(report)));
+    };
+    let ends = upgrade.filter(|upgrade| matches!(upgrade.stage, Stage::Ending { .. }));
+    let now = Some((state.epoch, ends.map(|upgrade| upgrade.index)));
+    let tidies = serves && *tidied != now && (upgrade.is_none() || ends.is_some());
+    // Room comes first: a primary whose disk is full could not write what follows.
+    site.clear().await?;
+    if tidies {
+        let session = site.own_session().await?;
+        if ends.is_some() || session.is_fed().await? {
+            session.remove_feeds(&gone).await?;
+        }
+        // In place there was time for rough statistics only.
+        if ends.is_some_and(|upgrade| upgrade.in_place && upgrade.serves > upgrade.other) {
+            gone("it gathers statistics for the planner".to_owned());
+            session.analyze_all(None).await?;
+        }
+        *tidied = now;
+    }
+    let is_primary = state
+        .primary()
+        .is_some_and(|record| record.node == site.context.config.name);
+    if upgrade.is_none() || ends.is_some() && (!is_primary || *tidied == now) {
+        gone(String::new());
+    }
+    Ok(())
+}

@@ -1,0 +1,182 @@
+//! The directories of this member's twin, and the steps that build one there.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use pgha_core::text::human_bytes;
+use pgha_core::{ClusterState, Lsn, SystemIdentifier};
+use pgha_node::context::{Context, Joined};
+use pgha_node::postgres::{LocalPostgres, own_copy};
+use pgha_postgres::files::on_disk;
+use pgha_postgres::job::{self, CloneOptions};
+use pgha_postgres::twins::{Conversion, Origin, Place, Role, Twin, end_processes};
+use pgha_postgres::{ControlData, Installation, Layout, Session, twin};
+use tokio::sync::MutexGuard;
+
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+/// Tells how it goes on.
+pub(super) type Say<'a> = dyn Fn(String) + Send + Sync + 'a;
+
+pub(super) fn place(server: &LocalPostgres) -> Place {
+    Place {
+        run_dir: server.layout.run_dir.join("twin"),
+        superuser: server.session_options().superuser,
+    }
+}
+
+/// The right to work in the directories of the twin.
+pub(super) struct Site<'a> {
+    pub(super) context: &'a Arc<Context>,
+    pub(super) joined: &'a Joined,
+    pub(super) server: &'a LocalPostgres,
+    _reserved: MutexGuard<'a, ()>,
+}
+
+impl<'a> Site<'a> {
+    /// None while a rehearsal, the twin or an exchange has them.
+    pub(super) fn reserve(context: &'a Arc<Context>) -> Option<Self> {
+        let server = context.server.as_deref()?;
+        Some(Self {
+            context,
+            joined: context.joined()?,
+            server,
+            _reserved: server.twin.try_lock().ok()?,
+        })
+    }
+
+    pub(super) fn state(&self) -> ClusterState {
+        self.joined.raft.state().borrow().state.clone()
+    }
+
+    pub(super) fn data_dir(&self) -> &Path {
+        &self.server.layout.data_dir
+    }
+
+    pub(super) fn directory(&self) -> PathBuf {
+        twin::directory(self.data_dir())
+    }
+
+    /// Where a copy of the data is, until it is converted.
+    pub(super) fn copy_directory(&self) -> PathBuf {
+        twin::scratch(self.data_dir(), "copy")
+    }
+
+    /// A session with this member's own PostgreSQL.
+    pub(super) async fn own_session(&self) -> anyhow::Result<Session> {
+        let session = Session::connect(&self.server.session_options(), ANSWER_MAX).await;
+        session.context("its own PostgreSQL does not answer")
+    }
+
+    pub(super) fn programs(&self, major: u32) -> anyhow::Result<Installation> {
+        on_disk(|| self.server.programs(major))
+    }
+
+    /// The control file of the twin, if there is one of this version.
+    pub(super) fn control(&self, programs: &Installation) -> Option<ControlData> {
+        let directory = self.directory();
+        twin::major_in(&directory).filter(|major| *major == programs.version.major)?;
+        on_disk(|| ControlData::read(programs, &directory)).ok()
+    }
+
+    pub(super) fn identifier(&self, programs: &Installation) -> Option<SystemIdentifier> {
+        self.control(programs)
+            .map(|control| control.system_identifier)
+    }
+
+    /// Deletes the twin and all that was to become one.
+    pub(super) async fn clear(&self) -> anyhow::Result<()> {
+        self.clear_but(None).await
+    }
+
+    async fn clear_but(&self, kept: Option<&Path>) -> anyhow::Result<()> {
+        end_processes(self.data_dir()).await?;
+        let mut directories = twin::directories(self.data_dir());
+        directories.retain(|directory| Some(directory.as_path()) != kept);
+        Ok(on_disk(|| {
+            directories
+                .iter()
+                .try_for_each(|directory| twin::remove(directory))
+        })?)
+    }
+
+    /// Copies this member's own data, and starts the copy. `role` has to be that of a standby.
+    pub(super) async fn copy_own(&self, role: &Role, say: &Say<'_>) -> anyhow::Result<Twin> {
+        let (programs, directory) = (self.server.installation(), self.copy_directory());
+        let options = own_copy(self.server, &self.state())?;
+        self.copy(&programs, &directory, options, say).await?;
+        say("it replays the WAL of the copy".to_owned());
+        let limits = self.own_session().await?.limits_in_force().await?;
+        Ok(Twin::start(&programs, (&directory, &place(self.server)), role, &limits).await?)
+    }
+
+    pub(super) async fn copy(
+        &self,
+        programs: &Installation,
+        directory: &Path,
+        options: CloneOptions,
+        say: &Say<'_>,
+    ) -> anyhow::Result<()> {
+        let place = place(self.server);
+        place.make()?;
+        let layout = Layout {
+            data_dir: directory.to_owned(),
+            run_dir: place.run_dir,
+            ..self.server.layout.clone()
+        };
+        say("it copies the data".to_owned());
+        let mut running = job::clone(programs.clone(), layout, options);
+        let mut progress = running.progress();
+        loop {
+            tokio::select! {
+                outcome = running.wait() => return Ok(outcome.map(drop)?),
+                Ok(()) = progress.changed() => {
+                    let at = *progress.borrow_and_update();
+                    say(format!("it copies the data: {} of {}", human_bytes(at.done_bytes), human_bytes(at.total_bytes)));
+                }
+            }
+        }
+    }
+
+    /// Makes the twin of a running copy. Returns the position of the cluster's data before which it has every commit.
+    pub(super) async fn convert(&self, copy: &mut Twin, to: &Installation) -> anyhow::Result<Lsn> {
+        let end = copy.promote().await?;
+        let origin = copy.session().await?.origin().await?;
+        copy.stop().await?;
+        let (from, place) = (self.server.installation(), place(self.server));
+        self.conversion((&from, to), &place, &origin)
+            .convert(&self.copy_directory())
+            .await?;
+        self.clear_but(Some(&self.directory())).await?;
+        Ok(end)
+    }
+
+    pub(super) fn conversion<'b>(
+        &'b self,
+        (from, to): (&'b Installation, &'b Installation),
+        place: &'b Place,
+        origin: &'b Origin,
+    ) -> Conversion<'b> {
+        let data_dir = self.data_dir();
+        Conversion {
+            from,
+            to,
+            data_dir,
+            place,
+            origin,
+        }
+    }
+
+    /// Starts the twin with the limits of the server that `like` is a session of.
+    pub(super) async fn start(
+        &self,
+        programs: &Installation,
+        role: &Role,
+        like: &Session,
+    ) -> anyhow::Result<Twin> {
+        let (directory, limits) = (self.directory(), like.limits_in_force().await?);
+        Ok(Twin::start(programs, (&directory, &place(self.server)), role, &limits).await?)
+    }
+}

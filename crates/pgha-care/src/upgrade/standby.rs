@@ -1,0 +1,175 @@
+//! A twin that is a physical standby of the lead's. So the other version has its replicas from its first moment on.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use pgha_core::upgrade::TwinState;
+use pgha_node::postgres::own_copy;
+use pgha_postgres::Session;
+use pgha_postgres::job::{CloneOptions, JobOptions};
+use pgha_postgres::session::OWN_ROLE;
+use pgha_postgres::session::logical::NAME;
+use pgha_postgres::twins::{Role, Twin};
+use tokio::time::{Instant, sleep};
+
+use super::door::{self, Behind, Door};
+use super::duty::{Duty, handover};
+use super::lead::lasting;
+
+const LOOK: Duration = Duration::from_millis(100);
+const LOOK_AT_THE_END: Duration = Duration::from_millis(3);
+/// A twin that does not stream for this long from a server that answers lacks WAL, or has left the line.
+const DETACHED_MAX: Duration = Duration::from_secs(20);
+const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
+
+pub(super) fn is_standby_slot(name: &str) -> bool {
+    name.starts_with(&format!("{NAME}_for_"))
+}
+
+/// Makes this member's slot on the server behind the door, and returns the role of a standby that reads it.
+pub(super) async fn role(duty: &Duty<'_>, door: &Door, source: &Session) -> anyhow::Result<Role> {
+    let own = duty.own_report().context("it is no member")?;
+    let slot = format!("{NAME}_for_{}", own.raft_id);
+    source.make_twin_slot(&slot).await?;
+    Ok(Role::Standby(Some((
+        door.conninfo(None, "5s")?,
+        Some(slot),
+    ))))
+}
+
+/// Ends only with an error.
+pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::Result<()> {
+    let (site, upgrade) = (&duty.site, &duty.upgrade);
+    let programs = site.programs(upgrade.other).map_err(lasting)?;
+    let wanted = loop {
+        match duty.lead().and_then(|lead| lead.system_identifier) {
+            Some(wanted) => break wanted,
+            None => duty.is(
+                TwinState::Building,
+                format!("it waits for {}", upgrade.lead),
+            ),
+        }
+        sleep(LOOK).await;
+    };
+    let door = Door::open(
+        site.context,
+        site.server,
+        (&upgrade.lead, Behind::Twin),
+        upgrade.other,
+    )?;
+    let source = door
+        .session()
+        .await
+        .with_context(|| format!("the twin of {} does not answer", upgrade.lead))?;
+    let role = role(duty, &door, &source).await?;
+    if site.identifier(&programs) != Some(wanted) {
+        site.clear().await?;
+        let own = own_copy(site.server, &site.state())?;
+        let job = JobOptions {
+            host: door.options.socket_dir.display().to_string(),
+            port: door::PORT,
+            user: OWN_ROLE.to_owned(),
+            require_tls: false,
+            ..own.job
+        };
+        let wal_like = Some(site.data_dir().to_owned());
+        let options = CloneOptions {
+            job,
+            wal_like,
+            ..own
+        };
+        site.copy(&programs, &site.directory(), options, &|text| {
+            duty.say(text);
+        })
+        .await?;
+    }
+    let twin = match site.start(&programs, &role, &source).await {
+        Ok(twin) => running.insert(twin),
+        Err(error) => return give_up(duty, error).await,
+    };
+    let session = twin.session().await?;
+    session.drop_slots_that(|_| true).await?;
+    duty.has(site.identifier(&programs));
+    let mut source = source;
+    loop {
+        tokio::select! {
+            _ = duty.primary_stops() => {}
+            Err(error) = watch(duty, (&door, &mut source), twin, &session) => {
+                return if error.is::<Detached>() { give_up(duty, error).await } else { Err(error) };
+            }
+        }
+        tokio::select! {
+            () = duty.primary_goes_on() => {}
+            Err(error) = holds(duty, &session) => return Err(error),
+        }
+    }
+}
+
+/// The next try copies the twin anew.
+async fn give_up(duty: &Duty<'_>, error: anyhow::Error) -> anyhow::Result<()> {
+    duty.is(TwinState::Building, format!("{error:#}"));
+    duty.primary_goes_on().await;
+    duty.site.clear().await?;
+    Err(error)
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("it does not stream")]
+pub(super) struct Detached;
+
+/// Reports whether a standby keeps up with the server behind the door: it has replayed all that the server had one look ago.
+pub(super) async fn watch(
+    duty: &Duty<'_>,
+    (door, source): (&Door, &mut Session),
+    twin: &mut Twin,
+    session: &Session,
+) -> anyhow::Result<Infallible> {
+    let (mut prepared, mut streamed) = (None, Instant::now());
+    loop {
+        let handover = handover(&duty.site.state());
+        let lead = duty.lead().map(|lead| lead.state);
+        // A standby writes its pages up to the last checkpoint that it has replayed, so the lead's comes first.
+        if handover != prepared && (duty.upgrade.in_place || lead == handover.map(TwinState::Ready))
+        {
+            session.checkpoint(CHECKPOINT_MAX).await?;
+            prepared = handover;
+        }
+        let look = async {
+            if source.is_closed() {
+                *source = door.session().await?;
+            }
+            anyhow::Ok(source.position().await?)
+        };
+        let end = look.await;
+        duty.pause(twin).await?;
+        if end.is_err() || session.streams().await? {
+            streamed = Instant::now();
+        } else if streamed.elapsed() > DETACHED_MAX {
+            bail!(Detached);
+        }
+        match end {
+            Ok(end) => {
+                let lag = session.position().await?.bytes_behind(end);
+                duty.keeps_up(Some(lag).filter(|lag| *lag > 0), prepared);
+            }
+            // Its source may be stopping for this very twin.
+            Err(_) if duty.site.state().switching().is_some() => {}
+            Err(error) => duty.is(TwinState::Building, format!("it waits: {error:#}")),
+        }
+    }
+}
+
+/// Reports the end of its WAL once that reaches the end of the lead's twin.
+async fn holds(duty: &Duty<'_>, session: &Session) -> anyhow::Result<Infallible> {
+    loop {
+        sleep(LOOK_AT_THE_END).await;
+        // The lead's twin sends its last WAL before it ends, and ends before its seal.
+        if !session.streams().await? {
+            duty.is(
+                TwinState::Holds(session.position().await?),
+                "it has stopped with the lead".to_owned(),
+            );
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! How far a change of version is, for people and programs.
+
+use pgha_core::ClusterState;
+use pgha_core::order::Change;
+use pgha_core::upgrade::{Stage, Step, TwinState, Upgrade};
+use pgha_node::context::{Context, Joined};
+use pgha_proto::v1;
+
+use crate::describe;
+
+pub fn status(context: &Context, joined: &Joined) -> v1::UpgradeState {
+    let view = joined.raft.state().borrow().clone();
+    let state = &view.state;
+    let mut steps = state.events.iter().rev();
+    let last = steps.find(|event| matches!(event.order.change, Change::Upgrade(_)));
+    let own = context
+        .server
+        .as_ref()
+        .map(|server| server.installation().version.major);
+    let none = v1::UpgradeState {
+        stage: "none".to_owned(),
+        major: state.major.or(own),
+        text: last.map_or_else(
+            || "no change of version is under way".to_owned(),
+            |event| describe::change(&event.order.change),
+        ),
+        index: last.map_or(0, |event| event.index),
+        ..v1::UpgradeState::default()
+    };
+    let Some(upgrade) = &state.upgrade else {
+        return none;
+    };
+    let (stage, text) = stage(upgrade);
+    let stays =
+        last.is_some_and(|event| matches!(event.order.change, Change::Upgrade(Step::Stay { .. })));
+    v1::UpgradeState {
+        stage: stage.to_owned(),
+        major: Some(upgrade.serves),
+        other_major: Some(upgrade.other),
+        lead: Some(upgrade.lead.to_string()),
+        way_back: upgrade.former.is_some() && upgrade.is_live(),
+        text: if stays {
+            format!("{text}; {}", none.text)
+        } else {
+            text
+        },
+        twins: twins(joined, state, upgrade),
+        index: none.index,
+    }
+}
+
+/// Its word, and a sentence.
+fn stage(upgrade: &Upgrade) -> (&'static str, String) {
+    let Upgrade {
+        serves,
+        other,
+        lead,
+        ..
+    } = upgrade;
+    match (&upgrade.stage, upgrade.former.is_some()) {
+        (Stage::Preparing, is_back) => (
+            if is_back { "returning" } else { "preparing" },
+            format!(
+                "PostgreSQL {serves} serves, and PostgreSQL {other} takes over on {lead} once it is ready"
+            ),
+        ),
+        (Stage::Switching, _) => (
+            "switching",
+            format!("PostgreSQL {other} takes over on {lead}"),
+        ),
+        (Stage::Switched, true) => (
+            "switched",
+            format!(
+                "PostgreSQL {serves} serves, and PostgreSQL {other} follows on {lead} as the way back"
+            ),
+        ),
+        (Stage::Switched, false) => ("switched", format!("PostgreSQL {serves} serves")),
+        (Stage::Ending { why }, _) => ("ending", format!("the change of version ends: {why}")),
+    }
+}
+
+fn twins(joined: &Joined, state: &ClusterState, upgrade: &Upgrade) -> Vec<v1::TwinStatus> {
+    let seen = joined.latest();
+    let members = state.data_members().map(|(name, _)| name);
+    let members =
+        members.filter(|name| !upgrade.in_place || **name == upgrade.lead || !upgrade.is_live());
+    let of = |name| {
+        let report = seen.report(name);
+        let twin = report
+            .and_then(|report| report.twin.as_ref())
+            .filter(|twin| twin.index == upgrade.index);
+        let state = match twin.map(|twin| twin.state) {
+            _ if report.is_none() => "unreachable",
+            None | Some(TwinState::Building) => "building",
+            Some(TwinState::Following | TwinState::Unsealed(_)) => "following",
+            Some(TwinState::Ready(_) | TwinState::Holds(_) | TwinState::Sealed(_)) => "switching",
+            Some(TwinState::Failed) => "failed",
+            Some(TwinState::Gone) => "gone",
+        };
+        v1::TwinStatus {
+            member: name.to_string(),
+            state: state.to_owned(),
+            text: twin.map(|twin| twin.text.clone()).unwrap_or_default(),
+        }
+    };
+    members.map(of).collect()
+}

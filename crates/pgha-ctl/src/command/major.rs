@@ -1,0 +1,261 @@
+//! `pgha-ctl upgrade postgres`: checks, rehearses and orders a change of the major version. The members carry it out by themselves.
+
+mod text;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pgha_proto::v1;
+use pgha_proto::v1::order_request::Change;
+use pgha_proto::v1::upgrade_postgres::Step;
+use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep};
+
+use super::change::{done, possible, print, submitted_only};
+use super::operate::{ONE_MEMBER, data_members, data_names, order};
+use super::{restart, settings, wait};
+use crate::cli::DryRun;
+use crate::cli::upgrade::{PostgresArgs, PostgresWord};
+use crate::confirm::Permission;
+use crate::error::{CtlError, Result};
+use crate::output::{note, on_one_line};
+use crate::session::{Session, change_failed};
+
+const LOOK: Duration = Duration::from_millis(200);
+/// Between two lines that say the same of a member with other numbers.
+const REPEAT: Duration = Duration::from_secs(5);
+
+/// What a rehearsal prints.
+#[derive(Serialize)]
+struct Report {
+    to: u32,
+    checks: Vec<v1::VersionCheck>,
+    rehearsal: v1::Rehearsal,
+}
+
+pub(crate) async fn run(session: &Session, args: PostgresArgs) -> Result {
+    let session = &session.beyond(&session.contact().await?);
+    match (args.to, args.word) {
+        (None, None) => session.print(&state(session).await?, text::state),
+        (Some(to), None) if args.rehearse => rehearse(session, to, args.on).await,
+        (Some(to), None) => upgrade(session, to, args).await,
+        (None, Some(word)) => go_on(session, word, &args).await,
+        (Some(_), Some(_)) => Err(CtlError::Usage(
+            "--to begins a change, and does not go with back, accept or cancel".to_owned(),
+        )),
+    }
+}
+
+async fn state(session: &Session) -> Result<v1::UpgradeState> {
+    let mut client = session.contact().await?.upgrade().await?;
+    session
+        .answer(client.state(v1::UpgradeStateRequest {}))
+        .await
+}
+
+async fn give(session: &Session, step: Step, dry_run: bool) -> Result<String> {
+    let change = Change::UpgradePostgres(v1::UpgradePostgres { step: Some(step) });
+    order(session, change, DryRun { dry_run }).await
+}
+
+/// Has one member check or rehearse, and shows its progress.
+async fn examine(
+    session: &Session,
+    member: &str,
+    major: u32,
+    rehearse: bool,
+) -> Result<v1::ExamineVersionReply> {
+    let request = v1::ExamineVersionRequest {
+        passed_on_by: None,
+        member: member.to_owned(),
+        major,
+        rehearse,
+    };
+    let mut client = session.contact().await?.upgrade().await?;
+    let mut replies = session.answer(client.examine(request)).await?;
+    let mut progress = Progress::default();
+    while let Some(reply) = replies.message().await.map_err(change_failed)? {
+        if reply.check.is_some() || reply.rehearsal.is_some() {
+            return Ok(reply);
+        }
+        progress.show(member, &reply.text);
+    }
+    Err(CtlError::Failed(format!(
+        "{member} has ended without an answer: run the command again"
+    )))
+}
+
+/// The findings of all data members. Fails with those that keep either way from beginning.
+async fn check(session: &Session, to: u32) -> Result<Vec<v1::VersionCheck>> {
+    let mut checks = Vec::new();
+    for name in data_names(&session.contact().await?) {
+        note(&format!("{name} checks its data against PostgreSQL {to}"));
+        checks.extend(examine(session, &name, to, false).await?.check);
+    }
+    match text::listed(&checks, |check| &check.obstacles) {
+        Some(obstacles) => Err(CtlError::Refused(format!(
+            "nothing was changed; mend this, and run `pgha-ctl upgrade postgres` again:{obstacles}"
+        ))),
+        None => Ok(checks),
+    }
+}
+
+async fn rehearse(session: &Session, to: u32, on: Option<String>) -> Result {
+    let checks = check(session, to).await?;
+    let contact = session.contact().await?;
+    let replica = data_members(&contact)
+        .find(|member| member.state == "streaming")
+        .map(|member| member.name.clone());
+    let member = on
+        .or(replica)
+        .or_else(|| contact.status.primary.clone())
+        .unwrap_or_default();
+    let rehearsal = examine(session, &member, to, true)
+        .await?
+        .rehearsal
+        .unwrap_or_default();
+    let is_sound = rehearsal.damaged_indexes.is_empty();
+    session.print(
+        &Report {
+            to,
+            checks,
+            rehearsal,
+        },
+        |report| text::rehearsal(report.to, &report.checks, &report.rehearsal),
+    )?;
+    is_sound.then_some(()).ok_or(CtlError::Told(1))
+}
+
+async fn upgrade(session: &Session, to: u32, args: PostgresArgs) -> Result {
+    let permission = Permission::from_flag(args.yes || args.dry_run)?;
+    let checks = check(session, to).await?;
+    if let Some(obstacles) =
+        text::listed(&checks, |check| &check.obstacles_of_replication).filter(|_| !args.in_place)
+    {
+        return Err(CtlError::Refused(format!(
+            "nothing was changed. Mend this, or give --in-place: clients then wait for pg_upgrade, as long as --rehearse says:{obstacles}"
+        )));
+    }
+    let from = checks.first().map_or(0, |check| check.major);
+    let needs = checks.iter().flat_map(|check| check.needs.clone());
+    let needs: BTreeMap<_, _> = needs.filter(|_| !args.in_place).collect();
+    let begin = Step::Begin(v1::BeginUpgrade {
+        from,
+        to,
+        lead: args.on,
+        in_place: args.in_place,
+    });
+    give(session, begin.clone(), true).await?;
+    let plan = text::plan((from, to), args.in_place, &checks, &needs);
+    if args.dry_run {
+        return possible(session, &plan);
+    }
+    note(&plan);
+    permission.obtain("Do it?")?;
+    if !needs.is_empty() {
+        settings::set_quietly(session, needs).await?;
+        let is_known = |status: &pgha_proto::json::status::Status| {
+            let primary = status.primary.as_ref().and_then(|name| status.member(name));
+            let waits = primary.is_some_and(|primary| !primary.restart_pending.is_empty());
+            (!waits).then(|| "the primary does not take the settings: see whether its configuration has its own values".to_owned())
+        };
+        wait::until(session, session.timeout, is_known).await?;
+        restart::pending(session).await?;
+    }
+    order_and_watch(session, begin, Some(to), args.no_wait).await
+}
+
+async fn go_on(session: &Session, word: PostgresWord, args: &PostgresArgs) -> Result {
+    let permission = Permission::from_flag(args.yes || matches!(word, PostgresWord::Cancel))?;
+    let step = match word {
+        PostgresWord::Back => Step::Back(v1::Nothing {}),
+        PostgresWord::Accept => Step::Accept(v1::Nothing {}),
+        PostgresWord::Cancel => Step::Cancel(v1::Nothing {}),
+    };
+    give(session, step.clone(), true).await?;
+    let now = state(session).await?;
+    let (serves, other) = (
+        now.major.unwrap_or_default(),
+        now.other_major.unwrap_or_default(),
+    );
+    let is_back = matches!(word, PostgresWord::Back);
+    permission.obtain(&match is_back {
+        true => format!("Return to PostgreSQL {other}, with all that was written since? The data of PostgreSQL {serves} is deleted then."),
+        false => format!("Stay with PostgreSQL {serves}? The data of PostgreSQL {other} is deleted, and the way back with it."),
+    })?;
+    order_and_watch(session, step, is_back.then_some(other), args.no_wait).await
+}
+
+/// Shows the progress until the change has come to rest. It has failed unless `wanted` serves then. Ctrl-C cancels it.
+async fn order_and_watch(
+    session: &Session,
+    step: Step,
+    wanted: Option<u32>,
+    no_wait: bool,
+) -> Result {
+    let mut interrupts = signal(SignalKind::interrupt())?;
+    let before = state(session).await?.index;
+    note(&give(session, step, false).await?);
+    if no_wait {
+        return print(session, submitted_only());
+    }
+    let (mut progress, mut heard, mut may_cancel) =
+        (Progress::default(), Instant::now(), wanted.is_some());
+    let end = loop {
+        match state(session).await {
+            Ok(now) if now.index > before && is_at_rest(&now) => break now,
+            Ok(now) => {
+                heard = Instant::now();
+                now.twins
+                    .iter()
+                    .for_each(|twin| progress.show(&twin.member, &twin.text));
+            }
+            // The members go on without this program.
+            Err(error) if heard.elapsed() > session.timeout => {
+                return Err(CtlError::OutcomeUnknown(error.to_string()));
+            }
+            Err(_) => {}
+        }
+        tokio::select! {
+            () = sleep(LOOK) => {}
+            _ = interrupts.recv() => {
+                if !std::mem::take(&mut may_cancel) {
+                    return Err(CtlError::OutcomeUnknown("the members go on".to_owned()));
+                }
+                note(&give(session, Step::Cancel(v1::Nothing {}), false).await.unwrap_or_else(|error| error.to_string()));
+            }
+        }
+    };
+    if wanted.is_some() && end.major != wanted {
+        return Err(CtlError::Failed(on_one_line(&end.text)));
+    }
+    let primary = wait::for_primary(&session.within(ONE_MEMBER)).await?;
+    done(session, format!("{primary}; {}", text::end(&end)))
+}
+
+/// The way back counts once it follows.
+fn is_at_rest(state: &v1::UpgradeState) -> bool {
+    let mut twins = state.twins.iter();
+    let follows =
+        twins.any(|twin| Some(&twin.member) == state.lead.as_ref() && twin.state != "building");
+    state.stage == "none" || state.stage == "switched" && state.way_back && follows
+}
+
+/// What was shown last of each member, and when.
+#[derive(Default)]
+struct Progress(BTreeMap<String, (String, Instant)>);
+
+impl Progress {
+    fn show(&mut self, member: &str, text: &str) {
+        let step = |text: &str| text.split(':').next().unwrap_or_default().to_owned();
+        let is_old = |(last, at): &(String, Instant)| {
+            last == text || step(last) == step(text) && at.elapsed() < REPEAT
+        };
+        if !text.is_empty() && !self.0.get(member).is_some_and(is_old) {
+            note(&on_one_line(&format!("{member}: {text}")));
+            self.0
+                .insert(member.to_owned(), (text.to_owned(), Instant::now()));
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! A change of the major version, for people.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use pgha_proto::v1;
+
+use crate::output::{self, human_bytes, on_one_line};
+
+/// So much of a statement is shown.
+const STATEMENT_CHARS_MAX: usize = 300;
+
+/// A line for each finding, with the members that have it. None without any.
+pub(super) fn listed(
+    checks: &[v1::VersionCheck],
+    kind: impl Fn(&v1::VersionCheck) -> &Vec<String>,
+) -> Option<String> {
+    let mut found: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for check in checks {
+        for text in kind(check) {
+            found.entry(text).or_default().push(&check.member);
+        }
+    }
+    let lines = found
+        .iter()
+        .map(|(text, members)| format!("\n  {}: {}", members.join(", "), on_one_line(text)));
+    Some(lines.collect::<String>()).filter(|lines| !lines.is_empty())
+}
+
+/// What the operator agrees to.
+pub(super) fn plan(
+    (from, to): (u32, u32),
+    in_place: bool,
+    checks: &[v1::VersionCheck],
+    needs: &BTreeMap<String, String>,
+) -> String {
+    let mut text = format!("PostgreSQL {to} takes the place of PostgreSQL {from}:");
+    if !needs.is_empty() {
+        let needs: Vec<_> = needs
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect();
+        let _ = write!(
+            text,
+            "\n  first the members restart one after the other, for {}",
+            needs.join(" and ")
+        );
+    }
+    text.push_str(match in_place {
+        true => {
+            "\n  clients wait while pg_upgrade converts a copy of the data, and there is no way back afterwards\
+             \n  the new primary has no replica until the others have copied its data"
+        }
+        false => {
+            "\n  each member builds the new version beside its data, and clients wait for a moment, as in a switchover\
+             \n  changes of the schema are refused until `pgha-ctl upgrade postgres accept`, and `back` returns until then"
+        }
+    });
+    text + &listed(checks, |check| &check.warnings).unwrap_or_default()
+}
+
+pub(super) fn state(state: &v1::UpgradeState) -> String {
+    let head = on_one_line(&state.text) + "\n";
+    if state.twins.is_empty() {
+        return head;
+    }
+    let rows = state.twins.iter().map(|twin| {
+        [
+            twin.member.clone(),
+            twin.state.clone(),
+            on_one_line(&twin.text),
+        ]
+    });
+    head + &output::of(&["MEMBER", "TWIN", "DETAIL"], rows)
+}
+
+/// How a change has ended, and what comes next.
+pub(super) fn end(state: &v1::UpgradeState) -> String {
+    let text = on_one_line(&state.text);
+    match state.way_back {
+        true => format!(
+            "{text}. Changes of the schema are refused until `pgha-ctl upgrade postgres accept`, or `back`"
+        ),
+        false => text,
+    }
+}
+
+pub(super) fn rehearsal(to: u32, checks: &[v1::VersionCheck], report: &v1::Rehearsal) -> String {
+    let seconds = |ms: u64| format!("{}.{} s", ms / 1000, ms % 1000 / 100);
+    let mut text = format!(
+        "{} has converted a copy of {} to PostgreSQL {to}\n\n",
+        report.member,
+        human_bytes(report.data_bytes)
+    );
+    text += &output::of(
+        &["STEP", "TIME"],
+        report
+            .steps
+            .iter()
+            .map(|step| [step.name.clone(), seconds(step.ms)]),
+    );
+    let _ = match report.planned {
+        Some(count) => write!(
+            text,
+            "\nplans: {} of the {count} statements that cost most got worse",
+            report.worse_plans.len()
+        ),
+        None => write!(
+            text,
+            "\nplans: not compared, as no database has pg_stat_statements"
+        ),
+    };
+    for worse in &report.worse_plans {
+        let words: Vec<_> = worse.statement.split_whitespace().collect();
+        let statement: String = words.join(" ").chars().take(STATEMENT_CHARS_MAX).collect();
+        let after = worse
+            .cost_after
+            .map_or_else(|| "refused".to_owned(), |cost| format!("cost {cost:.0}"));
+        let lines = [
+            format!("  database {}: {statement}", worse.database),
+            format!(
+                "    before: cost {:.0}: {}",
+                worse.cost_before, worse.plan_before
+            ),
+            format!("    after: {after}: {}", worse.plan_after),
+        ];
+        text.extend(lines.iter().map(|line| format!("\n{}", on_one_line(line))));
+    }
+    let _ = match report.indexes {
+        Some(count) => write!(
+            text,
+            "\nindexes: {} of {count} are damaged",
+            report.damaged_indexes.len()
+        ),
+        None => write!(
+            text,
+            "\nindexes: not checked, as PostgreSQL {to} lacks the extension amcheck"
+        ),
+    };
+    text.extend(
+        report
+            .damaged_indexes
+            .iter()
+            .map(|why| format!("\n  {}: REINDEX it", on_one_line(why))),
+    );
+    if let Some(warnings) = listed(checks, |check| &check.warnings) {
+        let _ = write!(text, "\nwarnings:{warnings}");
+    }
+    let waits = seconds(report.in_place_ms);
+    let _ = match listed(checks, |check| &check.obstacles_of_replication) {
+        Some(obstacles) => writeln!(
+            text,
+            "\n\nThis needs --in-place, for which clients wait about {waits}:{obstacles}"
+        ),
+        None => writeln!(
+            text,
+            "\n\n`pgha-ctl upgrade postgres --to {to}` can begin. With --in-place clients would wait about {waits}."
+        ),
+    };
+    text
+}

@@ -1,0 +1,102 @@
+//! The orders of a change of PostgreSQL's major version, on the Raft leader.
+
+use pgha_core::upgrade::{Stage, Step, Upgrade};
+use pgha_core::{ClusterState, Level, MemberName};
+use pgha_node::context::Joined;
+use pgha_proto::v1;
+use pgha_proto::v1::upgrade_postgres::Step as Wanted;
+
+use crate::services::orders::Refused;
+use crate::services::target::Targets;
+
+/// The step, or what speaks against it and the way out.
+pub(super) fn resolve(
+    joined: &Joined,
+    state: &ClusterState,
+    wanted: v1::UpgradePostgres,
+) -> Result<Step, Refused> {
+    if state.level < Level::THIRD {
+        let text = "not every member can change the version of PostgreSQL: upgrade pgha first, see `pgha-ctl upgrade --check`";
+        return Err(Refused::because("version_too_old", text));
+    }
+    let wanted = wanted.step.ok_or("no step was given")?;
+    let upgrade = state.upgrade.as_ref().filter(|upgrade| upgrade.is_live());
+    if state.paused && matches!(wanted, Wanted::Begin(_) | Wanted::Back(_)) {
+        return Err("the cluster is paused: `pgha-ctl resume` first".into());
+    }
+    let (wanted, upgrade) = match (wanted, upgrade) {
+        (Wanted::Begin(begin), _) => return self::begin(joined, state, begin),
+        (_, None) => return Err("no change of version is under way, and there is no way back: see `pgha-ctl upgrade postgres`".into()),
+        (wanted, Some(upgrade)) => (wanted, upgrade),
+    };
+    let Upgrade {
+        index,
+        serves,
+        other,
+        ..
+    } = *upgrade;
+    match (wanted, &upgrade.stage, upgrade.former.is_some()) {
+        (Wanted::Back(_), Stage::Switched, true) => Ok(Step::Back { index }),
+        (Wanted::Accept(_), Stage::Switched, _) => {
+            let why = format!("PostgreSQL {serves} was accepted");
+            Ok(Step::End { index, why })
+        }
+        (Wanted::Cancel(_), Stage::Preparing | Stage::Switching, is_back) => {
+            let why = format!("it was cancelled, and PostgreSQL {serves} goes on");
+            Ok(if is_back { Step::Stay { index, why } } else { Step::End { index, why } })
+        }
+        (_, Stage::Switched, true) => Err(format!(
+            "PostgreSQL {serves} has taken over already: `pgha-ctl upgrade postgres back` returns to {other}, and `accept` gives that up"
+        )
+        .into()),
+        _ => Err(format!("PostgreSQL {other} has not taken over: wait for that, or `pgha-ctl upgrade postgres cancel`").into()),
+    }
+}
+
+fn begin(joined: &Joined, state: &ClusterState, wanted: v1::BeginUpgrade) -> Result<Step, Refused> {
+    if state.upgrade.is_some() {
+        return Err("a change of version is under way: see `pgha-ctl upgrade postgres`".into());
+    }
+    if state.source.is_some() {
+        return Err(
+            "a standby cluster has the version of its source: change that, and copy the data anew"
+                .into(),
+        );
+    }
+    if wanted.to <= wanted.from || state.major.is_some_and(|major| major != wanted.from) {
+        return Err(format!(
+            "PostgreSQL {} does not come after the version that serves: name a later one by --to",
+            wanted.to
+        )
+        .into());
+    }
+    let record = state.primary().filter(|record| record.opened);
+    let primary = &record
+        .ok_or("no member serves writes: see `pgha-ctl status`")?
+        .node;
+    let seen = joined.latest();
+    let targets = Targets {
+        state,
+        seen: &seen,
+        primary: Some(primary),
+    };
+    // Its twin does most of the work, so a replica goes first.
+    let replica = || {
+        state
+            .data_members()
+            .map(|(name, _)| name)
+            .find(|name| targets.ready(name, None).is_ok())
+    };
+    let lead = match wanted.lead.map(MemberName) {
+        Some(lead) if lead != *primary => targets.ready(&lead, None).map(|()| lead)?,
+        Some(lead) => lead,
+        None => replica().unwrap_or(primary).clone(),
+    };
+    Ok(Step::Begin {
+        epoch: state.epoch,
+        from: wanted.from,
+        to: wanted.to,
+        lead,
+        in_place: wanted.in_place,
+    })
+}

@@ -1,0 +1,131 @@
+//! What a change of version would lose or break, found before it begins.
+
+use super::feed::KEYLESS;
+use super::{NAME, SHORT};
+use crate::session::{Session, SessionError};
+
+/// So many names of one kind are shown.
+const NAMES_MAX: usize = 10;
+
+/// Something that keeps a change of version from beginning.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Obstacle {
+    /// What, and the way out.
+    pub text: String,
+    /// Only logical replication fails by it: a change in place does not.
+    pub only_logical: bool,
+}
+
+/// A query for names, and the sentence for them.
+type Question = (&'static str, &'static str);
+
+const OF_SERVER: [Question; 2] = [
+    (
+        "SELECT subname FROM pg_subscription WHERE NOT starts_with(subname, 'pgha_upgrade')",
+        "the subscriptions {} would lose their place: drop them, and make them again afterwards",
+    ),
+    (
+        "SELECT gid FROM pg_prepared_xacts WHERE prepared < now() - interval '10 s'",
+        "the prepared transactions {} cannot be carried over: commit them, or roll them back",
+    ),
+];
+
+const OF_DATABASE: [Question; 4] = [
+    (
+        LARGE_OBJECTS,
+        "logical replication does not carry the large objects {}",
+    ),
+    (
+        "SELECT format('%I on %s', tgname, tgrelid::regclass) FROM pg_trigger WHERE tgenabled IN ('A', 'R') \
+         AND tgname <> 'pgha_upgrade'",
+        "the triggers {} would fire a second time on the other version: use ENABLE TRIGGER in the place of ALWAYS or REPLICA",
+    ),
+    (
+        "SELECT extname FROM pg_extension WHERE extname IN ('timescaledb', 'citus', 'pglogical')",
+        "the extensions {} change the schema, or write, past logical replication",
+    ),
+    (
+        "SELECT nspname FROM pg_namespace WHERE nspname = 'pgha_upgrade' AND nspowner::regrole::text <> 'pgha_sidecar'",
+        "pgha needs the name of the schema {}: rename it",
+    ),
+];
+
+const LARGE_OBJECTS: &str = "SELECT oid FROM pg_largeobject_metadata";
+
+impl Session {
+    /// The obstacles in all databases. Only a primary knows which tables are updated.
+    pub async fn obstacles(&self) -> Result<Vec<Obstacle>, SessionError> {
+        let mut found = Vec::new();
+        let mut add = |text: Option<String>, only_logical| {
+            found.extend(text.map(|text| Obstacle { text, only_logical }));
+        };
+        let slots = format!(
+            "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT starts_with(slot_name, '{NAME}')"
+        );
+        let of_slots = "the consumers of the logical slots {} would miss changes: let them read all, drop the slots, and make \
+                        them again afterwards";
+        for question in OF_SERVER.into_iter().chain([(slots.as_str(), of_slots)]) {
+            add(self.names(question).await?, false);
+        }
+        let changed = format!(
+            "SELECT c.oid::regclass FROM {KEYLESS} AND pg_stat_get_tuples_updated(c.oid) + pg_stat_get_tuples_deleted(c.oid) > 0"
+        );
+        let of_changed = "the tables {} have no key, and their rows are updated or deleted: give each a primary key, or \
+                          REPLICA IDENTITY FULL if it is small";
+        for database in self.databases().await? {
+            let session = self.visit(&database.name, SHORT).await?;
+            for question in OF_DATABASE
+                .into_iter()
+                .chain([(changed.as_str(), of_changed)])
+            {
+                let text = session.names(question).await?;
+                add(
+                    text.map(|text| format!("database {}: {text}", database.name)),
+                    true,
+                );
+            }
+        }
+        Ok(found)
+    }
+
+    /// What has come into this database past the guard, and that logical replication has not carried.
+    pub async fn uncarried(&self) -> Result<Option<String>, SessionError> {
+        let text = self.names(OF_DATABASE[0]).await?;
+        Ok(text.map(|text| format!("database {}: {text}", self.database)))
+    }
+
+    /// The prepared transactions. Their rows are not committed, so neither way carries them.
+    pub async fn prepared(&self) -> Result<Option<String>, SessionError> {
+        self.names((
+            "SELECT gid FROM pg_prepared_xacts",
+            "the transactions {} are prepared",
+        ))
+        .await
+    }
+
+    /// Physical slots of users, and streams to servers that are no members: they cannot follow another version.
+    pub async fn foreign_standbys(
+        &self,
+        replication: &str,
+    ) -> Result<Option<String>, SessionError> {
+        let sql = format!(
+            "SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'physical' AND slot_name !~ '^pgha_' UNION \
+             SELECT application_name FROM pg_stat_activity WHERE backend_type = 'walsender' AND datid IS NULL AND usename <> {}",
+            pgha_data::config::quote_literal(replication)?
+        );
+        self.names((
+            &sql,
+            "standby clusters and receivers of WAL have to copy the data anew afterwards: {}",
+        ))
+        .await
+    }
+
+    async fn names(&self, (query, sentence): (&str, &str)) -> Result<Option<String>, SessionError> {
+        let sql = format!("{query} LIMIT {}", NAMES_MAX + 1);
+        let mut names = self.rows(&sql, SHORT).await?.first_column();
+        if names.len() > NAMES_MAX {
+            "and more".clone_into(&mut names[NAMES_MAX]);
+        }
+        Ok((!names.is_empty()).then(|| sentence.replace("{}", &names.join(", "))))
+    }
+}

@@ -1,0 +1,121 @@
+//! What logical replication leaves out, and pgha carries over itself: sequences, and roles with their rights and settings.
+
+use std::collections::HashSet;
+
+use super::SHORT;
+use crate::session::reload::literals;
+use crate::session::{OWN_ROLE, Session, SessionError};
+
+const SHARED: &str = include_str!("shared.sql");
+/// PostgreSQL 15 has brought these.
+const PARAMETER_RIGHTS: &str = "UNION ALL SELECT 1, format('the rights on PARAMETER %s: %s', parname, \
+     (SELECT array_agg(a::text ORDER BY a::text) FROM unnest(paracl) a)), NULL, NULL FROM pg_parameter_acl";
+/// Each sequence takes a lock until the end of its batch.
+const BATCH: usize = 200;
+
+/// The sequences of one database.
+#[derive(Debug, Default)]
+pub struct Sequences {
+    /// For each one, a query for the statement that sets it to where it is.
+    queries: Vec<String>,
+    /// The statements of the last pass.
+    carried: HashSet<String>,
+}
+
+impl Sequences {
+    /// Those of the session's database. A standby cannot read unlogged ones, and a change of primary resets them anyway.
+    pub async fn of(session: &Session) -> Result<Self, SessionError> {
+        let sql = "SELECT format('SELECT format(%L, %L, last_value, is_called) FROM %s', 'SELECT setval(%L, %s, %L)', \
+                   oid::regclass, oid::regclass) FROM pg_class WHERE relkind = 'S' AND relpersistence = 'p'";
+        Ok(Self {
+            queries: session.rows(sql, SHORT).await?.first_column(),
+            carried: HashSet::new(),
+        })
+    }
+
+    /// Sets each sequence of `to` that has moved in `from` since the last pass. A standby shows a value that is at least the
+    /// primary's.
+    pub async fn carry(&mut self, from: &Session, to: &Session) -> Result<(), SessionError> {
+        let mut statements = HashSet::new();
+        for queries in self.queries.chunks(BATCH) {
+            let answers = from.query(&queries.join(";"), SHORT).await?;
+            statements.extend(answers.iter().flat_map(|rows| rows.first_column()));
+        }
+        let moved: Vec<&str> = statements
+            .difference(&self.carried)
+            .map(String::as_str)
+            .collect();
+        for batch in moved.chunks(BATCH) {
+            to.query(&batch.join(";"), SHORT).await?;
+        }
+        self.carried = statements;
+        Ok(())
+    }
+}
+
+/// A row of [`SHARED`].
+#[derive(PartialEq, Eq, Hash)]
+struct Fact {
+    name: String,
+    make: Option<String>,
+    undo: Option<String>,
+}
+
+impl Session {
+    /// Gives the server of `to` the roles of this one, with their passwords, rights and settings. Returns the first difference
+    /// that cannot be carried over. `replication` is a role that pgha keeps by itself.
+    pub async fn carry_roles(
+        &self,
+        to: &Self,
+        replication: &str,
+    ) -> Result<Option<String>, SessionError> {
+        let oldest = self.version.major.min(to.version.major);
+        let sql = SHARED
+            .replace("{has_options}", &(oldest >= 16).to_string())
+            .replace(
+                "{parameters}",
+                if oldest >= 15 { PARAMETER_RIGHTS } else { "" },
+            )
+            .replace("{own}", &literals([OWN_ROLE, replication].into_iter())?);
+        let (wanted, found) = tokio::try_join!(self.facts(&sql), to.facts(&sql))?;
+        let names: HashSet<&str> = wanted.iter().map(|fact| fact.name.as_str()).collect();
+        let known: HashSet<&Fact> = found.iter().collect();
+        let gone = found
+            .iter()
+            .rev()
+            .filter(|fact| !names.contains(fact.name.as_str()));
+        // A role can be dropped once another one owns its databases.
+        let (roles, rights): (Vec<_>, Vec<_>) =
+            gone.partition(|fact| fact.name.starts_with("ROLE "));
+        let new = wanted.iter().filter(|fact| !known.contains(fact));
+        let steps = (rights.into_iter().map(|fact| (fact, &fact.undo)))
+            .chain(new.map(|fact| (fact, &fact.make)))
+            .chain(roles.into_iter().map(|fact| (fact, &fact.undo)));
+        let steps: Vec<_> = steps.collect();
+        if let Some((fact, _)) = steps.iter().find(|(_, statement)| statement.is_none()) {
+            return Ok(Some(format!("{} was made, changed or dropped", fact.name)));
+        }
+        for (fact, statement) in steps {
+            let statement = statement.as_deref().unwrap_or_default();
+            match to.in_silence(&format!("{statement};\n"), SHORT).await {
+                Err(SessionError::Server { message, .. }) => {
+                    return Ok(Some(format!("{} has changed, and {message}", fact.name)));
+                }
+                done => done?,
+            }
+        }
+        Ok(None)
+    }
+
+    async fn facts(&self, sql: &str) -> Result<Vec<Fact>, SessionError> {
+        let rows = self.rows(sql, SHORT).await?;
+        let facts = rows.iter().map(|row| {
+            Ok(Fact {
+                name: row.required("fact")?,
+                make: row.optional("make")?,
+                undo: row.optional("undo")?,
+            })
+        });
+        facts.collect()
+    }
+}
