@@ -74,6 +74,8 @@ pub struct Pgbackrest {
     pub directory: PathBuf,
     /// The cluster's name.
     pub stanza: String,
+    /// Sees the repository as it was under an earlier major version of PostgreSQL: see [`crate::Stanza::former`].
+    pub former: Option<u64>,
 }
 
 impl Pgbackrest {
@@ -353,6 +355,7 @@ mod tests {
     #[tokio::test]
     async fn only_remote_parts_run_for_others() {
         let tool = Pgbackrest {
+            former: None,
             program: "/bin/echo".into(),
             directory: "/conf".into(),
             stanza: "main".to_owned(),

@@ -97,6 +97,10 @@ pub struct Stanza {
     pub trouble: Option<String>,
     /// The cluster that it is of, by the number that `initdb` chose.
     pub system: Option<SystemIdentifier>,
+    /// The major version of PostgreSQL that made the backups.
+    pub major: Option<u32>,
+    /// The backups of the versions that served before, oldest first, each with its value for [`Pgbackrest::former`].
+    pub former: Vec<(u64, Backup)>,
     /// Lines of pgBackRest's configuration that count for nothing, as it says.
     pub left_out: Vec<String>,
 }
@@ -136,6 +140,8 @@ struct Database {
     /// Not said of the one that a backup is of.
     #[serde(rename = "system-id")]
     system: Option<u64>,
+    #[serde(default)]
+    version: String,
 }
 
 #[derive(Deserialize)]
@@ -192,7 +198,7 @@ impl Pgbackrest {
     /// What the repository holds.
     pub async fn info(&self, within: Duration) -> Result<Stanza, Failure> {
         let (text, warnings) = self.answer(&["--output=json", "info"], within).await?;
-        let stanza = Stanza::read(&text).map_err(Failure::new)?;
+        let stanza = Stanza::read_of(&text, self.former).map_err(Failure::new)?;
         Ok(Stanza {
             left_out: warnings.lines().filter_map(left_out).collect(),
             ..stanza
@@ -209,6 +215,10 @@ fn left_out(line: &str) -> Option<String> {
 impl Stanza {
     /// Reads pgBackRest's answer for one stanza.
     pub fn read(json: &str) -> Result<Self, String> {
+        Self::read_of(json, None)
+    }
+
+    fn read_of(json: &str, former: Option<u64>) -> Result<Self, String> {
         // It quotes a file that it cannot read as it is.
         let json = json.replace(char::is_control, " ");
         let answers: Vec<Answer> = serde_json::from_str(&json)
@@ -226,30 +236,38 @@ impl Stanza {
         let is_partial = exists && statuses.iter().any(lacks_it);
         let is_trouble = |status: &Status| status.code > 0 && !NOTHING_YET.contains(&status.code);
         let trouble = statuses.into_iter().find(is_trouble);
-        let databases = answer.db;
-        let system = databases.iter().max_by_key(|database| database.id);
-        let system = system.and_then(|database| database.system);
-        let is_current = |entry: &Entry| {
+        let is_meant = |id: u64| former.is_none_or(|former| id <= former);
+        let mut databases = answer.db;
+        databases.retain(|database| is_meant(database.id));
+        let current = databases.iter().max_by_key(|database| database.id);
+        let (mut backups, mut earlier) = (Vec::new(), Vec::new());
+        for entry in answer.backup {
             // Data that served again after another version has the same system identifier, and a gap in its WAL.
-            let is_later =
-                |of: &Database, it: &Database| it.repository == of.repository && it.id > of.id;
-            let of = entry.database.as_ref();
-            of.is_none_or(|of| !databases.iter().any(|it| is_later(of, it)))
-        };
-        let backups = answer.backup.into_iter().filter(is_current);
-        let backups = backups.filter_map(backup);
+            let (id, repository) = entry
+                .database
+                .as_ref()
+                .map_or((0, 0), |of| (of.id, of.repository));
+            let is_later = |it: &Database| id > 0 && it.repository == repository && it.id > id;
+            match backup(entry).filter(|_| is_meant(id)) {
+                Some(backup) if databases.iter().any(is_later) => earlier.push((id, backup)),
+                backup => backups.extend(backup),
+            }
+        }
+        let mut archives = answer.archive;
+        let number = |archive: &Archive| archive.id.rsplit('-').next()?.parse().ok();
+        archives.retain(|archive| former.is_none() || number(archive) == former);
         Ok(Self {
             exists,
             is_partial,
-            archive: answer.archive.last().map(|archive| archive.id.clone()),
-            archived: answer
-                .archive
-                .into_iter()
-                .rev()
-                .find_map(|archive| archive.max),
-            backups: backups.collect(),
+            archive: archives.last().map(|archive| archive.id.clone()),
+            archived: archives.into_iter().rev().find_map(|archive| archive.max),
+            backups,
+            former: earlier,
+            major: current.and_then(|database| database.version.parse().ok()),
             trouble: trouble.map(|status| reason(&status.message).to_owned()),
-            system: system.map(SystemIdentifier),
+            system: current
+                .and_then(|database| database.system)
+                .map(SystemIdentifier),
             left_out: Vec::new(),
         })
     }

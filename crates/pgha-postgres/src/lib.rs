@@ -2,6 +2,7 @@
 //! there is on its disk is in [`pgha_data`], and passed on here. The guard spawns the postmaster itself.
 
 pub mod copies;
+mod dsn;
 mod initdb;
 pub mod job;
 pub mod pooler;
@@ -10,6 +11,7 @@ pub mod session;
 mod source;
 pub mod twins;
 
+pub use dsn::Dsn;
 pub use initdb::{Fill, InitdbOptions, initdb};
 pub use job::{Job, JobError, Progress};
 pub use pgha_data::*;

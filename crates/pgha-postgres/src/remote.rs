@@ -3,6 +3,8 @@
 mod shown;
 mod tls;
 
+use std::time::Duration;
+
 use pgha_core::Secret;
 use tokio_postgres::config::{ChannelBinding, SslMode};
 use tokio_postgres::error::SqlState;
@@ -10,8 +12,9 @@ use tokio_postgres::{Client, Config, NoTls};
 
 pub use shown::turns_members_away;
 
+use crate::Dsn;
 use crate::session::answer::{Rows, split};
-use crate::session::{DATABASES, SessionError, remote_options};
+use crate::session::{DATABASES, Session, SessionError, remote_options, within};
 
 /// Whether a connection is encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +88,36 @@ async fn connect(mut config: Config, tls: Tls) -> Result<Client, tokio_postgres:
     };
     let libpq = tls::Libpq::new(tls == Tls::Required).expect("OpenSSL has TLS 1.2");
     let (client, connection) = config.connect(libpq).await?;
+    tokio::spawn(connection);
+    Ok(client)
+}
+
+impl Dsn {
+    /// Logs in.
+    pub async fn session(&self, limit: Duration) -> Result<Session, SessionError> {
+        let client = within(limit, connect_to(self)).await?;
+        let role = self.config.get_user().unwrap_or_default();
+        let database = self.config.get_dbname().unwrap_or(role);
+        Session::with_client(client, (role, database), limit).await
+    }
+}
+
+async fn connect_to(dsn: &Dsn) -> Result<Client, SessionError> {
+    let libpq = match &dsn.verifies {
+        Some((root, checks_name)) => tls::Libpq::verifying(root, *checks_name),
+        None => tls::Libpq::new(false),
+    };
+    let libpq = libpq
+        .map_err(|error| SessionError::Refused(format!("sslrootcert cannot be used: {error}")))?;
+    let mut config = dsn.config.clone();
+    // The guard of a move lets this session pass.
+    config
+        .application_name("pgha")
+        .options(format!("{} -c pgha.moves=on", remote_options()));
+    let (client, connection) = config
+        .connect(libpq)
+        .await
+        .map_err(SessionError::of_connect)?;
     tokio::spawn(connection);
     Ok(client)
 }

@@ -3,6 +3,7 @@
 mod container;
 mod daemon;
 mod demo;
+mod moving;
 mod proxy;
 mod service_manager;
 mod setup;
@@ -45,7 +46,18 @@ enum Command {
         output: ReportFormat,
     },
     /// Say what it takes to run a PostgreSQL that is there already under pgha; without --dry-run, do it.
-    Adopt(adopt::AdoptArgs),
+    Adopt {
+        #[command(flatten)]
+        args: adopt::AdoptArgs,
+        /// Move this database of another server into the running cluster, by logical replication; its password may be in
+        /// PGHA_SOURCE_PASSWORD.
+        #[arg(long, value_name = "DSN")]
+        from: Option<String>,
+        #[command(flatten)]
+        step: moving::Step,
+    },
+    /// Move a database to any other PostgreSQL, by logical replication.
+    Move(moving::MoveArgs),
     /// Run as the first command of a container, with the arguments and variables of the official image of PostgreSQL.
     Container {
         /// Parameters of PostgreSQL (`-c NAME=VALUE`), or another program with its arguments.
@@ -114,7 +126,18 @@ fn main() -> ExitCode {
     match cli.command {
         Command::Run(args) => run(&args).unwrap_or_else(refused),
         Command::Setup(args) => setup::main(*args),
-        Command::Adopt(args) => take_over(&args).unwrap_or_else(refused),
+        Command::Adopt {
+            args, from: None, ..
+        } => take_over(&args).unwrap_or_else(refused),
+        Command::Adopt {
+            args,
+            from: Some(from),
+            step,
+        } => {
+            let adopt = |config| moving::adopt(&config, &from, &step, args.dry_run, args.output);
+            load(&args.config).map_or_else(refused, adopt)
+        }
+        Command::Move(args) => moving::main(&args),
         Command::CheckConfig { config, output } => {
             check_config(&config, output).map_or_else(refused, |()| ExitCode::SUCCESS)
         }

@@ -86,7 +86,7 @@ impl Start {
     }
 }
 
-fn last_before<'a>(
+pub(super) fn last_before<'a>(
     mut backups: impl DoubleEndedIterator<Item = &'a Backup>,
     target: &Target,
 ) -> Option<&'a Backup> {

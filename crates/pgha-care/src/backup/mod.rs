@@ -132,6 +132,7 @@ impl Backups {
     pub fn new(config: &Config) -> Option<Arc<Self>> {
         let own = config.backup.clone()?;
         let tool = Pgbackrest {
+            former: None,
             program: find_program().unwrap_or_else(|| "pgbackrest".into()),
             directory: own.directory.clone(),
             stanza: config.cluster.clone(),

@@ -8,13 +8,15 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use pgha_backup::{Pgbackrest, Target, find_program};
+use pgha_backup::{Backup, Pgbackrest, Target, find_program};
 use pgha_core::TimelineId;
 use pgha_node::postgres::find_programs;
+use pgha_postgres::Installation;
 use pgha_postgres::existing::forget_cluster;
 use pgha_process::config::{Config, ConfigArgs, Surroundings, refuse_root};
 
-use super::line::Start;
+use super::line::{Start, last_before};
+use super::list::ANSWER_MAX;
 use super::recovery::{Purpose, Recovery};
 use super::{conf, run_to_the_end};
 
@@ -68,7 +70,6 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
             directory.display()
         );
     }
-    let installation = find_programs(&config.postgres)?;
     let mut conf = conf(&config, own);
     if let Some(cluster) = &args.of {
         conf.stanza.clone_from(cluster);
@@ -76,11 +77,14 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let written = conf.write();
     written.with_context(|| format!("{} cannot be written", own.directory.display()))?;
     let program = find_program();
-    let tool = Pgbackrest {
+    let mut tool = Pgbackrest {
+        former: None,
         program: program.context("pgbackrest is not installed: install the package pgbackrest")?,
         directory: own.directory.clone(),
         stanza: conf.stanza,
     };
+    let installation =
+        choose_version(&mut tool, &args.to, find_programs(&config.postgres)?).await?;
     let timeline = args.timeline.map(TimelineId);
     let start = Start::find(&tool, &args.to, timeline, args.wal.as_deref()).await;
     let start = start.map_err(anyhow::Error::msg)?;
@@ -122,6 +126,36 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         recovery.data_dir.display()
     );
     Ok(())
+}
+
+/// Turns to the backups of an earlier major version where only they lead to the target. Returns the programs for the backups.
+async fn choose_version(
+    tool: &mut Pgbackrest,
+    target: &Target,
+    found: Installation,
+) -> anyhow::Result<Installation> {
+    let ask = async |tool: &Pgbackrest| {
+        tool.info(ANSWER_MAX)
+            .await
+            .map_err(|failure| anyhow::anyhow!(failure.text))
+    };
+    let mut stanza = ask(tool).await?;
+    let leads_there = |backup: &Backup| last_before(std::iter::once(backup), target).is_some();
+    let is_dated = matches!(target, Target::Backup(_) | Target::Time(_));
+    if is_dated && !stanza.backups.iter().any(leads_there) {
+        tool.former = stanza
+            .former
+            .iter()
+            .rfind(|(_, backup)| leads_there(backup))
+            .map(|(id, _)| *id);
+        stanza = ask(tool).await?;
+    }
+    match stanza.major.filter(|major| *major != found.version.major) {
+        Some(major) => found
+            .of_major(major)
+            .with_context(|| format!("the backup is of PostgreSQL {major}: install that version")),
+        None => Ok(found),
+    }
 }
 
 fn is_empty(directory: &Path) -> io::Result<bool> {

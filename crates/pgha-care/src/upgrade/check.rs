@@ -8,6 +8,7 @@ use pgha_core::text::human_bytes;
 use pgha_core::upgrade::TwinTask;
 use pgha_node::context::Context;
 use pgha_node::postgres::room;
+use pgha_postgres::session::logical::Prevents;
 use pgha_postgres::{Installation, Session, Version, is_mount_point, twin};
 use pgha_proto::v1;
 
@@ -167,10 +168,17 @@ async fn of_primary(
     found: &mut v1::VersionCheck,
 ) -> anyhow::Result<()> {
     for obstacle in own.obstacles().await? {
-        match obstacle.only_logical {
-            true => found.obstacles_of_replication.push(obstacle.text),
-            false => found.obstacles.push(obstacle.text),
+        match obstacle.prevents {
+            Prevents::Replication => found.obstacles_of_replication.push(obstacle.text),
+            Prevents::InPlace => found.obstacles_in_place.push(obstacle.text),
+            Prevents::Both => found.obstacles.push(obstacle.text),
         }
+    }
+    for consumer in own.consumers().await? {
+        let slot = consumer.slot;
+        found.warnings.push(format!(
+            "the consumer of the slot {slot} has to run, and may get its last changes twice"
+        ));
     }
     found.warnings.extend(
         own.foreign_standbys(&site.server.config.postgres.replication_user)

@@ -3,11 +3,12 @@
 
 use anyhow::Context as _;
 use pgha_core::upgrade::{Seal, TwinState};
+use pgha_postgres::session::logical::Prevents;
 use pgha_postgres::twins::{Role, Twin};
 use pgha_postgres::{Installation, Session};
 
 use super::door::{Behind, Door};
-use super::duty::Duty;
+use super::duty::{Duty, Lasting};
 use super::lead::{lasting, pass_primary};
 use super::seal::{own_end, replays, sealed};
 use super::site::Site;
@@ -29,6 +30,10 @@ pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
         .session()
         .await
         .context("the primary does not answer")?;
+    let mut obstacles = primary.obstacles().await?.into_iter();
+    if let Some(obstacle) = obstacles.find(|obstacle| obstacle.prevents != Prevents::Replication) {
+        return Err(Lasting(obstacle.text).into());
+    }
     site.clear().await?;
     let role = standby::role(duty, &door, &primary).await?;
     pass_primary(duty, &primary).await?;

@@ -6,11 +6,12 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use pgha_core::upgrade::Former;
 use pgha_core::{Lsn, upgrade::TwinState};
-use pgha_postgres::session::logical::{Database, NAME, is_own_slot};
+use pgha_postgres::session::logical::{Database, Prevents, is_own_slot};
 use pgha_postgres::twins::{Role, Twin};
 use pgha_postgres::{Installation, Session};
 use tokio::time::{Instant, sleep};
 
+use super::consumers::{AHEAD, Marks, Seen};
 use super::door::{Behind, Door};
 use super::duty::{Duty, Lasting, handover};
 use super::seal::{Carrier, seal};
@@ -41,6 +42,7 @@ pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
         door,
         programs,
         databases,
+        consumers: Seen::default(),
     };
     let twin = match &upgrade.former {
         Some(former) => lead.open_way_back(former, &primary).await?,
@@ -56,11 +58,12 @@ pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
     let revoke = tokio::select! {
         revoke = duty.primary_stops() => revoke,
         Err(error) = lead.watch(primary, twin, &mut carrier) => return Err(error),
+        never = lead.consumers.keep_looking(duty, &lead.door) => match never {},
     };
     let confirmed = lead.door.confirmed(&lead.slots());
-    let began = Instant::now();
+    let (consumers, began) = (lead.consumers.get(), Instant::now());
     let sealed = tokio::select! {
-        sealed = seal(duty, (twin, &lead.programs), &mut carrier, revoke, confirmed) => sealed,
+        sealed = seal(duty, (twin, &lead.programs), &mut carrier, revoke, (confirmed, &consumers)) => sealed,
         () = duty.primary_goes_on() => Err(anyhow::anyhow!("it took longer than clients may wait")),
     };
     match sealed {
@@ -110,6 +113,7 @@ struct Lead<'a> {
     door: Door,
     programs: Installation,
     databases: Vec<Database>,
+    consumers: Seen,
 }
 
 impl Lead<'_> {
@@ -121,28 +125,32 @@ impl Lead<'_> {
     async fn start(&self, primary: &Session) -> anyhow::Result<Twin> {
         let role = Role::Subscriber(self.databases.len());
         let twin = self.duty.site.start(&self.programs, &role, primary).await?;
-        // No consumer reads them here, and they would keep WAL.
-        twin.session()
-            .await?
-            .drop_slots_that(|name| !is_standby_slot(name))
-            .await?;
+        let session = twin.session().await?;
+        session.let_workers_write().await?;
+        // Nothing reads the others here, and they would keep WAL.
+        let consumers = session.consumers().await?;
+        let is_kept =
+            |name: &str| is_standby_slot(name) || consumers.iter().any(|it| it.slot == name);
+        session.drop_slots_that(|name| !is_kept(name)).await?;
         Ok(twin)
+    }
+
+    async fn is_subscribed(&self, twin: &Twin) -> anyhow::Result<bool> {
+        let session = twin.session().await?;
+        for database in &self.databases {
+            let there = session.visit(&database.name, ANSWER_MAX).await?;
+            if !there.is_subscribed(self.duty.upgrade.index).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// The twin that an earlier try has built, if that was complete.
     async fn resume(&self, primary: &Session) -> Option<Twin> {
         self.duty.site.control(&self.programs)?;
         let twin = self.start(primary).await.ok()?;
-        let session = twin.session().await.ok()?;
-        for database in &self.databases {
-            let there = session.visit(&database.name, ANSWER_MAX).await.ok()?;
-            there
-                .is_subscribed(self.duty.upgrade.index)
-                .await
-                .ok()
-                .filter(|is| *is)?;
-        }
-        Some(twin)
+        self.is_subscribed(&twin).await.ok()?.then_some(twin)
     }
 
     async fn build(&self, primary: &Session) -> anyhow::Result<Twin> {
@@ -150,13 +158,23 @@ impl Lead<'_> {
         duty.has(None);
         duty.site.clear().await?;
         say("it prepares the primary".to_owned());
-        primary.freeze_schemas(&say).await?;
-        if let Some(obstacle) = primary.obstacles().await?.into_iter().next() {
+        primary.drop_slots_that(is_own_slot).await?;
+        for database in primary.databases().await? {
+            primary
+                .visit(&database.name, ANSWER_MAX)
+                .await?
+                .guard_schema()
+                .await?;
+        }
+        let first = self
+            .databases
+            .first()
+            .context("no database admits sessions")?;
+        primary.freeze_schemas(first, &say).await?;
+        let mut obstacles = primary.obstacles().await?.into_iter();
+        if let Some(obstacle) = obstacles.find(|obstacle| obstacle.prevents != Prevents::InPlace) {
             return Err(Lasting(obstacle.text).into());
         }
-        primary
-            .drop_slots_that(|name| is_own_slot(name) && name != NAME)
-            .await?;
         for database in &self.databases {
             let there = primary.visit(&database.name, ANSWER_MAX).await?;
             there.publish_all(&say).await?;
@@ -166,6 +184,9 @@ impl Lead<'_> {
             ));
             there.make_feed(database, duty.upgrade.other).await?;
         }
+        primary
+            .drop_slots_that(|name| name == first.first_slot())
+            .await?;
         let slots_begin = pass_primary(duty, primary).await?;
         let mut copy = duty.site.copy_own(&Role::Standby(None), &say).await?;
         say(format!(
@@ -184,8 +205,7 @@ impl Lead<'_> {
         let twin = self.start(primary).await?;
         say("it gathers statistics for the planner".to_owned());
         twin.session().await?.analyze_all(None).await?;
-        self.subscribe(&twin, from).await?;
-        Ok(twin)
+        self.subscribe(twin, primary, from).await
     }
 
     /// The former data of this member, which was its primary, goes on with the changes since.
@@ -217,26 +237,45 @@ impl Lead<'_> {
             ))
             .into());
         }
-        self.subscribe(&twin, former.since).await?;
-        Ok(twin)
+        match self.is_subscribed(&twin).await? {
+            true => Ok(twin),
+            false => self.subscribe(twin, primary, former.since).await,
+        }
     }
 
-    async fn subscribe(&self, twin: &Twin, from: Lsn) -> anyhow::Result<()> {
-        let (session, upgrade) = (twin.session().await?, &self.duty.upgrade);
+    /// Prepares a twin that has taken no change yet: it has every commit of the primary before `from`.
+    async fn subscribe(
+        &self,
+        mut twin: Twin,
+        primary: &Session,
+        from: Lsn,
+    ) -> anyhow::Result<Twin> {
+        let (site, upgrade) = (&self.duty.site, &self.duty.upgrade);
+        twin.session().await?.drop_slots_that(|_| true).await?;
+        let consumers = primary.consumers().await?;
+        if !consumers.is_empty() {
+            let ahead = Lsn(primary.position().await?.0.saturating_add(AHEAD));
+            twin.stop_and_skip(&self.programs, &site.directory(), ahead)
+                .await
+                .map_err(lasting)?;
+            twin = self.start(primary).await?;
+        }
+        let session = twin.session().await?;
+        for consumer in &consumers {
+            session.make_slot_like(consumer).await.map_err(lasting)?;
+        }
         for database in &self.databases {
             let there = session.visit(&database.name, ANSWER_MAX).await?;
-            if !there.is_subscribed(upgrade.index).await? {
-                let source = self.door.conninfo(Some(&database.name), "10min")?;
-                there
-                    .subscribe(
-                        upgrade.index,
-                        (&source, &database.slot_for(upgrade.other)),
-                        from,
-                    )
-                    .await?;
-            }
+            let source = self.door.conninfo(Some(&database.name), "10min")?;
+            there
+                .subscribe(
+                    upgrade.index,
+                    (&source, &database.slot_for(upgrade.other)),
+                    from,
+                )
+                .await?;
         }
-        Ok(())
+        Ok(twin)
     }
 
     /// Reports whether the twin keeps up: it has all that the primary had one look ago.
@@ -248,6 +287,7 @@ impl Lead<'_> {
     ) -> anyhow::Result<Infallible> {
         let (duty, slots) = (self.duty, self.slots());
         let (mut primary, mut prepared, mut carry_at) = (primary, None, Instant::now());
+        let mut marks = Marks::default();
         loop {
             let look = async {
                 if primary.is_closed() {
@@ -267,6 +307,14 @@ impl Lead<'_> {
                     carrier.carry_shared(duty).await?;
                     carry_at = Instant::now() + CARRY;
                 }
+                let awaited = carrier
+                    .carry_consumers(&mut marks, &self.consumers, &primary)
+                    .await?;
+                ensure!(
+                    awaited.is_none(),
+                    "the consumer of the slot {} has to confirm what it has read",
+                    awaited.unwrap_or_default()
+                );
                 anyhow::Ok(primary.position().await?)
             };
             let end = look.await;

@@ -1,6 +1,7 @@
 //! A change of PostgreSQL's major version: what a member does with its twin. [`pgha_core::upgrade`] has the rules.
 
 mod check;
+mod consumers;
 mod door;
 mod duty;
 mod in_place;

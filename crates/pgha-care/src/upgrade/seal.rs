@@ -6,15 +6,18 @@ use anyhow::{Context as _, bail, ensure};
 use futures_util::future::try_join_all;
 use pgha_core::upgrade::Seal;
 use pgha_core::{Lsn, TimelineId};
-use pgha_postgres::session::logical::{Database, Sequences};
+use pgha_postgres::session::logical::{Consumer, Database, Sequences};
 use pgha_postgres::twins::Twin;
 use pgha_postgres::{Installation, Session, commits_between};
 use tokio::time::sleep;
 
+use super::consumers::{Marks, Seen, has_slots};
 use super::duty::{Duty, Lasting};
 use super::site::ANSWER_MAX;
 
 const LOOK: Duration = Duration::from_millis(2);
+/// Clients wait while the WAL of a consumer that lags is read.
+const UNREAD_MAX: Duration = Duration::from_millis(200);
 const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 
 /// Carries what logical replication does not, from this member's own PostgreSQL to the twin. That PostgreSQL has the primary's
@@ -102,6 +105,35 @@ impl Carrier {
         Ok(())
     }
 
+    /// Moves the twin's slots of the users. Returns one whose consumer still needs changes that the twin cannot give it.
+    pub(super) async fn carry_consumers(
+        &self,
+        marks: &mut Marks,
+        seen: &Seen,
+        primary: &Session,
+    ) -> anyhow::Result<Option<String>> {
+        let mut awaited = None;
+        for (consumer, to) in marks.note(seen, primary, &self.first()?.twin).await? {
+            match to {
+                Some(to) => self.move_slot(&consumer, to).await?,
+                None => awaited = Some(consumer.slot),
+            }
+        }
+        Ok(awaited)
+    }
+
+    async fn move_slot(&self, consumer: &Consumer, to: Lsn) -> anyhow::Result<()> {
+        let pair = self
+            .pairs
+            .iter()
+            .find(|pair| pair.twin.database() == consumer.database());
+        Ok(pair
+            .context("a slot is in a database that is not replicated")?
+            .twin
+            .move_slot(consumer, to)
+            .await?)
+    }
+
     /// Does beforehand what would keep clients waiting.
     pub(super) async fn prepare(
         &mut self,
@@ -128,7 +160,7 @@ pub(super) async fn seal(
     (twin, programs): (&mut Twin, &Installation),
     carrier: &mut Carrier,
     revoke: u64,
-    confirmed: Lsn,
+    (confirmed, consumers): (Lsn, &[Consumer]),
 ) -> anyhow::Result<Seal> {
     let (timeline, end) = own_end(duty, revoke).await?;
     carrier.reopen(duty).await?;
@@ -143,6 +175,25 @@ pub(super) async fn seal(
         missing == Some(0),
         "it has the changes up to {confirmed}, and the primary stopped at {end}: its connection was lost in that moment"
     );
+    let first = &carrier.first()?.twin;
+    has_slots(consumers, first).await?;
+    for consumer in consumers {
+        let unread = commits_between(
+            &own,
+            data_dir,
+            timeline,
+            (consumer.confirmed, end),
+            UNREAD_MAX,
+        );
+        if unread.await == Some(0) {
+            carrier.move_slot(consumer, first.position().await?).await?;
+        } else {
+            tracing::warn!(
+                slot = consumer.slot,
+                "the consumer had not confirmed all changes, and may get the last ones twice"
+            );
+        }
+    }
     carrier.take_changes(false).await?;
     twin.stop().await?;
     sealed(duty, programs, revoke, (timeline, end))

@@ -137,6 +137,13 @@ async fn upgrade(session: &Session, to: u32, args: PostgresArgs) -> Result {
             "nothing was changed. Mend this, or give --in-place: clients then wait for pg_upgrade, as long as --rehearse says:{obstacles}"
         )));
     }
+    if let Some(obstacles) =
+        text::listed(&checks, |check| &check.obstacles_in_place).filter(|_| args.in_place)
+    {
+        return Err(CtlError::Refused(format!(
+            "nothing was changed. Mend this, or leave --in-place out:{obstacles}"
+        )));
+    }
     let from = checks.first().map_or(0, |check| check.major);
     let needs = checks.iter().flat_map(|check| check.needs.clone());
     let needs: BTreeMap<_, _> = needs.filter(|_| !args.in_place).collect();

@@ -27,7 +27,7 @@ pub struct AdoptArgs {
     pub dry_run: bool,
     /// How to print it.
     #[arg(long, value_enum, default_value_t)]
-    output: ReportFormat,
+    pub output: ReportFormat,
     #[command(flatten)]
     pub config: ConfigArgs,
 }

@@ -24,6 +24,9 @@ const RIGHTS_MAX: Duration = Duration::from_millis(500);
 /// How long to wait for a task that has the data directory and should not any more: a killed program is gone
 /// within half of this time.
 const DIRECTORY_MAX: Duration = Duration::from_secs(10);
+/// A subscriber of PostgreSQL's own confirms within three rounds of its WAL writer.
+const CONSUMERS_MAX: Duration = Duration::from_millis(700);
+const CONSUMERS_SEEN: Duration = Duration::from_millis(40);
 /// A checkpoint writes all that is in memory.
 const BARRIER_MAX: Duration = Duration::from_secs(600);
 
@@ -116,6 +119,22 @@ impl Worker {
                 tracing::debug!(%error, "the worker's session is not open yet");
             }
         });
+    }
+
+    /// Gives the consumers of logical slots a moment to confirm the last changes, and the lead of a change of version one to
+    /// see that: the other version then sends none of them twice.
+    pub async fn await_consumers(&self) {
+        let confirmed = async {
+            let mut exclusive = self.exclusive().await;
+            exclusive
+                .session()
+                .await?
+                .await_consumers(CONSUMERS_MAX)
+                .await
+        };
+        if let Ok(Ok(true)) = tokio::time::timeout(CONSUMERS_MAX * 2, confirmed).await {
+            tokio::time::sleep(CONSUMERS_SEEN).await;
+        }
     }
 
     /// Returns once backends certainly wait. The checkpoint that proves it may take long, so it keeps no other task from

@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::io;
 use std::net::IpAddr;
+use std::path::Path;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -10,7 +11,7 @@ use openssl::asn1::Asn1Object;
 use openssl::error::ErrorStack;
 use openssl::hash::MessageDigest;
 use openssl::nid::Nid;
-use openssl::ssl::{Ssl, SslContext, SslMethod, SslMode, SslVersion};
+use openssl::ssl::{Ssl, SslContext, SslMethod, SslMode, SslVerifyMode, SslVersion};
 use openssl::x509::X509Ref;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_openssl::SslStream;
@@ -25,6 +26,7 @@ use x509_cert::spki::AlgorithmIdentifierOwned;
 pub(super) struct Libpq {
     context: SslContext,
     binds: bool,
+    checks_name: bool,
 }
 
 impl Libpq {
@@ -34,7 +36,28 @@ impl Libpq {
         context.set_min_proto_version(Some(SslVersion::TLS1_2))?;
         context.set_mode(SslMode::ACCEPT_MOVING_WRITE_BUFFER);
         let context = context.build();
-        Ok(Self { context, binds })
+        Ok(Self {
+            context,
+            binds,
+            checks_name: false,
+        })
+    }
+
+    /// Takes only a certificate that an authority in this file has signed, as `sslmode=verify-ca` and `verify-full` do.
+    pub(super) fn verifying(root: &Path, checks_name: bool) -> Result<Self, ErrorStack> {
+        let mut context = SslContext::builder(SslMethod::tls_client())?;
+        context.set_min_proto_version(Some(SslVersion::TLS1_2))?;
+        context.set_mode(SslMode::ACCEPT_MOVING_WRITE_BUFFER);
+        context.set_verify(SslVerifyMode::PEER);
+        match root == Path::new("system") {
+            true => context.set_default_verify_paths()?,
+            false => context.set_ca_file(root)?,
+        }
+        Ok(Self {
+            context: context.build(),
+            binds: false,
+            checks_name,
+        })
     }
 
     pub(super) fn handshake(&self, host: &str) -> Result<Handshake, ErrorStack> {
@@ -42,6 +65,11 @@ impl Libpq {
         // An address is no name that a server could be asked for (RFC 6066, 3).
         if !host.is_empty() && host.parse::<IpAddr>().is_err() {
             ssl.set_hostname(host)?;
+        }
+        match host.parse::<IpAddr>() {
+            _ if !self.checks_name => {}
+            Ok(address) => ssl.param_mut().set_ip(address)?,
+            Err(_) => ssl.param_mut().set_host(host)?,
         }
         let binds = self.binds;
         Ok(Handshake { ssl, binds })

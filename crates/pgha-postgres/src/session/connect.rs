@@ -8,7 +8,7 @@ use std::time::Duration;
 use pgha_data::Version;
 use pgha_data::config::quote_literal;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{Config, NoTls};
+use tokio_postgres::{Client, Config, NoTls};
 
 use super::probe::{DatabaseNames, TimelineMemory};
 use super::{OWN_ROLE, Session, SessionError, SessionOptions, within};
@@ -94,9 +94,31 @@ impl Session {
                 tracing::debug!(%error, "session to the local PostgreSQL ended");
             }
         });
+        let session = Self::of(client, options.clone(), (role, database)).await?;
+        session.pin_settings(UNLIMITED).await?;
+        Ok(session)
+    }
+
+    /// A session with a server that is no member. It cannot [`Self::visit`] another database.
+    pub(crate) async fn with_client(
+        client: Client,
+        (role, database): (&str, &str),
+        limit: Duration,
+    ) -> Result<Self, SessionError> {
+        let session = Self::of(client, SessionOptions::default(), (role, database)).await?;
+        let sql = "SET standard_conforming_strings = on; SET datestyle = iso; SET lock_timeout = 0; SET idle_in_transaction_session_timeout = 0";
+        session.query(sql, limit).await?;
+        Ok(session)
+    }
+
+    async fn of(
+        client: Client,
+        options: SessionOptions,
+        (role, database): (&str, &str),
+    ) -> Result<Self, SessionError> {
         let mut session = Self {
             client,
-            options: options.clone(),
+            options,
             role: role.to_owned(),
             database: database.to_owned(),
             version: Version { major: 0, minor: 0 },
@@ -105,7 +127,6 @@ impl Session {
             cancelling: Mutex::new(None),
         };
         session.version = session.ask_version().await?;
-        session.pin_settings(UNLIMITED).await?;
         Ok(session)
     }
 

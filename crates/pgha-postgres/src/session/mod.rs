@@ -59,7 +59,7 @@ use pgha_data::Version;
 pub use pgha_data::config::hba::OWN_ROLE;
 
 /// How to reach the local PostgreSQL.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionOptions {
     /// Directory of the unix socket.
     pub socket_dir: PathBuf,

@@ -5,12 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pgha_data::config::{quote_setting, refused_lines};
-use pgha_data::files::{At as _, names_in, on_disk, read_if_present, sync_parent};
+use pgha_data::files::{At as _, on_disk, read_if_present, sync_parent};
 use pgha_data::{ControlData, Installation, twin, wal_directory, write_atomically};
-use tokio::process::Command;
 
 use super::TwinError;
-use super::processes::program;
+use super::processes::{program, run};
 use super::server::{ALWAYS, Place};
 use crate::{Session, SessionError};
 
@@ -26,8 +25,6 @@ const FOLDERS: [&str; 8] = [
     "pg_wal",
     "pg_xact",
 ];
-/// Of what `pg_upgrade` says, and of each file that it names.
-const LINES_MAX: usize = 12;
 
 /// How the data was made: the new one has to be made alike.
 #[derive(Clone, Debug)]
@@ -220,58 +217,4 @@ fn append(path: &Path, text: &str) -> Result<(), TwinError> {
         path,
         format!("{before}\n{text}").as_bytes(),
     )?)
-}
-
-/// The error has what the program said last, and what it wrote into these directories: they are deleted next.
-async fn run(
-    name: &str,
-    mut command: Command,
-    reports: Option<[&Path; 2]>,
-) -> Result<(), TwinError> {
-    let output = command.kill_on_drop(true).output().await;
-    let output = output.at("run", Path::new(command.as_std().get_program()))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    let since = said.rfind(" ok\n").map_or(0, |at| at + 4);
-    let is_noise = |line: &&str| {
-        line.contains("pg_upgrade_output.d")
-            || line.starts_with(['-', '*'])
-            || *line == "Failure, exiting"
-    };
-    let lines = said[since..]
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty() && !is_noise(line));
-    let mut words: Vec<String> = lines.take(LINES_MAX).map(str::to_owned).collect();
-    reports
-        .into_iter()
-        .flatten()
-        .for_each(|directory| findings(directory, &mut words));
-    let words = words.join(" ");
-    Err(TwinError::Failed(format!(
-        "{name}: {}",
-        words.split_whitespace().collect::<Vec<_>>().join(" ")
-    )))
-}
-
-/// The lists of objects that `pg_upgrade` refuses, and the errors in its logs.
-fn findings(path: &Path, words: &mut Vec<String>) {
-    for name in names_in(path).unwrap_or_default() {
-        findings(&path.join(name), words);
-    }
-    let is_list = path.extension().is_some_and(|it| it == "txt");
-    if is_list || path.extension().is_some_and(|it| it == "log") {
-        let text = String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
-        let is_error = |line: &str| {
-            line.contains("ERROR: ") || line.contains("FATAL: ") && !line.contains("is starting up")
-        };
-        let lines = text.lines().filter(|line| is_list || is_error(line));
-        words.extend(
-            lines
-                .take(LINES_MAX)
-                .map(|line| format!("{};", line.trim())),
-        );
-    }
 }

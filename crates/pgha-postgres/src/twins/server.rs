@@ -13,13 +13,13 @@ use pgha_data::config::{Conninfo, quote_literal};
 use pgha_data::files::{At as _, on_disk};
 use pgha_data::{
     ControlData, IGNORED_PID, Installation, dead_postmaster, prepare_primary, prepare_standby,
-    tablespaces, write_atomically,
+    segment_name, tablespaces, write_atomically,
 };
 use tokio::process::Child;
 use tokio::time::sleep;
 
 use super::TwinError;
-use super::processes::program;
+use super::processes::{program, run};
 use crate::session::logical::LONG;
 use crate::{Session, SessionError, SessionOptions};
 
@@ -270,6 +270,28 @@ impl Twin {
                 .await?;
         }
         Ok(end)
+    }
+
+    /// Stops it, and lets its WAL go on at `position`. All WAL before is gone, so it has no use for its slots any more.
+    pub async fn stop_and_skip(
+        mut self,
+        programs: &Installation,
+        directory: &Path,
+        position: Lsn,
+    ) -> Result<(), TwinError> {
+        self.session().await?.drop_slots_that(|_| true).await?;
+        self.stop().await?;
+        let control = on_disk(|| ControlData::read(programs, directory))?;
+        let mut reset = program(programs, "pg_resetwal", directory);
+        reset
+            .arg("--next-wal-file")
+            .arg(segment_name(
+                control.timeline,
+                position,
+                control.wal_segment_bytes,
+            ))
+            .arg(directory);
+        run("pg_resetwal", reset, None).await
     }
 
     /// Stops it cleanly. Its standbys get all of its WAL first.

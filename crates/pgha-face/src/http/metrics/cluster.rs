@@ -24,6 +24,16 @@ pub(super) fn of_the_cluster(joined: &Joined) -> Vec<MetricFamily> {
         "How many replicas have to confirm a commit.",
         view.state.sync_set().count() as u64,
     ));
+    let upgrade = view
+        .state
+        .upgrade
+        .as_ref()
+        .filter(|upgrade| upgrade.has_twins());
+    families.push(gauge(
+        "pgha_upgrade_twin_version",
+        "The major version of PostgreSQL that is prepared, or kept as the way back; 0 without one.",
+        upgrade.map_or(0, |upgrade| upgrade.other.into()),
+    ));
     families
 }
 

@@ -74,6 +74,18 @@ impl AdminService {
             seen: &seen,
             primary: Some(&record.node),
         };
+        if let Some(upgrade) = view
+            .state
+            .upgrade
+            .as_ref()
+            .filter(|it| it.has_twins() && !request.restart)
+        {
+            let text = format!(
+                "PostgreSQL {} follows {}, and could follow no other primary: `pgha-ctl upgrade postgres accept` or `cancel` first",
+                upgrade.other, record.node
+            );
+            return Err(Refused::from(text).into());
+        }
         match &target {
             // The primary is its own successor. Older ones would wait for a replica of that name.
             Some(_) if request.restart && view.state.level >= Level::SECOND => {}

@@ -146,11 +146,15 @@ impl Agent {
     ) {
         let gate = Arc::clone(&self.context.gate);
         let worker = self.worker.clone();
+        let switches = self.state.borrow().state.switching().is_some();
         tokio::spawn(async move {
             drained(&gate, epoch).await;
             let logins = logged_in(&gate, epoch, worker.as_ref());
             if tokio::time::timeout(LOGIN_MAX, logins).await.is_err() {
                 tracing::warn!("PostgreSQL is stopped while clients are logging in");
+            }
+            if let Some(worker) = worker.as_ref().filter(|_| switches) {
+                worker.await_consumers().await;
             }
             super::order(&guard, &order);
             if let Some(worker) = worker {

@@ -6,9 +6,15 @@ use pgha_data::config::quote_literal;
 use tokio_postgres::error::SqlState;
 
 use super::{Database, LONG, NAME, SHORT};
-use crate::session::{Session, SessionError};
+use crate::session::{OWN_ROLE, Session, SessionError};
 
 const GUARD: &str = include_str!("guard.sql");
+const REFRESH: &str = include_str!("refresh.sql");
+const OF_UPGRADE: &str =
+    "Run the statement again after \"pgha-ctl upgrade postgres accept\", or \"cancel\".";
+const OF_MOVE: &str =
+    "pgha moves this database. Run the statement on the other server, after the move.";
+const LOGICAL: &str = "pg_create_logical_replication_slot($1, 'pgoutput')";
 const AGAIN: Duration = Duration::from_millis(200);
 
 /// Published tables on which PostgreSQL would refuse `UPDATE` and `DELETE`: nothing names their rows.
@@ -17,17 +23,31 @@ pub(super) const KEYLESS: &str = "pg_class c WHERE relkind = 'r' AND relpersiste
      AND CASE relreplident WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident ELSE false END)";
 
 impl Session {
-    /// Refuses changes of the schema in all databases from now on, and waits for transactions that may have made one.
-    pub async fn freeze_schemas(&self, say: &(dyn Fn(String) + Sync)) -> Result<(), SessionError> {
-        for database in self.databases().await? {
-            let session = self.visit(&database.name, SHORT).await?;
-            if !session.is_fed().await? {
-                session.query(GUARD, SHORT).await?;
-            }
+    /// Puts the guard into this session's database. It acts once there is a slot: see [`Self::freeze_schemas`].
+    pub async fn guard_schema(&self) -> Result<(), SessionError> {
+        if self.is_fed().await? {
+            return Ok(());
         }
-        // The guard acts where there is such a slot. This one keeps no WAL.
-        self.make_slot(NAME, "pg_create_physical_replication_slot($1)")
-            .await?;
+        let moves = self.role != OWN_ROLE;
+        let mut sql = GUARD
+            .replace("{moves}", &moves.to_string())
+            .replace("{hint}", if moves { OF_MOVE } else { OF_UPGRADE });
+        // The subscribers of such a publication would fail at a table that they do not have.
+        let is_wanted = "SELECT FROM pg_matviews WHERE NOT EXISTS (SELECT FROM pg_publication WHERE puballtables)";
+        if !moves && self.has_any(is_wanted).await? {
+            sql.push_str(REFRESH);
+        }
+        self.query(&sql, SHORT).await.map(drop)
+    }
+
+    /// Makes the guards act, by the slot [`Database::first_slot`], and waits for transactions that may have passed them.
+    pub async fn freeze_schemas(
+        &self,
+        database: &Database,
+        say: &(dyn Fn(String) + Sync),
+    ) -> Result<(), SessionError> {
+        say("it waits for the transactions that write".to_owned());
+        self.make_slot(&database.first_slot(), LOGICAL).await?;
         let now = self.value("SELECT clock_timestamp()", SHORT).await?;
         let older = format!(
             "SELECT pid FROM pg_stat_activity WHERE backend_type = 'client backend' AND xact_start < {} ORDER BY xact_start",
@@ -35,17 +55,18 @@ impl Session {
         );
         while let Some(pid) = self.value(&older, SHORT).await? {
             say(format!(
-                "it waits for the transaction of process {pid} on the primary, which began before"
+                "it waits for the transaction of process {pid}, which began before"
             ));
             tokio::time::sleep(AGAIN).await;
         }
         Ok(())
     }
 
-    /// Publishes all tables of this session's database. No statement of the users fails because of that.
+    /// Publishes all tables of this session's database. No statement of the users fails because of that. The name of a view
+    /// notes each replica identity that this changes: the users' own publications would take a table for theirs.
     pub async fn publish_all(&self, say: &(dyn Fn(String) + Sync)) -> Result<(), SessionError> {
         let sql = format!(
-            "SELECT c.oid::regclass AS name, format('INSERT INTO {NAME}.keyless VALUES (%s, %L) ON CONFLICT DO NOTHING; \
+            "SELECT c.oid::regclass AS name, format('CREATE OR REPLACE VIEW {NAME}.keyless_%s_%s AS SELECT; \
              ALTER TABLE %s REPLICA IDENTITY FULL', c.oid, relreplident, c.oid::regclass) AS statement FROM {KEYLESS}"
         );
         self.alter_each(&sql, say).await?;
@@ -84,8 +105,7 @@ impl Session {
     /// Makes the slot that feeds this session's database of a server of that version, unless it is there. That waits for the
     /// transactions that write now.
     pub async fn make_feed(&self, database: &Database, major: u32) -> Result<(), SessionError> {
-        let call = "pg_create_logical_replication_slot($1, 'pgoutput')";
-        self.make_slot(&database.slot_for(major), call).await
+        self.make_slot(&database.slot_for(major), LOGICAL).await
     }
 
     /// Makes the slot for a standby of a twin, unless it is there.
@@ -124,10 +144,10 @@ impl Session {
         self.drop_slots(&names, SHORT).await
     }
 
-    /// Whether this session's database has what [`Self::freeze_schemas`] makes.
+    /// Whether this session's database has the guard of this session's role.
     pub async fn is_fed(&self) -> Result<bool, SessionError> {
         let sql = format!(
-            "SELECT FROM pg_namespace WHERE nspname = '{NAME}' AND nspowner::regrole::text = 'pgha_sidecar'"
+            "SELECT FROM pg_namespace WHERE nspname = '{NAME}' AND pg_get_userbyid(nspowner) = current_user"
         );
         self.has_any(&sql).await
     }
@@ -140,25 +160,41 @@ impl Session {
         for database in &databases {
             let session = self.visit(&database.name, SHORT).await?;
             session.unsubscribe().await?;
-            session
-                .query(&format!("DROP PUBLICATION IF EXISTS {NAME}"), SHORT)
-                .await?;
+            session.unpublish().await?;
         }
         self.drop_slots_that(super::is_own_slot).await?;
-        let restore = format!(
-            "SELECT c.oid::regclass AS name, format('ALTER TABLE %s REPLICA IDENTITY %s', c.oid::regclass, \
-             CASE identity WHEN 'n' THEN 'NOTHING' ELSE 'DEFAULT' END) AS statement \
-             FROM {NAME}.keyless JOIN pg_class c ON c.oid = relation WHERE relreplident = 'f'"
-        );
         for database in databases.iter().rev() {
-            let session = self.visit(&database.name, SHORT).await?;
-            if session.is_fed().await? {
-                session.alter_each(&restore, say).await?;
-                session
-                    .query(&format!("DROP SCHEMA {NAME} CASCADE"), SHORT)
-                    .await?;
-            }
+            self.visit(&database.name, SHORT)
+                .await?
+                .remove_guard(say)
+                .await?;
         }
         Ok(())
+    }
+
+    pub(super) async fn unpublish(&self) -> Result<(), SessionError> {
+        self.query(&format!("DROP PUBLICATION IF EXISTS {NAME}"), SHORT)
+            .await
+            .map(drop)
+    }
+
+    /// Removes the guard from this session's database, and gives its tables their replica identity back.
+    pub(super) async fn remove_guard(
+        &self,
+        say: &(dyn Fn(String) + Sync),
+    ) -> Result<(), SessionError> {
+        if !self.is_fed().await? {
+            return Ok(());
+        }
+        let restore = format!(
+            "SELECT c.oid::regclass AS name, format('ALTER TABLE %s REPLICA IDENTITY %s', c.oid::regclass, \
+             CASE split_part(viewname, '_', 3) WHEN 'n' THEN 'NOTHING' ELSE 'DEFAULT' END) AS statement \
+             FROM pg_views JOIN pg_class c ON c.oid::text = split_part(viewname, '_', 2) \
+             WHERE schemaname = '{NAME}' AND relreplident = 'f'"
+        );
+        self.alter_each(&restore, say).await?;
+        self.query(&format!("DROP SCHEMA {NAME} CASCADE"), SHORT)
+            .await
+            .map(drop)
     }
 }

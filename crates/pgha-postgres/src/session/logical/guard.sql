@@ -1,27 +1,12 @@
 -- Logical replication carries no change of the schema, so this refuses them. It does so only where slots feed another
--- version: a backup or a replica that has these objects is not bound by them.
+-- server: a backup or a replica that has these objects is not bound by them.
 CREATE SCHEMA pgha_upgrade;
-COMMENT ON SCHEMA pgha_upgrade IS 'pgha removes this when the change of the major version is over';
-
--- Tables without a key, with their replica identity before it became FULL.
-CREATE TABLE pgha_upgrade.keyless (relation oid PRIMARY KEY, identity "char" NOT NULL);
-
--- A row here makes the other version refresh a materialized view.
-CREATE TABLE pgha_upgrade.refreshed (relation oid PRIMARY KEY, populated boolean NOT NULL);
-
-CREATE FUNCTION pgha_upgrade.refresh() RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, public AS $$
-BEGIN
-    EXECUTE pg_catalog.format('REFRESH MATERIALIZED VIEW %s WITH %s DATA'::pg_catalog.text,
-        NEW.relation::pg_catalog.regclass, CASE WHEN NEW.populated THEN '' ELSE 'NO' END);
-    RETURN NULL;
-END $$;
-CREATE TRIGGER pgha_upgrade AFTER INSERT ON pgha_upgrade.refreshed FOR EACH ROW EXECUTE FUNCTION pgha_upgrade.refresh();
-ALTER TABLE pgha_upgrade.refreshed ENABLE REPLICA TRIGGER pgha_upgrade;
+COMMENT ON SCHEMA pgha_upgrade IS 'pgha removes this when the upgrade, or the move, is over';
 
 CREATE FUNCTION pgha_upgrade.guard() RETURNS event_trigger LANGUAGE plpgsql SECURITY DEFINER
-SET search_path = pg_catalog, pg_temp SET session_replication_role = origin AS $$
+SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF session_user = 'pgha_sidecar' OR tg_tag = 'REINDEX'
+    IF session_user = 'pgha_sidecar' OR current_setting('pgha.moves', true) = 'on' OR tg_tag = 'REINDEX'
         OR NOT EXISTS (SELECT FROM pg_replication_slots WHERE starts_with(slot_name, 'pgha_upgrade')) THEN
         RETURN;
     ELSIF tg_event = 'ddl_command_start' THEN
@@ -33,7 +18,10 @@ BEGIN
         IF NOT EXISTS (SELECT FROM pg_event_trigger_dropped_objects() WHERE original AND NOT is_temporary) THEN
             RETURN;
         END IF;
-    ELSIF tg_tag = 'REFRESH MATERIALIZED VIEW' THEN
+    ELSIF tg_tag = 'REFRESH MATERIALIZED VIEW' AND '{moves}' THEN
+        -- A move refreshes all views at its end.
+        RETURN;
+    ELSIF tg_tag = 'REFRESH MATERIALIZED VIEW' AND to_regclass('pgha_upgrade.refreshed') IS NOT NULL THEN
         INSERT INTO pgha_upgrade.refreshed
             SELECT DISTINCT oid, relispopulated FROM pg_event_trigger_ddl_commands() JOIN pg_class ON oid = objid
             WHERE relkind = 'm';
@@ -43,11 +31,10 @@ BEGIN
         WHERE schema_name IS DISTINCT FROM 'pg_temp' AND coalesce(object_identity, '') NOT LIKE '% on pg\_temp.%') THEN
         RETURN;
     END IF;
-    RAISE EXCEPTION '% is refused while another major version of PostgreSQL follows this one', tg_tag USING
+    RAISE EXCEPTION '% is refused while another PostgreSQL follows this database', tg_tag USING
         ERRCODE = 'object_not_in_prerequisite_state',
-        DETAIL = 'That version would not get the change.',
-        HINT = '"pgha-ctl upgrade postgres" shows how far the upgrade is. Run the statement again after '
-            '"pgha-ctl upgrade postgres accept", or "pgha-ctl upgrade postgres cancel".';
+        DETAIL = 'That server would not get the change.',
+        HINT = '{hint}';
 END $$;
 
 CREATE EVENT TRIGGER pgha_upgrade_start ON ddl_command_start EXECUTE FUNCTION pgha_upgrade.guard();

@@ -1,9 +1,12 @@
 //! Logical replication of all databases to a server of another major version (manual, chapter "Logical Replication").
 //!
 //! PostgreSQL carries the rows of tables. [`feed`] prepares the source and refuses changes of its schema, [`subscribe`] is the
-//! other side, [`rest`] carries sequences and roles, and [`obstacles`] names what none of them carries.
+//! other side, [`rest`] carries sequences and roles, [`consumers`] the slots of the users, and [`obstacles`]
+//! names what none of them carries. [`moving`] does the same for one database and a server that is no member.
 
+mod consumers;
 mod feed;
+mod moving;
 mod obstacles;
 mod rest;
 mod subscribe;
@@ -12,7 +15,8 @@ use std::time::Duration;
 
 use pgha_core::Lsn;
 
-pub use obstacles::Obstacle;
+pub use consumers::Consumer;
+pub use obstacles::{Obstacle, Prevents};
 pub use rest::Sequences;
 
 use super::{Session, SessionError};
@@ -38,6 +42,11 @@ impl Database {
     /// The slot that feeds this database of a server of that major version.
     pub fn slot_for(&self, major: u32) -> String {
         format!("{NAME}_to{major}_{}", self.key)
+    }
+
+    /// The slot by which the guard acts until that one is made.
+    pub fn first_slot(&self) -> String {
+        format!("{NAME}_first_{}", self.key)
     }
 }
 

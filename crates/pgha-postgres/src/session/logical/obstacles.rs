@@ -1,7 +1,7 @@
 //! What a change of version would lose or break, found before it begins.
 
+use super::SHORT;
 use super::feed::KEYLESS;
-use super::{NAME, SHORT};
 use crate::session::{Session, SessionError};
 
 /// So many names of one kind are shown.
@@ -12,21 +12,52 @@ const NAMES_MAX: usize = 10;
 pub struct Obstacle {
     /// What, and the way out.
     pub text: String,
-    /// Only logical replication fails by it: a change in place does not.
-    pub only_logical: bool,
+    /// Which way fails by it.
+    pub prevents: Prevents,
+}
+
+/// See [`Obstacle::prevents`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Prevents {
+    /// The change by logical replication.
+    Replication,
+    /// The change in place.
+    InPlace,
+    /// Either.
+    Both,
 }
 
 /// A query for names, and the sentence for them.
 type Question = (&'static str, &'static str);
 
-const OF_SERVER: [Question; 2] = [
+const OF_SERVER: [(Question, Prevents); 4] = [
     (
-        "SELECT subname FROM pg_subscription WHERE NOT starts_with(subname, 'pgha_upgrade')",
-        "the subscriptions {} would lose their place: drop them, and make them again afterwards",
+        (
+            "SELECT subname FROM pg_subscription WHERE NOT starts_with(subname, 'pgha_upgrade') OR subenabled",
+            "the subscriptions {} would lose their place: drop them, and make them again afterwards",
+        ),
+        Prevents::Both,
     ),
     (
-        "SELECT gid FROM pg_prepared_xacts WHERE prepared < now() - interval '10 s'",
-        "the prepared transactions {} cannot be carried over: commit them, or roll them back",
+        (
+            "SELECT gid FROM pg_prepared_xacts WHERE prepared < now() - interval '10 s'",
+            "the prepared transactions {} cannot be carried over: commit them, or roll them back",
+        ),
+        Prevents::Both,
+    ),
+    (
+        (
+            "SELECT slot_name FROM pg_replication_slots s WHERE to_jsonb(s) ->> 'two_phase' = 'true'",
+            "the slots {} give transactions when they are prepared, which the other version cannot: make them without two_phase",
+        ),
+        Prevents::Replication,
+    ),
+    (
+        (
+            "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'",
+            "the consumers of the logical slots {} would miss changes: let them read all, and drop the slots",
+        ),
+        Prevents::InPlace,
     ),
 ];
 
@@ -45,8 +76,8 @@ const OF_DATABASE: [Question; 4] = [
         "the extensions {} change the schema, or write, past logical replication",
     ),
     (
-        "SELECT nspname FROM pg_namespace WHERE nspname = 'pgha_upgrade' AND nspowner::regrole::text <> 'pgha_sidecar'",
-        "pgha needs the name of the schema {}: rename it",
+        "SELECT nspname FROM pg_namespace WHERE nspname = 'pgha_upgrade' AND pg_get_userbyid(nspowner) <> current_user",
+        "the schema {} is in use: end the move, or the upgrade, that has made it",
     ),
 ];
 
@@ -56,34 +87,39 @@ impl Session {
     /// The obstacles in all databases. Only a primary knows which tables are updated.
     pub async fn obstacles(&self) -> Result<Vec<Obstacle>, SessionError> {
         let mut found = Vec::new();
-        let mut add = |text: Option<String>, only_logical| {
-            found.extend(text.map(|text| Obstacle { text, only_logical }));
-        };
-        let slots = format!(
-            "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT starts_with(slot_name, '{NAME}')"
-        );
-        let of_slots = "the consumers of the logical slots {} would miss changes: let them read all, drop the slots, and make \
-                        them again afterwards";
-        for question in OF_SERVER.into_iter().chain([(slots.as_str(), of_slots)]) {
-            add(self.names(question).await?, false);
+        for (question, prevents) in OF_SERVER {
+            found.extend(
+                self.names(question)
+                    .await?
+                    .map(|text| Obstacle { text, prevents }),
+            );
         }
+        for database in self.databases().await? {
+            let texts = self
+                .visit(&database.name, SHORT)
+                .await?
+                .obstacles_here()
+                .await?;
+            let prevents = Prevents::Replication;
+            found.extend(texts.into_iter().map(|text| Obstacle { text, prevents }));
+        }
+        Ok(found)
+    }
+
+    /// What keeps logical replication from carrying this session's database.
+    pub async fn obstacles_here(&self) -> Result<Vec<String>, SessionError> {
         let changed = format!(
             "SELECT c.oid::regclass FROM {KEYLESS} AND pg_stat_get_tuples_updated(c.oid) + pg_stat_get_tuples_deleted(c.oid) > 0"
         );
         let of_changed = "the tables {} have no key, and their rows are updated or deleted: give each a primary key, or \
                           REPLICA IDENTITY FULL if it is small";
-        for database in self.databases().await? {
-            let session = self.visit(&database.name, SHORT).await?;
-            for question in OF_DATABASE
-                .into_iter()
-                .chain([(changed.as_str(), of_changed)])
-            {
-                let text = session.names(question).await?;
-                add(
-                    text.map(|text| format!("database {}: {text}", database.name)),
-                    true,
-                );
-            }
+        let mut found = Vec::new();
+        for question in OF_DATABASE
+            .into_iter()
+            .chain([(changed.as_str(), of_changed)])
+        {
+            let text = self.names(question).await?;
+            found.extend(text.map(|text| format!("database {}: {text}", self.database)));
         }
         Ok(found)
     }

@@ -10,6 +10,8 @@ const SHARED: &str = include_str!("shared.sql");
 /// PostgreSQL 15 has brought these.
 const PARAMETER_RIGHTS: &str = "UNION ALL SELECT 1, format('the rights on PARAMETER %s: %s', parname, \
      (SELECT array_agg(a::text ORDER BY a::text) FROM unnest(paracl) a)), NULL, NULL FROM pg_parameter_acl";
+const WITHOUT_PASSWORDS: &str = "(SELECT oid, rolname, rolsuper, rolinherit, rolcreaterole, rolcreatedb, rolcanlogin, \
+     rolreplication, rolbypassrls, rolconnlimit, NULL AS rolpassword, rolvaliduntil FROM pg_roles) AS r";
 /// Each sequence takes a lock until the end of its batch.
 const BATCH: usize = 200;
 
@@ -23,7 +25,7 @@ pub struct Sequences {
 }
 
 impl Sequences {
-    /// Those of the session's database. A standby cannot read unlogged ones, and a change of primary resets them anyway.
+    /// Those of the session's database. Unlogged ones are left out, as their tables are.
     pub async fn of(session: &Session) -> Result<Self, SessionError> {
         let sql = "SELECT format('SELECT format(%L, %L, last_value, is_called) FROM %s', 'SELECT setval(%L, %s, %L)', \
                    oid::regclass, oid::regclass) FROM pg_class WHERE relkind = 'S' AND relpersistence = 'p'";
@@ -55,10 +57,10 @@ impl Sequences {
 
 /// A row of [`SHARED`].
 #[derive(PartialEq, Eq, Hash)]
-struct Fact {
-    name: String,
-    make: Option<String>,
-    undo: Option<String>,
+pub(super) struct Fact {
+    pub(super) name: String,
+    pub(super) make: Option<String>,
+    pub(super) undo: Option<String>,
 }
 
 impl Session {
@@ -69,15 +71,8 @@ impl Session {
         to: &Self,
         replication: &str,
     ) -> Result<Option<String>, SessionError> {
-        let oldest = self.version.major.min(to.version.major);
-        let sql = SHARED
-            .replace("{has_options}", &(oldest >= 16).to_string())
-            .replace(
-                "{parameters}",
-                if oldest >= 15 { PARAMETER_RIGHTS } else { "" },
-            )
-            .replace("{own}", &literals([OWN_ROLE, replication].into_iter())?);
-        let (wanted, found) = tokio::try_join!(self.facts(&sql), to.facts(&sql))?;
+        let (wanted, found) =
+            tokio::try_join!(self.facts(to, replication), to.facts(self, replication))?;
         let names: HashSet<&str> = wanted.iter().map(|fact| fact.name.as_str()).collect();
         let known: HashSet<&Fact> = found.iter().collect();
         let gone = found
@@ -107,8 +102,34 @@ impl Session {
         Ok(None)
     }
 
-    async fn facts(&self, sql: &str) -> Result<Vec<Fact>, SessionError> {
-        let rows = self.rows(sql, SHORT).await?;
+    /// Whether this session may read the roles' passwords.
+    pub async fn reads_passwords(&self) -> Result<bool, SessionError> {
+        Ok(self.role == OWN_ROLE
+            || self
+                .has_any("SELECT WHERE has_table_privilege('pg_authid', 'SELECT')")
+                .await?)
+    }
+
+    /// The rows of [`SHARED`], as far as both servers know such facts. Only a superuser reads passwords.
+    pub(super) async fn facts(
+        &self,
+        other: &Self,
+        replication: &str,
+    ) -> Result<Vec<Fact>, SessionError> {
+        let oldest = self.version.major.min(other.version.major);
+        let roles = match self.reads_passwords().await? {
+            true => "pg_authid",
+            false => WITHOUT_PASSWORDS,
+        };
+        let sql = SHARED
+            .replace("{roles}", roles)
+            .replace("{has_options}", &(oldest >= 16).to_string())
+            .replace(
+                "{parameters}",
+                if oldest >= 15 { PARAMETER_RIGHTS } else { "" },
+            )
+            .replace("{own}", &literals([OWN_ROLE, replication].into_iter())?);
+        let rows = self.rows(&sql, SHORT).await?;
         let facts = rows.iter().map(|row| {
             Ok(Fact {
                 name: row.required("fact")?,

@@ -2,7 +2,7 @@
 -- statements that make it and take it back. They are empty where nothing is to be done, and NULL where pgha cannot do it.
 -- Every version prints the same.
 WITH roles AS (
-    SELECT * FROM pg_authid WHERE rolname !~ '^pg_' AND rolname NOT IN ({own})
+    SELECT * FROM {roles} WHERE rolname !~ '^pg_' AND rolname NOT IN ({own})
 ), settings AS (
     SELECT CASE WHEN setrole = 0 THEN 'ROLE ALL' ELSE format('ROLE %s', setrole::regrole) END
             || coalesce(' IN DATABASE ' || quote_ident(datname), '') AS owner,

@@ -7,7 +7,7 @@ use super::{LONG, NAME, SHORT};
 use crate::session::{Session, SessionError};
 
 /// The subscriptions of this database that a change of version has made.
-const OWN: &str = "pg_subscription s WHERE starts_with(subname, 'pgha_upgrade') \
+pub(super) const OWN: &str = "pg_subscription s WHERE starts_with(subname, 'pgha_upgrade') \
      AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())";
 
 impl Session {
@@ -50,6 +50,12 @@ impl Session {
         let begin =
             format!("SELECT pg_replication_origin_advance('pg_' || s.oid, '{from}') FROM {OWN}");
         self.query(&begin, SHORT).await.map(drop)
+    }
+
+    /// Lets the workers of subscriptions refresh views, on a server whose transactions are read-only.
+    pub async fn let_workers_write(&self) -> Result<(), SessionError> {
+        let sql = "ALTER ROLE CURRENT_USER SET default_transaction_read_only = off";
+        self.query(sql, SHORT).await.map(drop)
     }
 
     /// Turns the subscription of this database on or off.

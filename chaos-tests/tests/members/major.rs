@@ -1,0 +1,383 @@
+//! Another major version of PostgreSQL takes over, and gives way again: no row is lost, none is there twice, and no statement fails.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use pgha_chaos::ctl::Ctl;
+use pgha_chaos::member::Part;
+use pgha_chaos::sql::Target;
+use pgha_chaos::{Cluster, ClusterOptions, refusal, skip, wait};
+use serde_json::Value;
+
+use crate::access::{FLAG, new_secret};
+use crate::steps::{WITHIN, lacks, lose, others, shown, told, until_told, until_value};
+
+const POOLER: &str = "/usr/sbin/pgbouncer";
+const VERSION: &str = "SELECT current_setting('server_version_num')::int / 10000";
+/// All that a change of version makes in a database, and its slots.
+const LEFT: &str = "SELECT (SELECT count(*) FROM pg_namespace WHERE nspname = 'pgha_upgrade') \
+     + (SELECT count(*) FROM pg_publication) + (SELECT count(*) FROM pg_subscription) \
+     + (SELECT count(*) FROM pg_class WHERE relreplident = 'f') \
+     + (SELECT count(*) FROM pg_replication_slots WHERE slot_name LIKE 'pgha\\_upgrade%')";
+
+/// The directory with the programs of a version. The members find the other versions beside it.
+fn programs(test: &str, major: u32) -> Option<String> {
+    static FETCHING: Mutex<()> = Mutex::new(());
+    let _one_at_a_time = FETCHING.lock();
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/postgres.sh");
+    let fetched = Command::new(script).arg(major.to_string()).output().ok();
+    let fetched = fetched.filter(|output| output.status.success());
+    if fetched.is_none() {
+        skip::say(test, format!("PostgreSQL {major} could not be fetched"));
+    }
+    Some(String::from_utf8_lossy(&fetched?.stdout).trim().to_owned())
+}
+
+fn prepared(programs: &str) -> anyhow::Result<Cluster> {
+    // Copies and conversions keep the processors busy, and must not cause a failover.
+    let options = ClusterOptions::new(3)
+        .initial("lease_ms", 6_000)
+        .initial("proxy.hold_ms", 30_000);
+    let options = options.initial("postgres.parameters.wal_level", "logical");
+    let mut cluster = Cluster::prepare(options.flag("--pg-bin-dir", programs))?;
+    let secret = new_secret(cluster.scratch.path(), "secret", &cluster.account)?;
+    for member in &mut cluster.members {
+        member.set_flag(FLAG, &shown(&secret));
+    }
+    Ok(cluster)
+}
+
+async fn start(cluster: &mut Cluster) -> anyhow::Result<()> {
+    cluster
+        .members
+        .iter_mut()
+        .try_for_each(|member| member.start())?;
+    cluster.wait_healthy(WITHIN).await.map(drop)
+}
+
+/// Gives the order, and waits for the stage that it leads to.
+async fn order(ctl: &Ctl, words: &[&str], stage: &str) -> anyhow::Result<Value> {
+    ctl.done(&[&["upgrade", "postgres"], words, &["--yes", "--no-wait"]].concat())
+        .await?;
+    until_stage(ctl, stage).await
+}
+
+async fn until_stage(ctl: &Ctl, stage: &str) -> anyhow::Result<Value> {
+    wait::until(&format!("the stage {stage}"), WITHIN * 2, || async {
+        let state: Value = ctl.json(&["upgrade", "postgres"]).await?;
+        ensure!(state["stage"] == stage, "{state}");
+        Ok(state)
+    })
+    .await
+}
+
+async fn until_nothing_is_left(cluster: &Cluster) -> anyhow::Result<()> {
+    cluster.wait_healthy(WITHIN).await?;
+    for name in cluster.names() {
+        until_value(&cluster.direct(&name)?, LEFT, &0_i64).await?;
+        let twin = cluster
+            .member(&name)?
+            .postgres_directory()
+            .with_extension("twin");
+        wait::until_true("the end of the twin", WITHIN, || !twin.exists()).await?;
+    }
+    Ok(())
+}
+
+/// Writes through one session of a pooler, and fails with its first statement that does. Returns the numbers of its rows.
+async fn keep_books(pooler: &Target, ends: &AtomicBool) -> anyhow::Result<Vec<i64>> {
+    let (session, mut numbers) = (pooler.connect(WITHIN).await?, Vec::new());
+    let sql = "WITH line AS (INSERT INTO books DEFAULT VALUES RETURNING n) INSERT INTO keyless TABLE line RETURNING n";
+    while !ends.load(Ordering::Relaxed) {
+        let answer = session.client().simple_query(sql).await?;
+        numbers.extend(answer.iter().find_map(|message| match message {
+            tokio_postgres::SimpleQueryMessage::Row(row) => row.get(0)?.parse::<i64>().ok(),
+            _ => None,
+        }));
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    Ok(numbers)
+}
+
+/// Reads a logical slot, and confirms what it has read. Returns the numbers of the rows that it got.
+async fn consume(port: &Target, ends: &AtomicBool) -> BTreeSet<i64> {
+    let mut numbers = BTreeSet::new();
+    loop {
+        let is_last = ends.load(Ordering::Relaxed);
+        let read = async {
+            let session = port.connect(WITHIN).await?;
+            let end: String = session
+                .value("SELECT pg_current_wal_flush_lsn()::text")
+                .await?;
+            let sql = format!(
+                "SELECT split_part(data, ':', 4)::bigint FROM pg_logical_slot_peek_changes('feed', '{end}', NULL) \
+                 WHERE data LIKE 'table public.books: INSERT%'"
+            );
+            numbers.extend(
+                session
+                    .rows(&sql)
+                    .await?
+                    .iter()
+                    .map(|row| row.get::<_, i64>(0)),
+            );
+            session
+                .run(&format!(
+                    "SELECT pg_replication_slot_advance('feed', '{end}')"
+                ))
+                .await
+        };
+        if read.await.is_ok() && is_last {
+            return numbers;
+        }
+        tokio::time::sleep(Duration::from_millis(300)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_lost_on_the_way_there_and_back() -> anyhow::Result<()> {
+    const TEST: &str = "nothing_is_lost_on_the_way_there_and_back";
+    let (Some(from), Some(_), false) =
+        (programs(TEST, 14), programs(TEST, 17), lacks(TEST, POOLER))
+    else {
+        return Ok(());
+    };
+    let mut cluster = prepared(&from)?;
+    let address = format!("127.0.0.1:{}", cluster.ports.take()?);
+    cluster.members[0].set_flag("--pooler-listen", &address);
+    start(&mut cluster).await?;
+    let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
+    let pooler = Target {
+        address: address.parse()?,
+        ..port.clone()
+    };
+    port.run(
+        "CREATE TABLE books (n bigserial PRIMARY KEY); CREATE TABLE keyless (n bigint); \
+         CREATE MATERIALIZED VIEW counted AS SELECT count(*) FROM books",
+    )
+    .await?;
+    ctl.done(&[
+        "settings",
+        "set",
+        "--yes",
+        "slots.feed=logical:postgres:test_decoding",
+    ])
+    .await?;
+    until_value(
+        &port,
+        "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'feed'",
+        &1_i64,
+    )
+    .await?;
+    wait::until("the pooler", WITHIN, || pooler.run("SELECT 1")).await?;
+
+    let (writes_end, reads_end) = (AtomicBool::new(false), AtomicBool::new(false));
+    let there_and_back = async {
+        order(&ctl, &["--to", "17"], "switched").await?;
+        until_value(&port, VERSION, &17).await?;
+        let refused = port
+            .run("CREATE TABLE later (i int)")
+            .await
+            .err()
+            .context("it was made")?;
+        ensure!(
+            format!("{refused:#}").contains("CREATE TABLE is refused"),
+            "{refused:#}"
+        );
+        port.run(
+            "CREATE TEMPORARY TABLE own (i int); DROP TABLE own; REFRESH MATERIALIZED VIEW counted",
+        )
+        .await?;
+        port.run("CREATE ROLE clerk LOGIN PASSWORD 'x' IN ROLE pg_monitor; ALTER ROLE clerk SET search_path = a, b").await?;
+        let switchover = ctl.run(&["switchover", "--yes"]).await?;
+        switchover.ends_with(1, &["could follow no other primary"])?;
+        order(&ctl, &["back"], "none").await
+    };
+    let (back, written, read) = tokio::join!(
+        async {
+            let back = there_and_back.await;
+            writes_end.store(true, Ordering::Relaxed);
+            back
+        },
+        async {
+            let written = keep_books(&pooler, &writes_end).await;
+            reads_end.store(true, Ordering::Relaxed);
+            written
+        },
+        consume(&port, &reads_end),
+    );
+    let (_, written) = (back?, written.context("a statement failed")?);
+
+    ensure!(port.value::<i32>(VERSION).await? == 14);
+    for table in ["books", "keyless"] {
+        let rows: Vec<i64> = port
+            .value(&format!("SELECT array_agg(n ORDER BY n) FROM {table}"))
+            .await?;
+        ensure!(
+            rows == written,
+            "{table} has {} rows of {}",
+            rows.len(),
+            written.len()
+        );
+    }
+    ensure!(
+        read.iter().eq(&written),
+        "the consumer got {} rows of {}",
+        read.len(),
+        written.len()
+    );
+    ensure!(port.value::<i64>("TABLE counted").await? > 0);
+    let clerk = "SELECT rolconfig[1] FROM pg_roles WHERE rolname = 'clerk' AND pg_has_role(oid, 'pg_monitor', 'MEMBER')";
+    ensure!(port.value::<String>(clerk).await? == "search_path=a, b");
+    let history = cluster.history().await?;
+    ensure!(
+        history
+            .iter()
+            .filter(|entry| entry.cause == "version_changed")
+            .count()
+            == 2,
+        "{history:?}"
+    );
+    until_nothing_is_left(&cluster).await?;
+    port.run("CREATE TABLE later (i int)").await?;
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failover_ends_the_change_and_leaves_nothing() -> anyhow::Result<()> {
+    let Some(from) = programs("a_failover_ends_the_change_and_leaves_nothing", 14) else {
+        return Ok(());
+    };
+    let mut cluster = prepared(&from)?;
+    start(&mut cluster).await?;
+    let (ctl, primary) = (cluster.ctl(), cluster.primary().await?);
+    let [lead, third]: [String; 2] = others(&cluster, &primary)
+        .try_into()
+        .ok()
+        .context("two others")?;
+    let port = cluster.read_write(&third)?;
+    port.run("CREATE TABLE keyless (n bigint)").await?;
+    order(&ctl, &["--to", "15", "--on", &lead], "preparing").await?;
+    // The twins do not take over while the cluster is paused.
+    ctl.done(&["pause"]).await?;
+    until_told(&ctl, &["upgrade", "postgres"], &["pg_upgrade converts"]).await?;
+    cluster.member_mut(&lead)?.kill(Part::Sidecar)?;
+    cluster.member_mut(&lead)?.start()?;
+    until_told(&ctl, &["upgrade", "postgres"], &["PostgreSQL 15 follows"]).await?;
+
+    cluster.member_mut(&primary)?.kill(Part::Node)?;
+    ctl.done(&["resume"]).await?;
+    cluster.wait_primary_other_than(&primary, WITHIN).await?;
+    let ended = until_stage(&ctl, "none").await?;
+    ensure!(
+        ended["text"]
+            .as_str()
+            .is_some_and(|text| text.contains("became the primary")),
+        "{ended}"
+    );
+    cluster.member_mut(&primary)?.start()?;
+    until_nothing_is_left(&cluster).await?;
+    ensure!(port.value::<i32>(VERSION).await? == 14);
+    port.run("DROP TABLE keyless").await?;
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
+    const TEST: &str = "what_replication_cannot_carry_goes_in_place";
+    let (Some(from), false) = (programs(TEST, 14), lacks(TEST, crate::backup::PROGRAM)) else {
+        return Ok(());
+    };
+    let mut cluster = prepared(&from)?;
+    let repository = cluster.scratch.path().join("repository");
+    cluster.account.directory(&repository, 0o700)?;
+    for member in &mut cluster.members {
+        member.set_flag("--backup-repository", &shown(&repository));
+        member.set_flag(
+            "--pg-parameter",
+            "shared_preload_libraries=pg_stat_statements",
+        );
+    }
+    start(&mut cluster).await?;
+    let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
+    port.run("CREATE EXTENSION pg_stat_statements; CREATE TABLE notes (t text PRIMARY KEY); SELECT lo_from_bytea(7, 'large')").await?;
+    port.run("SELECT t FROM notes WHERE t = 'a'").await?;
+    let newest_backup = || async {
+        let listed: Value = ctl.json(&["backup", "list"]).await?;
+        let label = listed["backups"][0]["label"]
+            .as_str()
+            .with_context(|| listed.to_string())?;
+        anyhow::Ok(label.to_owned())
+    };
+    let before = wait::until("the first backup", WITHIN, newest_backup).await?;
+
+    let refused = ctl
+        .run(&["upgrade", "postgres", "--to", "15", "--yes"])
+        .await?;
+    ensure!(
+        refused.code == 1
+            && ["large objects 7", "--in-place"]
+                .iter()
+                .all(|it| refused.stderr.contains(it)),
+        "{refused:?}"
+    );
+    let report = [
+        "plans: 0 of the",
+        "indexes: 0 of 1 are damaged",
+        "This needs --in-place",
+    ];
+    told(
+        &ctl,
+        &["upgrade", "postgres", "--to", "15", "--rehearse"],
+        &report,
+    )
+    .await?;
+    order(&ctl, &["--to", "15", "--in-place"], "none").await?;
+    until_nothing_is_left(&cluster).await?;
+    let large = format!("SELECT concat(({VERSION}), convert_from(lo_get(7), 'UTF8'))");
+    for name in cluster.names() {
+        until_value(&cluster.direct(&name)?, &large, "15large").await?;
+    }
+
+    wait::until("a backup of the new version", WITHIN, || async {
+        ensure!(newest_backup().await? != before);
+        Ok(())
+    })
+    .await?;
+    let restored = cluster.scratch.path().join("restored");
+    cluster.account.directory(&restored, 0o700)?;
+    let (into, repository) = (shown(&restored), shown(&repository));
+    let flags = [
+        "restore",
+        "--to",
+        &before,
+        "--of",
+        "chaos",
+        "--data-dir",
+        &into,
+        "--backup-repository",
+        &repository,
+        "--pg-bin-dir",
+        &from,
+    ];
+    let answer = refusal::run_in(
+        &cluster.account,
+        None,
+        &cluster.binaries.pgha,
+        &flags.map(str::to_owned),
+    )
+    .await?;
+    ensure!(answer.code == 0, "{answer:?}");
+    ensure!(std::fs::read_to_string(restored.join("postgres/PG_VERSION"))? == "14\n");
+    // The new version fails over as any other.
+    let primary = cluster.primary().await?;
+    lose(&mut cluster, &primary).await?;
+    cluster.finish();
+    Ok(())
+}

@@ -1,0 +1,106 @@
+//! A database moves in from a plain server while it takes writes, and out again to another one.
+
+use anyhow::{Context, ensure};
+use pgha_chaos::ctl::Answer;
+use pgha_chaos::plain::Plain;
+use pgha_chaos::sql::Target;
+use pgha_chaos::{Cluster, ClusterOptions, refusal};
+
+const SCHEMA: &str = "CREATE ROLE clerk LOGIN PASSWORD 'x'; CREATE TABLE books (n serial PRIMARY KEY); CREATE TABLE keyless (n int); \
+     ALTER TABLE books OWNER TO clerk; CREATE MATERIALIZED VIEW counted AS SELECT count(*) FROM books";
+const WRITE: &str =
+    "WITH line AS (INSERT INTO books DEFAULT VALUES RETURNING n) INSERT INTO keyless TABLE line";
+/// Rows of both tables, of the view, the owner, and what a move has left.
+const ALL: &str = "SELECT concat_ws(' ', (SELECT count(*) FROM books), (SELECT sum(n) FROM keyless), (TABLE counted), \
+     (SELECT tableowner FROM pg_tables WHERE tablename = 'books'), \
+     (SELECT count(*) FROM pg_event_trigger) + (SELECT count(*) FROM pg_publication) + (SELECT count(*) FROM pg_subscription) \
+     + (SELECT count(*) FROM pg_class WHERE relreplident = 'f') + (SELECT count(*) FROM pg_replication_slots))";
+
+fn dsn(server: &Target) -> String {
+    format!(
+        "postgresql://postgres:{}@{}/postgres",
+        server.password, server.address
+    )
+}
+
+async fn pgha(cluster: &Cluster, command: &[String], more: &[&str]) -> anyhow::Result<Answer> {
+    let more = more.iter().map(|word| (*word).to_owned());
+    let arguments: Vec<_> = command.iter().cloned().chain(more).collect();
+    refusal::run_in(&cluster.account, None, &cluster.binaries.pgha, &arguments).await
+}
+
+/// Writes a row before the move and one during it.
+async fn moves(cluster: &Cluster, command: &[String], source: &Target) -> anyhow::Result<()> {
+    source.run(WRITE).await?;
+    let begun = pgha(cluster, command, &[]).await?;
+    ensure!(begun.stdout.contains("follows the source"), "{begun:?}");
+    source.run(WRITE).await?;
+    let refused = source
+        .run("DROP TABLE keyless")
+        .await
+        .err()
+        .context("it was dropped")?;
+    ensure!(
+        format!("{refused:#}").contains("DROP TABLE is refused"),
+        "{refused:#}"
+    );
+    let finished = pgha(cluster, command, &["--finish"]).await?;
+    ensure!(finished.stdout.contains("has moved"), "{finished:?}");
+    ensure!(source.run(WRITE).await.is_err(), "the source takes writes");
+    ensure!(source.value::<String>(ALL).await?.ends_with("clerk 0"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_database_moves_in_and_out() -> anyhow::Result<()> {
+    let options = ClusterOptions::new(1).initial("postgres.parameters.wal_level", "logical");
+    let mut cluster = Cluster::start_with(options).await?;
+    let mut servers = Vec::new();
+    for name in ["before", "after"] {
+        let mut server = Plain::init(
+            &cluster.account,
+            &cluster.scratch.path().join(name),
+            cluster.ports.take()?,
+        )?;
+        server.set("wal_level", "logical");
+        server.start(None).await?;
+        servers.push(server);
+    }
+    let (before, own, after) = (
+        servers[0].target(),
+        cluster.read_write("n1")?,
+        servers[1].target(),
+    );
+    before.run(SCHEMA).await?;
+    let words = |words: &[&str]| {
+        words
+            .iter()
+            .map(|word| (*word).to_owned())
+            .collect::<Vec<_>>()
+    };
+
+    let adopt = [
+        words(&["adopt", "--from", &dsn(&before)]),
+        cluster.members[0].flags.clone(),
+    ]
+    .concat();
+    before.run("SELECT lo_create(7)").await?;
+    pgha(&cluster, &adopt, &[])
+        .await?
+        .refused(1, &["nothing was changed", "large objects 7"])?;
+    before.run("SELECT lo_unlink(7)").await?;
+    moves(&cluster, &adopt, &before).await?;
+    ensure!(own.value::<String>(ALL).await? == "2 3 2 clerk 0");
+
+    moves(
+        &cluster,
+        &words(&["move", "--from", &dsn(&own), "--to", &dsn(&after)]),
+        &own,
+    )
+    .await?;
+    ensure!(after.value::<String>(ALL).await? == "4 10 4 clerk 0");
+    after.run(WRITE).await?;
+    servers.iter_mut().for_each(Plain::kill);
+    cluster.finish();
+    Ok(())
+}

@@ -1,0 +1,125 @@
+//! Carries the logical slots of the users to the twin, so that their consumers miss nothing.
+//!
+//! The twin has a slot of each name from before its first change on. That slot moves on only past changes that the consumer has
+//! confirmed to the primary. So the consumer gets at most its last changes again, and none where it had confirmed all.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::bail;
+use pgha_core::Lsn;
+use pgha_core::upgrade::TwinState;
+use pgha_postgres::Session;
+use pgha_postgres::session::logical::Consumer;
+
+use super::door::Door;
+use super::duty::{Duty, Lasting};
+
+/// A consumer skips what lies before its own position, so the twin's WAL has to stay ahead of the primary's: by 256 TiB at first.
+pub(super) const AHEAD: u64 = 1 << 48;
+/// Of a consumer that lags for longer, the slot moves in larger steps.
+const MARKS_MAX: usize = 10_000;
+/// The primary waits longer than this between the consumers' last word and its stop.
+const LOOK: Duration = Duration::from_millis(5);
+
+/// The consumers, as the primary showed them last.
+#[derive(Default)]
+pub(super) struct Seen(Mutex<Vec<Consumer>>);
+
+impl Seen {
+    pub(super) fn get(&self) -> Vec<Consumer> {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    async fn look(&self, primary: &Session) -> anyhow::Result<Vec<Consumer>> {
+        let found = primary.consumers().await?;
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone_from(&found);
+        Ok(found)
+    }
+
+    /// Looks often while the primary may stop: its slots cannot be read afterwards.
+    pub(super) async fn keep_looking(
+        &self,
+        duty: &Duty<'_>,
+        door: &Door,
+    ) -> std::convert::Infallible {
+        loop {
+            duty.until(|state| state.switching().map(drop)).await;
+            if let Ok(primary) = door.session().await {
+                while duty.site.state().switching().is_some() {
+                    let is_due = matches!(duty.state(), TwinState::Ready(_));
+                    let none = self.get().is_empty();
+                    if is_due && self.look(&primary).await.is_err() {
+                        break;
+                    }
+                    tokio::time::sleep(if none { LOOK * 20 } else { LOOK }).await;
+                }
+            }
+            tokio::time::sleep(LOOK * 20).await;
+        }
+    }
+}
+
+/// Which positions of the two servers belong together.
+#[derive(Default)]
+pub(super) struct Marks {
+    /// Each commit of the twin before the second position lies before the first one on the primary.
+    pairs: VecDeque<(Lsn, Lsn)>,
+    /// Where each slot of the twin may move to.
+    reached: BTreeMap<String, Lsn>,
+}
+
+impl Marks {
+    /// Notes a new pair. Returns the consumers, each with where its slot on the twin may move to: nowhere, while it has not
+    /// confirmed the changes from before the twin.
+    pub(super) async fn note(
+        &mut self,
+        seen: &Seen,
+        primary: &Session,
+        twin: &Session,
+    ) -> anyhow::Result<Vec<(Consumer, Option<Lsn>)>> {
+        let found = seen.look(primary).await?;
+        has_slots(&found, twin).await?;
+        let own = twin.position().await?;
+        let pair = (primary.position().await?, own);
+        if self.pairs.len() >= MARKS_MAX {
+            self.pairs.pop_back();
+        }
+        self.pairs.push_back(pair);
+        let mut each = Vec::new();
+        for consumer in &found {
+            if let Some((_, own)) = self.pairs.iter().rfind(|(at, _)| *at <= consumer.confirmed) {
+                self.reached.insert(consumer.slot.clone(), *own);
+            }
+            each.push((consumer.clone(), self.reached.get(&consumer.slot).copied()));
+        }
+        let least = found.iter().map(|consumer| consumer.confirmed).min();
+        self.pairs
+            .retain(|(at, _)| least.is_some_and(|least| *at > least));
+        Ok(each)
+    }
+}
+
+/// Fails where the twin lacks a slot of these, and drops those that the primary does not have any more.
+pub(super) async fn has_slots(consumers: &[Consumer], twin: &Session) -> anyhow::Result<()> {
+    let own = twin.consumers().await?;
+    let has = |all: &[Consumer], slot: &str| all.iter().any(|it| it.slot == slot);
+    if let Some(new) = consumers.iter().find(|it| !has(&own, &it.slot)) {
+        bail!(Lasting(format!(
+            "the logical slot {} was made meanwhile, and its consumer would miss changes",
+            new.slot
+        )));
+    }
+    if own.len() > consumers.len() {
+        twin.drop_slots_that(|name| has(&own, name) && !has(consumers, name))
+            .await?;
+    }
+    Ok(())
+}

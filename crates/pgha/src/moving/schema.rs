@@ -1,0 +1,103 @@
+//! Copies the schema of a database, by PostgreSQL's own programs.
+
+use std::fs;
+use std::process::Stdio;
+
+use anyhow::{Context as _, ensure};
+use pgha_postgres::session::logical::NAME;
+use pgha_postgres::{Dsn, Installation};
+use tokio::process::Command;
+
+/// Of what a program says when it fails.
+const LINES_MAX: usize = 4;
+
+/// Those of the source's version write what most targets understand. Later ones can read it too.
+pub(super) fn programs(source: u32) -> anyhow::Result<Installation> {
+    let newest = Installation::find(None)?;
+    let programs = newest.of_major(source).unwrap_or(newest);
+    let own = programs.version.major;
+    ensure!(
+        own >= source,
+        "pg_dump of PostgreSQL {own} cannot read the source: install PostgreSQL {source} on this host"
+    );
+    Ok(programs)
+}
+
+/// All or nothing.
+pub(super) async fn copy(source: u32, from: &Dsn, to: &Dsn) -> anyhow::Result<()> {
+    let programs = programs(source)?;
+    let directory = tempfile::tempdir()?;
+    let [archive, list, script] =
+        ["archive", "list", "script"].map(|name| directory.path().join(name));
+    let program = |name: &str| Command::new(programs.program(name));
+    let mut dump = program("pg_dump");
+    dump.args([
+        "--schema-only",
+        "--format=custom",
+        "--no-subscriptions",
+        "--no-tablespaces",
+        "--file",
+    ])
+    .arg(&archive);
+    run(at(&mut dump, from)?).await?;
+    let entries = run(program("pg_restore").arg("--list").arg(&archive)).await?;
+    // The guard stays behind, and so do the rights of the source's own roles on PostgreSQL's functions.
+    let is_own = |line: &str| {
+        line.split(' ').any(|word| word.starts_with(NAME)) || line.contains(" ACL pg_catalog ")
+    };
+    fs::write(
+        &list,
+        entries
+            .lines()
+            .filter(|line| !is_own(line))
+            .collect::<Vec<_>>()
+            .join("\n"),
+    )?;
+    let text = run(program("pg_restore")
+        .args(["--no-tablespaces", "--file=-", "--use-list"])
+        .args([&list, &archive]))
+    .await?;
+    // PostgreSQL 16 and earlier do not know it.
+    fs::write(
+        &script,
+        text.replacen("SET transaction_timeout = 0;\n", "", 1),
+    )?;
+    let mut restore = program("psql");
+    restore
+        .args([
+            "--no-psqlrc",
+            "--quiet",
+            "--single-transaction",
+            "--set=ON_ERROR_STOP=1",
+            "--file",
+        ])
+        .arg(&script);
+    run(at(&mut restore, to)?)
+        .await
+        .map(drop)
+        .context("the target does not take the schema")
+}
+
+fn at<'a>(command: &'a mut Command, dsn: &Dsn) -> anyhow::Result<&'a mut Command> {
+    // Other users can read the arguments.
+    command.envs(dsn.password().map(|password| ("PGPASSWORD", password)));
+    Ok(command.args(["--no-password", "--dbname", dsn.conninfo()?.as_str()]))
+}
+
+async fn run(command: &mut Command) -> anyhow::Result<String> {
+    let name = command.as_std().get_program().display().to_string();
+    let output = command
+        .env("PGCLIENTENCODING", "UTF8")
+        .stdin(Stdio::null())
+        .output()
+        .await;
+    let output = output.with_context(|| format!("{name} cannot be run"))?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    let last: Vec<_> = said.lines().rev().take(LINES_MAX).collect();
+    ensure!(
+        output.status.success(),
+        "{}",
+        last.into_iter().rev().collect::<Vec<_>>().join(" ")
+    );
+    Ok(String::from_utf8(output.stdout)?)
+}
