@@ -300,7 +300,7 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
     for member in &mut cluster.members {
         member.set_flag("--backup-repository", &shown(&repository));
         member.set_flag(
-            "--pg-parameter",
+            "--pg-parameters",
             "shared_preload_libraries=pg_stat_statements",
         );
     }
