@@ -4,6 +4,7 @@
 mod data;
 mod loss;
 mod order;
+mod version;
 
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ pub use order::{
     GateView, StartView, no_endless_wait, obeyed, one_gate, one_promise, order, quorum, role_kept,
     start,
 };
+pub use version::{each_commit_once, given_up_unused, twin_spared};
 
 /// A promise that was broken.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -205,6 +207,34 @@ pub enum Violation {
         /// The member.
         member: MemberName,
         /// What it does in spite of a flaw.
+        does: &'static str,
+    },
+    /// P14.
+    #[error(
+        "P14 version: epoch {epoch} lacks {lost} acknowledged commits of the former data, and has {twice} commits twice"
+    )]
+    CommitsChanged {
+        /// The epoch.
+        epoch: Epoch,
+        /// How many it lacks.
+        lost: usize,
+        /// How many it has more than once.
+        twice: usize,
+    },
+    /// P14.
+    #[error("P14 version: {member} {does} with data that the cluster has given up")]
+    GivenUpUsed {
+        /// The member.
+        member: MemberName,
+        /// What it does.
+        does: &'static str,
+    },
+    /// P14.
+    #[error("P14 version: {member} {does} its twin, which holds the cluster's data")]
+    DataTakenForTwin {
+        /// The member.
+        member: MemberName,
+        /// What it does.
         does: &'static str,
     },
     /// P11.

@@ -203,17 +203,20 @@ pub enum TwinTask {
 }
 
 impl ClusterState {
-    /// What the member `name` may begin with its twin (P14). `data` is the system identifier of its own data, and `adopted` the
-    /// highest epoch on its disk: a state that is older than that is being replayed, and says nothing of the directories.
+    /// What the member `name` may begin with its twin (P14). `data` is the system identifier of its own data.
+    ///
+    /// A state that is being replayed says nothing of the directories. It is older than `adopted`, the highest epoch on the
+    /// member's disk. A new Raft store has no such epoch, so `caught_up` ([`crate::decide::RaftFacts::caught_up`]) counts too.
     pub fn twin_task(
         &self,
         name: &MemberName,
         data: Option<SystemIdentifier>,
         adopted: Epoch,
+        caught_up: bool,
     ) -> TwinTask {
+        let is_replayed = adopted > self.epoch || !caught_up;
         let has_primary = matches!(self.phase, Phase::Primary(_));
-        if adopted > self.epoch || data.is_none() || data != self.system_identifier || !has_primary
-        {
+        if is_replayed || data.is_none() || data != self.system_identifier || !has_primary {
             return TwinTask::Wait;
         }
         match self.upgrade.as_ref().filter(|upgrade| upgrade.has_twins()) {

@@ -2,7 +2,9 @@
 
 use pgha_core::command::SyncStep;
 use pgha_core::decide::Why;
+use pgha_core::order::Change;
 use pgha_core::state::Refusal;
+use pgha_core::upgrade::Step;
 use pgha_core::{Command, MemberName};
 
 use crate::model::World;
@@ -81,7 +83,10 @@ impl World {
                 SyncStep::Done => "commits wait so".to_owned(),
                 SyncStep::Off => "commits wait for no standby".to_owned(),
             },
-            Command::Order(order) => format!("an operator orders {:?}", order.change),
+            Command::Order(order) => match &order.change {
+                Change::Upgrade(step) => upgrade_step(step),
+                change => format!("an operator orders {change:?}"),
+            },
             Command::Lost { epoch, .. } => format!("what epoch {epoch} does without is journaled"),
             Command::LostCommits { epoch, commits, .. } => {
                 format!("{commits} commits are not in epoch {epoch}")
@@ -117,5 +122,17 @@ impl World {
         if let (Some(reason), true) = (about(&now), about(&now) != about(before)) {
             self.chronicle(node, || format!("the cluster waits ({})", reason.code()));
         }
+    }
+}
+
+fn upgrade_step(step: &Step) -> String {
+    match step {
+        Step::Begin { to, lead, .. } => format!("PostgreSQL {to} is to take over on {lead}"),
+        Step::Switch { epoch, .. } => format!("epoch {epoch} is to end for the twins"),
+        Step::Exchange { to, .. } => format!("the twins of PostgreSQL {to} are the cluster's data"),
+        Step::Back { .. } => "the former version is to take over again".to_owned(),
+        Step::Stay { why, .. } => format!("the way back is not taken: {why}"),
+        Step::End { why, .. } => format!("the twins are given up: {why}"),
+        Step::Done { why, .. } => format!("the change of version is over: {why}"),
     }
 }

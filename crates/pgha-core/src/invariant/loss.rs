@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Violation;
-use crate::journal::{Cause, JournalEntry, LostRange};
+use crate::journal::{Cause, Evidence, JournalEntry, LostRange};
 use crate::lease::LeaseTiming;
 use crate::{Epoch, Lsn, StartKind, TimelineId};
 
@@ -69,9 +69,9 @@ pub fn kept_in_place(entry: &JournalEntry, missing: &[MissingWrite]) -> Result<(
         entry.kind,
         Some(StartKind::Restart | StartKind::Reinstatement)
     );
-    // If the old primary did not report, the switchover has become a failover.
-    let planned =
-        matches!(entry.cause, Cause::Switchover) && entry.evidence.iter().any(|e| e.former_primary);
+    // If the old primary did not report, or its disk has filled meanwhile, the switchover has become a failover.
+    let may_go_on = |e: &Evidence| e.former_primary && e.refused.is_none();
+    let planned = matches!(entry.cause, Cause::Switchover) && entry.evidence.iter().any(may_go_on);
     match missing.first() {
         Some(write) if in_place || planned => Err(Violation::LostInPlace {
             epoch: entry.epoch,

@@ -18,8 +18,12 @@ pub fn order(before: &ClusterState, after: &ClusterState) -> Result<(), Violatio
         let (was, is) = (before.lineage.highest, after.lineage.highest);
         return broken(format!("highest timeline {is} after {was}"));
     }
+    // The way back from a change of version brings back the timelines of the former data.
+    let former = before.upgrade.as_ref().and_then(|it| it.former.as_ref());
+    let former = former.filter(|former| after.system_identifier == Some(former.system_identifier));
+    let known = former.map_or(&before.lineage, |former| &former.lineage);
     for (timeline, fork) in &after.lineage.forks {
-        match before.lineage.forks.get(timeline) {
+        match known.forks.get(timeline) {
             Some(was) if was.fork_id != fork.fork_id || was.parent != fork.parent => {
                 return broken(format!("timeline {timeline} was assigned twice"));
             }

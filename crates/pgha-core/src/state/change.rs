@@ -5,7 +5,7 @@ use super::{ClusterState, Handover, LastPrimary, Phase, PrimaryRecord, Revoked};
 use crate::command::{Opened, Primary, Revoke};
 use crate::journal::{Cause, JOURNAL_ENTRIES_MAX, JournalEntry};
 use crate::lineage::{Fork, Lineage};
-use crate::{Epoch, Lsn, MemberName, StartKind};
+use crate::{Epoch, MemberName, StartKind};
 
 /// After this many turns in a row that did not open, other members go first.
 const TURNS_MAX: u32 = 2;
@@ -62,7 +62,6 @@ impl ClusterState {
                 .as_ref()
                 .and_then(|handover| handover.target.clone()),
         };
-        let told = self.sealed_end();
         self.epoch = revoke.expected.next();
         let handover = self.handover.take();
         let planned = matches!(revoke.cause, Cause::Switchover | Cause::ClusterDemoted);
@@ -79,7 +78,7 @@ impl ClusterState {
             cause: revoke.cause.clone(),
             previous,
             target,
-            told,
+            told: None,
         });
         Ok(())
     }
@@ -124,9 +123,11 @@ impl ClusterState {
             entry.steps.clone_from(&primary.steps);
         }
         let previous = match &self.phase {
-            Phase::Revoked(revoked) => revoked.previous.clone(),
+            Phase::Revoked(revoked) => revoked.previous.as_ref().map(|record| record.node.clone()),
             Phase::Empty | Phase::Bootstrap { .. } | Phase::Primary(_) => None,
         };
+        // After a change of version the epoch has no previous primary.
+        let previous = previous.or_else(|| Some(self.last_primary.as_ref()?.node.clone()));
         self.synchronous_moves(index, previous.as_ref(), &primary.node);
         self.upgrade_meets(primary);
         self.phase = Phase::Primary(PrimaryRecord {
@@ -235,14 +236,6 @@ impl ClusterState {
                 Ok(())
             }
             None => Err(self.out_of_phase("the end of a handover")),
-        }
-    }
-
-    /// See [`Revoked::sealed_end`].
-    pub(super) fn sealed_end(&self) -> Option<Lsn> {
-        match &self.phase {
-            Phase::Revoked(revoked) => revoked.sealed_end(),
-            Phase::Empty | Phase::Bootstrap { .. } | Phase::Primary(_) => None,
         }
     }
 

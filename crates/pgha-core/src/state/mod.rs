@@ -108,6 +108,10 @@ pub struct ClusterState {
     /// The major version of PostgreSQL, where the cluster has changed it: a member without data cannot see it on its disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub major: Option<u32>,
+    /// Where the WAL of the twin ended that became the data. Every commit of the former data is before that, and a standby of
+    /// that twin which was away may lack some: no election chooses it, however many epochs later (P14).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sealed_end: Option<Lsn>,
     /// A change of that version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Upgrade>,
@@ -148,8 +152,7 @@ pub struct Revoked {
     pub previous: Option<PrimaryRecord>,
     /// The target of a switchover or failover.
     pub target: Option<MemberName>,
-    /// How far the old primary's WAL goes, if only a process that has ended knew it. Without a previous primary: the end
-    /// of the twin that has taken over.
+    /// How far the old primary's WAL goes, if only a process that has ended knew it.
     #[serde(default)]
     pub told: Option<Lsn>,
 }
@@ -159,11 +162,6 @@ impl Revoked {
     /// may lack what others have, and the order was to lose nothing.
     pub fn ordered(&self) -> Option<&MemberName> {
         self.target.as_ref().filter(|_| self.cause.is_ordered())
-    }
-
-    /// After a change of version: the position up to which the next primary has to have all WAL.
-    pub fn sealed_end(&self) -> Option<Lsn> {
-        self.told.filter(|_| self.previous.is_none())
     }
 }
 

@@ -35,9 +35,6 @@ impl ClusterState {
         self.generation = recover.generation;
         self.epoch = recover.epoch;
         self.handover = None;
-        // What the survivor heard from a primary is a position of the former data then.
-        let heard = recover.told.filter(|_| previous.is_some());
-        let told = self.sealed_end().or(heard);
         let cause = Cause::QuorumRecovered {
             survivor: recover.survivor.clone(),
             generation: recover.generation,
@@ -51,7 +48,7 @@ impl ClusterState {
             cause,
             previous,
             target: Some(recover.survivor.clone()),
-            told,
+            told: recover.told,
         });
         Ok(())
     }

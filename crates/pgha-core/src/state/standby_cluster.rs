@@ -86,7 +86,7 @@ impl ClusterState {
         self.given_up.remove(&line.system_identifier);
         self.lineage = line.lineage(&self.lineage);
         self.synchronous = None;
-        self.major = None;
+        (self.major, self.sealed_end) = (None, None);
         Ok(())
     }
 

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::ClusterState;
 use super::refusal::Applied;
-use super::{ClusterState, PrimaryRecord};
 use crate::command::{SyncStep, Synchronize};
 use crate::settings::{SyncMode, SyncSite};
 use crate::sync::{InForce, SyncSet};
@@ -26,9 +26,8 @@ pub struct Synchronous {
 impl Synchronous {
     /// After a change of primary the one before takes the place of the new one among the standbys. A receiver is out until it
     /// is back: it cannot connect before the new primary has opened.
-    fn moves(&mut self, index: u64, from: Option<&PrimaryRecord>, to: &MemberName) {
+    fn moves(&mut self, index: u64, from: Option<&MemberName>, to: &MemberName) {
         let newest = self.in_force.newest();
-        let from = from.map(|record| &record.node);
         let from = from.filter(|from| *from != to && !newest.lists(from));
         let names = newest.names().iter().filter_map(|name| match name == to {
             true => from.cloned(),
@@ -115,7 +114,7 @@ impl ClusterState {
     pub(super) fn synchronous_moves(
         &mut self,
         index: u64,
-        from: Option<&PrimaryRecord>,
+        from: Option<&MemberName>,
         to: &MemberName,
     ) {
         if let Some(synchronous) = &mut self.synchronous {
@@ -233,7 +232,7 @@ mod tests {
         let done = change(&state, SyncStep::Done);
         state.synchronize(6, &done).expect("it is done");
         assert_eq!(state.promised().map(InForce::reports_needed), Some(Some(1)));
-        state.synchronous_moves(8, Some(&record("n1")), &"n2".into());
+        state.synchronous_moves(8, Some(&"n1".into()), &"n2".into());
         assert_eq!(state.sync_set().receiver(), None);
         assert!(
             state.may_confirm(&"wal".into()),
@@ -248,12 +247,12 @@ mod tests {
         state.synchronize(5, &begins).expect("it begins");
         let done = change(&state, SyncStep::Done);
         state.synchronize(6, &done).expect("it is done");
-        state.synchronous_moves(8, Some(&record("n1")), &"n2".into());
+        state.synchronous_moves(8, Some(&"n1".into()), &"n2".into());
         assert_eq!(state.sync_set(), set(&["n1", "n3"], 1));
         // Until n1 or n3 has what n2 had, a commit may be on n2 alone.
         let in_force = state.promised().expect("it stays promised");
         assert_eq!((in_force.names().len(), in_force.count()), (3, 1));
-        state.synchronous_moves(8, Some(&record("n2")), &"n2".into());
+        state.synchronous_moves(8, Some(&"n2".into()), &"n2".into());
         assert_eq!(state.sync_set(), set(&["n1", "n3"], 1), "it starts again");
     }
 }

@@ -1,6 +1,7 @@
 //! Any commands, lost, repeated and late: the same on every member, and each counts once.
 
 mod draw;
+mod upgrade;
 
 use proptest::prelude::*;
 

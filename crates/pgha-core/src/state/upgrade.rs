@@ -129,7 +129,7 @@ impl ClusterState {
         self.given_up.insert(before);
         self.given_up.remove(&seal.system_identifier);
         self.major = Some(upgrade.other);
-        self.synchronous_moves(at, Some(&previous), &upgrade.lead);
+        self.sealed_end = Some(end);
         self.epoch = self.epoch.next();
         let cause = Cause::VersionChanged {
             from: upgrade.serves,
@@ -149,7 +149,7 @@ impl ClusterState {
             // No position of the former data means anything here.
             previous: None,
             target: Some(upgrade.lead.clone()),
-            told: Some(end),
+            told: None,
         });
         Ok(Upgrade {
             index: at,
@@ -167,6 +167,8 @@ impl ClusterState {
     /// A primary is named. The twins end with the slots that feed them, and with commits that only they may have now.
     pub(super) fn upgrade_meets(&mut self, primary: &Primary) {
         self.switch_is_over();
+        // Only an operator who accepts the loss names a member that has less.
+        self.sealed_end = self.sealed_end.map(|end| end.min(primary.lsn));
         let Some(upgrade) = self.upgrade.as_mut().filter(|it| it.has_twins()) else {
             return;
         };

@@ -76,6 +76,8 @@ pub enum Fault {
     ReplicaLost,
     /// An operator stops members, pauses the cluster, plans a switchover, or works on one member.
     Order,
+    /// An operator orders another major version of PostgreSQL, cancels that, goes back, or accepts it.
+    Upgrade,
 }
 
 impl Fault {
@@ -90,15 +92,16 @@ impl Fault {
         Self::Settings,
     ];
     /// Faults of few runs, which are planned separately.
-    pub const RARE: [Self; 4] = [
+    pub const RARE: [Self; 5] = [
         Self::QuorumLost,
         Self::RecoveryStalls,
         Self::ReplicaLost,
         Self::Order,
+        Self::Upgrade,
     ];
 
     /// All of them.
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 34] = [
         Self::SidecarDies,
         Self::SidecarDiesDeciding,
         Self::NodeDiesDeciding,
@@ -132,6 +135,7 @@ impl Fault {
         Self::ProberDeaf,
         Self::ReplicaLost,
         Self::Order,
+        Self::Upgrade,
     ];
 
     /// Whether the plan only prepares the fault: it strikes at the next decision or promotion,
@@ -146,6 +150,7 @@ impl Fault {
                 | Self::OperatorFailover
                 | Self::Settings
                 | Self::Order
+                | Self::Upgrade
         )
     }
 
@@ -162,6 +167,9 @@ impl Fault {
             }
             Command::Order(order) if matches!(order.change, Change::Failover(_)) => {
                 Some(Self::OperatorFailover)
+            }
+            Command::Order(order) if matches!(order.change, Change::Upgrade(_)) => {
+                (order.by == OPERATOR).then_some(Self::Upgrade)
             }
             Command::Order(order) => (order.by == OPERATOR).then_some(Self::Order),
             Command::Revoke(revoke) => matches!(revoke.cause, Cause::OperatorFailover { .. })

@@ -59,6 +59,8 @@ pub struct Profile {
     pub full_disks: bool,
     /// Hosts sort differently for a while, and pages are damaged.
     pub flaws: bool,
+    /// Operators change the major version of PostgreSQL.
+    pub upgrades: bool,
 }
 
 impl Profile {
@@ -87,6 +89,7 @@ impl Profile {
             users: false,
             full_disks: false,
             flaws: false,
+            upgrades: false,
         }
     }
 
@@ -116,6 +119,7 @@ impl Profile {
             && !self.orders
             && !self.full_disks
             && !self.flaws
+            && !self.upgrades
             && !self.wild_clocks
     }
 
@@ -141,10 +145,14 @@ impl Profile {
                 let drawn = Self::draw(rng);
                 // Not drawn at random, so that the rest of the seed stays the same. These users allow any loss.
                 let usual = Settings::default().max_lag_on_failover;
+                let users = seed % 4 == 3 && !drawn.synchronous && drawn.max_lag == usual;
+                let flaws = seed % 8 == 6;
                 Self {
-                    users: seed % 4 == 3 && !drawn.synchronous && drawn.max_lag == usual,
+                    users,
                     full_disks: seed % 8 == 5,
-                    flaws: seed % 8 == 6,
+                    flaws,
+                    // The model of a twin has neither slots of users nor pages.
+                    upgrades: seed % 7 == 3 && !users && !flaws,
                     ..drawn
                 }
             }
@@ -215,6 +223,7 @@ impl Profile {
             users: false,
             full_disks: false,
             flaws: false,
+            upgrades: false,
         }
     }
 }
@@ -248,21 +257,24 @@ pub fn draw(seed: u64, profile: &Profile) -> Vec<Planned> {
         plan.push(Planned { at, fault, luck });
     }
     if profile.orders {
-        plan.extend(orders(seed, profile.chaos));
+        plan.extend(orders(seed ^ 0x000D_E2ED, Fault::Order, profile.chaos));
+    }
+    if profile.upgrades {
+        plan.extend(orders(seed ^ 0x0007_2175, Fault::Upgrade, profile.chaos));
     }
     plan
 }
 
 /// What operators order meanwhile. It has a random source of its own, so that the other faults of the seed stay the
 /// same.
-fn orders(seed: u64, chaos: Nanos) -> Vec<Planned> {
-    let mut rng = StdRng::seed_from_u64(seed ^ 0x000D_E2ED);
+fn orders(seed: u64, fault: Fault, chaos: Nanos) -> Vec<Planned> {
+    let mut rng = StdRng::seed_from_u64(seed);
     let mut at = rng.random_range(1000..6000) * MS;
     let mut plan = Vec::new();
     while at < chaos {
         plan.push(Planned {
             at,
-            fault: Fault::Order,
+            fault,
             luck: rng.random(),
         });
         at += rng.random_range(300..5000) * MS;

@@ -25,6 +25,9 @@ impl Judges {
         };
         self.check(world, invariant::order(before, &world.truth));
         self.orders.note_pause(world);
+        if before.major != world.truth.major && world.truth.major.is_some() {
+            self.check_exchange(world, before);
+        }
         match command {
             Command::Primary(primary) => {
                 self.count(&format!("primary by {}", primary.kind.kind()));

@@ -28,7 +28,7 @@ pub const EVENTFUL: &str = "run with three changes of primary";
 
 /// What no run of the model can meet, and why; each item has tests of its own beside the code.
 /// Every table lists them, and a run that meets one fails the check.
-const NEVER: [(&str, &str); 12] = [
+const NEVER: [(&str, &str); 13] = [
     ("order RestoreIdentity", "callers prove nothing here"),
     ("order RevokeIdentity", "callers prove nothing here"),
     ("order RotateSecret", "callers prove nothing here"),
@@ -47,6 +47,7 @@ const NEVER: [(&str, &str); 12] = [
     ("revoke Formation", "the first epoch ends none"),
     ("revoke QuorumRecovered", "that is an entry of its own"),
     ("revoke ClusterPromoted", "that is an order"),
+    ("revoke VersionChanged", "that is an order"),
 ];
 
 /// An operator had to accept a loss before the cluster became whole.
@@ -62,7 +63,7 @@ pub(crate) const HOPELESS: &str = "only data left that was promoted by hand";
 const RARELY: [(&str, u64); 3] = [(HELPED, 30), (HELPED_UNEXCUSED, 5), (HOPELESS, 0)];
 
 /// Outcomes, besides what the enums of pgha name.
-const MET: [&str; 67] = [
+const MET: [&str; 75] = [
     "acknowledged write",
     "backends outlive their postmaster",
     "call that nobody answers yet",
@@ -88,6 +89,7 @@ const MET: [&str; 67] = [
     "message late",
     "message lost",
     "message twice",
+    "no twin for the place of the data",
     "not attached: removed",
     "opened",
     "opening with loss",
@@ -125,9 +127,16 @@ const MET: [&str; 67] = [
     "standby adopted",
     "store wiped",
     "synchronous data judged",
+    "twin copied anew",
+    "twin deleted",
     "twin given up",
+    "twin not sealed",
+    "twin put in the place of the data",
     "two leases by wild clocks",
     "unflushed WAL lost with the power",
+    "version changed",
+    "version changed back",
+    "version changed in place",
     "wiped member taken back",
     EVENTFUL,
 ];

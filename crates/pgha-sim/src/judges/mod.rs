@@ -16,6 +16,7 @@ mod promotions;
 mod reads;
 mod recovery;
 pub mod trial;
+mod versions;
 mod whole;
 mod writes;
 
@@ -73,7 +74,11 @@ impl Observer for Judges {
                     invariant::one_history(node, upstream, believed, truly),
                 );
             }
-            Observation::Reported(node, report) => self.check_answer(world, node, report),
+            Observation::Reported(node, report) => {
+                self.check_offered(world, node, report);
+                self.check_answer(world, node, report);
+            }
+            Observation::TwinChanged(node, does) => self.check_twin(world, node, does),
             Observation::LossAccepted(reason) => self.loss_accepted(world, reason),
             Observation::Launched { node, primary } => self.check_launch(world, node, primary),
             Observation::Promoted {

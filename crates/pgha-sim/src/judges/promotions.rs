@@ -138,6 +138,10 @@ impl Judges {
         self.count("opened");
         if let Some(data) = &world.nodes[node].disk.data {
             self.openings.served.push((node, data.timeline()));
+            let (n, found) = (&world.nodes[node], data.system_identifier);
+            let used = invariant::given_up_unused(&n.name, "takes writes", &n.disk.state, found);
+            self.check(world, used);
+            self.check_moved(world, data, epoch);
         }
         self.check_line(world, node, epoch);
         self.check_lost(world, node, epoch);

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use pgha_core::decide::Action;
 use pgha_core::report::MemberState;
+use pgha_core::upgrade::Stage;
 use pgha_core::{Command, MemberKind, RaftId};
 
 use crate::faults::fault::Trouble;
@@ -30,6 +31,9 @@ pub(super) fn missing(world: &World) -> Option<String> {
     };
     if world.truth.handover.is_some() {
         return Some("a handover is under way".to_owned());
+    }
+    if let Some(missing) = version_missing(world) {
+        return Some(missing);
     }
     let mut members = world.truth.data_members();
     let tagged = members.any(|(_, member)| member.tags.replicate_from.is_some());
@@ -108,6 +112,18 @@ fn votes_missing(world: &World) -> Option<String> {
             newest.sets
         )
     })
+}
+
+/// What is missing until a change of version is over and has left no twin. In a script the way back may stay open.
+fn version_missing(world: &World) -> Option<String> {
+    if let Some(upgrade) = &world.truth.upgrade {
+        let rests = world.chronicle.is_some() && upgrade.stage == Stage::Switched;
+        let stage = &upgrade.stage;
+        return (!rests).then(|| format!("a change of version is {stage:?}: {}", states(world)));
+    }
+    let mut nodes = world.nodes.iter().enumerate();
+    let (_, n) = nodes.find(|(node, n)| n.disk.twin.is_some() && !is_excused(world, *node))?;
+    Some(format!("{} keeps its twin: {}", n.name, states(world)))
 }
 
 /// What is missing until the feature level is that of the oldest program: it rises once every member takes part.

@@ -2,6 +2,7 @@
 //! confirmed (P2).
 
 use pgha_core::invariant::MissingWrite;
+use pgha_core::lineage::Lineage;
 use pgha_core::{Epoch, Lsn, MemberKind, StartKind, TimelineId, invariant};
 
 use crate::judges::Judges;
@@ -10,6 +11,7 @@ use crate::judges::failure::Failure;
 use crate::model::World;
 use crate::model::event::Session;
 use crate::model::node::Node;
+use crate::model::wal::Record;
 use crate::mutant::Mutant;
 use crate::time::Nanos;
 
@@ -19,6 +21,12 @@ pub(super) struct Acknowledged {
     pub(super) index: usize,
     /// Stands for it and all before it.
     pub(super) chain: u64,
+    /// Names it under every major version.
+    pub(super) origin: u64,
+    /// A change of version has brought it to other data.
+    pub(super) has_moved: bool,
+    /// It was lost before the last change of version, and that loss is judged.
+    is_judged: bool,
     /// Its end.
     end: Lsn,
     /// The timeline that it was written on.
@@ -33,6 +41,27 @@ pub(super) struct Acknowledged {
     pub(super) confirmed: Confirmed,
     /// The first epoch that lacks it.
     pub(super) lost_in: Option<Epoch>,
+}
+
+impl Acknowledged {
+    /// After a change of version it is this record of the new data, as if the primary of `epoch` had written it there.
+    pub(super) fn moves(&mut self, index: usize, record: &Record, epoch: Epoch) {
+        (self.index, self.chain, self.epoch) = (index, record.chain, epoch);
+        (self.end, self.timeline) = (record.end, record.timeline);
+        self.has_moved = true;
+        // The twin of a member that was away lacks it.
+        self.confirmed.everywhere = false;
+    }
+
+    /// The write as one that `epoch` lacks.
+    pub(super) const fn missing_in(&self, epoch: Epoch) -> MissingWrite {
+        MissingWrite {
+            end: self.end,
+            written: self.epoch,
+            timeline: self.timeline,
+            epoch,
+        }
+    }
 }
 
 impl Judges {
@@ -59,6 +88,9 @@ impl Judges {
         self.writes.push(Acknowledged {
             index: session.index,
             chain: session.chain,
+            origin: record.origin,
+            has_moved: false,
+            is_judged: false,
             end: record.end,
             timeline: record.timeline,
             epoch,
@@ -86,12 +118,7 @@ impl Judges {
                 write.lost_in = None;
             } else if write.lost_in.is_none() {
                 write.lost_in = Some(epoch);
-                let gone = MissingWrite {
-                    end: write.end,
-                    written: write.epoch,
-                    timeline: write.timeline,
-                    epoch,
-                };
+                let gone = write.missing_in(epoch);
                 times.push((gone, write.at));
                 promised.extend(write.confirmed.promised.then_some(gone));
                 missing.push(gone);
@@ -124,15 +151,11 @@ impl Judges {
             .writes
             .iter()
             .filter_map(|write| {
-                let missing = MissingWrite {
-                    end: write.end,
-                    written: write.epoch,
-                    timeline: write.timeline,
-                    epoch: write.lost_in?,
-                };
+                let missing = write.missing_in(write.lost_in.filter(|_| !write.is_judged)?);
                 let node = &world.nodes[write.node];
                 let destroyed = node.destroyed_at.is_some_and(|at| write.at <= at);
                 Some(match (destroyed, node.end_held) {
+                    _ if write.has_moved => (missing, "loss of former data judged", false),
                     (false, _) => (missing, "loss judged", true),
                     (true, true) => (missing, "loss of watched data judged", true),
                     (true, false) => (missing, "loss of destroyed data judged", false),
@@ -140,7 +163,7 @@ impl Judges {
             })
             .collect();
         for (missing, what, final_only) in lost {
-            if !final_only && was_on_a_line_of_its_own(world, &missing) {
+            if !final_only && was_on_a_line_of_its_own(world, &world.truth.lineage, &missing) {
                 continue;
             }
             self.count(what);
@@ -148,14 +171,29 @@ impl Judges {
             self.check(world, checked);
         }
     }
+
+    /// P3, at a change of version. A former primary that is away reports no loss after it, as if its data were destroyed.
+    pub(super) fn check_former_losses(&mut self, world: &World, lineage: &Lineage) {
+        let mut lost = Vec::new();
+        for write in self.writes.iter_mut().filter(|write| !write.is_judged) {
+            write.is_judged = write.lost_in.is_some();
+            lost.extend(write.lost_in.map(|epoch| write.missing_in(epoch)));
+        }
+        lost.retain(|missing| !was_on_a_line_of_its_own(world, lineage, missing));
+        for missing in lost {
+            self.count("loss of former data judged");
+            let checked = invariant::loss_reported(&missing, &world.truth.journal, false);
+            self.check(world, checked);
+        }
+    }
 }
 
 /// Whether the epoch that lost the write left the write's timeline earlier, as after two orders that accepted a loss. What
 /// another member then reports is the tail of the other timeline, and says nothing of a write whose data is destroyed.
-fn was_on_a_line_of_its_own(world: &World, missing: &MissingWrite) -> bool {
+fn was_on_a_line_of_its_own(world: &World, lineage: &Lineage, missing: &MissingWrite) -> bool {
     let entry = entry_of(world, missing.epoch);
     let timeline = entry.and_then(|entry| entry.timeline);
-    let fork = timeline.and_then(|timeline| world.truth.lineage.forks.get(&timeline));
+    let fork = timeline.and_then(|timeline| lineage.forks.get(&timeline));
     fork.is_some_and(|fork| fork.parent != missing.timeline)
 }
 

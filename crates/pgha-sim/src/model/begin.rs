@@ -59,7 +59,8 @@ impl World {
             .iter_mut()
             .zip(versions::drawn(seed, shape.data + shape.witnesses))
         {
-            node.knows = match world.profile.synchronous || world.profile.users {
+            let profile = &world.profile;
+            node.knows = match profile.synchronous || profile.users || profile.upgrades {
                 true => versions::NEWEST,
                 false => knows,
             };

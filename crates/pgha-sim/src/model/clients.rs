@@ -1,5 +1,6 @@
 //! Clients: single writes through any gate that admits them, and the records that PostgreSQL writes by itself.
 
+use pgha_core::MemberKind;
 use pgha_core::gate::GateSetting;
 use rand::Rng;
 
@@ -22,6 +23,9 @@ impl World {
             self.client_writes(node);
             self.receive_outside(node);
             self.users_work(node);
+            if self.profile.upgrades && self.nodes[node].kind == MemberKind::Data {
+                self.twin_works(node);
+            }
         }
         self.observe(Observation::ReplicasRead);
     }

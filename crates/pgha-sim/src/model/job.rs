@@ -79,7 +79,7 @@ impl World {
             (JobKind::Promote { .. }, _) => self.job_failed(node, "it is not on its timeline"),
             (JobKind::Clone { from, .. }, _) => self.clone_from(node, &from),
             (JobKind::Rewind { from, epoch }, _) => self.rewind_to(node, &from, epoch, unassigned),
-            (JobKind::Exchange, _) => self.job_failed(node, "there is no twin"),
+            (JobKind::Exchange, _) => self.exchange(node),
             (JobKind::Checkpoint { handover }, _) => self.checkpoint(node, handover),
         }
     }

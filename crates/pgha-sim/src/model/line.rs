@@ -70,6 +70,20 @@ impl World {
         self.line.records = data.chains();
     }
 
+    /// The directory that the last change of version made the cluster's data, until its lead has put it in place.
+    pub(crate) fn sealed_twin(&self) -> Option<&DataDirectory> {
+        let lead = self.index_of(&self.truth.upgrade.as_ref()?.primary)?;
+        let twin = &self.nodes[lead].disk.twin.as_ref()?.data;
+        (Some(twin.system_identifier) == self.truth.system_identifier).then_some(twin)
+    }
+
+    /// The twins have become the cluster's data, and the line is theirs.
+    pub(crate) fn line_changes_version(&mut self) {
+        let records = self.sealed_twin().map(DataDirectory::chains);
+        self.line.records = records.unwrap_or_default();
+        self.line.owner = None;
+    }
+
     /// A gate opens. Its epoch may have opened before.
     pub fn gate_opened(&mut self, node: usize, epoch: Epoch) {
         if self.line.has_opened(epoch) {

@@ -30,6 +30,7 @@ pub mod start;
 pub mod strike;
 pub(crate) mod synchronous;
 pub mod tree;
+pub mod twin;
 pub(crate) mod users;
 pub(crate) mod versions;
 pub mod wal;

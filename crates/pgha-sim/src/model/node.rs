@@ -11,6 +11,7 @@ use crate::model::raft::Tail;
 use crate::model::sidecar::Sidecar;
 use crate::model::synchronous::Told;
 use crate::model::tree::{Guard, Postgres};
+use crate::model::twin::Twin;
 use crate::model::wal::DataDirectory;
 use crate::time::{Clock, Nanos};
 
@@ -104,6 +105,8 @@ pub struct Disk {
     pub data: Option<DataDirectory>,
     /// `synchronous_standby_names` in it.
     pub told_names: Told,
+    /// The same rows under another major version.
+    pub twin: Option<Twin>,
     /// A step that changes the data was begun and not completed.
     pub marker: bool,
     /// That step makes a copy beside complete data, which stays complete if the copy fails.

@@ -57,6 +57,8 @@ pub enum Observation<'a> {
     },
     /// An operator promoted the standby of this node by hand, and it has written its first record.
     PromotedByHand(usize),
+    /// This node is about to do this to its twin.
+    TwinChanged(usize, &'static str),
     /// Applications read on every replica that admits them.
     ReplicasRead,
     /// The consumer of a declared slot has read changes.

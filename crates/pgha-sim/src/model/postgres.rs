@@ -160,12 +160,9 @@ impl World {
         };
         let id = postgres.id;
         let Some(data) = &mut n.disk.data else { return };
-        let timeline = data.timeline();
-        data.append(120, timeline, RecordKind::Background, origin);
-        data.control_timeline = timeline;
-        data.redo = data.end();
-        data.clean = true;
+        data.stop_cleanly(origin);
         self.written(node);
+        self.feeds_the_rest(node);
         for other in 0..self.nodes.len() {
             let attached = self.nodes[other].postgres_runs()
                 && self.nodes[other].postgres.as_ref().is_some_and(|p| {

@@ -1,7 +1,5 @@
 //! Replaces a member's own data by that of another one: by a clone, or as `pg_rewind` does it.
 
-use std::collections::BTreeMap;
-
 use pgha_core::decide::JobDone;
 use pgha_core::journal::LostRange;
 use pgha_core::{Epoch, MemberName, TimelineId};
@@ -51,16 +49,7 @@ impl World {
             && !self.has(node, Trouble::Copies)
             && !self.fault_chance(self.profile.job_fails_percent);
         let data = self.nodes[source].disk.data.as_ref()?;
-        let mut copy = DataDirectory {
-            slots: BTreeMap::new(),
-            declared: BTreeMap::new(),
-            clean: false,
-            never_replayed: true,
-            ..data.clone()
-        };
-        // WAL is sent once it is flushed, and no page is on the disk before its WAL.
-        copy.lose_unflushed();
-        good.then_some(copy)
+        good.then(|| data.copy())
     }
 
     pub(crate) fn clone_from(&mut self, node: usize, from: &MemberName) {
@@ -81,7 +70,8 @@ impl World {
 
     /// What a member had beyond the point where it left the line of `copy`, if anything.
     fn count_fork(&mut self, node: usize, copy: &DataDirectory) {
-        let Some(own) = &self.nodes[node].disk.data else {
+        let own = self.nodes[node].disk.data.as_ref();
+        let Some(own) = own.filter(|own| own.system_identifier == copy.system_identifier) else {
             return;
         };
         let (common, by_number) = (own.common_with(copy), own.common_by_history(copy).1);

@@ -10,6 +10,7 @@ use pgha_core::{Epoch, MemberName, Mono, RaftId, TimelineId};
 
 use crate::model::event::ReleaseSecret;
 use crate::model::raft::Facts;
+use crate::model::twin::TwinWork;
 use crate::model::wal::DeclaredAt;
 use crate::time::Nanos;
 
@@ -71,6 +72,8 @@ pub struct Sidecar {
     pub loaded: BTreeMap<String, DeclaredAt>,
     /// The job that runs.
     pub job: Option<RunningJob>,
+    /// What it does with its twin.
+    pub twin: Option<TwinWork>,
     /// The number of the newest order to follow a member. A job and a start raise it, which cancels that order.
     pub following: u64,
     /// The adoption that is being written, for a grant.

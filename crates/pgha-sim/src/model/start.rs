@@ -22,6 +22,7 @@ impl World {
         if self.is_ruled_out_at_start(node) || self.is_removed_at_start(node) {
             return self.asks_for_place(node);
         }
+        self.forgets_applied(node);
         let nonce = Nonce(self.fresh_id());
         self.trace(Some(node), || format!("sidecar starts as {nonce}"));
         let (at, now) = (self.now, self.nodes[node].now(self.now));
@@ -58,6 +59,7 @@ impl World {
             comparing: false,
             loaded: BTreeMap::new(),
             job: None,
+            twin: None,
             following: 0,
             adopting: None,
             keeping: false,

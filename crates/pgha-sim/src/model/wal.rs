@@ -29,8 +29,17 @@ pub struct Record {
     pub timeline: TimelineId,
     /// What it is.
     pub kind: RecordKind,
+    /// Where it was first written. A commit keeps this under another major version.
+    pub origin: u64,
     /// A hash of this record and every one before it, by where they were first written.
     pub chain: u64,
+}
+
+impl Record {
+    /// Whether it is a client's commit.
+    pub fn is_commit(&self) -> bool {
+        self.kind == RecordKind::Write
+    }
 }
 
 /// A slot that the users declared, in one data directory.
@@ -100,6 +109,29 @@ impl DataDirectory {
         fresh.append(0x100_0000, timeline, RecordKind::Background, origin);
         fresh.redo = fresh.end();
         fresh
+    }
+
+    /// What a base backup makes of it.
+    pub fn copy(&self) -> Self {
+        let mut copy = Self {
+            slots: BTreeMap::new(),
+            declared: BTreeMap::new(),
+            clean: false,
+            never_replayed: true,
+            ..self.clone()
+        };
+        // WAL is sent once it is flushed, and no page is on the disk before its WAL.
+        copy.lose_unflushed();
+        copy
+    }
+
+    /// Writes the checkpoint with which a primary stops.
+    pub fn stop_cleanly(&mut self, origin: u64) {
+        let timeline = self.timeline();
+        self.append(120, timeline, RecordKind::Background, origin);
+        self.control_timeline = timeline;
+        self.redo = self.end();
+        self.clean = true;
     }
 
     /// Whether it holds only what `initdb` wrote.
@@ -174,6 +206,7 @@ impl DataDirectory {
             end,
             timeline,
             kind,
+            origin,
             chain,
         });
     }

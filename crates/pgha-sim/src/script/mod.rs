@@ -87,12 +87,16 @@ enum Work {
 enum Goal {
     /// The primary of this epoch or a later one serves writes.
     Open(u64),
+    /// The cluster's data is of this major version.
+    Version(u32),
     /// No gate lets a write through.
     NobodyWrites,
     /// There is one primary, and all other members stream from it.
     Whole,
     /// A member's PostgreSQL is gone.
     Gone(Who),
+    /// A member's twin is built.
+    HasTwin(Who),
     /// A member has begun this work and not completed it.
     Working(Who, Work),
 }
@@ -171,4 +175,8 @@ enum Order {
     Streams,
     /// Every member runs the newest program from now on, in place of release 0.1.0.
     Upgrade,
+    /// An operator orders the next major version of PostgreSQL, with this member as the lead.
+    ChangeVersion(Who),
+    /// An operator orders the way back to the former version.
+    GoBack,
 }

@@ -118,6 +118,8 @@ fn parse_order(words: &[&str]) -> Option<Order> {
         ["keep", who, "from", "leading"] => Order::KeepFromLeading(own(who)),
         ["streams"] => Order::Streams,
         ["upgrade"] => Order::Upgrade,
+        ["change", "version", "on", who] => Order::ChangeVersion(own(who)),
+        ["go", "back"] => Order::GoBack,
         _ => return None,
     })
 }
@@ -126,7 +128,9 @@ fn parse_goal(words: &[&str]) -> Option<Goal> {
     Some(match *words {
         ["epoch", number, "open"] => Goal::Open(number.parse().ok()?),
         ["nobody", "writes"] => Goal::NobodyWrites,
+        ["version", major] => Goal::Version(major.parse().ok()?),
         ["whole"] => Goal::Whole,
+        [who, "has", "a", "twin"] => Goal::HasTwin(who.to_owned()),
         [who, "gone"] => Goal::Gone(who.to_owned()),
         [who, does] => Goal::Working(who.to_owned(), parse_work(does.strip_suffix('s')?)?),
         _ => return None,

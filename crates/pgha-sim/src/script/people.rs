@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use pgha_core::command::Revoke;
 use pgha_core::journal::Cause;
 use pgha_core::order::Change;
+use pgha_core::upgrade::Step;
 use pgha_core::{Command, Tags};
 
 use crate::model::World;
@@ -59,6 +60,17 @@ impl Stage {
                         name,
                     })
                 }));
+            }
+            Order::ChangeVersion(who) => {
+                let (node, world) = (self.who(&who)?, &mut self.trial.world);
+                world.profile.upgrades = true;
+                let step = world.next_version(world.nodes[node].name.clone(), false);
+                return Ok(self.propose(|_, _| ordered(Change::Upgrade(step))));
+            }
+            Order::GoBack => {
+                let upgrade = self.trial.world.truth.upgrade.as_ref();
+                let index = upgrade.ok_or("no change of version is under way")?.index;
+                return Ok(self.propose(|_, _| ordered(Change::Upgrade(Step::Back { index }))));
             }
             Order::Switchover(to) => return self.switch(to.as_ref()),
             Order::Failover {

@@ -112,8 +112,8 @@ impl Stage {
     fn until(&mut self, goal: &Goal, span: Nanos) -> Told {
         // Resolve the member now: `primary` may be another member when the goal is reached.
         let whom = match goal {
-            Goal::Gone(who) | Goal::Working(who, _) => Some(self.who(who)?),
-            Goal::Open(_) | Goal::NobodyWrites | Goal::Whole => None,
+            Goal::Gone(who) | Goal::HasTwin(who) | Goal::Working(who, _) => Some(self.who(who)?),
+            Goal::Open(_) | Goal::Version(_) | Goal::NobodyWrites | Goal::Whole => None,
         };
         let end = self.trial.world.now + span;
         while !self.is_reached(goal, whom) {
@@ -132,9 +132,11 @@ impl Stage {
                 .truth
                 .primary()
                 .is_some_and(|record| record.opened && record.epoch.0 >= *epoch),
+            Goal::Version(major) => world.truth.major == Some(*major),
             Goal::NobodyWrites => self.trial.nobody_writes(),
             Goal::Whole => self.trial.is_whole(),
             Goal::Gone(_) => whom.is_some_and(|node| world.nodes[node].postgres.is_none()),
+            Goal::HasTwin(_) => whom.is_some_and(|node| world.nodes[node].disk.twin.is_some()),
             Goal::Working(_, work) => whom.is_some_and(|node| self.works(node, *work)),
         }
     }

@@ -87,7 +87,7 @@ pub(super) fn choose<'a, 'b>(
     let name = &best.report.name;
     let reason = match behind {
         Behind::Promised(_) => Reason::StandbysMissing,
-        Behind::TooFar { .. } | Behind::Unknown => Reason::LagTooHigh,
+        Behind::TooFar { .. } | Behind::Unsealed { .. } | Behind::Unknown => Reason::LagTooHigh,
     };
     let what = match behind {
         Behind::Promised(why) => {
@@ -98,6 +98,9 @@ pub(super) fn choose<'a, 'b>(
             limit_bytes,
         } => format!(
             "the best candidate {name} is {lag_bytes} bytes behind, max_lag_on_failover is {limit_bytes}"
+        ),
+        Behind::Unsealed { lag_bytes } => format!(
+            "the best candidate {name} lacks {lag_bytes} bytes that were written before the change of version"
         ),
         Behind::Unknown => {
             let former = revoked.previous.as_ref().map_or("?", |p| p.node.as_str());

@@ -13,6 +13,8 @@ use crate::{Lsn, TimelineId};
 pub(super) enum Behind {
     /// It lacks this many bytes.
     TooFar { lag_bytes: u64, limit_bytes: u64 },
+    /// It lacks this many bytes of the twin that became the cluster's data.
+    Unsealed { lag_bytes: u64 },
     /// The old primary may have served, and no quorum of voters remembers how far its WAL went.
     Unknown,
     /// The candidate may lack a commit that synchronous standbys confirmed.
@@ -53,14 +55,14 @@ pub(super) fn behind(
     if candidate.standing.former_primary {
         return None;
     }
-    if let Some(end) = revoked.sealed_end() {
+    if let Some(end) = input.state.sealed_end {
         // A change of version loses nothing (P14).
         let lag_bytes = candidate.standing.position.end.bytes_behind(end);
-        let limit_bytes = 0;
-        return (lag_bytes > 0).then_some(Behind::TooFar {
-            lag_bytes,
-            limit_bytes,
-        });
+        if lag_bytes > 0 {
+            return Some(Behind::Unsealed { lag_bytes });
+        }
+        // Without a previous primary, no client has written since.
+        revoked.previous.as_ref()?;
     }
     if input.state.promised().is_some() {
         // What no standby confirmed was not acknowledged either, however much that is.
@@ -130,7 +132,7 @@ pub(super) fn has(input: &Input<'_>, revoked: &Revoked, position: &Position) -> 
 pub(super) fn known_end(reports: &Reports<'_>, revoked: &Revoked) -> KnownEnd {
     let Some(previous) = &revoked.previous else {
         return KnownEnd {
-            lsn: revoked.sealed_end().unwrap_or(Lsn::ZERO),
+            lsn: reports.input.state.sealed_end.unwrap_or(Lsn::ZERO),
             is_told: true,
         };
     };

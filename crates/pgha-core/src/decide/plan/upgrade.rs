@@ -4,18 +4,20 @@ use std::time::Duration;
 
 use super::Reports;
 use super::own_orders::order;
-use crate::Reason;
 use crate::decide::twins::{all_are, standbys_are, twin_of};
 use crate::decide::{Decision, Input};
 use crate::journal::Cause;
 use crate::order::Change;
 use crate::state::{PrimaryRecord, Revoked};
 use crate::upgrade::{IN_PLACE_MAX_MS, Seal, Stage, Step, TwinState, Upgrade};
+use crate::{Lsn, Reason, TimelineId};
 
 /// For the checkpoints of the primary and of the twins.
 const DEADLINE_MS: u64 = 120_000;
 /// Clients wait meanwhile. After that the version that served goes on.
 const SEAL_MAX: Duration = Duration::from_secs(3);
+/// In place there is one try. The long wait for the conversion begins only if the lead shows within this time that it has all WAL.
+const SHOWN_MAX: Duration = Duration::from_secs(15);
 /// Each try holds the clients.
 const TRIES_MAX: u32 = 3;
 /// The primary keeps WAL for the lead and refuses changes of the schema, also while the lead is away.
@@ -48,8 +50,9 @@ fn next(input: &Input<'_>, record: &PrimaryRecord, upgrade: &Upgrade) -> Option<
     if upgrade.stage != Stage::Preparing {
         return None;
     }
-    if upgrade.tries >= if upgrade.in_place { 1 } else { TRIES_MAX } {
-        let last = twin_of(input, upgrade, &upgrade.lead).map_or("", |lead| &lead.text);
+    let is_spent = upgrade.tries >= if upgrade.in_place { 1 } else { TRIES_MAX };
+    let last = twin_of(input, upgrade, &upgrade.lead).map_or("", |lead| &lead.text);
+    if let Some(last) = lead_is_barred(input, upgrade).or_else(|| is_spent.then_some(last)) {
         let why = format!(
             "PostgreSQL {} could not take over; {}: {last}",
             upgrade.other, upgrade.lead
@@ -65,6 +68,11 @@ fn next(input: &Input<'_>, record: &PrimaryRecord, upgrade: &Upgrade) -> Option<
         epoch: record.epoch,
         deadline_ms: DEADLINE_MS,
     })
+}
+
+/// Why no election would choose the lead, if that is so. It may be the only member whose twin is whole.
+fn lead_is_barred(input: &Input<'_>, upgrade: &Upgrade) -> Option<&'static str> {
+    input.state.members.get(&upgrade.lead)?.kept_from_leading()
 }
 
 /// Why the twins will never take over, if that is so.
@@ -104,13 +112,12 @@ pub(super) fn exchanges(
     let Some(upgrade) = switching.filter(|_| revoked.cause == Cause::Switchover) else {
         return false;
     };
-    let most = match upgrade.in_place {
-        true => Duration::from_millis(IN_PLACE_MAX_MS),
-        false => SEAL_MAX,
-    };
-    let until = input.since.phase + most;
+    let until = input.since.phase + patience(input, reports, revoked, upgrade);
+    let lead = reports.fresh(&upgrade.lead);
+    let may_lead = lead_is_barred(input, upgrade).is_none()
+        && lead.is_none_or(|lead| lead.unable_to_lead().is_none());
     match twin_of(input, upgrade, &upgrade.lead).map(|lead| lead.state) {
-        _ if input.now >= until => return false,
+        _ if input.now >= until || !may_lead => return false,
         None | Some(TwinState::Failed | TwinState::Building) => return false,
         Some(TwinState::Unsealed(index)) if index == revoked.index => return false,
         Some(TwinState::Sealed(seal)) if is_whole(input, reports, revoked, upgrade, &seal) => {
@@ -129,7 +136,28 @@ pub(super) fn exchanges(
     true
 }
 
-/// Whether the seal covers the primary's WAL up to its clean stop, and the standbys of the twin have all of the twin's (P14).
+/// How long the election waits for the seal.
+fn patience(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    revoked: &Revoked,
+    upgrade: &Upgrade,
+) -> Duration {
+    // A host that converts is busy, and may report late.
+    let lead = reports.fresh(&upgrade.lead);
+    let lead = lead.or_else(|| input.living(&upgrade.lead));
+    let standing = lead.and_then(|lead| lead.standing.as_ref());
+    let has = standing.map(|it| (it.position.timeline, it.position.end));
+    match upgrade.in_place {
+        false => SEAL_MAX,
+        true if has.is_some_and(|has| covers(reports, revoked, has)) => {
+            Duration::from_millis(IN_PLACE_MAX_MS)
+        }
+        true => SHOWN_MAX,
+    }
+}
+
+/// Whether the seal covers the primary's WAL, and the standbys of the twin have all of the twin's (P14).
 fn is_whole(
     input: &Input<'_>,
     reports: &Reports<'_>,
@@ -137,13 +165,18 @@ fn is_whole(
     upgrade: &Upgrade,
     seal: &Seal,
 ) -> bool {
-    let (timeline, has) = seal.has;
-    let covers = revoked.previous.as_ref().is_some_and(|previous| {
+    let holds_all = |state| matches!(state, TwinState::Holds(end) if end >= seal.end.1);
+    seal.revoke == revoked.index
+        && covers(reports, revoked, seal.has)
+        && standbys_are(input, upgrade, holds_all)
+}
+
+/// Whether this position has the primary's WAL up to its clean stop.
+fn covers(reports: &Reports<'_>, revoked: &Revoked, (timeline, has): (TimelineId, Lsn)) -> bool {
+    revoked.previous.as_ref().is_some_and(|previous| {
         let stopped = reports
             .released(previous.epoch)
             .and_then(|note| note.shutdown_lsn);
         previous.timeline == timeline && stopped.is_some_and(|end| has >= end)
-    });
-    let holds_all = |state| matches!(state, TwinState::Holds(end) if end >= seal.end.1);
-    seal.revoke == revoked.index && covers && standbys_are(input, upgrade, holds_all)
+    })
 }

@@ -25,5 +25,6 @@ mod standby_cluster;
 mod synchronous;
 mod tails;
 mod taken_back;
+mod upgrade;
 mod upstream;
 mod views;

@@ -9,7 +9,11 @@ use crate::order::{Change, Order, Scheduled};
 use crate::settings::SettingsChange;
 use crate::state::*;
 use crate::sync::{Method, SyncSet};
+use crate::upgrade::{Seal, Stage, Step};
 use crate::{Addresses, MemberKind, RaftId, SourceLine, StoreId, Tags};
+
+/// The [`Draw::what`] of a step of a change of version.
+pub(super) const UPGRADE: u8 = 26;
 
 /// What a command is made of: small numbers, so that one often fits another.
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +27,7 @@ pub(super) struct Draw {
 
 pub(super) fn draw() -> impl Strategy<Value = Draw> {
     let beyond = prop_oneof![6 => Just(0), 1 => -2_i64..3];
-    (0_u8..26, 1_u64..5, beyond, 0_u32..4).prop_map(|(what, node, beyond, small)| Draw {
+    (0..=UPGRADE, 1_u64..5, beyond, 0_u32..4).prop_map(|(what, node, beyond, small)| Draw {
         what,
         node,
         beyond,
@@ -199,6 +203,11 @@ pub(super) fn command(state: &ClusterState, draw: Draw) -> Command {
             target: node.to_string(),
             upto: u64::from(draw.small),
         },
+        UPGRADE => Command::Order(Order {
+            by: "an operator".to_owned(),
+            at: String::new(),
+            change: Change::Upgrade(step(state, draw, epoch)),
+        }),
         21 => Command::Unconfirmed {
             epoch,
             commits: u64::from(draw.small),
@@ -229,6 +238,46 @@ pub(super) fn command(state: &ClusterState, draw: Draw) -> Command {
             name: node,
             knows: state.level,
         },
+    }
+}
+
+/// Mostly the step that comes next.
+fn step(state: &ClusterState, draw: Draw, epoch: Epoch) -> Step {
+    let Some(upgrade) = &state.upgrade else {
+        return Step::Begin {
+            epoch,
+            from: 15,
+            to: 16,
+            lead: name(draw.node),
+            in_place: draw.small == 0,
+        };
+    };
+    let (index, why) = (near(upgrade.index, draw.beyond), String::new());
+    let former = upgrade.former.as_ref();
+    let seal = Seal {
+        revoke: match &state.phase {
+            Phase::Revoked(revoked) => revoked.index,
+            _ => 0,
+        },
+        has: (state.lineage.head, Lsn(200)),
+        system_identifier: former.map_or(SystemIdentifier(100 + index), |it| it.system_identifier),
+        end: (former.map_or(TimelineId(1), |it| it.lineage.head), Lsn(100)),
+    };
+    match (&upgrade.stage, draw.small) {
+        (_, 0) if draw.node > 2 => Step::Stay { index, why },
+        (_, 0) => Step::End { index, why },
+        (Stage::Preparing, _) => Step::Switch {
+            index,
+            epoch,
+            deadline_ms: 1000,
+        },
+        (Stage::Switching, _) => Step::Exchange {
+            index,
+            to: upgrade.other,
+            seal,
+        },
+        (Stage::Switched, _) => Step::Back { index },
+        (Stage::Ending { .. }, _) => Step::Done { index, why },
     }
 }
 

@@ -1,6 +1,7 @@
 //! What operators do: orders through the Raft leader, losses that they accept, and promotions by hand that pgha does not know of.
 
 pub(crate) mod orders;
+mod upgrade;
 
 use std::collections::BTreeMap;
 

@@ -101,7 +101,7 @@ impl World {
     }
 
     /// The order reaches the Raft leader, if there is one, and if every program knows it.
-    fn propose_order(&mut self, change: Change) {
+    pub(super) fn propose_order(&mut self, change: Change) {
         let leader = self.raft.leader.filter(|leader| self.has_quorum(*leader));
         let order = ordered(change);
         if let Some(leader) = leader
@@ -164,7 +164,7 @@ impl World {
     /// Nothing breaks any more: operators take back one order after another. They go on looking, as an order may be
     /// committed late.
     pub(crate) fn orders_end(&mut self) {
-        if let Some(change) = self.still_ordered() {
+        if let Some(change) = self.version_accepted().or_else(|| self.still_ordered()) {
             self.propose_order(change);
         }
         self.queue.push(self.now + SECOND, Event::OrdersEnd);

@@ -2,6 +2,7 @@
 
 use pgha_core::decide::{RaftFacts, RaftView};
 use pgha_core::{ClusterState, Command, Mono, Phase, RaftId};
+use rand::Rng;
 
 use super::Entry;
 use crate::model::World;
@@ -52,11 +53,42 @@ impl World {
                 return;
             }
             self.apply_one(node);
+            if self.replay_pauses(node, committed) {
+                break;
+            }
         }
         self.caught_up(node);
         self.refresh_view(node);
         self.examine(node);
         self.dirty(node);
+    }
+
+    /// Whether a member that is far behind decides on an old state before it applies the rest. That matters where the state
+    /// says which directory may be deleted.
+    fn replay_pauses(&mut self, node: usize, committed: usize) -> bool {
+        let is_far = self.nodes[node].disk.applied + 2 < committed;
+        let pauses = self.profile.upgrades && is_far && self.fault_chance(30);
+        if let Some(nonce) = self.nonce(node).filter(|_| pauses) {
+            let delay = self.span(20, 200);
+            self.sidecar_in(node, delay, NodeEvent::Apply(nonce));
+        }
+        pauses
+    }
+
+    /// A new process may find an older state on its disk, and replays the log from there.
+    pub(crate) fn forgets_applied(&mut self, node: usize) {
+        if !self.profile.upgrades || !self.fault_chance(30) {
+            return;
+        }
+        let back = self.rng.random_range(1..12);
+        let disk = &mut self.nodes[node].disk;
+        disk.applied = disk.applied.saturating_sub(back);
+        disk.state = ClusterState::default();
+        for (entry, index) in self.raft.log[..disk.applied].iter().zip(1..) {
+            if let Entry::Command(command) = entry {
+                let _refused = disk.state.apply(index, command);
+            }
+        }
     }
 
     fn apply_one(&mut self, node: usize) {

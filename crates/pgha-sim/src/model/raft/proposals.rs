@@ -1,5 +1,7 @@
 //! Commands on their way into the log, and what each means once it is there.
 
+use pgha_core::order::Change;
+use pgha_core::upgrade::Step;
 use pgha_core::{Command, StartKind};
 
 use super::Entry;
@@ -130,6 +132,14 @@ impl World {
                 self.twin_of(&primary.node);
             }
             Command::Opened(_) => self.line_moves(),
+            Command::Order(order) => match order.change {
+                Change::Upgrade(Step::Switch { .. }) => self.fault_meets_switch(),
+                Change::Upgrade(Step::Exchange { .. }) => {
+                    self.line_changes_version();
+                    self.fault_meets_switch();
+                }
+                _ => {}
+            },
             _ => {}
         }
     }

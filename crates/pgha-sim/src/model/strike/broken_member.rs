@@ -48,7 +48,8 @@ impl World {
         let Some(trouble) = self.profile.trouble else {
             return;
         };
-        if self.nodes.len() < 3 || !self.everybody_votes() {
+        // The data with which another member could take over is about to be given up.
+        if self.nodes.len() < 3 || !self.everybody_votes() || self.truth.switching().is_some() {
             return;
         }
         let mut rng = StdRng::seed_from_u64(self.seed ^ 0xB0B0);

@@ -96,6 +96,8 @@ impl World {
             other != node && self.is_on_line(other) && (streams || serves)
         });
         let n = &self.nodes[node];
+        // The lead may be the only member that has the next data.
+        let kept = kept && self.truth.switching().is_none_or(|it| it.lead != n.name);
         if !kept || !n.up || self.nodes.iter().any(|n| n.wiped) || !self.line.has_begun() {
             return;
         }

@@ -129,6 +129,7 @@ impl World {
             Fault::Switchover | Fault::OperatorFailover | Fault::Settings => self.operate(fault),
             Fault::Restart => self.ask_to_stop(node),
             Fault::Order => self.operator_orders(node),
+            Fault::Upgrade => self.operator_changes_version(node),
             Fault::OthersDie => self.others_die(),
             Fault::GuardFreezes => self.guard_freezes(node),
             Fault::DiskStalls => {

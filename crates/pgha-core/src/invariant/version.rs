@@ -1,0 +1,98 @@
+//! P14: a change of PostgreSQL's major version keeps every commit, and takes neither directory of a member for the other.
+
+use std::collections::BTreeMap;
+
+use super::Violation;
+use crate::{ClusterState, Epoch, MemberName, SystemIdentifier};
+
+/// P14: the data with which `epoch` goes on has each `acknowledged` commit of the former data, and no commit twice. `found` are
+/// its commits, by anything that names a commit under both versions.
+pub fn each_commit_once<T: Ord>(
+    epoch: Epoch,
+    acknowledged: impl IntoIterator<Item = T>,
+    found: impl IntoIterator<Item = T>,
+) -> Result<(), Violation> {
+    let mut times = BTreeMap::new();
+    for commit in found {
+        *times.entry(commit).or_insert(0_usize) += 1;
+    }
+    let acknowledged = acknowledged.into_iter();
+    let lost = acknowledged.filter(|it| !times.contains_key(it)).count();
+    let twice = times.values().filter(|times| **times > 1).count();
+    match (lost, twice) {
+        (0, 0) => Ok(()),
+        _ => Err(Violation::CommitsChanged { epoch, lost, twice }),
+    }
+}
+
+/// P14: a member that has applied a change of version neither serves nor reports the former data as the cluster's. `state` is
+/// what it has applied, and `data` what it relies on for what it `does`.
+pub fn given_up_unused(
+    member: &MemberName,
+    does: &'static str,
+    state: &ClusterState,
+    data: SystemIdentifier,
+) -> Result<(), Violation> {
+    if state.major.is_none() || !state.given_up.contains(&data) {
+        return Ok(());
+    }
+    let member = member.clone();
+    Err(Violation::GivenUpUsed { member, does })
+}
+
+/// P14: no member deletes its twin, or writes to it as a twin, while that directory is its only one with the cluster's data.
+/// `state` is that after every committed entry.
+pub fn twin_spared(
+    member: &MemberName,
+    does: &'static str,
+    state: &ClusterState,
+    data: Option<SystemIdentifier>,
+    twin: SystemIdentifier,
+) -> Result<(), Violation> {
+    if state.system_identifier != Some(twin) || data == Some(twin) {
+        return Ok(());
+    }
+    let member = member.clone();
+    Err(Violation::DataTakenForTwin { member, does })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OLD: SystemIdentifier = SystemIdentifier(1);
+    const NEW: SystemIdentifier = SystemIdentifier(2);
+
+    fn changed() -> ClusterState {
+        ClusterState {
+            system_identifier: Some(NEW),
+            given_up: [OLD].into(),
+            major: Some(18),
+            ..ClusterState::default()
+        }
+    }
+
+    #[test]
+    fn a_commit_that_is_missing_or_there_twice_breaks_p14() {
+        let epoch = Epoch(3);
+        let judged = |found: &[u8]| each_commit_once(epoch, &[1, 2], found);
+        let broken = |lost, twice| Err(Violation::CommitsChanged { epoch, lost, twice });
+        assert_eq!(judged(&[1, 2, 3]), Ok(()));
+        assert_eq!(judged(&[1, 3]), broken(1, 0));
+        assert_eq!(judged(&[1, 2, 3, 3]), broken(0, 1));
+    }
+
+    #[test]
+    fn only_the_former_data_is_barred() {
+        let judged = |data| given_up_unused(&"n1".into(), "reads", &changed(), data).is_ok();
+        assert_eq!([judged(NEW), judged(OLD)], [true, false]);
+    }
+
+    #[test]
+    fn a_twin_is_spared_until_the_member_has_the_data_in_its_place() {
+        let judged =
+            |data, twin| twin_spared(&"n1".into(), "deletes", &changed(), data, twin).is_ok();
+        assert!(!judged(Some(OLD), NEW) && !judged(None, NEW));
+        assert!(judged(Some(NEW), OLD) && judged(Some(NEW), NEW));
+    }
+}

@@ -1,0 +1,82 @@
+//! Checks changes of PostgreSQL's major version (P14), by what the directories truly hold.
+
+use std::collections::BTreeMap;
+
+use pgha_core::report::{MemberReport, Reading};
+use pgha_core::{ClusterState, Epoch, invariant};
+
+use crate::judges::Judges;
+use crate::model::World;
+use crate::model::wal::{DataDirectory, Record};
+
+impl Judges {
+    /// The twins have become the cluster's data. From now on the other judges look for each write where the new data has it.
+    pub(super) fn check_exchange(&mut self, world: &World, before: &ClusterState) {
+        let Some(upgrade) = &before.upgrade else {
+            return;
+        };
+        self.count(match (&upgrade.former, upgrade.in_place) {
+            (Some(_), _) => "version changed back",
+            (None, true) => "version changed in place",
+            (None, false) => "version changed",
+        });
+        self.check_former_losses(world, &before.lineage);
+        let wal = world.sealed_twin().map_or(&[][..], |data| &data.wal);
+        let kept = self.writes.iter().filter(|write| write.lost_in.is_none());
+        let kept = kept.map(|write| write.origin);
+        let checked = invariant::each_commit_once(world.truth.epoch, kept, commits(wal));
+        self.check(world, checked);
+        let places: BTreeMap<u64, usize> = wal.iter().map(|it| it.origin).zip(0..).collect();
+        let stopped = before.granted_epoch();
+        for write in self.writes.iter_mut().filter(|it| it.lost_in.is_none()) {
+            if let Some(index) = places.get(&write.origin) {
+                write.moves(*index, &wal[*index], stopped);
+            }
+        }
+    }
+
+    /// A gate opens on `data`. It has the commits of the former data, whatever a failover may lose of later ones.
+    pub(super) fn check_moved(&mut self, world: &World, data: &DataDirectory, epoch: Epoch) {
+        let due = self.writes.iter().filter(|write| {
+            write.has_moved
+                && write.lost_in.is_none()
+                && !self.is_accepted(world, &write.missing_in(epoch))
+        });
+        let due: Vec<u64> = due.map(|write| write.origin).collect();
+        if !due.is_empty() {
+            let checked = invariant::each_commit_once(epoch, due, commits(&data.wal));
+            self.check(world, checked);
+        }
+    }
+
+    /// What a member offers by its report is not the former data.
+    pub(super) fn check_offered(&mut self, world: &World, node: usize, report: &MemberReport) {
+        let n = &world.nodes[node];
+        let Some(data) = &n.disk.data else { return };
+        let admits = report.reading.is_some_and(|it| it != Reading::Refused);
+        let offers = [
+            (report.standing.is_some(), "answers an election"),
+            (admits, "admits readers"),
+        ];
+        for (_, does) in offers.into_iter().filter(|(offers, _)| *offers) {
+            let data = data.system_identifier;
+            let checked = invariant::given_up_unused(&n.name, does, &n.disk.state, data);
+            self.check(world, checked);
+        }
+    }
+
+    /// `node` is about to delete its twin, or runs it as the lead.
+    pub(super) fn check_twin(&mut self, world: &World, node: usize, does: &'static str) {
+        let n = &world.nodes[node];
+        let Some(twin) = &n.disk.twin else { return };
+        let data = n.disk.data.as_ref().map(|data| data.system_identifier);
+        let twin = twin.data.system_identifier;
+        let checked = invariant::twin_spared(&n.name, does, &world.truth, data, twin);
+        self.check(world, checked);
+    }
+}
+
+fn commits(wal: &[Record]) -> impl Iterator<Item = u64> {
+    let commits = wal.iter().filter(|record| record.is_commit());
+    commits.map(|record| record.origin)
+}

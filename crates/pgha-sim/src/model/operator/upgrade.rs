@@ -1,0 +1,64 @@
+//! Operators change PostgreSQL's major version, cancel that, go back, or accept the new version.
+
+use pgha_core::order::Change;
+use pgha_core::upgrade::{Stage, Step};
+use pgha_core::{MemberKind, MemberName};
+use rand::Rng;
+
+use crate::model::World;
+use crate::model::event::Event;
+
+/// The major version with which every cluster begins.
+const FIRST_MAJOR: u32 = 15;
+
+impl World {
+    /// An operator gives the order that fits how far the change is. If he begins one, `node` is its lead.
+    pub(crate) fn operator_changes_version(&mut self, node: usize) {
+        let roll = self.rng.random_range(0..100);
+        let step = match &self.truth.upgrade {
+            None if self.nodes[node].kind == MemberKind::Witness => return,
+            None => self.next_version(self.nodes[node].name.clone(), roll < 25),
+            Some(upgrade) => {
+                let (index, why) = (upgrade.index, "an operator ordered it".to_owned());
+                match roll {
+                    0..10 => Step::End { index, why },
+                    10..25 => Step::Stay { index, why },
+                    25..75 => Step::Back { index },
+                    _ => return,
+                }
+            }
+        };
+        self.propose_order(Change::Upgrade(step));
+    }
+
+    /// The order to go on with the next major version.
+    pub(crate) fn next_version(&self, lead: MemberName, in_place: bool) -> Step {
+        let from = self.truth.major.unwrap_or(FIRST_MAJOR);
+        Step::Begin {
+            epoch: self.truth.epoch,
+            from,
+            to: from + 1,
+            lead,
+            in_place,
+        }
+    }
+
+    /// After the last fault an operator accepts the version that serves. A change that is under way has to come to its end by
+    /// itself, unless it waits for a member that stays broken.
+    pub(super) fn version_accepted(&self) -> Option<Change> {
+        let upgrade = self.truth.upgrade.as_ref().filter(|it| it.is_live())?;
+        let (index, why) = (upgrade.index, "an operator accepted it".to_owned());
+        let is_due = upgrade.stage == Stage::Switched || self.minority.is_some();
+        is_due.then_some(Change::Upgrade(Step::End { index, why }))
+    }
+
+    /// A switch takes so little time that planned faults would hardly ever meet it.
+    pub(crate) fn fault_meets_switch(&mut self) {
+        if self.fault_chance(35) {
+            let kinds = &self.profile.kinds;
+            let fault = kinds[self.rng.random_range(0..kinds.len())];
+            let at = self.now + self.span(0, 600);
+            self.queue.push(at, Event::Fault(fault));
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! The twins of the other members: physical standbys of the lead's twin.
+
+use pgha_core::Phase;
+use pgha_core::upgrade::{TwinState, Upgrade};
+use rand::Rng;
+
+use super::{Twin, TwinWork, keeps_up};
+use crate::model::World;
+use crate::model::wal::DataDirectory;
+
+impl World {
+    pub(super) fn follower_works(
+        &mut self,
+        node: usize,
+        upgrade: &Upgrade,
+        work: &mut TwinWork,
+    ) -> TwinState {
+        let lead = self.index_of(&upgrade.lead);
+        let lead = lead.filter(|lead| self.serves_twins(*lead, node, upgrade.index));
+        let n = &self.nodes[node];
+        let heard = n.sidecar.as_ref().and_then(|s| s.peers.get(&upgrade.lead));
+        let told = heard.and_then(|heard| heard.report.twin.as_ref());
+        let told = told.filter(|told| told.index == upgrade.index);
+        let wanted = told.and_then(|told| told.system_identifier);
+        let source = lead.and_then(|lead| self.twin_data(lead));
+        // The former data of a member may have left the line, and cannot follow then.
+        let is_apart = |own: &DataDirectory| {
+            wanted.is_some_and(|wanted| wanted != own.system_identifier)
+                || source.is_some_and(|source| !own.is_prefix_of(source))
+        };
+        let is_wanted = source.is_some_and(|source| Some(source.system_identifier) == wanted);
+        if self.twin_data(node).is_some_and(is_apart) {
+            self.count("twin copied anew");
+            self.delete_twin(node);
+        }
+        let Some(end) = self.twin_data(node).map(DataDirectory::end) else {
+            if let Some(lead) = lead.filter(|_| is_wanted && self.has_worked(work, 100, 1200)) {
+                let data = self.twin_data(lead).map(DataDirectory::copy);
+                self.nodes[node].disk.twin = data.map(|data| Twin { data, fed: None });
+            }
+            return TwinState::Building;
+        };
+        let most = self.rng.random_range(1..40);
+        let has_all = lead.is_some_and(|lead| self.twin_streams(node, lead, most));
+        let state = &self.nodes[node].disk.state;
+        match &state.phase {
+            Phase::Revoked(_) if state.switching().is_some() => TwinState::Holds(end),
+            _ if has_all || work.runs() => keeps_up(state),
+            _ => TwinState::Building,
+        }
+    }
+
+    fn twin_data(&self, node: usize) -> Option<&DataDirectory> {
+        self.nodes[node].disk.twin.as_ref().map(|twin| &twin.data)
+    }
+
+    /// Whether the twin of `lead` runs for this change of version, and answers `node`.
+    fn serves_twins(&self, lead: usize, node: usize, index: u64) -> bool {
+        let n = &self.nodes[lead];
+        let work = n.sidecar.as_ref().and_then(|sidecar| sidecar.twin.as_ref());
+        let runs = work.is_some_and(|work| work.index == index && work.runs());
+        runs && !n.frozen && self.linked(node, lead)
+    }
+
+    /// Lets the twin of `node` receive so many records. True where it has all.
+    fn twin_streams(&mut self, node: usize, lead: usize, most: usize) -> bool {
+        let both = self.twin_data(node).zip(self.twin_data(lead));
+        let Some((own, source)) = both.filter(|(own, source)| own.is_prefix_of(source)) else {
+            return false;
+        };
+        let due = &source.wal[own.wal.len()..];
+        let (has_all, taken) = (due.len() <= most, due[..due.len().min(most)].to_vec());
+        if let Some(Twin { data, .. }) = &mut self.nodes[node].disk.twin {
+            data.wal.extend(taken);
+            data.flushed = data.end();
+            data.newest_history = data.newest_history.max(data.timeline());
+            if data.end() >= data.consistent_at {
+                (data.rewound, data.never_replayed) = (None, false);
+            }
+        }
+        has_all
+    }
+
+    /// The twin of `lead` stops in an orderly way: its walsenders send the rest first.
+    pub(super) fn sends_the_rest(&mut self, lead: usize, index: u64) {
+        for node in (0..self.nodes.len()).filter(|node| *node != lead) {
+            let n = &self.nodes[node];
+            let work = n.sidecar.as_ref().and_then(|sidecar| sidecar.twin.as_ref());
+            let follows = n.sidecar_runs() && work.is_some_and(|work| work.index == index);
+            if follows && self.linked(node, lead) && !self.fault_chance(5) {
+                self.twin_streams(node, lead, usize::MAX);
+            }
+        }
+    }
+}

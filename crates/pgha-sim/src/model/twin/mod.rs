@@ -1,0 +1,160 @@
+//! The twin of a data member: its rows under another major version of PostgreSQL. The core says what a member may begin with
+//! it; this is the work that follows, and the exchange of the two directories.
+
+mod follower;
+mod lead;
+
+use pgha_core::decide::{Data, JobDone};
+use pgha_core::upgrade::{TwinReport, TwinState, TwinTask, Upgrade};
+use pgha_core::{Lsn, SystemIdentifier};
+
+use crate::model::World;
+use crate::model::observation::Observation;
+use crate::model::synchronous::Told;
+use crate::model::wal::DataDirectory;
+use crate::time::Nanos;
+
+/// The directory beside the data. An unfinished one counts as none.
+#[derive(Clone, Debug)]
+pub struct Twin {
+    /// What lies in it.
+    pub data: DataDirectory,
+    /// Of a lead: the change of version that it takes commits for, and the end of the last record that it took.
+    fed: Option<(u64, Lsn)>,
+}
+
+/// What a sidecar does with its twin. It ends with that process.
+#[derive(Clone, Debug)]
+pub struct TwinWork {
+    /// The [`Upgrade::index`] that it is for.
+    index: u64,
+    is_lead: bool,
+    /// When the copy or the conversion that is under way ends.
+    busy_until: Option<Nanos>,
+    /// What it reports.
+    state: TwinState,
+}
+
+impl World {
+    /// One step of the work on the twin of `node`.
+    pub(crate) fn twin_works(&mut self, node: usize) {
+        let n = &self.nodes[node];
+        if !n.sidecar_runs() || n.claim.is_some() || n.data_disk_stalls {
+            return;
+        }
+        let upgrade = n.disk.state.upgrade.clone();
+        let wanted = upgrade.as_ref().filter(|upgrade| upgrade.has_twins());
+        let work = n.sidecar.as_ref().and_then(|s| s.twin.clone());
+        let work = work.filter(|work| wanted.is_some_and(|it| it.index == work.index));
+        let mut work = work.or_else(|| self.twin_begins(node, upgrade.as_ref()));
+        let report = match (&mut work, &upgrade) {
+            (Some(work), Some(upgrade)) => {
+                work.state = match work.is_lead {
+                    true => self.lead_works(node, upgrade, work),
+                    false => self.follower_works(node, upgrade, work),
+                };
+                Some((work.index, work.state))
+            }
+            (None, Some(upgrade)) if !upgrade.is_live() && self.nodes[node].writable() => {
+                Some((upgrade.index, TwinState::Gone))
+            }
+            _ => None,
+        };
+        let report = report.map(|(index, state)| TwinReport {
+            index,
+            state,
+            system_identifier: self.twin_identifier(node),
+            text: String::new(),
+        });
+        let Some(sidecar) = &mut self.nodes[node].sidecar else {
+            return;
+        };
+        sidecar.twin = work;
+        if sidecar.local.twin != report {
+            sidecar.local.twin.clone_from(&report);
+            self.trace(Some(node), || format!("its twin is {report:?}"));
+            self.dirty(node);
+        }
+    }
+
+    /// Does what the core allows, and returns the work that goes on from here.
+    fn twin_begins(&mut self, node: usize, upgrade: Option<&Upgrade>) -> Option<TwinWork> {
+        let n = &self.nodes[node];
+        let sidecar = n.sidecar.as_ref()?;
+        let data = match &sidecar.local.data {
+            Data::Cluster(data) => Some(data.system_identifier),
+            Data::Unknown | Data::Missing | Data::Unfinished | Data::Unusable(_) => None,
+        };
+        let caught_up = sidecar.raft.told && n.disk.applied >= sidecar.raft.committed;
+        let state = &n.disk.state;
+        match state.twin_task(&n.name, data, n.disk.adopted, caught_up) {
+            TwinTask::Wait => None,
+            TwinTask::Remove => {
+                self.delete_twin(node);
+                None
+            }
+            task @ (TwinTask::Lead | TwinTask::Follow) => Some(TwinWork {
+                index: upgrade?.index,
+                is_lead: task == TwinTask::Lead,
+                busy_until: None,
+                state: TwinState::Building,
+            }),
+        }
+    }
+
+    fn twin_identifier(&self, node: usize) -> Option<SystemIdentifier> {
+        let twin = self.nodes[node].disk.twin.as_ref();
+        twin.map(|twin| twin.data.system_identifier)
+    }
+
+    fn delete_twin(&mut self, node: usize) {
+        if self.nodes[node].disk.twin.is_some() {
+            self.observe(Observation::TwinChanged(node, "deletes"));
+            self.count("twin deleted");
+            self.nodes[node].disk.twin = None;
+        }
+    }
+
+    /// Begins a copy or a conversion, unless one is under way. True once it has had its time.
+    fn has_worked(&mut self, work: &mut TwinWork, from_ms: u64, to_ms: u64) -> bool {
+        if work.busy_until.is_none() {
+            work.busy_until = Some(self.now + self.span(from_ms, to_ms));
+        }
+        let until = work.busy_until.take_if(|until| self.now >= *until);
+        until.is_some()
+    }
+
+    /// The job that lets the data and the twin change places, if the twin is the cluster's data now.
+    pub(crate) fn exchange(&mut self, node: usize) {
+        if self.fault_chance(self.profile.job_fails_percent) {
+            return self.job_failed(node, "the twin does not end");
+        }
+        let n = &mut self.nodes[node];
+        if let Some(sidecar) = &mut n.sidecar {
+            sidecar.twin = None;
+        }
+        let wanted = n.disk.state.system_identifier;
+        let twin = n.disk.twin.as_mut();
+        let twin = twin.filter(|twin| Some(twin.data.system_identifier) == wanted);
+        let text = match (twin, &mut n.disk.data) {
+            (Some(twin), Some(data)) => {
+                std::mem::swap(&mut twin.data, data);
+                twin.fed = None;
+                n.disk.told_names = Told::default();
+                "twin put in the place of the data"
+            }
+            _ => "no twin for the place of the data",
+        };
+        self.count(text);
+        self.chronicle(node, || text.to_owned());
+        self.job_done(node, JobDone::Exchanged(wanted));
+    }
+}
+
+/// The state of a twin that keeps up.
+fn keeps_up(state: &pgha_core::ClusterState) -> TwinState {
+    match state.switching().and(state.handover.as_ref()) {
+        Some(handover) => TwinState::Ready(handover.index),
+        None => TwinState::Following,
+    }
+}
