@@ -8,7 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::lineage::Lineage;
-use crate::{ClusterState, Epoch, Lsn, MemberName, Phase, SystemIdentifier, TimelineId};
+use crate::{Epoch, Lsn, MemberName, SystemIdentifier, TimelineId};
 
 /// How long clients wait, and the cluster with them, while `pg_upgrade` converts the data in place.
 pub const IN_PLACE_MAX_MS: u64 = 600_000;
@@ -200,44 +200,4 @@ pub enum TwinTask {
     Follow,
     /// Delete it.
     Remove,
-}
-
-impl ClusterState {
-    /// What the member `name` may begin with its twin (P14). `data` is the system identifier of its own data.
-    ///
-    /// A state that is being replayed says nothing of the directories. It is older than `adopted`, the highest epoch on the
-    /// member's disk. A new Raft store has no such epoch, so `caught_up` ([`crate::decide::RaftFacts::caught_up`]) counts too.
-    pub fn twin_task(
-        &self,
-        name: &MemberName,
-        data: Option<SystemIdentifier>,
-        adopted: Epoch,
-        caught_up: bool,
-    ) -> TwinTask {
-        let is_replayed = adopted > self.epoch || !caught_up;
-        let has_primary = matches!(self.phase, Phase::Primary(_));
-        if is_replayed || data.is_none() || data != self.system_identifier || !has_primary {
-            return TwinTask::Wait;
-        }
-        match self.upgrade.as_ref().filter(|upgrade| upgrade.has_twins()) {
-            Some(upgrade) if upgrade.lead == *name => TwinTask::Lead,
-            Some(upgrade) if !upgrade.in_place => TwinTask::Follow,
-            Some(_) | None => TwinTask::Remove,
-        }
-    }
-
-    /// The change of version for which the primary stops, or has stopped.
-    pub fn switching(&self) -> Option<&Upgrade> {
-        let upgrade = self.upgrade.as_ref();
-        upgrade.filter(|upgrade| upgrade.stage == Stage::Switching)
-    }
-
-    /// How long new connections wait for a primary, in milliseconds.
-    pub fn hold_ms(&self) -> u64 {
-        let converts = |upgrade: &Upgrade| upgrade.in_place && upgrade.is_live();
-        match self.upgrade.as_ref().is_some_and(converts) {
-            true => self.settings.proxy_hold_ms.max(IN_PLACE_MAX_MS),
-            false => self.settings.proxy_hold_ms,
-        }
-    }
 }

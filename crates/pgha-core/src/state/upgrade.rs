@@ -1,4 +1,4 @@
-//! The steps of a change of PostgreSQL's major version.
+//! The steps of a change of PostgreSQL's major version, and what follows from the state for each member.
 
 use super::refusal::{Applied, Refusal};
 use super::{ClusterState, Phase, Revoked};
@@ -6,7 +6,48 @@ use crate::command::Primary;
 use crate::journal::{Cause, JournalEntry};
 use crate::lineage::Lineage;
 use crate::order::Order;
-use crate::upgrade::{Former, Seal, Stage, Step, Upgrade};
+use crate::upgrade::{Former, IN_PLACE_MAX_MS, Seal, Stage, Step, TwinTask, Upgrade};
+use crate::{Epoch, MemberName, SystemIdentifier};
+
+impl ClusterState {
+    /// What the member `name` may begin with its twin (P14). `data` is the system identifier of its own data.
+    ///
+    /// A state that is being replayed says nothing of the directories. It is older than `adopted`, the highest epoch on the
+    /// member's disk. A new Raft store has no such epoch, so `caught_up` ([`crate::decide::RaftFacts::caught_up`]) counts too.
+    pub fn twin_task(
+        &self,
+        name: &MemberName,
+        data: Option<SystemIdentifier>,
+        adopted: Epoch,
+        caught_up: bool,
+    ) -> TwinTask {
+        let is_replayed = adopted > self.epoch || !caught_up;
+        let has_primary = matches!(self.phase, Phase::Primary(_));
+        if is_replayed || data.is_none() || data != self.system_identifier || !has_primary {
+            return TwinTask::Wait;
+        }
+        match self.upgrade.as_ref().filter(|upgrade| upgrade.has_twins()) {
+            Some(upgrade) if upgrade.lead == *name => TwinTask::Lead,
+            Some(upgrade) if !upgrade.in_place => TwinTask::Follow,
+            Some(_) | None => TwinTask::Remove,
+        }
+    }
+
+    /// The change of version for which the primary stops, or has stopped.
+    pub fn switching(&self) -> Option<&Upgrade> {
+        let upgrade = self.upgrade.as_ref();
+        upgrade.filter(|upgrade| upgrade.stage == Stage::Switching)
+    }
+
+    /// How long new connections wait for a primary, in milliseconds.
+    pub fn hold_ms(&self) -> u64 {
+        let converts = |upgrade: &Upgrade| upgrade.in_place && upgrade.is_live();
+        match self.upgrade.as_ref().is_some_and(converts) {
+            true => self.settings.proxy_hold_ms.max(IN_PLACE_MAX_MS),
+            false => self.settings.proxy_hold_ms,
+        }
+    }
+}
 
 impl ClusterState {
     pub(super) fn upgrade_step(&mut self, at: u64, order: &Order, step: &Step) -> Applied {
