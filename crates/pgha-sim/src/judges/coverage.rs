@@ -63,7 +63,7 @@ pub(crate) const HOPELESS: &str = "only data left that was promoted by hand";
 const RARELY: [(&str, u64); 3] = [(HELPED, 30), (HELPED_UNEXCUSED, 5), (HOPELESS, 0)];
 
 /// Outcomes, besides what the enums of pgha name.
-const MET: [&str; 75] = [
+const MET: [&str; 74] = [
     "acknowledged write",
     "backends outlive their postmaster",
     "call that nobody answers yet",
@@ -130,7 +130,6 @@ const MET: [&str; 75] = [
     "twin copied anew",
     "twin deleted",
     "twin given up",
-    "twin not sealed",
     "twin put in the place of the data",
     "two leases by wild clocks",
     "unflushed WAL lost with the power",
