@@ -4,6 +4,7 @@
 #   docker build -t pgha/postgres --build-arg SOURCE=URL deploy/docker     without a checkout; URL is that of the repository
 #   docker build -t pgha/postgres --build-arg BINARIES=prebuilt DIR        with DIR/dist/pgha and DIR/dist/pgha-ctl
 #
+# `--build-arg PG_FORMER=15` adds the version that the data has, for `pgha-ctl upgrade postgres`.
 # `--build-arg IMAGE=postgres-extended` adds extensions. `deploy/docker/build.sh` gives the image its tags.
 # It takes BuildKit, which builds the stages that are needed and no other.
 ARG BINARIES=compiled
@@ -31,6 +32,7 @@ FROM ${BINARIES} AS binaries
 
 FROM debian:bookworm-slim AS postgres
 ARG PG_MAJOR=15
+ARG PG_FORMER=
 
 # The same numbers as in the official image: its volumes can be taken over.
 RUN groupadd --system --gid 999 postgres \
@@ -42,10 +44,10 @@ RUN apt-get update \
     && apt-get install -y --no-install-recommends ca-certificates gosu libnss-unknown less locales postgresql-common tini xz-utils zstd \
     && localedef -i en_US -c -f UTF-8 -A /usr/share/locale/locale.alias en_US.UTF-8 \
     && sed -ri 's/^#?(create_main_cluster).*/\1 = false/' /etc/postgresql-common/createcluster.conf \
-    && if ! apt-cache show "postgresql-$PG_MAJOR" >/dev/null 2>&1; then \
+    && if ! apt-cache show "postgresql-$PG_MAJOR" >/dev/null 2>&1 || ! apt-cache show "postgresql-${PG_FORMER:-$PG_MAJOR}" >/dev/null 2>&1; then \
         /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y; \
     fi \
-    && apt-get install -y --no-install-recommends pgbackrest pgbouncer "postgresql-$PG_MAJOR" \
+    && apt-get install -y --no-install-recommends pgbackrest pgbouncer "postgresql-$PG_MAJOR" ${PG_FORMER:+"postgresql-$PG_FORMER"} \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/log/*
 
 # As in the official image, any user may write to them: see `--user`.
@@ -80,14 +82,18 @@ RUN mkdir -p /usr/local/bin/cluster/healthcheck /usr/local/bin/pgpool \
 
 FROM postgres AS postgres-extended
 ARG PG_MAJOR=15
+ARG PG_FORMER=
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends "postgresql-$PG_MAJOR-pgl-ddl-deploy" "postgresql-$PG_MAJOR-pglogical" \
-        "postgresql-$PG_MAJOR-postgis-3" "postgresql-$PG_MAJOR-postgis-3-scripts" "postgresql-$PG_MAJOR-repack" \
+    && for major in $PG_MAJOR $PG_FORMER; do \
+        apt-get install -y --no-install-recommends "postgresql-$major-pgl-ddl-deploy" "postgresql-$major-pglogical" \
+            "postgresql-$major-postgis-3" "postgresql-$major-postgis-3-scripts" "postgresql-$major-repack" || exit; \
+    done \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/log/*
 
 FROM ${IMAGE}
 ARG IMAGE=postgres
 ARG PG_MAJOR=15
+ARG PG_FORMER=
 ARG VERSION=edge
 
 COPY --from=binaries /out/ /usr/local/bin/
@@ -96,6 +102,7 @@ COPY --from=binaries /out/ /usr/local/bin/
 # every five seconds.
 ENV LANG=en_US.utf8 \
     PG_MAJOR=$PG_MAJOR \
+    PG_FORMER=$PG_FORMER \
     PGDATA=/var/lib/postgresql/data \
     PATH=/usr/local/sbin:/usr/local/bin:/usr/lib/postgresql/$PG_MAJOR/bin:/usr/sbin:/usr/bin:/sbin:/bin
 

@@ -15,7 +15,9 @@ use pgha_chaos::{Cluster, ClusterOptions, refusal, skip, wait};
 use serde_json::Value;
 
 use crate::access::{FLAG, new_secret};
-use crate::steps::{WITHIN, lacks, lose, others, shown, told, until_told, until_value};
+use crate::steps::{
+    WITHIN, lacks, lose, others, shown, told, until_logged, until_told, until_value,
+};
 
 const POOLER: &str = "/usr/sbin/pgbouncer";
 const VERSION: &str = "SELECT current_setting('server_version_num')::int / 10000";
@@ -167,12 +169,14 @@ async fn nothing_is_lost_on_the_way_there_and_back() -> anyhow::Result<()> {
         "slots.feed=logical:postgres:test_decoding",
     ])
     .await?;
-    until_value(
-        &port,
-        "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'feed'",
-        &1_i64,
-    )
-    .await?;
+    // The replicas restart for their copies of the slot.
+    for name in others(&cluster, &cluster.primary().await?) {
+        until_logged(
+            cluster.member(&name)?,
+            "a consumer of the logical slot feed can go on here",
+        )
+        .await?;
+    }
     wait::until("the pooler", WITHIN, || pooler.run("SELECT 1")).await?;
 
     let (writes_end, reads_end) = (AtomicBool::new(false), AtomicBool::new(false));
@@ -359,6 +363,8 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
         &before,
         "--of",
         "chaos",
+        "--advertise",
+        "127.0.0.1:1",
         "--data-dir",
         &into,
         "--backup-repository",

@@ -157,7 +157,7 @@ impl fmt::Display for Cause {
 /// A step of a change of primary, with the time from the fault to its end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
-    /// One of seen, fenced, released, revoked, reported, committed, leased, promoted, routed.
+    /// One of seen, fenced, released, sealed, revoked, reported, committed, leased, promoted, routed.
     pub name: String,
     /// Milliseconds since the fault was seen. Added up from spans measured on one clock each.
     pub ms: u64,

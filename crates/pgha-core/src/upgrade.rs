@@ -113,6 +113,8 @@ pub enum Step {
         to: u32,
         /// The lead's proof.
         seal: Seal,
+        /// How long the cluster has waited for it, in milliseconds.
+        waited_ms: u64,
     },
     /// An operator orders the way back.
     Back {

@@ -11,48 +11,40 @@ use pgha_node::postgres::room;
 use pgha_postgres::session::logical::Prevents;
 use pgha_postgres::{Installation, Session, Version, is_mount_point, twin};
 use pgha_proto::v1;
+use tokio::time::Instant;
 
-use super::site::{ANSWER_MAX, Site, place};
+use super::site::{ANSWER_MAX, Site, place, task};
 
 /// The first version of pgBackRest that knows each of PostgreSQL, as its second number.
 const BACKREST_SINCE: [(u32, u32); 5] = [(14, 34), (15, 41), (16, 46), (17, 53), (18, 55)];
 
 /// Reserves the directories of the twin, unless they are in use or may hold data that is needed.
 pub(super) async fn free_site(context: &Arc<Context>) -> anyhow::Result<Site<'_>> {
-    let reserve = async {
-        loop {
-            match Site::reserve(context) {
-                Some(site) => return site,
-                None => tokio::time::sleep(super::SOON).await,
-            }
-        }
-    };
     ensure!(context.server.is_some(), "a witness has no data");
-    let state = context
-        .joined()
-        .map(|joined| joined.raft.state().borrow().state.upgrade.is_none());
+    let joined = context.joined().context("it is no member yet")?;
+    let state = || joined.raft.state().borrow().state.clone();
     ensure!(
-        state == Some(true),
+        state().upgrade.is_none(),
         "a change of version is under way: see `pgha-ctl upgrade postgres`"
     );
-    let site = tokio::time::timeout(ANSWER_MAX, reserve).await;
-    let site = site
-        .ok()
-        .context("another check or rehearsal runs there: wait for its end")?;
-    let report = site
-        .joined
-        .published
-        .borrow()
-        .report
-        .clone()
-        .context("it is no member yet")?;
-    let task = site
-        .state()
-        .twin_task(&report.name, report.system_identifier, report.adopted);
-    ensure!(
-        task == TwinTask::Remove,
-        "it does not have the data of a primary that serves: see `pgha-ctl status`"
-    );
+    // A member that restarts is back in a moment.
+    let is_ready = || task(joined, &state()) == TwinTask::Remove && crate::serves(context);
+    let until = Instant::now() + ANSWER_MAX;
+    let site = loop {
+        let is_late = Instant::now() > until;
+        ensure!(
+            !is_late || is_ready(),
+            "it neither serves nor streams: see `pgha-ctl status`"
+        );
+        match Site::reserve(context).filter(|_| is_ready()) {
+            Some(site) => break site,
+            None => ensure!(
+                !is_late,
+                "another check or rehearsal runs there: wait for its end"
+            ),
+        }
+        tokio::time::sleep(super::SOON).await;
+    };
     site.clear().await?;
     Ok(site)
 }

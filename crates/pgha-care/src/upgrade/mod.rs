@@ -11,13 +11,14 @@ mod seal;
 mod site;
 mod standby;
 mod status;
+mod tidy;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::upgrade::{Stage, TwinReport, TwinState, TwinTask, Upgrade};
-use pgha_core::{ClusterState, Epoch};
-use pgha_node::context::{Context, Event};
+use pgha_core::ClusterState;
+use pgha_core::upgrade::{TwinState, TwinTask, Upgrade};
+use pgha_node::context::Context;
 use pgha_postgres::twin;
 use pgha_postgres::twins::{Twin, end_processes};
 use tokio::time::{sleep, timeout};
@@ -27,9 +28,9 @@ pub use door::serve as reach;
 pub use rehearse::rehearse;
 pub use status::status;
 
-use crate::tell;
 use duty::{Duty, Lasting, UPGRADE};
 use site::Site;
+use tidy::Tidy;
 
 const AGAIN: Duration = Duration::from_secs(1);
 /// So many tries in a row may fail before the twin is given up. A restart of the primary takes fewer.
@@ -59,45 +60,23 @@ async fn keep(context: Arc<Context>) {
     // An earlier sidecar may have been killed.
     end(&context).await;
     let mut states = joined.raft.state();
-    let mut tidied = None;
+    let mut tidy = Tidy::default();
     loop {
         let state = states.borrow_and_update().state.clone();
-        let report = joined.published.borrow().report.clone();
-        let report = report.filter(|_| joined.raft.role().borrow().is_caught_up());
-        let task = report.as_ref().map_or(TwinTask::Wait, |report| {
-            state.twin_task(&report.name, report.system_identifier, report.adopted)
-        });
-        let serves = report.is_some_and(|report| report.gate_open == Some(state.epoch));
+        let task = site::task(joined, &state);
         let site = Site::reserve(&context).filter(|_| task != TwinTask::Wait);
         let is_done = match (site, state.upgrade.clone()) {
             (Some(site), Some(upgrade)) if task != TwinTask::Remove => {
                 work(Duty::new(site, upgrade), task).await;
                 continue;
             }
-            (Some(site), _) => {
-                let removed = remove(&site, &state, serves, &mut tidied).await;
-                removed
-                    .inspect_err(|error| {
-                        tracing::warn!("what a change of version has left stays: {error:#}");
-                    })
-                    .is_ok()
-            }
+            (Some(site), _) => tidy.run(&site, &state).await,
             (None, _) => false,
         };
-        let is_primary = state
-            .primary()
-            .is_some_and(|record| record.node == context.config.name);
-        let is_at_rest = is_done
-            && serves == is_primary
-            && twin::directories(&server.layout.data_dir).is_empty();
-        let pause = if state.upgrade.is_some() && !is_done {
-            SOON
-        } else {
-            AGAIN
-        };
+        let is_at_rest = is_done && twin::directories(&server.layout.data_dir).is_empty();
         tokio::select! {
             changed = states.changed() => if changed.is_err() { return },
-            () = sleep(pause), if !is_at_rest => {}
+            () = sleep(if state.upgrade.is_some() { SOON } else { AGAIN }), if !is_at_rest => {}
         }
     }
 }
@@ -163,52 +142,4 @@ async fn run(duty: &Duty<'_>, task: TwinTask, twin: &mut Option<Twin>) {
         let _stays = duty.site.clear().await;
     }
     std::future::pending::<()>().await;
-}
-
-/// Deletes the twin. The primary also removes what fed one, and looks for that once in each epoch: a failover or a restore may
-/// bring it back.
-async fn remove(
-    site: &Site<'_>,
-    state: &ClusterState,
-    serves: bool,
-    tidied: &mut Option<(Epoch, Option<u64>)>,
-) -> anyhow::Result<()> {
-    let upgrade = state.upgrade.as_ref();
-    let gone = |text: String| {
-        let report = |upgrade: &Upgrade| TwinReport {
-            index: upgrade.index,
-            state: if text.is_empty() {
-                TwinState::Gone
-            } else {
-                TwinState::Building
-            },
-            system_identifier: None,
-            text: text.replace(char::is_control, " "),
-        };
-        tell(site.context, Event::Twin(upgrade.map(report)));
-    };
-    let ends = upgrade.filter(|upgrade| matches!(upgrade.stage, Stage::Ending { .. }));
-    let now = Some((state.epoch, ends.map(|upgrade| upgrade.index)));
-    let tidies = serves && *tidied != now && (upgrade.is_none() || ends.is_some());
-    // Room comes first: a primary whose disk is full could not write what follows.
-    site.clear().await?;
-    if tidies {
-        let session = site.own_session().await?;
-        if ends.is_some() || session.is_fed().await? {
-            session.remove_feeds(&gone).await?;
-        }
-        // In place there was time for rough statistics only.
-        if ends.is_some_and(|upgrade| upgrade.in_place && upgrade.serves > upgrade.other) {
-            gone("it gathers statistics for the planner".to_owned());
-            session.analyze_all(None).await?;
-        }
-        *tidied = now;
-    }
-    let is_primary = state
-        .primary()
-        .is_some_and(|record| record.node == site.context.config.name);
-    if upgrade.is_none() || ends.is_some() && (!is_primary || *tidied == now) {
-        gone(String::new());
-    }
-    Ok(())
 }

@@ -82,7 +82,13 @@ async fn run(site: &Site<'_>, major: u32, say: &Say<'_>) -> anyhow::Result<v1::R
     let planned = known.iter().zip(before).zip(after);
     // What the present version cannot plan without its values, or without its temporary tables, says nothing.
     let planned: Vec<_> = planned
-        .filter_map(|((statement, before), after)| Some((statement, before.ok()?, after)))
+        .filter_map(|((statement, before), after)| {
+            Some((
+                statement,
+                before.ok().filter(|plan| !plan.is_of_catalogs)?,
+                after,
+            ))
+        })
         .collect();
     report.planned = statements
         .is_some()

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use pgha_core::text::human_bytes;
+use pgha_core::upgrade::TwinTask;
 use pgha_core::{ClusterState, Lsn, SystemIdentifier};
 use pgha_node::context::{Context, Joined};
 use pgha_node::postgres::{LocalPostgres, own_copy};
@@ -25,6 +26,20 @@ pub(super) fn place(server: &LocalPostgres) -> Place {
         run_dir: server.layout.run_dir.join("twin"),
         superuser: server.session_options().superuser,
     }
+}
+
+/// What this member may begin with its twin.
+pub(super) fn task(joined: &Joined, state: &ClusterState) -> TwinTask {
+    let caught_up = joined.raft.role().borrow().is_caught_up();
+    let report = joined.published.borrow().report.clone();
+    report.map_or(TwinTask::Wait, |report| {
+        state.twin_task(
+            &report.name,
+            report.system_identifier,
+            report.adopted,
+            caught_up,
+        )
+    })
 }
 
 /// The right to work in the directories of the twin.

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use pgha_core::Lsn;
 use pgha_core::upgrade::TwinState;
 use pgha_node::postgres::own_copy;
 use pgha_postgres::Session;
@@ -13,13 +14,14 @@ use pgha_postgres::session::logical::NAME;
 use pgha_postgres::twins::{Role, Twin};
 use tokio::time::{Instant, sleep};
 
+use super::consumers::AHEAD;
 use super::door::{self, Behind, Door};
 use super::duty::{Duty, handover};
 use super::lead::lasting;
 
 const LOOK: Duration = Duration::from_millis(100);
 const LOOK_AT_THE_END: Duration = Duration::from_millis(3);
-/// A twin that does not stream for this long from a server that answers lacks WAL, or has left the line.
+/// A twin that gets no further for this long behind a server that answers lacks WAL, or has left the line.
 const DETACHED_MAX: Duration = Duration::from_secs(20);
 const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 
@@ -115,7 +117,7 @@ async fn give_up(duty: &Duty<'_>, error: anyhow::Error) -> anyhow::Result<()> {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("it does not stream")]
+#[error("it cannot stream, and copies its twin anew")]
 pub(super) struct Detached;
 
 /// Reports whether a standby keeps up with the server behind the door: it has replayed all that the server had one look ago.
@@ -125,7 +127,7 @@ pub(super) async fn watch(
     twin: &mut Twin,
     session: &Session,
 ) -> anyhow::Result<Infallible> {
-    let (mut prepared, mut streamed) = (None, Instant::now());
+    let (mut prepared, mut moved) = (None, (Lsn::ZERO, Instant::now()));
     loop {
         let handover = handover(&duty.site.state());
         let lead = duty.lead().map(|lead| lead.state);
@@ -143,19 +145,26 @@ pub(super) async fn watch(
         };
         let end = look.await;
         duty.pause(twin).await?;
-        if end.is_err() || session.streams().await? {
-            streamed = Instant::now();
-        } else if streamed.elapsed() > DETACHED_MAX {
-            bail!(Detached);
-        }
+        let now = session.position().await?;
         match end {
             Ok(end) => {
-                let lag = session.position().await?.bytes_behind(end);
-                duty.keeps_up(Some(lag).filter(|lag| *lag > 0), prepared);
+                let lag = now.bytes_behind(end);
+                let keeps_up = lag == 0 && session.streams().await?;
+                if keeps_up || now != moved.0 {
+                    moved = (now, Instant::now());
+                }
+                // The WAL of the lead's twin has jumped ahead.
+                if moved.1.elapsed() > DETACHED_MAX || lag > AHEAD / 2 {
+                    bail!(Detached);
+                }
+                duty.keeps_up((!keeps_up).then_some(lag), prepared);
             }
             // Its source may be stopping for this very twin.
             Err(_) if duty.site.state().switching().is_some() => {}
-            Err(error) => duty.is(TwinState::Building, format!("it waits: {error:#}")),
+            Err(error) => {
+                moved.1 = Instant::now();
+                duty.is(TwinState::Building, format!("it waits: {error:#}"));
+            }
         }
     }
 }

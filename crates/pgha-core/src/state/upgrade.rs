@@ -3,9 +3,9 @@
 use super::refusal::{Applied, Refusal};
 use super::{ClusterState, Phase, Revoked};
 use crate::command::Primary;
-use crate::journal::{Cause, JournalEntry};
+use crate::journal::{self, Cause, JournalEntry};
 use crate::lineage::Lineage;
-use crate::order::Order;
+use crate::order::{Change, Order};
 use crate::upgrade::{Former, IN_PLACE_MAX_MS, Seal, Stage, Step, TwinTask, Upgrade};
 use crate::{Epoch, MemberName, SystemIdentifier};
 
@@ -86,9 +86,14 @@ impl ClusterState {
                 self.begin_handover(at, *epoch, Some(&upgrade.primary), *deadline_ms)?;
                 upgrade.at(Stage::Switching)
             }
-            Step::Exchange { index, seal, .. } => {
+            Step::Exchange {
+                index,
+                seal,
+                waited_ms,
+                ..
+            } => {
                 let upgrade = self.expect_upgrade(*index, |it| it.stage == Stage::Switching)?;
-                self.exchange(at, order, upgrade, seal)?
+                self.exchange(at, order, upgrade, (seal, *waited_ms))?
             }
             Step::Back { index } => {
                 let is_open = |it: &Upgrade| it.stage == Stage::Switched && it.former.is_some();
@@ -138,7 +143,7 @@ impl ClusterState {
         at: u64,
         order: &Order,
         upgrade: Upgrade,
-        seal: &Seal,
+        (seal, waited_ms): (&Seal, u64),
     ) -> Result<Upgrade, Refusal> {
         let previous = match &self.phase {
             Phase::Revoked(revoked) if revoked.index == seal.revoke => revoked.previous.clone(),
@@ -178,10 +183,32 @@ impl ClusterState {
         };
         // The epoch that ends had no primary: people see one change, with the time since the primary stopped.
         let stopped = self.journal.pop();
+        let mut steps = stopped
+            .as_ref()
+            .map(|entry| entry.steps.clone())
+            .unwrap_or_default();
+        let ms = steps
+            .iter()
+            .map(|step| step.ms)
+            .max()
+            .unwrap_or(0)
+            .saturating_add(waited_ms);
+        steps.push(journal::Step {
+            name: "sealed".to_owned(),
+            ms,
+        });
+        let is_order = |it: &&Order| {
+            matches!(
+                it.change,
+                Change::Upgrade(Step::Begin { .. } | Step::Back { .. })
+            )
+        };
+        let ordered = self.events.iter().map(|event| &event.order).rfind(is_order);
         self.journal_push(JournalEntry {
             previous_primary: Some(previous.node.clone()),
-            leader: stopped.as_ref().and_then(|entry| entry.leader.clone()),
-            steps: stopped.map(|entry| entry.steps).unwrap_or_default(),
+            leader: stopped.and_then(|entry| entry.leader),
+            by: ordered.map(|order| order.by.clone()),
+            steps,
             ..JournalEntry::begun(self.epoch, cause.clone(), order.at.clone())
         });
         self.phase = Phase::Revoked(Revoked {

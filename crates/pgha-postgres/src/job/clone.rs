@@ -9,7 +9,7 @@ use pgha_core::Secret;
 
 use super::process::{Run, run};
 use super::{Control, Job, JobError, JobOptions, JobOutcome, LEFTOVER_LIMIT};
-use crate::remote::{Login, Tls};
+use crate::remote::{Login, Remote, Tls};
 use crate::session::{SessionError, within};
 use pgha_data::config::replication_options;
 use pgha_data::files::{At, on_disk};
@@ -185,11 +185,18 @@ pub async fn ask_copied(source: &JobOptions, password: &Secret) -> Result<(), Se
     ask_tablespaces(source, password).await.map(drop)
 }
 
-/// Where another member has its tablespaces.
-async fn ask_tablespaces(
-    source: &JobOptions,
-    password: &Secret,
-) -> Result<Vec<PathBuf>, SessionError> {
+/// The major version of PostgreSQL there.
+pub async fn ask_major(source: &JobOptions, password: &Secret) -> Result<u32, SessionError> {
+    let sql = "SELECT pg_catalog.current_setting('server_version_num')::int / 10000 AS major";
+    log_in(source, password)
+        .await?
+        .rows(sql)
+        .await?
+        .one()?
+        .required("major")
+}
+
+async fn log_in(source: &JobOptions, password: &Secret) -> Result<Remote, SessionError> {
     let login = Login {
         host: &source.host,
         port: source.port,
@@ -198,8 +205,20 @@ async fn ask_tablespaces(
         application_name: "pgha",
         tls: Tls::required_if(source.require_tls),
     };
+    login.to_any().await
+}
+
+/// Where another member has its tablespaces.
+async fn ask_tablespaces(
+    source: &JobOptions,
+    password: &Secret,
+) -> Result<Vec<PathBuf>, SessionError> {
     let sql = "SELECT pg_catalog.pg_tablespace_location(oid) FROM pg_catalog.pg_tablespace";
-    let locations = login.to_any().await?.rows(sql).await?.first_column();
+    let locations = log_in(source, password)
+        .await?
+        .rows(sql)
+        .await?
+        .first_column();
     let locations = locations.into_iter().map(PathBuf::from);
     // Tablespaces inside the data directory are copied with it.
     Ok(locations.filter(|path| path.is_absolute()).collect())

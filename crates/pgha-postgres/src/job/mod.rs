@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-pub use clone::{CloneOptions, RestoredCopy, ask_copied, clone};
+pub use clone::{CloneOptions, RestoredCopy, ask_copied, ask_major, clone};
 pub use error::JobError;
 pub(crate) use process::{Run, run};
 pub use rewind::{RewindOptions, rewind};

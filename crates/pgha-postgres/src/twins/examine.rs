@@ -32,6 +32,8 @@ pub struct Plan {
     pub cost: f64,
     /// How it reads its tables and joins them.
     pub steps: String,
+    /// It reads no table of the users. Each version has other catalogs, so their plans say nothing.
+    pub is_of_catalogs: bool,
 }
 
 impl Session {
@@ -139,6 +141,9 @@ impl Statement {
         describe(&plan[0]["Plan"], &mut steps);
         Ok(Plan {
             cost: plan[0]["Plan"]["Total Cost"].as_f64().unwrap_or_default(),
+            is_of_catalogs: steps
+                .iter()
+                .all(|step| !step.contains("Scan ") || step.contains("Scan pg_")),
             steps: steps.join(", "),
         })
     }

@@ -40,7 +40,7 @@ impl Database {
     }
 
     fn is_of(&self, major: &str) -> bool {
-        major.is_empty() || self.major == major
+        major.is_empty() || major.split(" and ").any(|own| own == self.major)
     }
 
     /// Why an image with PostgreSQL `major` does not serve it.
@@ -53,7 +53,7 @@ impl Database {
             ),
             false => format!(
                 "pgha: {directory} has a database of PostgreSQL {found}, and this image has PostgreSQL {major}: run the image \
-                 with PostgreSQL {found}, or take the data along with pg_dumpall, into another volume"
+                 with PostgreSQL {found}, or one built with PG_FORMER={found}, in which `pgha-ctl upgrade postgres` converts it"
             ),
         }
     }

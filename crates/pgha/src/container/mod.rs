@@ -90,7 +90,7 @@ fn serve(command: &[OsString], given: Vec<(String, String)>) -> anyhow::Result<I
     let older = Older::of(&variables)?.unwrap_or_default();
     variables.fill(older.variables.clone());
     let place = directories::claim(&variables)?;
-    let has_data = existing::move_in(&variables.data(), variables.major(), &place)?;
+    let has_data = existing::move_in(&variables.data(), &variables.major(), &place)?;
     if has_data {
         println!(
             "\nPostgreSQL Database directory appears to contain a database; Skipping initialization\n"

@@ -117,8 +117,13 @@ impl Variables {
     }
 
     /// The version of PostgreSQL; empty where the image does not say it.
-    pub(super) fn major(&self) -> &str {
-        self.get("PG_MAJOR").unwrap_or_default()
+    pub(super) fn major(&self) -> String {
+        let majors = ["PG_MAJOR", "PG_FORMER"].map(|name| self.get(name).unwrap_or_default());
+        let majors: Vec<_> = majors
+            .into_iter()
+            .filter(|major| !major.is_empty())
+            .collect();
+        majors.join(" and ")
     }
 
     /// The superuser.

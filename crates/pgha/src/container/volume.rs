@@ -47,7 +47,7 @@ pub(super) fn find(variables: &Variables) -> anyhow::Result<PathBuf> {
     let search = Search {
         mounts: mounts.filter(|mount| mount.point.is_dir()).collect(),
         home: HOME.into(),
-        major: variables.major().to_owned(),
+        major: variables.major(),
         wal: variables.wal(),
     };
     search.volume(&variables.data())

@@ -122,7 +122,14 @@ pub(super) fn exchanges(
         Some(TwinState::Unsealed(index)) if index == revoked.index => return false,
         Some(TwinState::Sealed(seal)) if is_whole(input, reports, revoked, upgrade, &seal) => {
             let (index, to) = (upgrade.index, upgrade.other);
-            let step = Step::Exchange { index, to, seal };
+            let waited = input.now.since(input.since.phase).as_millis();
+            let waited_ms = u64::try_from(waited).unwrap_or(u64::MAX);
+            let step = Step::Exchange {
+                index,
+                to,
+                seal,
+                waited_ms,
+            };
             decision.propose(order(input, "pgha", Change::Upgrade(step)));
         }
         Some(_) => {}

@@ -275,6 +275,7 @@ fn step(state: &ClusterState, draw: Draw, epoch: Epoch) -> Step {
             index,
             to: upgrade.other,
             seal,
+            waited_ms: 0,
         },
         (Stage::Switched, _) => Step::Back { index },
         (Stage::Ending { .. }, _) => Step::Done { index, why },

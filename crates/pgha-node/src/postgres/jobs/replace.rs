@@ -26,9 +26,6 @@ pub(super) async fn clone(
     epoch: Epoch,
 ) -> anyhow::Result<JobDone> {
     let server = context.worker.server();
-    if let Some(major) = context.state.major {
-        server.use_major(major)?;
-    }
     let options = CloneOptions {
         job: options(server, &context.state, from, epoch)?,
         password: password(&context.state),
@@ -38,6 +35,15 @@ pub(super) async fn clone(
     };
     let lost = lost(context, None);
     let commits = commits(context, lost).await;
+    if let Some(major) = context.state.major {
+        server.use_major(major)?;
+    } else if twin::major_in(&server.layout.data_dir).is_none() {
+        // Before a change of version a member without data would take the newer programs.
+        let asked = timeout(ASK_MAX, job::ask_major(&options.job, &options.password)).await;
+        if let Ok(Ok(major)) = asked {
+            server.use_major(major)?;
+        }
+    }
     let running = job::clone(server.installation(), server.layout.clone(), options);
     let outcome = finish(running, from, "copied", context).await?;
     if let JobOutcome::Cloned { aside: Some(aside) } = &outcome {
