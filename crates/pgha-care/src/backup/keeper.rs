@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use pgha_backup::archive::{gap, note_archived, note_no_archive, note_timeline, sent};
 use pgha_backup::{Backup, Kind};
+use pgha_core::ClusterState;
+use pgha_core::journal::Cause;
 use pgha_core::report::MemberReport;
 use pgha_node::context::{Context, Event, Joined};
 use tokio::time::Instant;
@@ -40,6 +42,7 @@ pub(super) async fn run(context: Arc<Context>, backups: Arc<Backups>) {
 fn look(context: &Arc<Context>, joined: &Joined, backups: &Arc<Backups>) -> bool {
     let seen = joined.latest();
     let view = joined.raft.state().borrow().clone();
+    backups.belong_to(&view.state);
     let primary = seen.primary(&view);
     let leads = primary.as_ref() == Some(&context.config.name);
     if std::mem::replace(&mut backups.known().leads, leads) != leads {
@@ -58,7 +61,7 @@ fn look(context: &Arc<Context>, joined: &Joined, backups: &Arc<Backups>) -> bool
             .members
             .keys()
             .filter_map(|name| seen.report(name));
-        begin_due(context, backups, &reports.collect::<Vec<_>>());
+        begin_due(context, backups, &view.state, &reports.collect::<Vec<_>>());
         let restored = backups.known().restored.clone();
         if restored.is_some_and(|restored| restored.is_placed) {
             in_place::forget(backups);
@@ -80,7 +83,12 @@ fn look(context: &Arc<Context>, joined: &Joined, backups: &Arc<Backups>) -> bool
     false
 }
 
-fn begin_due(context: &Arc<Context>, backups: &Arc<Backups>, reports: &[&MemberReport]) {
+fn begin_due(
+    context: &Arc<Context>,
+    backups: &Arc<Backups>,
+    state: &ClusterState,
+    reports: &[&MemberReport],
+) {
     let Some(kept) = backups.backups() else {
         return;
     };
@@ -104,7 +112,7 @@ fn begin_due(context: &Arc<Context>, backups: &Arc<Backups>, reports: &[&MemberR
     if is_busy || reports.iter().any(|it| works(it) || awaits_restart(it)) {
         return;
     }
-    if let Some(kind) = due(backups, &kept).filter(|_| !failed) {
+    if let Some(kind) = due(backups, state, &kept).filter(|_| !failed) {
         let (context, backups) = (Arc::clone(context), Arc::clone(backups));
         tokio::spawn(async move {
             // Its outcome is logged, and told to all members.
@@ -122,7 +130,16 @@ fn begin_due(context: &Arc<Context>, backups: &Arc<Backups>, reports: &[&MemberR
     }
 }
 
-fn due(backups: &Backups, kept: &[Backup]) -> Option<Kind> {
-    let gap = gap(&backups.config.directory).map(|_| Kind::Full);
+fn due(backups: &Backups, state: &ClusterState, kept: &[Backup]) -> Option<Kind> {
+    // Data that comes back from its time as a twin has WAL that no archive got.
+    let mut changes = state
+        .journal
+        .iter()
+        .filter(|entry| matches!(entry.cause, Cause::VersionChanged { .. }));
+    let is_outdated = changes.next_back().is_some_and(|entry| {
+        kept.iter()
+            .all(|backup| Some(backup.timeline) < entry.timeline)
+    });
+    let gap = (is_outdated || gap(&backups.config.directory).is_some()).then_some(Kind::Full);
     gap.or_else(|| Some(backups.config.schedule.due(now(), kept)?.0))
 }

@@ -172,13 +172,12 @@ impl Backups {
     /// Notes which cluster this is.
     fn belong_to(&self, state: &ClusterState) {
         let mut known = self.known();
-        known.system = state.system_identifier.filter(|_| state.source.is_none());
-        known.former_systems = state
-            .given_up
-            .iter()
-            .copied()
-            .filter(|_| state.major.is_some())
-            .collect();
+        let own = state.system_identifier.filter(|_| state.source.is_none());
+        if std::mem::replace(&mut known.system, own) != own && state.major.is_some() {
+            known.former_systems.clone_from(&state.given_up);
+            known.stanza = None;
+            self.changed.notify_one();
+        }
     }
 
     /// The backups that were there when the repository was last asked. None before the cluster has its place there.
@@ -191,6 +190,13 @@ impl Backups {
     /// Asks the repository.
     async fn ask(&self, within: Duration) -> Result<Stanza, String> {
         let asked = self.tool.info(within).await.map_err(|failure| failure.text);
+        let found = asked.as_ref().ok().and_then(|stanza| stanza.system);
+        if found.is_some_and(|found| self.known().former_systems.contains(&found)) {
+            return Err(
+                "it is still that of the former version: the primary brings it up to date"
+                    .to_owned(),
+            );
+        }
         let asked = asked.and_then(|stanza| {
             let trouble = stanza.trouble.clone();
             match trouble.or_else(|| place::of_another(self, &stanza)) {

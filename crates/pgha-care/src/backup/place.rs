@@ -104,8 +104,7 @@ pub(super) fn lost(backups: &Backups) -> Option<String> {
 /// Clusters of one name may find the same place: a trial and what came after it, or those of two teams.
 pub(super) fn of_another(backups: &Backups, stanza: &Stanza) -> Option<String> {
     let (own, found) = (backups.known().system?, stanza.system?);
-    // The primary is about to bring the place up to date.
-    if own == found || backups.known().former_systems.contains(&found) {
+    if own == found {
         return None;
     }
     let name = &backups.tool.stanza;

@@ -25,6 +25,10 @@ pub(super) const UPGRADE: &str = "upgrade";
 #[error("{0}")]
 pub(super) struct Lasting(pub(super) String);
 
+pub(super) fn lasting(error: impl Into<anyhow::Error>) -> anyhow::Error {
+    Lasting(format!("{:#}", error.into())).into()
+}
+
 /// This member's part in one change of version.
 pub(super) struct Duty<'a> {
     pub(super) site: Site<'a>,

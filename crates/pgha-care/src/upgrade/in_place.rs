@@ -8,8 +8,8 @@ use pgha_postgres::twins::{Role, Twin};
 use pgha_postgres::{Installation, Session};
 
 use super::door::{Behind, Door};
-use super::duty::{Duty, Lasting};
-use super::lead::{lasting, pass_primary};
+use super::duty::{Duty, Lasting, lasting};
+use super::lead::pass_primary;
 use super::seal::{own_end, replays, sealed};
 use super::site::Site;
 use super::standby;

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::consumers::{AHEAD, Marks, Seen};
 use super::door::{Behind, Door};
-use super::duty::{Duty, Lasting, handover};
+use super::duty::{Duty, Lasting, handover, lasting};
 use super::seal::{Carrier, seal};
 use super::site::ANSWER_MAX;
 use super::standby::is_standby_slot;
@@ -89,10 +89,6 @@ pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
     }
     duty.primary_goes_on().await;
     Ok(())
-}
-
-pub(super) fn lasting(error: impl Into<anyhow::Error>) -> anyhow::Error {
-    Lasting(format!("{:#}", error.into())).into()
 }
 
 /// Waits until this member's PostgreSQL would begin a copy of its data behind all that the primary has now. Returns that position.

@@ -73,6 +73,8 @@ async fn keep(context: Arc<Context>) {
             (Some(site), _) => tidy.run(&site, &state).await,
             (None, _) => false,
         };
+        // A standby cluster has no primary for as long as it is one.
+        let is_done = is_done || state.source.is_some();
         let is_at_rest = is_done && twin::directories(&server.layout.data_dir).is_empty();
         tokio::select! {
             changed = states.changed() => if changed.is_err() { return },

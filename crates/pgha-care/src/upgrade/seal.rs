@@ -99,7 +99,7 @@ impl Carrier {
         self.carry_shared(duty).await?;
         let each = self
             .pairs
-            .iter_mut()
+            .iter()
             .map(|pair| pair.sequences.carry(&pair.own, &pair.twin));
         try_join_all(each).await?;
         Ok(())

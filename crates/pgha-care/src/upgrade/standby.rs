@@ -16,8 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::consumers::AHEAD;
 use super::door::{self, Behind, Door};
-use super::duty::{Duty, handover};
-use super::lead::lasting;
+use super::duty::{Duty, handover, lasting};
 
 const LOOK: Duration = Duration::from_millis(100);
 const LOOK_AT_THE_END: Duration = Duration::from_millis(3);

@@ -87,7 +87,12 @@ impl LocalPostgres {
         if let Some(found) = known.iter().find(is_meant) {
             return Ok(found.clone());
         }
-        let found = known[0].of_major(major).with_context(|| {
+        let named = Installation::find(self.config.postgres.bin_dir.as_deref()).ok();
+        let found = known
+            .iter()
+            .chain(&named)
+            .find_map(|near| near.of_major(major));
+        let found = found.with_context(|| {
             format!(
                 "PostgreSQL {major} is not installed: install its server package (Debian: postgresql-{major}, Red Hat: \
                  postgresql{major}-server), or put its programs into the PATH of pgha"

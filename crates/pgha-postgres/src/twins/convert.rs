@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pgha_data::config::{quote_setting, refused_lines};
+use pgha_data::config::{INCLUDE_FILE, quote_setting, refused_lines};
 use pgha_data::files::{At as _, on_disk, read_if_present, sync_parent};
 use pgha_data::{ControlData, Installation, twin, wal_directory, write_atomically};
 
@@ -76,8 +76,18 @@ impl Conversion<'_> {
         let refused = on_disk(|| refused_lines(&postgres, &new)).at("run", &postgres)?;
         if !refused.is_empty() {
             let major = self.to.version.major;
-            let text = |line| {
-                format!("PostgreSQL {major} refuses a setting: {line}; change it or take it out")
+            let own = format!(" in file \"{}\"", new.join(INCLUDE_FILE).display());
+            let text = |line: String| match line.split_once(&own) {
+                Some((why, _)) => format!(
+                    "PostgreSQL {major} refuses a setting: {why}; take it out of `pgha-ctl settings`, or of postgres.parameters"
+                ),
+                None => {
+                    let line =
+                        line.replace(&*new.to_string_lossy(), &self.data_dir.to_string_lossy());
+                    format!(
+                        "PostgreSQL {major} refuses a setting: {line}; change it or take it out"
+                    )
+                }
             };
             return Ok(refused.into_iter().map(text).collect());
         }
@@ -95,6 +105,8 @@ impl Conversion<'_> {
             .pg_upgrade(&old, &new, &["--check", &format!("--old-port={port}")])
             .await
         {
+            // The copy gets rid of those that are there for a moment.
+            Err(TwinError::Failed(why)) if why.contains("contains prepared transactions") => Ok(Vec::new()),
             Err(TwinError::Failed(why)) => Ok(vec![why]),
             done => done.map(|()| Vec::new()),
         }
@@ -145,6 +157,10 @@ impl Conversion<'_> {
             (true, _) => drop(initdb.arg("--data-checksums")),
             (false, 18..) => drop(initdb.arg("--no-data-checksums")),
             (false, _) => {}
+        }
+        if self.to.version.major >= 16 {
+            // In a container that may use none, PostgreSQL ends by SIGBUS when it tries them.
+            initdb.args(["--set", "huge_pages=off"]);
         }
         if let Some(wal) = wal_directory::of_copy(self.data_dir)? {
             initdb.arg("--waldir").arg(wal);

@@ -6,6 +6,7 @@
 
 mod consumers;
 mod feed;
+mod limits;
 mod moving;
 mod obstacles;
 mod rest;

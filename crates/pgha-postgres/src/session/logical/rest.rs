@@ -20,8 +20,6 @@ const BATCH: usize = 200;
 pub struct Sequences {
     /// For each one, a query for the statement that sets it to where it is.
     queries: Vec<String>,
-    /// The statements of the last pass.
-    carried: HashSet<String>,
 }
 
 impl Sequences {
@@ -31,26 +29,27 @@ impl Sequences {
                    oid::regclass, oid::regclass) FROM pg_class WHERE relkind = 'S' AND relpersistence = 'p'";
         Ok(Self {
             queries: session.rows(sql, SHORT).await?.first_column(),
-            carried: HashSet::new(),
         })
     }
 
-    /// Sets each sequence of `to` that has moved in `from` since the last pass. A standby shows a value that is at least the
-    /// primary's.
-    pub async fn carry(&mut self, from: &Session, to: &Session) -> Result<(), SessionError> {
-        let mut statements = HashSet::new();
+    /// Sets each sequence of `to` that is elsewhere in `from`. A standby shows a value that is at least the primary's.
+    pub async fn carry(&self, from: &Session, to: &Session) -> Result<(), SessionError> {
         for queries in self.queries.chunks(BATCH) {
-            let answers = from.query(&queries.join(";"), SHORT).await?;
-            statements.extend(answers.iter().flat_map(|rows| rows.first_column()));
+            let queries = queries.join(";");
+            let (wanted, found) =
+                tokio::try_join!(from.query(&queries, SHORT), to.query(&queries, SHORT))?;
+            let pairs = wanted
+                .iter()
+                .zip(&found)
+                .map(|(one, other)| (one.first_column(), other.first_column()));
+            let moved: Vec<_> = pairs
+                .filter(|(wanted, found)| wanted != found)
+                .flat_map(|(wanted, _)| wanted)
+                .collect();
+            if !moved.is_empty() {
+                to.query(&moved.join(";"), SHORT).await?;
+            }
         }
-        let moved: Vec<&str> = statements
-            .difference(&self.carried)
-            .map(String::as_str)
-            .collect();
-        for batch in moved.chunks(BATCH) {
-            to.query(&batch.join(";"), SHORT).await?;
-        }
-        self.carried = statements;
         Ok(())
     }
 }
