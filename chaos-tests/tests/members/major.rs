@@ -40,12 +40,14 @@ fn programs(test: &str, major: u32) -> Option<String> {
     Some(String::from_utf8_lossy(&fetched?.stdout).trim().to_owned())
 }
 
-fn prepared(programs: &str) -> anyhow::Result<Cluster> {
+fn prepared(programs: &str, members: usize) -> anyhow::Result<Cluster> {
     // Copies and conversions keep the processors busy, and must not cause a failover.
-    let options = ClusterOptions::new(3)
+    let options = ClusterOptions::new(members)
         .initial("lease_ms", 6_000)
         .initial("proxy.hold_ms", 30_000);
-    let options = options.initial("postgres.parameters.wal_level", "logical");
+    let options = options
+        .initial("postgres.parameters.wal_level", "logical")
+        .initial("postgres.parameters.max_prepared_transactions", 1);
     let mut cluster = Cluster::prepare(options.flag("--pg-bin-dir", programs))?;
     let secret = new_secret(cluster.scratch.path(), "secret", &cluster.account)?;
     for member in &mut cluster.members {
@@ -148,7 +150,7 @@ async fn nothing_is_lost_on_the_way_there_and_back() -> anyhow::Result<()> {
     else {
         return Ok(());
     };
-    let mut cluster = prepared(&from)?;
+    let mut cluster = prepared(&from, 3)?;
     let address = format!("127.0.0.1:{}", cluster.ports.take()?);
     cluster.members[0].set_flag("--pooler-listen", &address);
     start(&mut cluster).await?;
@@ -257,7 +259,7 @@ async fn a_failover_ends_the_change_and_leaves_nothing() -> anyhow::Result<()> {
     let Some(from) = programs("a_failover_ends_the_change_and_leaves_nothing", 14) else {
         return Ok(());
     };
-    let mut cluster = prepared(&from)?;
+    let mut cluster = prepared(&from, 3)?;
     start(&mut cluster).await?;
     let (ctl, primary) = (cluster.ctl(), cluster.primary().await?);
     let [lead, third]: [String; 2] = others(&cluster, &primary)
@@ -298,7 +300,7 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
     let (Some(from), false) = (programs(TEST, 14), lacks(TEST, crate::backup::PROGRAM)) else {
         return Ok(());
     };
-    let mut cluster = prepared(&from)?;
+    let mut cluster = prepared(&from, 3)?;
     let repository = cluster.scratch.path().join("repository");
     cluster.account.directory(&repository, 0o700)?;
     for member in &mut cluster.members {
@@ -384,6 +386,29 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
     // The new version fails over as any other.
     let primary = cluster.primary().await?;
     lose(&mut cluster, &primary).await?;
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_prepared_transaction_keeps_its_version() -> anyhow::Result<()> {
+    let Some(from) = programs("a_prepared_transaction_keeps_its_version", 14) else {
+        return Ok(());
+    };
+    let mut cluster = prepared(&from, 1)?;
+    start(&mut cluster).await?;
+    let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
+    port.run("CREATE TABLE books (n int PRIMARY KEY)").await?;
+    order(&ctl, &["--to", "15"], "preparing").await?;
+    ctl.done(&["pause"]).await?;
+    until_told(&ctl, &["upgrade", "postgres"], &["PostgreSQL 15 follows"]).await?;
+    port.run("BEGIN; INSERT INTO books VALUES (1); PREPARE TRANSACTION 'late'")
+        .await?;
+    ctl.done(&["resume"]).await?;
+    let ended = until_stage(&ctl, "none").await?;
+    ensure!(ended["major"] == 14, "{ended}");
+    port.run("COMMIT PREPARED 'late'").await?;
+    ensure!(port.value::<i64>("SELECT count(*) FROM books").await? == 1);
     cluster.finish();
     Ok(())
 }

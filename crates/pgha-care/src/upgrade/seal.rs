@@ -222,12 +222,11 @@ pub(super) async fn replays(standby: &Session, end: Lsn) -> anyhow::Result<()> {
     while standby.position().await? < end {
         sleep(LOOK).await;
     }
-    match standby.prepared().await? {
-        Some(prepared) => {
-            bail!("{prepared}, and only the version that has prepared them can commit them")
-        }
-        None => Ok(()),
-    }
+    ensure!(
+        !standby.has_undecided().await?,
+        "a transaction was prepared and not committed, which only the version that has prepared it can do: see pg_prepared_xacts"
+    );
+    Ok(())
 }
 
 /// The seal of a twin that has stopped cleanly.

@@ -106,7 +106,9 @@ impl Conversion<'_> {
             .await
         {
             // The copy gets rid of those that are there for a moment.
-            Err(TwinError::Failed(why)) if why.contains("contains prepared transactions") => Ok(Vec::new()),
+            Err(TwinError::Failed(why)) if why.contains("contains prepared transactions") => {
+                Ok(Vec::new())
+            }
             Err(TwinError::Failed(why)) => Ok(vec![why]),
             done => done.map(|()| Vec::new()),
         }

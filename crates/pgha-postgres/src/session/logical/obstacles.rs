@@ -130,7 +130,13 @@ impl Session {
         Ok(text.map(|text| format!("database {}: {text}", self.database)))
     }
 
-    /// The prepared transactions. Their rows are not committed, so neither way carries them.
+    /// Whether a transaction has begun to write and has not ended. On a standby whose primary has stopped that is a prepared one,
+    /// which `pg_prepared_xacts` does not show there.
+    pub async fn has_undecided(&self) -> Result<bool, SessionError> {
+        self.has_any("SELECT WHERE age((txid_snapshot_xmin(txid_current_snapshot()) % 4294967296)::text::xid) > 0").await
+    }
+
+    /// The prepared transactions of a primary. Their rows are not committed, so logical replication has not carried them.
     pub async fn prepared(&self) -> Result<Option<String>, SessionError> {
         self.names((
             "SELECT gid FROM pg_prepared_xacts",
