@@ -6,7 +6,8 @@ use pgha_chaos::plain::Plain;
 use pgha_chaos::sql::Target;
 use pgha_chaos::{Cluster, ClusterOptions, refusal};
 
-const SCHEMA: &str = "CREATE ROLE clerk LOGIN PASSWORD 'x'; CREATE TABLE books (n serial PRIMARY KEY); CREATE TABLE keyless (n int); \
+const SCHEMA: &str = "SET password_encryption = md5; CREATE ROLE clerk LOGIN PASSWORD 'x'; \
+     CREATE TABLE books (n serial PRIMARY KEY); CREATE TABLE keyless (n int); \
      ALTER TABLE books OWNER TO clerk; CREATE MATERIALIZED VIEW counted AS SELECT count(*) FROM books";
 const WRITE: &str =
     "WITH line AS (INSERT INTO books DEFAULT VALUES RETURNING n) INSERT INTO keyless TABLE line";
@@ -34,6 +35,10 @@ async fn moves(cluster: &Cluster, command: &[String], source: &Target) -> anyhow
     source.run(WRITE).await?;
     let begun = pgha(cluster, command, &[]).await?;
     ensure!(begun.stdout.contains("follows the source"), "{begun:?}");
+    ensure!(
+        begun.stderr.contains("clerk are stored as md5"),
+        "{begun:?}"
+    );
     source.run(WRITE).await?;
     let refused = source
         .run("DROP TABLE keyless")

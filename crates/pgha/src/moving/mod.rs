@@ -231,6 +231,9 @@ impl<'a> Move<'a> {
             }
             (target, _) => {
                 self.check(target.as_ref()).await?;
+                if let Some(warning) = self.source.doubtful_passwords().await? {
+                    say(warning);
+                }
                 if dry_run {
                     return Ok(("possible", format!("database {name} can move")));
                 }
@@ -281,9 +284,6 @@ impl<'a> Move<'a> {
         source.freeze_schemas(database, &say_at_times).await?;
         for refused in source.bring_shared(&self.server, self.replication).await? {
             say(format!("the target does not take {refused}"));
-        }
-        if !source.reads_passwords().await? {
-            say("the source does not show passwords: give the roles theirs on the target, by ALTER ROLE".to_owned());
         }
         say("the schema is copied".to_owned());
         schema::copy(source.version().major, &self.from, &self.to).await?;

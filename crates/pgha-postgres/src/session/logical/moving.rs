@@ -18,6 +18,19 @@ impl Database {
 
 /// On the server that the database leaves.
 impl Session {
+    /// Which roles may not be able to log in on the target with the passwords that they bring, and the way out.
+    pub async fn doubtful_passwords(&self) -> Result<Option<String>, SessionError> {
+        if !self.reads_passwords().await? {
+            let sentence = "the source does not show passwords: give the roles theirs on the target, by ALTER ROLE";
+            return Ok(Some(sentence.to_owned()));
+        }
+        self.names((
+            "SELECT quote_ident(rolname) FROM pg_authid WHERE rolcanlogin AND rolpassword LIKE 'md5%' ORDER BY 1",
+            "the passwords of {} are stored as md5, which a rule with scram-sha-256 refuses: set them again on the target, by ALTER ROLE",
+        ))
+        .await
+    }
+
     /// Gives the server of `to` this session's database, empty, and the roles, rights and settings that it lacks. What it has
     /// already stays as it is. Returns what it refused.
     pub async fn bring_shared(

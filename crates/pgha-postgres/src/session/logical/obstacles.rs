@@ -162,7 +162,10 @@ impl Session {
         .await
     }
 
-    async fn names(&self, (query, sentence): (&str, &str)) -> Result<Option<String>, SessionError> {
+    pub(super) async fn names(
+        &self,
+        (query, sentence): (&str, &str),
+    ) -> Result<Option<String>, SessionError> {
         let sql = format!("{query} LIMIT {}", NAMES_MAX + 1);
         let mut names = self.rows(&sql, SHORT).await?.first_column();
         if names.len() > NAMES_MAX {

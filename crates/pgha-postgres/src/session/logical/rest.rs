@@ -102,7 +102,7 @@ impl Session {
     }
 
     /// Whether this session may read the roles' passwords.
-    pub async fn reads_passwords(&self) -> Result<bool, SessionError> {
+    pub(super) async fn reads_passwords(&self) -> Result<bool, SessionError> {
         Ok(self.role == OWN_ROLE
             || self
                 .has_any("SELECT WHERE has_table_privilege('pg_authid', 'SELECT')")
