@@ -40,7 +40,7 @@ pub struct LocalPostgres {
     pub(super) known: Known,
 }
 
-/// The PostgreSQL of the data's own version, or else the one that was named, or else the newest. The data changes its version
+/// The PostgreSQL of the data's own version, or else the configured one, or else the newest. The data changes its version
 /// by an order, while the configuration stays.
 pub fn find_programs(config: &PostgresConfig) -> Result<Installation, InstallationError> {
     let newest = Installation::find(config.bin_dir.as_deref())?;
