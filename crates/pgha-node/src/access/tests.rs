@@ -76,7 +76,13 @@ fn a_caller_gets_what_its_role_needs_and_no_more() {
         assert_eq!(code(&call, &stranger), expected, "{call}");
         let member = sender(Caller::Member("n2".to_owned()));
         assert_eq!(code(&call, &member), Code::Ok, "{call}");
-        let of_members = ["Member/", "Raft/", "Lease/", "Backup/Remote"];
+        let of_members = [
+            "Member/",
+            "Raft/",
+            "Lease/",
+            "Backup/Remote",
+            "Upgrade/Reach",
+        ];
         if !is_release && of_members.iter().any(|service| call.starts_with(service)) {
             assert_eq!(
                 code(&call, &person(Role::Admin)),
