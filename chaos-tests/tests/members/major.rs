@@ -109,8 +109,8 @@ async fn keep_books(pooler: &Target, ends: &AtomicBool) -> anyhow::Result<Vec<i6
 }
 
 /// Reads a logical slot, and confirms what it has read. Returns the numbers of the rows that it got.
-async fn consume(port: &Target, ends: &AtomicBool) -> BTreeSet<i64> {
-    let mut numbers = BTreeSet::new();
+async fn consume(port: &Target, ends: &AtomicBool) -> anyhow::Result<BTreeSet<i64>> {
+    let (mut numbers, mut ended) = (BTreeSet::new(), None);
     loop {
         let is_last = ends.load(Ordering::Relaxed);
         let read = async {
@@ -135,8 +135,12 @@ async fn consume(port: &Target, ends: &AtomicBool) -> BTreeSet<i64> {
                 ))
                 .await
         };
-        if read.await.is_ok() && is_last {
-            return numbers;
+        let read = read.await;
+        if is_last {
+            let waited = ended.get_or_insert_with(std::time::Instant::now).elapsed();
+            if read.is_ok() || waited > WITHIN {
+                return read.map(|_| numbers).context("the slot cannot be read");
+            }
         }
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
@@ -217,6 +221,7 @@ async fn nothing_is_lost_on_the_way_there_and_back() -> anyhow::Result<()> {
         consume(&port, &reads_end),
     );
     let (_, written) = (back?, written.context("a statement failed")?);
+    let read = read?;
 
     ensure!(port.value::<i32>(VERSION).await? == 14);
     for table in ["books", "keyless"] {
