@@ -102,7 +102,7 @@ test-versions:
 	@CARGO="$(CARGO)" scripts/test-versions.sh $(VERSIONS)
 
 comma := ,
-DEPLOY = debian build-image image application compose barman cascades names swarm chart kubernetes haproxy nomad marathon bosh
+DEPLOY = debian build-image image application compose major barman cascades names swarm chart kubernetes haproxy nomad marathon bosh
 test-deploy:
 	@for way in $(or $(subst $(comma), ,$(ONLY)),$(DEPLOY)); do \
 		echo "== $$way"; deploy/test/$$way.sh || exit; \

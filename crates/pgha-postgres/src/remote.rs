@@ -114,10 +114,15 @@ async fn connect_to(dsn: &Dsn) -> Result<Client, SessionError> {
     config
         .application_name("pgha")
         .options(format!("{} -c pgha.moves=on", remote_options()));
-    let (client, connection) = config
-        .connect(libpq)
-        .await
-        .map_err(SessionError::of_connect)?;
+    let (client, connection) =
+        config
+            .connect(libpq)
+            .await
+            .map_err(|error| match SessionError::of_connect(error) {
+                // TLS has failed, or a password is missing.
+                SessionError::Unexpected(why) => SessionError::Login(why),
+                error => error,
+            })?;
     tokio::spawn(connection);
     Ok(client)
 }

@@ -3,13 +3,16 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use anyhow::Context as _;
 use pgha_core::journal::Cause;
 use pgha_core::report::{MemberReport, Trouble};
 use pgha_core::upgrade::{TwinReport, TwinState, Upgrade};
 use pgha_core::{ClusterState, Phase, SystemIdentifier};
 use pgha_node::context::Event;
+use pgha_postgres::Session;
 use pgha_postgres::twins::Twin;
 
+use super::door::{Behind, Door};
 use super::site::Site;
 use crate::tell;
 
@@ -50,6 +53,19 @@ impl<'a> Duty<'a> {
             upgrade,
             report,
         }
+    }
+
+    /// Opens a door to the primary's data or to the lead's twin, and a session through it.
+    pub(super) async fn enter(&self, behind: Behind) -> anyhow::Result<(Door, Session)> {
+        let (site, upgrade) = (&self.site, &self.upgrade);
+        let (member, major) = match behind {
+            Behind::Data => (&upgrade.primary, upgrade.serves),
+            Behind::Twin => (&upgrade.lead, upgrade.other),
+        };
+        let door = Door::open(site.context, site.server, (member, behind), major)?;
+        let silent = || format!("PostgreSQL {major} on {member} does not answer");
+        let session = door.session().await.with_context(silent)?;
+        Ok((door, session))
     }
 
     fn change(&self, change: impl FnOnce(&mut TwinReport)) {

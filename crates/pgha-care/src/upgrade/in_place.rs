@@ -7,7 +7,7 @@ use pgha_postgres::session::logical::Prevents;
 use pgha_postgres::twins::{Role, Twin};
 use pgha_postgres::{Installation, Session};
 
-use super::door::{Behind, Door};
+use super::door::Behind;
 use super::duty::{Duty, Lasting, lasting};
 use super::lead::pass_primary;
 use super::seal::{own_end, replays, sealed};
@@ -20,16 +20,7 @@ const ROUGH: u32 = 5;
 pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::Result<()> {
     let (site, upgrade) = (&duty.site, &duty.upgrade);
     let programs = site.programs(upgrade.other).map_err(lasting)?;
-    let door = Door::open(
-        site.context,
-        site.server,
-        (&upgrade.primary, Behind::Data),
-        upgrade.serves,
-    )?;
-    let mut primary = door
-        .session()
-        .await
-        .context("the primary does not answer")?;
+    let (door, mut primary) = duty.enter(Behind::Data).await?;
     let mut obstacles = primary.obstacles().await?.into_iter();
     if let Some(obstacle) = obstacles.find(|obstacle| obstacle.prevents != Prevents::Replication) {
         return Err(Lasting(obstacle.text).into());

@@ -26,16 +26,7 @@ const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::Result<()> {
     let (site, upgrade) = (&duty.site, &duty.upgrade);
     let programs = site.programs(upgrade.other).map_err(lasting)?;
-    let door = Door::open(
-        site.context,
-        site.server,
-        (&upgrade.primary, Behind::Data),
-        upgrade.serves,
-    )?;
-    let primary = door
-        .session()
-        .await
-        .context("the primary does not answer")?;
+    let (door, primary) = duty.enter(Behind::Data).await?;
     let databases = primary.replicated_databases().await?;
     let lead = Lead {
         duty,

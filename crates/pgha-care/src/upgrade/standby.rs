@@ -53,16 +53,7 @@ pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
         }
         sleep(LOOK).await;
     };
-    let door = Door::open(
-        site.context,
-        site.server,
-        (&upgrade.lead, Behind::Twin),
-        upgrade.other,
-    )?;
-    let source = door
-        .session()
-        .await
-        .with_context(|| format!("the twin of {} does not answer", upgrade.lead))?;
+    let (door, mut source) = duty.enter(Behind::Twin).await?;
     let role = role(duty, &door, &source).await?;
     if site.identifier(&programs) != Some(wanted) {
         site.clear().await?;
@@ -92,7 +83,6 @@ pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
     let session = twin.session().await?;
     session.drop_slots_that(|_| true).await?;
     duty.has(site.identifier(&programs));
-    let mut source = source;
     loop {
         tokio::select! {
             _ = duty.primary_stops() => {}

@@ -12,7 +12,7 @@ use openssl::error::ErrorStack;
 use openssl::hash::MessageDigest;
 use openssl::nid::Nid;
 use openssl::ssl::{Ssl, SslContext, SslMethod, SslMode, SslVerifyMode, SslVersion};
-use openssl::x509::X509Ref;
+use openssl::x509::{X509Ref, X509VerifyResult};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_openssl::SslStream;
 use tokio_postgres::tls::{self, ChannelBinding, MakeTlsConnect, TlsConnect};
@@ -106,7 +106,18 @@ where
     fn connect(self, stream: S) -> Self::Future {
         Box::pin(async move {
             let mut stream = SslStream::new(self.ssl, stream)?;
-            Pin::new(&mut stream).connect().await?;
+            if let Err(error) = Pin::new(&mut stream).connect().await {
+                // Only this result says why a certificate was refused.
+                let verified = stream.ssl().verify_result();
+                let checks = stream.ssl().verify_mode() != SslVerifyMode::NONE;
+                return Err(match checks && verified != X509VerifyResult::OK {
+                    true => format!(
+                        "its certificate is refused ({verified}): use a host name of that certificate, and its authority's file as sslrootcert"
+                    )
+                    .into(),
+                    false => error.into(),
+                });
+            }
             let certificate = stream.ssl().peer_certificate();
             let hash = certificate.map(|certificate| hash(&certificate));
             match hash {

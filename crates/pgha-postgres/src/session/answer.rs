@@ -36,6 +36,9 @@ pub enum SessionError {
         /// The message.
         message: String,
     },
+    /// pgha gave up a login, as it lacks the password or does not trust the server.
+    #[error("{0}")]
+    Login(String),
     /// PostgreSQL sent an answer that does not fit the query.
     #[error("PostgreSQL's answer is not understood: {0}")]
     Unexpected(String),
