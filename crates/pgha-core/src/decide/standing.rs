@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::twins::is_outdated;
-use super::{Data, Input, Tree, is_mine};
+use super::{Data, Input, JobKind, Tree, is_mine};
 use crate::journal::LostRange;
 use crate::lineage::Position;
 use crate::report::Standing;
@@ -20,11 +20,12 @@ pub(super) fn lost(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
 /// about to give up.
 pub(super) fn untold(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
     let all = [about_to_be_lost(input), lost_with_data(input)];
+    let exchanges = (input.local.job.as_ref()).is_some_and(|job| job.kind == JobKind::Exchange);
     let mut all = all
         .into_iter()
         .flatten()
-        // Its positions are not those of the cluster's line.
-        .filter(|_| !is_outdated(input))
+        // The positions of the former data are not those of the cluster's line.
+        .filter(|_| !is_outdated(input) && !exchanges)
         .map(|lost| to_the_page(input, lost));
     all.find(|lost| !told(input, lost))
 }

@@ -222,6 +222,8 @@ impl World {
             JobKind::Initialize => self.span(200, 1500),
             JobKind::DetachAndReadEnd if self.fault_chance(10) => self.span(100, 2500),
             JobKind::DetachAndReadEnd => self.span(2, 25),
+            // The twin may take its time to stop.
+            JobKind::Exchange if self.seed.is_multiple_of(3) => self.span(1, 1500),
             JobKind::Promote { .. } | JobKind::Exchange => self.span(1, 5),
             JobKind::Clone { .. } => self.span(300, 3000),
             JobKind::Rewind { .. } => self.span(100, 1500),

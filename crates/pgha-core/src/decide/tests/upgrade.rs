@@ -243,6 +243,18 @@ fn former_data_is_stopped_and_exchanged_and_offered_to_no_reader_or_election() {
 }
 
 #[test]
+fn former_data_shows_no_loss_while_it_is_exchanged() {
+    let mut scene = exchanged();
+    let epoch = scene.state.epoch.0;
+    scene.apply(primary(epoch, 3, StartKind::Promotion, 2, 1, SEALED));
+    scene.apply(opened(epoch, 2, Some(SEALED)));
+    scene.settled(at(1, SEALED + 0x1000, &[]));
+    scene.local.tree = Tree::Empty;
+    scene.local.begins(JobKind::Exchange, NOW);
+    assert_eq!(scene.tells().lost, None);
+}
+
+#[test]
 fn a_twin_that_lags_is_not_elected_however_many_epochs_later() {
     let mut scene = exchanged();
     for opens in [None, Some(false), Some(true)] {
