@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::ClusterState;
+use pgha_core::settings::SyncMode;
 use pgha_core::upgrade::{TwinState, TwinTask, Upgrade};
 use pgha_node::context::Context;
 use pgha_postgres::twin;
@@ -37,6 +38,8 @@ const AGAIN: Duration = Duration::from_secs(1);
 const FAILURES_MAX: u32 = 60;
 /// After a clean stop the next start need not flush every file.
 const STOP_MAX: Duration = Duration::from_secs(10);
+/// If the lead fails in that moment, the next primary is later by this much.
+const HEAD_START: Duration = Duration::from_millis(500);
 const SOON: Duration = Duration::from_millis(100);
 
 /// Does this member's part from now on.
@@ -99,10 +102,23 @@ async fn work(duty: Duty<'_>, task: TwinTask) {
         () = run(&duty, task, &mut twin) => {}
     }
     duty.site.context.troubles.warn(UPGRADE, None);
+    if task == TwinTask::Follow {
+        lets_the_lead_go_first(&duty).await;
+    }
     if let Some(twin) = &mut twin {
         let _stopped = timeout(STOP_MAX, twin.stop()).await;
     }
     end(duty.site.context).await;
+}
+
+/// Clients wait for the lead alone, unless commits wait for replicas. Members may share a host, and the stop and start of
+/// another PostgreSQL would take the processors and the disk from the lead.
+async fn lets_the_lead_go_first(duty: &Duty<'_>) {
+    let is_awaited = |state: &ClusterState| {
+        let is_open = state.primary().is_some_and(|record| record.opened);
+        (is_open || state.settings.sync_mode != SyncMode::Async).then_some(())
+    };
+    let _late = timeout(HEAD_START, duty.until(is_awaited)).await;
 }
 
 /// Never ends: a failure stays in the report until the Raft leader acts on it.
