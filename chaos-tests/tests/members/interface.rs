@@ -132,8 +132,7 @@ fn alerts_fire_when_they_should() -> anyhow::Result<()> {
     promtool("alerts_fire_when_they_should", &arguments)
 }
 
-const MANUAL: &str = include_str!("../../../docs/testing.md");
-const SECTION: &str = "\n## What proves it\n";
+const MANUAL: &str = include_str!("../../../docs/reference/security-tests.md");
 
 fn sources(directory: &Path, text: &mut String) -> anyhow::Result<()> {
     for entry in std::fs::read_dir(directory)? {
@@ -155,8 +154,7 @@ fn each_promise_of_the_manual_has_its_test() -> anyhow::Result<()> {
     for directory in [here.to_owned(), here.with_file_name("crates")] {
         sources(&directory, &mut code)?;
     }
-    let (_, section) = MANUAL.split_once(SECTION).expect("the section");
-    let rows = section.lines().filter(|line| line.starts_with("| "));
+    let rows = MANUAL.lines().filter(|line| line.starts_with("| "));
     let promises: Vec<&str> = rows.skip(1).collect();
     assert!(!promises.is_empty());
     for promise in promises {

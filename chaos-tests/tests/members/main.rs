@@ -35,6 +35,7 @@ mod pooler;
 mod ports;
 mod proxy;
 mod quorum_recover;
+mod readiness;
 mod rejoin;
 mod restarted;
 mod service;

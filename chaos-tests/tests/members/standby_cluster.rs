@@ -6,7 +6,7 @@ use anyhow::ensure;
 use pgha_chaos::member::{Member, Part};
 use pgha_chaos::{Cluster, http, wait};
 
-use crate::steps::{WITHIN, lose, read_write_ports, until_rows};
+use crate::steps::{WITHIN, lose, read_write_ports, until_rows, until_value};
 
 const MANUAL: &str = include_str!("../../../docs/standby-cluster.md");
 
@@ -66,6 +66,22 @@ async fn two_clusters_change_places() -> anyhow::Result<()> {
     there.ctl().done(&["wait", "--timeout", "90"]).await?;
     let leaders = (leaders(&here).await?, leaders(&there).await?);
     ensure!(leaders == (0, 1), "{leaders:?}");
+    // The WAL crosses the distance once, and the slot without a reader moves along.
+    until_value(
+        &there.direct("n1")?,
+        "SELECT count(*) FROM pg_stat_replication",
+        &1_i64,
+    )
+    .await?;
+    let first = here.direct(&primary)?;
+    let before: String = first.value("SELECT pg_current_wal_lsn()::text").await?;
+    for _ in 0..2 {
+        first
+            .run("SELECT pg_logical_emit_message(true, '', ''); SELECT pg_switch_wal()")
+            .await?;
+    }
+    let kept = format!("SELECT count(*) FROM pg_replication_slots WHERE restart_lsn <= '{before}'");
+    until_value(&first, &kept, &0_i64).await?;
     let port = there.members[0].name.clone();
     let refused = there
         .read_write(&port)?

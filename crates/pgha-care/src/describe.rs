@@ -68,6 +68,7 @@ pub fn change(change: &Change) -> String {
         Change::DemoteCluster(source) => format!("the cluster follows {}", source.name()),
         Change::PromoteCluster => "the cluster follows no other one any more".to_owned(),
         Change::Upgrade(step) => upgrade(step),
+        Change::Rehearsal(report) => report.sentence(),
         Change::RevokeIdentity(name) => format!("the identity {name} is revoked"),
         Change::RestoreIdentity(name) => format!("the identity {name} counts again"),
         Change::SlotMade(made) => format!(
@@ -124,6 +125,7 @@ pub fn kind(change: &Change) -> &'static str {
         Change::DemoteCluster(_) => "demote_cluster",
         Change::PromoteCluster => "promote_cluster",
         Change::Upgrade(_) => "upgrade_postgres",
+        Change::Rehearsal(_) => "rehearsal",
         Change::RevokeIdentity(_) => "identity_revoke",
         Change::RestoreIdentity(_) => "identity_unrevoke",
         Change::SlotMade(_) => "slot_made",

@@ -6,6 +6,7 @@
 )]
 
 pub mod backup;
+pub mod callbacks;
 pub mod checks;
 pub mod describe;
 pub mod disk;
@@ -13,7 +14,9 @@ pub mod doctor;
 pub mod notify;
 pub mod own_orders;
 pub mod pooler;
+pub mod prewarm;
 pub mod status;
+pub mod survey;
 pub mod tunnel;
 pub mod upgrade;
 pub mod upkeep;

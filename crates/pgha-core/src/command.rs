@@ -313,7 +313,11 @@ impl Command {
     /// The lowest feature level at which members may be sent the command.
     pub fn level(&self) -> Level {
         match self {
-            Self::Order(order) if matches!(order.change, Change::Upgrade(_)) => Level::THIRD,
+            Self::Order(order)
+                if matches!(order.change, Change::Upgrade(_) | Change::Rehearsal(_)) =>
+            {
+                Level::THIRD
+            }
             Self::RaiseLevel { .. }
             | Self::ChangeSettings(_)
             | Self::LostCommits { .. }

@@ -18,6 +18,7 @@ pub mod membership;
 pub mod notice;
 pub mod order;
 mod reason;
+pub mod rehearsal;
 pub mod report;
 pub mod room;
 pub mod settings;

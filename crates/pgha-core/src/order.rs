@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::journal::Revoke;
+use crate::rehearsal::Rehearsal;
 use crate::settings::SettingsChange;
 use crate::upgrade::Step;
 use crate::{Epoch, Lsn, MemberName, RaftId, Source, Tags};
@@ -99,6 +100,8 @@ pub enum Change {
     PromoteCluster,
     /// A step of a change of PostgreSQL's major version.
     Upgrade(Step),
+    /// A rehearsal of the failover begins, or has ended.
+    Rehearsal(Box<Rehearsal>),
 }
 
 /// A switchover at a time.

@@ -96,7 +96,7 @@ pub struct Fetch {
     pub index: u64,
     /// The member that fetches.
     pub member: MemberName,
-    /// The member that has the WAL, and may not lead.
+    /// The member that has the WAL, and is not to lead.
     pub from: MemberName,
 }
 

@@ -24,8 +24,8 @@ use cli::{
 };
 use command::{
     backup, bundle, change, check, doctor, dsn, events, history, major, member, operate, pool,
-    quorum, restart, restore, secret, settings, standby_cluster, status, top, topology, upgrade,
-    wait, watch,
+    quorum, rehearse, restart, restore, secret, settings, standby_cluster, status, top, topology,
+    upgrade, wait, watch,
 };
 use error::{CtlError, EXIT_DONE, Result, with_way_out};
 use output::{Output, note, write_out};
@@ -101,6 +101,8 @@ async fn run(session: &Session, proof: &ProofArgs, command: Command) -> Result {
             QuorumCommand::Show => quorum::show(session).await,
             QuorumCommand::Recover(args) => quorum::recover(session, args).await,
         },
+        Command::Rehearse(args) => rehearse::run(session, &args).await,
+        Command::CommitStatusSql => write_out(include_str!("commit_status.sql")),
         Command::Pool => pool::run(session).await,
         Command::History => history::run(session).await,
         Command::Settings { command } => match command {

@@ -7,6 +7,7 @@ use pgha_proto::v1;
 use pgha_proto::v1::admin_client::AdminClient;
 use pgha_proto::v1::backup_client::BackupClient;
 use pgha_proto::v1::operate_client::OperateClient;
+use pgha_proto::v1::readiness_client::ReadinessClient;
 use pgha_proto::v1::upgrade_client::UpgradeClient;
 use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -64,6 +65,11 @@ impl Contact {
     /// The same member for a change of PostgreSQL's major version.
     pub(crate) async fn upgrade(&self) -> Result<UpgradeClient<Channel>> {
         Ok(UpgradeClient::new(self.channel().await?))
+    }
+
+    /// The same member for rehearsals.
+    pub(crate) async fn readiness(&self) -> Result<ReadinessClient<Channel>> {
+        Ok(ReadinessClient::new(self.channel().await?))
     }
 
     async fn channel(&self) -> Result<Channel> {

@@ -18,6 +18,7 @@ use pgha_proto::v1::backup_server::BackupServer;
 use pgha_proto::v1::lease_server::LeaseServer;
 use pgha_proto::v1::member_server::MemberServer;
 use pgha_proto::v1::operate_server::OperateServer;
+use pgha_proto::v1::readiness_server::ReadinessServer;
 use pgha_proto::v1::upgrade_server::UpgradeServer;
 use pgha_raft::RaftService;
 use tokio::runtime::Handle;
@@ -27,7 +28,9 @@ use tonic::Status;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-use crate::services::{AdminService, BackupService, MemberService, OperateService, UpgradeService};
+use crate::services::{
+    AdminService, BackupService, MemberService, OperateService, ReadinessService, UpgradeService,
+};
 
 /// Finds connections of hosts that are gone, to close them; nothing waits for that.
 const KEEPALIVE: Duration = Duration::from_secs(20);
@@ -91,6 +94,7 @@ fn routes(
     let admin = AdminServer::new(AdminService(Arc::clone(context)));
     let operate = OperateServer::new(OperateService(Arc::clone(context)));
     let upgrade = UpgradeServer::new(UpgradeService(Arc::clone(context)));
+    let readiness = ReadinessServer::new(ReadinessService(Arc::clone(context)));
     let backup = BackupServer::new(BackupService {
         context: Arc::clone(context),
         backups,
@@ -103,6 +107,7 @@ fn routes(
         .add_service(Checked::new(admin, access))
         .add_service(Checked::new(operate, access))
         .add_service(Checked::new(upgrade, access))
+        .add_service(Checked::new(readiness, access))
         .add_service(Checked::new(backup, access));
     let others = others.into_axum_router();
     let others = others.layer(middleware::from_fn_with_state(main.clone(), on_main));

@@ -18,5 +18,6 @@ pub use pgha_data::*;
 pub use remote::turns_members_away;
 pub use session::{Probe, Session, SessionError, SessionOptions, asks_for_password};
 pub use source::{
-    SourceAnswer, SourceError, SourceOptions, ask_source, drop_source_slot, log_in_to_source,
+    SourceAnswer, SourceError, SourceOptions, advance_source_slot, ask_source, drop_source_slot,
+    log_in_to_source,
 };

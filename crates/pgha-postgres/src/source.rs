@@ -82,6 +82,23 @@ pub async fn ask_source(
     within(limit, ask(options)).await
 }
 
+/// Lets the slot that [`ask_source`] made release the WAL before `to`, unless it has a reader.
+pub async fn advance_source_slot(
+    options: &SourceOptions,
+    (slot, to): (&str, Lsn),
+    limit: Duration,
+) -> Result<(), SourceError> {
+    let slot = quote_literal(slot).map_err(SessionError::from)?;
+    let sql = format!(
+        "SELECT pg_catalog.pg_replication_slot_advance(slot_name, '{to}') FROM pg_catalog.pg_get_replication_slots() \
+         WHERE slot_name = {slot} AND NOT active AND restart_lsn < '{to}'"
+    );
+    within(limit, async {
+        Ok(connect(options).await?.rows(&sql).await.map(drop)?)
+    })
+    .await
+}
+
 /// Logs in within `limit`, and asks nothing.
 pub async fn log_in_to_source(options: &SourceOptions, limit: Duration) -> Result<(), SourceError> {
     within(limit, connect(options)).await.map(drop)

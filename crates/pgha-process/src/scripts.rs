@@ -1,4 +1,4 @@
-//! Programs of the user's that run before a planned change, from the node's own configuration.
+//! Programs of the user's that run before and after a change, from the node's own configuration.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -21,8 +21,25 @@ pub struct Scripts {
     pub before_stop: Option<PathBuf>,
     /// Before this member is promoted. Its failure gives the promotion up.
     pub pre_promote: Option<PathBuf>,
+    /// After PostgreSQL has begun to serve.
+    pub on_start: Callback,
+    /// After it has ceased to serve.
+    pub on_stop: Callback,
+    /// After it has begun to serve in another role than before.
+    pub on_role_change: Callback,
     /// How long each may take.
     pub max: Duration,
+}
+
+/// A program with its first arguments, as Patroni takes it. Empty for none.
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
+pub struct Callback(pub Vec<String>);
+
+/// The arguments may be secrets.
+impl std::fmt::Display for Callback {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.0.first().map_or("", String::as_str))
+    }
 }
 
 /// Which script.
@@ -50,9 +67,21 @@ impl Scripts {
         };
         let Some(script) = script else { return Ok(()) };
         let word = occasion.word();
+        self.run_as(word, script, &[word, member, cluster]).await
+    }
+
+    /// Runs `command`, unless it is empty, with the arguments of Patroni's callbacks.
+    pub async fn call_back(&self, command: &Callback, arguments: [&str; 3]) -> anyhow::Result<()> {
+        let Some((script, first)) = command.0.split_first() else {
+            return Ok(());
+        };
+        let all: Vec<_> = first.iter().map(String::as_str).chain(arguments).collect();
+        self.run_as(arguments[0], Path::new(script), &all).await
+    }
+
+    async fn run_as(&self, word: &str, script: &Path, arguments: &[&str]) -> anyhow::Result<()> {
         tracing::info!(script = %script.display(), "running scripts.{word}");
-        let arguments = [word, member, cluster];
-        let run = run(script, &arguments, None);
+        let run = run(script, arguments, None);
         let told = || format!("scripts.{word} = {}", script.display());
         tokio::time::timeout(self.max, run)
             .await
@@ -117,6 +146,22 @@ async fn run(script: &Path, arguments: &[&str], input: Option<Vec<u8>>) -> anyho
     let told = String::from_utf8_lossy(&told);
     let lines: Vec<&str> = told.lines().collect();
     anyhow::bail!("{status}: {}", lines.join("; "))
+}
+
+/// The words of a command, as a shell would split them. A program without a directory is one of `PATH`.
+pub fn command(text: &str) -> Result<Callback, String> {
+    let words = shlex::split(text).ok_or("a quote is not closed")?;
+    let program = words.first().ok_or("it names no program")?;
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_there = |directory: PathBuf| check(&directory.join(program)).is_ok();
+    if program.starts_with('/') {
+        check(Path::new(program))?;
+    } else if program.contains('/') || !std::env::split_paths(&path).any(is_there) {
+        return Err(format!(
+            "{program} is no program of PATH: give its whole path"
+        ));
+    }
+    Ok(Callback(words))
 }
 
 /// Refuses what cannot be run, at the start and not in the middle of a failover.

@@ -48,7 +48,7 @@ kinds! {
     }
     Change {
         Admit Remove Tag Stop Start Pause Resume Schedule Unschedule Switchover Failover BeginScheduled SlotMade Settings
-        RotateSecret RevokeIdentity RestoreIdentity DemoteCluster PromoteCluster Upgrade
+        RotateSecret RevokeIdentity RestoreIdentity DemoteCluster PromoteCluster Upgrade Rehearsal
     }
     Maintenance { Restart Reinit }
     StartKind { Initial Promotion Restart Reinstatement }

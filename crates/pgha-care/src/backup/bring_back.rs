@@ -139,23 +139,20 @@ impl Recovery {
         Ok((start, moment))
     }
 
+    /// The `restore_command` that asks the repository.
+    pub(super) fn archive_get(&self) -> Result<String, String> {
+        let config = quoted(&self.tool.directory.join("pgbackrest.conf"))?;
+        let (program, stanza) = (quoted(&self.tool.program)?, &self.tool.stanza);
+        Ok(format!(
+            "{program} --config={config} --stanza={stanza} archive-get %f \"%p\""
+        ))
+    }
+
     /// Asks the repository first. The last file of a stream is not complete, and has a name of its own.
     fn restore_command(&self, more: &Path) -> Result<String, String> {
-        // pgBackRest writes it between single quotes, and the shell reads it.
-        let quoted = |path: &Path| {
-            let text = path.display().to_string();
-            match text.contains(['\'', '"', '$', '`', '\\']) {
-                true => Err(format!(
-                    "{text} has a quote or another such character: give a directory without one"
-                )),
-                false => Ok(format!("\"{}\"", text.replace('%', "%%"))),
-            }
-        };
-        let config = quoted(&self.tool.directory.join("pgbackrest.conf"))?;
-        let (program, more) = (quoted(&self.tool.program)?, quoted(more)?);
+        let (first, more) = (self.archive_get()?, quoted(more)?);
         Ok(format!(
-            "{program} --config={config} --stanza={} archive-get %f \"%p\" || cp {more}/%f \"%p\" || cp {more}/%f.partial \"%p\"",
-            self.tool.stanza
+            "{first} || cp {more}/%f \"%p\" || cp {more}/%f.partial \"%p\""
         ))
     }
 
@@ -180,6 +177,17 @@ impl Recovery {
             }
         }
         Ok(())
+    }
+}
+
+/// pgBackRest writes it between single quotes, and the shell reads it.
+fn quoted(path: &Path) -> Result<String, String> {
+    let text = path.display().to_string();
+    match text.contains(['\'', '"', '$', '`', '\\']) {
+        true => Err(format!(
+            "{text} has a quote or another such character: give a directory without one"
+        )),
+        false => Ok(format!("\"{}\"", text.replace('%', "%%"))),
     }
 }
 

@@ -3,6 +3,7 @@
 //! What there is stands in the repository, so a new primary goes on where the former one was.
 
 mod bring_back;
+mod catch_up;
 mod copy;
 mod in_place;
 mod keeper;
@@ -41,6 +42,7 @@ use tokio::time::Instant;
 use recovery::Running;
 
 pub use bring_back::copies;
+pub use catch_up::catch_up;
 pub use copy::{OfReplica, begin_on, copy, copy_here};
 pub use in_place::{give_up, place, restore_beside};
 pub use list::{check, list};

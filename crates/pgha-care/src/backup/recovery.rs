@@ -68,6 +68,8 @@ pub(super) enum Purpose {
     Look,
     /// A replica goes on with it.
     Copy,
+    /// It is a replica's own, and lacks WAL.
+    CatchUp,
 }
 
 /// Where replay ends.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use pgha_core::Lsn;
 use pgha_postgres::control::ClusterState;
 use pgha_postgres::timeline::{block_timelines, correct_history, history_path, parse_history};
-use pgha_postgres::{ControlData, Session, forget_locks};
+use pgha_postgres::{ControlData, Session, forget_locks, tablespaces};
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
@@ -52,9 +52,6 @@ impl Recovery {
         stop: &Stop,
         tell: &Say<'_>,
     ) -> Result<Running, String> {
-        let hba = self.socket_dir.join(HBA_FILE);
-        let written = fs::write(&hba, "local all all trust\n");
-        written.map_err(|error| format!("{}: {error}", hba.display()))?;
         if self.purpose == Purpose::New {
             // It would take the next number that has no history, which may be that of files in the repository.
             let blocked = block_timelines(&self.data_dir, line.timeline, line.highest.next());
@@ -63,7 +60,7 @@ impl Recovery {
         let (mut terms, mut until) = (Terms::default(), None);
         terms.raise(self);
         loop {
-            let mut server = self.start(line, stop, &terms, &hba)?;
+            let mut server = self.start(line, stop, &terms)?;
             let arrived = self.arrive(&mut server, tell).await;
             let running = |end| Running {
                 of: self.clone(),
@@ -99,12 +96,37 @@ impl Recovery {
         }
     }
 
-    fn start(&self, line: &Line, stop: &Stop, terms: &Terms, hba: &Path) -> Result<Child, String> {
+    /// Starts that PostgreSQL, and leaves the rest to the caller.
+    pub(super) fn begin(self, line: &Line, stop: &Stop) -> Result<Running, String> {
+        let mut terms = Terms::default();
+        terms.raise(&self);
+        Ok(Running {
+            server: self.start(line, stop, &terms)?,
+            of: self,
+            end: None,
+        })
+    }
+
+    fn start(&self, line: &Line, stop: &Stop, terms: &Terms) -> Result<Child, String> {
+        let hba = self.socket_dir.join(HBA_FILE);
+        let written = fs::write(&hba, "local all all trust\n");
+        written.map_err(|error| format!("{}: {error}", hba.display()))?;
         let log = fs::File::create(self.log());
         let log = log.map_err(|error| format!("{}: {error}", self.log().display()))?;
         let mut command = Command::new(self.installation.program("postgres"));
         command.arg("-D").arg(&self.data_dir);
-        let settings = self.settings(hba, line, terms);
+        let mut settings = self.settings(&hba, line, terms);
+        if self.purpose == Purpose::CatchUp {
+            // pgBackRest has not written it, and the member's own log settings may hide the progress.
+            settings.extend([
+                ("restore_command", self.archive_get()?),
+                ("lc_messages", "C".to_owned()),
+                ("log_min_messages", "warning".to_owned()),
+            ]);
+            if tablespaces::are_inside(&self.data_dir) {
+                settings.push((tablespaces::INSIDE, "on".to_owned()));
+            }
+        }
         for (name, value) in settings.into_iter().chain(stop.settings()) {
             command.arg("-c").arg(format!("{name}={value}"));
         }
@@ -190,7 +212,7 @@ impl Recovery {
         // What a new cluster writes now has to reach the repository once it runs. Until then PostgreSQL keeps it.
         let archive_mode = match self.purpose {
             Purpose::New => "on",
-            Purpose::Trial | Purpose::Look | Purpose::Copy => "off",
+            Purpose::Trial | Purpose::Look | Purpose::Copy | Purpose::CatchUp => "off",
         };
         let each = [
             ("listen_addresses", String::new()),
@@ -224,7 +246,7 @@ impl Recovery {
         let (hot_standby, action) = match self.purpose {
             Purpose::Look => ("on", "pause"),
             Purpose::Trial | Purpose::New => ("off", "promote"),
-            Purpose::Copy => ("off", "shutdown"),
+            Purpose::Copy | Purpose::CatchUp => ("off", "shutdown"),
         };
         each.push(("hot_standby", hot_standby.to_owned()));
         each.push(("recovery_target_action", action.to_owned()));

@@ -84,8 +84,35 @@ pub(super) fn look(joined: &Joined, findings: &mut Findings) {
     receiver(&view.state, findings);
     by_hand(&view.state, &seen, findings);
     backups(&seen, &view, findings);
+    rehearsal(state, &seen, findings);
     let good = "no change of primary is known to have lost a commit in the last day";
     findings.check("loss", Some(good), loss(&state.journal, Timestamp::now()));
+}
+
+/// What the last rehearsal of the failover has found.
+fn rehearsal(state: &ClusterState, seen: &LatestReports, findings: &mut Findings) {
+    let Some(last) = &state.rehearsal else { return };
+    let at = crate::describe::time(last.at);
+    let leader = seen.report(&last.primary).map(|report| report.nonce);
+    let (text, is_well) = match last.runs_in {
+        Some(nonce) if leader != Some(nonce) => {
+            let text = format!(
+                "the rehearsal of the failover has ended with the sidecar of {}",
+                last.primary
+            );
+            (text, false)
+        }
+        _ => (last.sentence(), last.faults().is_empty()),
+    };
+    let text = format!("{at}: {text}");
+    let bad = (!is_well).then(|| {
+        (
+            "warning",
+            text.clone(),
+            "mend that, and run `pgha-ctl rehearse`",
+        )
+    });
+    findings.check("rehearsal", Some(&text), bad);
 }
 
 /// What a failover would cost now.

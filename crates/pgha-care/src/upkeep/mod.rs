@@ -15,7 +15,7 @@ use pgha_proxy::Visits;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::{checks, disk, own_orders, serves, tell};
+use crate::{checks, disk, own_orders, prewarm, serves, tell};
 
 pub use takeover::refused_lines;
 
@@ -26,6 +26,7 @@ pub fn start(context: &Arc<Context>) {
     tokio::spawn(takeover::watch(Arc::clone(context)));
     tokio::spawn(watch_rules(Arc::clone(context)));
     tokio::spawn(keep_session(Arc::clone(context)));
+    tokio::spawn(prewarm::keep(Arc::clone(context)));
     checks::start(context);
 }
 

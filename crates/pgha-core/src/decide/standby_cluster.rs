@@ -1,9 +1,9 @@
-//! A cluster that follows another one: every data member is a replica of the source, or of another member that an operator
-//! named. Data that left the source's line is rewound to it, or copied anew.
+//! A cluster that follows another one: one data member is a replica of the source, and the others of that
+//! member. Data that left the source's line is rewound to it, or copied anew.
 
 use std::time::Duration;
 
-use super::follow::is_circle;
+use super::follow::{is_circle, is_due};
 use super::local::{DataCluster, JobKind, SourceSeen, StopMode};
 use super::maintenance::restarts;
 use super::reports::Reports;
@@ -21,6 +21,9 @@ const SOURCE_HEARD_MAX: Duration = Duration::from_secs(10);
 const DETACHED_MAX: Duration = Duration::from_secs(15);
 /// Rewinds that fail in a row before the data is copied anew, and starts that fail.
 const FAILURES_MAX: u32 = 3;
+
+/// A member keeps no slot for the others, and has this much WAL all the same.
+const RELAY_APART_MAX: u64 = 64 << 20;
 
 pub(super) fn follow(input: &Input<'_>, source: &Source, decision: &mut Decision) {
     decision.is(Role::None, MemberState::Stopped, Reason::StandbyCluster);
@@ -102,7 +105,7 @@ fn running(input: &Input<'_>, source: &Source, decision: &mut Decision) {
         return settle(input, decision);
     };
     match verdict {
-        Verdict::OnLine if input.local.receivers.are_turned_away() => {
+        Verdict::OnLine if input.local.receivers.are_turned_away() && !has_left_relay(input) => {
             copy(input, source, Reason::NotStreaming, decision);
         }
         Verdict::OnLine => match upstream {
@@ -151,14 +154,14 @@ fn attached(input: &Input<'_>, decision: &mut Decision) {
     begin(input, JobKind::DetachAndReadEnd, decision);
 }
 
-/// The member that an operator named while it streams, or else the source.
+/// The member that an operator named while it streams, or else the relay, or else the source.
 fn upstream(input: &Input<'_>, source: &Source) -> Option<Upstream> {
     let own = input.state.members.get(&input.me.name)?;
     let named = own.tags.replicate_from.as_ref();
     let through = named.filter(|name| {
         streams(input, name).is_some() && !is_circle(input.state, &input.me.name, name)
     });
-    if let Some(name) = through {
+    if let Some(name) = through.or_else(|| relay(input).filter(|_| named.is_none())) {
         return Some(Upstream {
             node: name.clone(),
             epoch: input.state.epoch,
@@ -167,6 +170,34 @@ fn upstream(input: &Input<'_>, source: &Source) -> Option<Upstream> {
         });
     }
     from_source(input, source).filter(|_| named.is_none() || !own.tags.no_fallback)
+}
+
+/// The first member by name that streams from the source: so the WAL crosses the distance once.
+fn relay<'a>(input: &Input<'a>) -> Option<&'a MemberName> {
+    let (state, local) = (input.state, input.local);
+    let earlier = state
+        .data_members()
+        .filter(|(name, member)| **name < input.me.name && member.tags.replicate_from.is_none());
+    earlier.map(|(name, _)| name).find(|name| {
+        let Some(report) = streams(input, name) else {
+            return false;
+        };
+        let is_first = (report.upstream.as_ref()).is_some_and(|it| !state.members.contains_key(it));
+        let is_present = local.upstream.as_ref().is_some_and(|it| it.node == **name);
+        let ends = local.probe.as_ref().zip(report.received);
+        let is_close =
+            ends.is_some_and(|(own, end)| own.received.0.abs_diff(end.0) <= RELAY_APART_MAX);
+        is_first && (is_present || is_close && is_due(input, name))
+    })
+}
+
+/// Whether the last upstream was a member that no operator has named. The source may still have the WAL that it lacked.
+fn has_left_relay(input: &Input<'_>) -> bool {
+    let (members, left) = (&input.state.members, input.local.left_upstream.as_ref());
+    let named = members
+        .get(&input.me.name)
+        .and_then(|own| own.tags.replicate_from.as_ref());
+    named.is_none() && left.is_some_and(|(node, _)| members.contains_key(node))
 }
 
 fn from_source(input: &Input<'_>, source: &Source) -> Option<Upstream> {

@@ -47,6 +47,56 @@ impl OnPrimaryCrash {
     ];
 }
 
+/// What counts first among replicas with the same WAL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Preferred {
+    /// The site of the last primary. A member there fetches the WAL that it lacks.
+    #[default]
+    Site,
+    /// The priority.
+    Priority,
+}
+
+impl Preferred {
+    const WORDS: &[(&str, Self)] = &[("site", Self::Site), ("priority", Self::Priority)];
+}
+
+/// How often the cluster rehearses a failover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Every {
+    /// Only by an order.
+    #[default]
+    Never,
+    /// Each day.
+    Daily,
+    /// Every 7 days.
+    Weekly,
+    /// Every 30 days.
+    Monthly,
+}
+
+impl Every {
+    const WORDS: &[(&str, Self)] = &[
+        ("never", Self::Never),
+        ("daily", Self::Daily),
+        ("weekly", Self::Weekly),
+        ("monthly", Self::Monthly),
+    ];
+
+    /// The time from one to the next.
+    pub const fn seconds(self) -> Option<u64> {
+        const DAY: u64 = 24 * 60 * 60;
+        match self {
+            Self::Never => None,
+            Self::Daily => Some(DAY),
+            Self::Weekly => Some(7 * DAY),
+            Self::Monthly => Some(30 * DAY),
+        }
+    }
+}
+
 /// Whether a commit waits for replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -9,7 +9,9 @@ use super::kind::{
     Kind, LeaseTime, LongSpan, Milliseconds, Number, NumberOrNone, ShortSpan, Size, SizeOrNone,
     Switch, Word,
 };
-use super::{DeclaredSlot, HolderKind, OnPrimaryCrash, ReadMode, SyncMode, SyncSite, kind};
+use super::{
+    DeclaredSlot, Every, HolderKind, OnPrimaryCrash, Preferred, ReadMode, SyncMode, SyncSite, kind,
+};
 use crate::Level;
 use crate::member::{is_false, is_zero};
 use crate::sync::Method;
@@ -21,6 +23,10 @@ const METHODS: &[(&str, Method)] = &[("quorum", Method::Quorum), ("priority", Me
 const MAX_SLOT_WAL: u64 = 16 << 30;
 const VERIFY_EVERY_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 const VERIFY_RATE: u64 = 8 << 20;
+const QUIET_WRITES: u64 = 10;
+const RETURN_MS: u64 = 30_000;
+const PREWARM_EVERY_MS: u64 = 5 * 60 * 1000;
+const PREWARM_RATE: u64 = 16 << 20;
 
 #[expect(
     clippy::trivially_copy_pass_by_ref,
@@ -220,4 +226,28 @@ settings! {
     lock_queue_max_ms: u64 = 0,
         "lock_queue_max", ShortSpan, Level::THIRD,
         "How long a schema change may wait for a table while others queue behind it before pgha cancels it, 0 for any time";
+    #[serde(skip_serializing_if = "is_default")]
+    failover_prefer: Preferred = Preferred::Site,
+        "failover.prefer", Word(Preferred::WORDS), Level::THIRD,
+        "What counts first among replicas that lose nothing: the `site` of the last primary, or `priority`";
+    #[serde(skip_serializing_if = "is_default")]
+    rehearse: Every = Every::Never,
+        "rehearse", Word(Every::WORDS), Level::THIRD,
+        "How often the primary goes to each replica and back by itself, in a quiet minute";
+    #[serde(skip_serializing_if = "is::<QUIET_WRITES>")]
+    rehearse_max_writes: u64 = QUIET_WRITES,
+        "rehearse.max_writes", Number { min: 1, max: 1_000_000 }, Level::THIRD,
+        "How many writing transactions a second a quiet minute has at most";
+    #[serde(skip_serializing_if = "is::<RETURN_MS>")]
+    rehearse_wait_ms: u64 = RETURN_MS,
+        "rehearse.wait", ShortSpan, Level::THIRD,
+        "How long a rehearsal waits for programs to connect again after each switchover, 0 to leave them out";
+    #[serde(skip_serializing_if = "is::<PREWARM_EVERY_MS>")]
+    prewarm_every_ms: u64 = PREWARM_EVERY_MS,
+        "prewarm.every", ShortSpan, Level::THIRD,
+        "How often replicas read the pages that the primary has in memory, 0 for never";
+    #[serde(skip_serializing_if = "is::<PREWARM_RATE>")]
+    prewarm_max_rate: u64 = PREWARM_RATE,
+        "prewarm.max_rate", SizeOrNone { min: 1 << 20, max: 1 << 30 }, Level::THIRD,
+        "How many bytes a second a replica reads from its disk for that at most, 0 for any number";
 }

@@ -115,6 +115,9 @@ pub struct ClusterState {
     /// A change of that version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Upgrade>,
+    /// The last rehearsal of the failover.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rehearsal: Option<crate::rehearsal::Rehearsal>,
     /// What people are to hear of.
     #[serde(skip_serializing_if = "Notices::is_unused")]
     pub notices: Notices,

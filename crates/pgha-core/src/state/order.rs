@@ -148,6 +148,10 @@ impl ClusterState {
             Change::DemoteCluster(source) => self.demote(index, source, &order.by),
             Change::PromoteCluster => self.promote(index, order),
             Change::Upgrade(step) => self.upgrade_step(index, order, step),
+            Change::Rehearsal(report) => {
+                self.rehearsal = Some(*report.clone());
+                Ok(())
+            }
         }
     }
 

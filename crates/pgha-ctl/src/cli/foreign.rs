@@ -102,7 +102,7 @@ impl Command {
     pub(crate) const fn asks_members(&self) -> bool {
         !matches!(
             self,
-            Self::Completions { .. } | Self::Manual { .. } | Self::Version
+            Self::Completions { .. } | Self::Manual { .. } | Self::Version | Self::CommitStatusSql
         )
     }
 
@@ -143,6 +143,7 @@ impl Command {
             | Self::PromoteCluster(_)
             | Self::Restore(_)
             | Self::Notify { .. } => true,
+            Self::Rehearse(args) => !args.last,
             Self::Upgrade(UpgradeArgs {
                 of: Some(UpgradeOf::Postgres(args)),
                 ..

@@ -84,6 +84,8 @@ pub(crate) enum Command {
     Switchover(SwitchoverArgs),
     /// Make a member primary in the place of one that may be gone.
     Failover(FailoverArgs),
+    /// Move the primary to each replica and back, and report what did not work; exit code 1 if anything did not.
+    Rehearse(RehearseArgs),
     /// Go on with one member after most were lost for ever.
     Quorum {
         #[command(subcommand)]
@@ -161,6 +163,8 @@ pub(crate) enum Command {
     },
     /// Print connection strings for applications.
     Dsn(DsnArgs),
+    /// Print the SQL of the functions that tell a client whether its last commit counts.
+    CommitStatusSql,
     /// Make and revoke identities for people and programs, where the cluster has a secret.
     Identity {
         #[command(subcommand)]
@@ -269,6 +273,17 @@ pub(crate) struct SwitchoverArgs {
     pub(crate) dry: DryRun,
     #[command(flatten)]
     pub(crate) wait: WaitArgs,
+}
+
+/// A rehearsal of the failover.
+#[derive(Debug, Args)]
+pub(crate) struct RehearseArgs {
+    /// Only show the report of the last one.
+    #[arg(long)]
+    pub(crate) last: bool,
+    /// Do not ask.
+    #[arg(long, short)]
+    pub(crate) yes: bool,
 }
 
 /// A forced change of primary.

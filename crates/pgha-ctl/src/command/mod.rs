@@ -13,6 +13,7 @@ pub(crate) mod member;
 pub(crate) mod operate;
 pub(crate) mod pool;
 pub(crate) mod quorum;
+pub(crate) mod rehearse;
 pub(crate) mod restart;
 pub(crate) mod restore;
 pub(crate) mod secret;

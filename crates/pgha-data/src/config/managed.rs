@@ -60,6 +60,8 @@ pub struct ManagedSettings {
     pub certificate: Option<ServerCertificate>,
     /// Members talk to this PostgreSQL, and it to them, by TLS alone.
     pub require_tls: bool,
+    /// PostgreSQL can flush its file systems as a whole after a crash, as from version 14 on. File by file, 120,000 take half a minute.
+    pub knows_syncfs: bool,
     /// The users' parameters.
     pub parameters: UserParameters,
 }
@@ -98,6 +100,8 @@ pub struct ServerCertificate {
 
 /// `wal_sender_timeout` for members.
 const SENDER_PATIENCE: &str = "5s";
+
+const SYNCFS: (&str, &str) = ("recovery_init_sync_method", "syncfs");
 
 /// Defaults that users may override.
 pub(super) const DEFAULTS: [(&str, &str); 11] = [
@@ -160,6 +164,7 @@ impl ManagedSettings {
         let mut text = String::from("# Written by pgha and replaced at every change.\n");
         for (name, value) in DEFAULTS
             .into_iter()
+            .chain(self.knows_syncfs.then_some(SYNCFS))
             .chain(slot_wal)
             .chain(bounds.iter().map(|(name, size)| (*name, size.as_str())))
             .chain(tls(false))
@@ -238,7 +243,10 @@ pub enum Place {
 /// Who decides about the setting of this name, given in small letters.
 pub fn place_of(name: &str) -> Place {
     let limits = ["max_wal_senders", "max_replication_slots"];
-    let own = DEFAULTS.iter().find(|(known, _)| *known == name);
+    let own = DEFAULTS
+        .iter()
+        .chain([&SYNCFS])
+        .find(|(known, _)| *known == name);
     match own {
         Some((_, value)) => Place::Tuned((*value).to_owned()),
         None if name == "wal_level" => Place::Tuned("replica".to_owned()),

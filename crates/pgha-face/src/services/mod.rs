@@ -6,6 +6,7 @@ mod explain;
 mod member;
 mod operate;
 mod orders;
+mod readiness;
 mod target;
 mod upgrade;
 
@@ -15,6 +16,7 @@ pub use admin::AdminService;
 pub use backup::BackupService;
 pub use member::MemberService;
 pub use operate::{OperateService, tell_what_cannot_be_copied};
+pub use readiness::{ReadinessService, rehearse_when_due};
 pub use upgrade::UpgradeService;
 
 /// What a call is answered with.

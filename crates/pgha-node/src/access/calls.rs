@@ -46,6 +46,11 @@ pub(super) const CALLS: &[(&str, Needs)] = &[
     // It shows the users' statements, and takes room.
     ("Upgrade/Examine", ADMIN),
     ("Upgrade/Reach", Member),
+    ("Readiness/LastRehearsal", VIEWER),
+    ("Readiness/Rehearse", OPERATOR),
+    ("Readiness/NoteRehearsal", Member),
+    ("Readiness/Survey", Member),
+    ("Readiness/HotPages", Member),
     ("Member/Hello", Member),
     ("Member/Form", Member),
     ("Member/Rejoin", Member),

@@ -82,6 +82,9 @@ fn a_caller_gets_what_its_role_needs_and_no_more() {
             "Lease/",
             "Backup/Remote",
             "Upgrade/Reach",
+            "Readiness/NoteRehearsal",
+            "Readiness/Survey",
+            "Readiness/HotPages",
         ];
         if !is_release && of_members.iter().any(|service| call.starts_with(service)) {
             assert_eq!(

@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 use crate::context::{Context, Event, Joined, Published};
 use crate::lag::Past;
 use crate::lease::HolderHandle;
-use crate::postgres::{Ended, Prober, SourceWatch, Worker};
+use crate::postgres::{CatchUp, Ended, Prober, SourceWatch, Worker};
 
 use execute::{Order, RunningJob, Secrets};
 use routes::Shares;
@@ -98,6 +98,7 @@ pub struct Agent {
     source: Option<SourceWatch>,
     /// How new data comes from elsewhere than from this primary.
     spares: Option<Spares>,
+    catch_up: Option<CatchUp>,
 }
 
 type Spares = Box<dyn Fn(&MemberName) -> Option<RestoredCopy> + Send>;
@@ -135,12 +136,14 @@ struct Busy {
 }
 
 impl Agent {
-    /// From now on new data comes by this way where there is one.
+    /// From now on new data, and WAL that no member has any more, come by these ways where they can.
     pub fn spares_the_primary(
         &mut self,
         copies: impl Fn(&MemberName) -> Option<RestoredCopy> + Send + 'static,
+        catch_up: CatchUp,
     ) {
         self.spares = Some(Box::new(copies));
+        self.catch_up = Some(catch_up);
     }
 
     /// Creates an agent for a node on which no process of PostgreSQL is left. [`Self::go_on_with`] then adds a
@@ -210,6 +213,7 @@ impl Agent {
             orders: 0,
             source: None,
             spares: None,
+            catch_up: None,
             context,
             joined,
         }

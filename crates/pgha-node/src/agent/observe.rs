@@ -1,10 +1,12 @@
 //! Gathers the input of a decision.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use pgha_core::decide::{Fresh, RaftFacts, RaftView, SourceSeen, StopMode, Tree};
 use pgha_core::lease::Hold;
+use pgha_core::report::MemberState;
 use pgha_core::{ClusterState, ForkId, Mono, Phase};
 use pgha_guard::{Health, clock};
 use pgha_raft::{RoleView, StateView};
@@ -149,7 +151,16 @@ impl Agent {
             let slot = source.slot(&state.cluster, &self.me.name);
             let events = self.events();
             let hears = move |index, answer| events.send(Event::Source(index, answer)).is_ok();
-            SourceWatch::begin(source.clone(), slot, hears)
+            let joined = Arc::clone(&self.joined);
+            let relayed = move || {
+                let report = joined.published.borrow().report.clone()?;
+                let view = joined.raft.state().borrow().clone();
+                let is_relayed = view.state.members.contains_key(&report.upstream?);
+                report
+                    .received
+                    .filter(|_| is_relayed && report.state == MemberState::Streaming)
+            };
+            SourceWatch::begin(source.clone(), slot, relayed, hears)
         });
     }
 

@@ -80,6 +80,10 @@ impl LocalPostgres {
         lock(&self.installations)[0].clone()
     }
 
+    pub(super) fn knows_syncfs(&self) -> bool {
+        self.installation().version.major >= 14
+    }
+
     /// The programs of a major version. They are kept, as a search takes time that a change of version does not have.
     pub fn programs(&self, major: u32) -> anyhow::Result<Installation> {
         let known = lock(&self.installations).clone();

@@ -27,7 +27,7 @@ use anyhow::Context as _;
 pub use access::{check_lines, idle_lines};
 pub use copies::SYNCS_SINCE;
 pub use data::{Ended, Found};
-pub use jobs::{JobContext, own_copy, reaches, run_job};
+pub use jobs::{CatchUp, JobContext, own_copy, reaches, run_job};
 pub use local::{LocalPostgres, find_programs};
 pub use prober::{ProbeReport, Prober};
 pub use scoped::{check_own_parameters, check_scoped};

@@ -33,6 +33,7 @@ impl ExclusiveSession {
         self.source.clone_from(&state.source);
         self.settings.apply_delay_ms = own.map_or(0, |member| member.tags.apply_delay_ms);
         self.settings.max_slot_wal = Some(state.settings.max_slot_wal);
+        self.settings.knows_syncfs = self.server.knows_syncfs();
         self.settings.certificate = self.server.certificate();
         self.settings.require_tls = self.server.requires_tls(state);
         let mut given = declared::parameters(state, self.server.installation().version.major);

@@ -3,15 +3,19 @@
 use std::time::Duration;
 
 use pgha_core::decide::SourceSeen;
-use pgha_core::{HeardSource, Secret, Source};
+use pgha_core::{HeardSource, Lsn, Secret, Source};
 use pgha_guard::clock;
-use pgha_postgres::{SourceAnswer, SourceError, SourceOptions, ask_source, drop_source_slot};
+use pgha_postgres::{
+    SourceAnswer, SourceError, SourceOptions, advance_source_slot, ask_source, drop_source_slot,
+};
 use tokio::task::JoinHandle;
 
 use super::host_and_port;
 
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_secs(2);
+/// So much WAL may a slot without a reader keep: to move it costs a session.
+const UNREAD_MAX: u64 = 16 << 20;
 /// The receiver has to be gone before its slot can be dropped.
 const DROP_TRIES: u32 = 15;
 
@@ -23,14 +27,17 @@ pub struct SourceWatch {
 }
 
 impl SourceWatch {
-    /// `hears` gets each answer with the Raft index of the order, and says whether to go on.
+    /// `hears` gets each answer with the Raft index of the order, and says whether to go on. `relayed` is the end
+    /// of WAL here while it comes through another member: the slot has no reader then, and would fill the source's disk.
     pub fn begin(
         source: Source,
         slot: Option<String>,
+        relayed: impl Fn() -> Option<Lsn> + Send + 'static,
         hears: impl Fn(u64, Result<SourceSeen, String>) -> bool + Send + 'static,
     ) -> Self {
         let (mut asked, own_slot) = (source.clone(), slot.clone());
         let task = tokio::spawn(async move {
+            let mut released = Lsn::ZERO;
             loop {
                 let answer = ask(&asked, own_slot.as_deref()).await;
                 if let Ok(seen) = &answer {
@@ -38,6 +45,13 @@ impl SourceWatch {
                     asked
                         .addresses
                         .sort_by_key(|address| *address != seen.address);
+                    let end = relayed().filter(|end| released.bytes_behind(*end) > UNREAD_MAX);
+                    if let Some(end) = end {
+                        match release(&asked, seen, end).await {
+                            Ok(()) => released = end,
+                            Err(error) => tracing::debug!(%error, "the slot at the source stays"),
+                        }
+                    }
                 }
                 let answer = answer.map_err(|error| format!("{error:#}"));
                 if !hears(asked.index, answer) {
@@ -85,6 +99,14 @@ impl Drop for SourceWatch {
     fn drop(&mut self) {
         self.task.abort();
     }
+}
+
+async fn release(source: &Source, seen: &SourceSeen, end: Lsn) -> anyhow::Result<()> {
+    if let Some(slot) = &seen.slot {
+        let options = options(source, &seen.address, None)?;
+        advance_source_slot(&options, (slot, end), ANSWER_MAX).await?;
+    }
+    Ok(())
 }
 
 /// The first address that takes writes, or else the first that answers.

@@ -69,6 +69,7 @@ impl Worker {
         let mut exclusive = self.exclusive().await;
         exclusive.session = None;
         exclusive.settings.pinned = pinned;
+        exclusive.settings.knows_syncfs = self.server().knows_syncfs();
         exclusive.settings.upstream = None;
         if let Some(upstream) = upstream {
             exclusive.settings.upstream = Some(exclusive.upstream(&upstream)?);

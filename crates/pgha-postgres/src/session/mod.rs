@@ -11,6 +11,7 @@ mod connect;
 mod fork;
 mod glance;
 mod horizon;
+mod hot;
 mod identify;
 mod kept_wal;
 mod lock_queues;
@@ -25,6 +26,7 @@ mod roles;
 mod slots;
 pub mod sorting;
 mod statistics;
+mod survey;
 
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};

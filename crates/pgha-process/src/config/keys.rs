@@ -274,8 +274,14 @@ keys! {
         "A program that runs on the primary before it hands over as planned, while it still serves; `pgha-ctl stop` does not run it";
     "scripts.pre_promote", Given::Flag("scripts-pre-promote"), Text, "FILE", "none",
         "A program that runs before this member becomes primary; where it fails, this member does not";
+    "scripts.on_role_change", Given::Flag("scripts-on-role-change"), Text, "COMMAND", "none",
+        "Runs after this member has begun to serve as primary or as replica, if that is its first role or another one";
+    "scripts.on_start", Given::Flag("scripts-on-start"), Text, "COMMAND", "none",
+        "Runs after its PostgreSQL has begun to serve";
+    "scripts.on_stop", Given::Flag("scripts-on-stop"), Text, "COMMAND", "none",
+        "Runs after its PostgreSQL has ceased to serve";
     "scripts.max_ms", Given::Flag("scripts-max-ms"), Text, "MS", "10000",
-        "How long each of the two may take (100 to 25000)";
+        "How long each script may take (100 to 25000)";
     "notify_file", Given::Flag("notify-file"), Text, "FILE", "none",
         "Who hears of changes of primary, losses and problems: docs/monitoring.md has an example";
     "disk.reserve", Given::Flag("disk-reserve"), Text, "SIZE", "auto",

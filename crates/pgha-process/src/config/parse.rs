@@ -236,7 +236,7 @@ fn parse_certificate(
     Ok(Some(files))
 }
 
-/// Programs of the user's that run before a planned change.
+/// Programs of the user's that run before and after a change.
 fn parse_scripts(resolver: &mut Resolver) -> Result<Scripts, ConfigError> {
     let mut script = |key: &'static str| -> Result<Option<PathBuf>, ConfigError> {
         let path = resolver.optional_path(key)?;
@@ -247,9 +247,21 @@ fn parse_scripts(resolver: &mut Resolver) -> Result<Scripts, ConfigError> {
         }
         Ok(path)
     };
+    let (before_stop, pre_promote) = (
+        script("scripts.before_stop")?,
+        script("scripts.pre_promote")?,
+    );
+    let mut command = |key| {
+        resolver
+            .optional(key, scripts::command)
+            .map(Option::unwrap_or_default)
+    };
     Ok(Scripts {
-        before_stop: script("scripts.before_stop")?,
-        pre_promote: script("scripts.pre_promote")?,
+        before_stop,
+        pre_promote,
+        on_start: command("scripts.on_start")?,
+        on_stop: command("scripts.on_stop")?,
+        on_role_change: command("scripts.on_role_change")?,
         max: resolver.millis("scripts.max_ms", 100..=25_000)?,
     })
 }

@@ -28,7 +28,8 @@ pub const EVENTFUL: &str = "run with three changes of primary";
 
 /// What no run of the model can meet, and why; each item has tests of its own beside the code.
 /// Every table lists them, and a run that meets one fails the check.
-const NEVER: [(&str, &str); 13] = [
+const NEVER: [(&str, &str); 14] = [
+    ("order Rehearsal", "it is a report, and decides nothing"),
     ("order RestoreIdentity", "callers prove nothing here"),
     ("order RevokeIdentity", "callers prove nothing here"),
     ("order RotateSecret", "callers prove nothing here"),

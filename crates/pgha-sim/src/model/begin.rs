@@ -150,8 +150,8 @@ impl World {
     /// Gives one member data, and another one a standby's part of it, where the program of every member can begin with
     /// that. Not the first member by name: that one would make new data.
     fn moves_in(&mut self) -> Option<Adopted> {
-        let all_know = self.nodes.iter().all(|node| node.knows >= Level::SECOND);
-        if !all_know || self.chronicle.is_some() || !self.seed.is_multiple_of(2) {
+        if !self.all_know(Level::SECOND) || self.chronicle.is_some() || !self.seed.is_multiple_of(2)
+        {
             return None;
         }
         let system_identifier = SystemIdentifier(self.rng.random());
@@ -188,6 +188,10 @@ impl World {
         })
     }
 
+    fn all_know(&self, level: Level) -> bool {
+        self.nodes.iter().all(|node| node.knows >= level)
+    }
+
     fn first_settings(&self) -> Settings {
         let settings = Settings {
             max_lag_on_failover: self.profile.max_lag,
@@ -207,11 +211,18 @@ impl World {
     }
 
     fn create(&self, adopted: Option<Adopted>) -> Create {
+        let mut members = self.listed();
+        // A quarter of the worlds have two sites.
+        if self.chronicle.is_none() && self.seed % 8 >= 6 && self.all_know(Level::SECOND) {
+            for member in members.values_mut().skip(1).step_by(2) {
+                member.tags.site = "far".to_owned();
+            }
+        }
         Create {
             cluster: "main".to_owned(),
             cluster_id: ClusterId::from("c1"),
             generation: Generation(1),
-            members: self.listed(),
+            members,
             settings: self.first_settings(),
             replication_secret: Secret::default(),
             adopted,

@@ -19,9 +19,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use pgha_care::backup::{self, Backups};
+use pgha_care::callbacks::Callbacks;
 use pgha_care::{notify, pooler, upgrade, upkeep, virtual_ip};
 use pgha_core::Reason;
-use pgha_face::services::tell_what_cannot_be_copied;
+use pgha_face::services::{rehearse_when_due, tell_what_cannot_be_copied};
 use pgha_guard::clock;
 use pgha_node::access::{self, SecretFile};
 use pgha_node::agent::Agent;
@@ -159,7 +160,8 @@ async fn take_part(
     let running = claimed.leftovers.settled().await?;
     let mut agent = assemble(context, raft, own_store, lease, running, shutdown.clone())?;
     if let Some(backups) = &backups {
-        agent.spares_the_primary(backup::copies(context, backups));
+        let catch_up = backup::catch_up(context, backups);
+        agent.spares_the_primary(backup::copies(context, backups), catch_up);
     }
     context.obeys(agent.events());
     tell_what_cannot_be_copied(context);
@@ -171,12 +173,17 @@ async fn take_part(
         backup::start(context, backups)?;
     }
     secret::watch(context);
+    rehearse_when_due(context);
+    let callbacks = Callbacks::start(context);
     let _given_back_at_the_end = virtual_ip::start(context)?;
     tokio::spawn(end::pass_on(hurry, agent.events()));
     tokio::spawn(replace::watch(replacement, Arc::clone(context)));
     let own = identity::differs(raft, context, binding.raft_id);
     let end = end::end(raft, agent, &context.gate, shutdown, own).await;
     front.clients.dismiss().await;
+    if let Some(callbacks) = callbacks {
+        callbacks.end().await;
+    }
     end
 }
 

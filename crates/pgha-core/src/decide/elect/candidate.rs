@@ -2,7 +2,9 @@
 
 use super::{Input, Reports};
 use crate::report::{MemberReport, Standing};
+use crate::settings::Preferred;
 use crate::state::{Fitness, Revoked};
+use crate::{ClusterState, MemberName};
 
 /// A report, and whether its member may be promoted.
 pub(super) struct Candidate<'a> {
@@ -11,6 +13,8 @@ pub(super) struct Candidate<'a> {
     pub(super) refused: Option<String>,
     /// It is refused because its data left the line, on a timeline that the cluster assigned.
     pub(super) diverged: bool,
+    /// It stands in the site of the last primary, and that is to count.
+    pub(super) is_near: bool,
 }
 
 pub(super) fn candidates<'a>(
@@ -23,6 +27,7 @@ pub(super) fn candidates<'a>(
         standing,
         refused: unfit(input, report, standing),
         diverged: has_diverged(input, report, standing),
+        is_near: is_near(input.state, &report.name),
     });
     let mut candidates: Vec<_> = answered.collect();
     if input.state.paused && !revoked.cause.is_ordered() {
@@ -92,6 +97,13 @@ fn unfit(input: &Input<'_>, report: &MemberReport, standing: &Standing) -> Optio
         Fitness::Left { at } => Some(format!("it left the cluster's line at {at}")),
         Fitness::Unfit { why } => Some(why),
     }
+}
+
+fn is_near(state: &ClusterState, name: &MemberName) -> bool {
+    let site = |name| state.members.get(name).map(|member| &member.tags.site);
+    let last = state.last_primary.as_ref();
+    state.settings.failover_prefer == Preferred::Site
+        && last.is_some_and(|last| site(&last.node) == site(name))
 }
 
 fn has_diverged(input: &Input<'_>, report: &MemberReport, standing: &Standing) -> bool {

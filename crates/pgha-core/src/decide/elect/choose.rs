@@ -13,6 +13,9 @@ use crate::{Lsn, MemberName, Reason, StartKind};
 /// Crash recovery of no more WAL than this is surely faster than a promotion.
 const QUICK_REDO_BYTES: u64 = 64 << 20;
 
+/// Clients wait while a near member fetches this much over the distance.
+const NEAR_LACKS_MAX: u64 = 16 << 20;
+
 pub(super) enum Choice<'a, 'b> {
     Elect(&'b Candidate<'a>),
     Wait,
@@ -124,6 +127,27 @@ pub(super) fn best<'a, 'b>(
     fit.max_by_key(|c| rank(input, revoked, c))
 }
 
+/// The member that would go before `chosen` for its site, if it had the same WAL, and that can fetch the rest in a moment.
+pub(super) fn nearer<'a, 'b>(
+    input: &Input<'_>,
+    revoked: &Revoked,
+    candidates: &'b [Candidate<'a>],
+    chosen: &Candidate<'_>,
+) -> Option<&'b Candidate<'a>> {
+    if chosen.is_near || chosen.standing.former_primary || revoked.ordered().is_some() {
+        return None;
+    }
+    let most = &chosen.standing.position;
+    let may = |c: &&Candidate<'_>| {
+        let own = &c.standing.position;
+        let lacks = own.end.bytes_behind(most.end);
+        let is_close = own.timeline == most.timeline && (1..=NEAR_LACKS_MAX).contains(&lacks);
+        c.is_near && c.refused.is_none() && !c.standing.former_primary && is_close
+    };
+    let near = candidates.iter().filter(may);
+    near.max_by_key(|c| rank(input, revoked, c))
+}
+
 /// The command, ready to be pasted.
 fn order_for(name: &MemberName) -> String {
     format!("`pgha-ctl failover --to {name} --allow-data-loss`")
@@ -223,7 +247,7 @@ fn restart_failed(input: &Input<'_>, revoked: &Revoked) -> bool {
         && input.state.data_members().count() > 1
 }
 
-/// Ranks by the newer timeline, then by end of WAL, then by priority, then by the first name. A timeline that is not
+/// Ranks by the newer timeline, then by end of WAL, then by site and priority, then by the first name. A timeline that is not
 /// known to have opened may have served all the same. Its writes are the newer ones, however far the tail of an older
 /// timeline goes. With `on_primary_crash = failover`, and where the fenced primary has just failed to start, a replica
 /// within the limit goes before it. A former primary that runs as a replica again comes after those with as much data.
@@ -231,7 +255,15 @@ fn rank(
     input: &Input<'_>,
     revoked: &Revoked,
     candidate: &Candidate<'_>,
-) -> (bool, crate::TimelineId, Lsn, bool, u32, Reverse<MemberName>) {
+) -> (
+    bool,
+    crate::TimelineId,
+    Lsn,
+    bool,
+    bool,
+    u32,
+    Reverse<MemberName>,
+) {
     let position = &candidate.standing.position;
     let name = candidate.report.name.clone();
     let priority = input
@@ -251,6 +283,7 @@ fn rank(
         position.timeline,
         position.end,
         !comes_back,
+        candidate.is_near,
         priority,
         Reverse(name),
     )

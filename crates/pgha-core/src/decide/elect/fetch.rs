@@ -1,5 +1,5 @@
 //! WAL that a member fetches before it is elected: the member with the most data may be one that does not lead, as it is
-//! drained, say, or its priority is 0.
+//! drained, say, or its priority is 0, or one in another site than the last primary.
 //!
 //! The Raft leader says in its report which member fetches from which. That member gives no answer to the Revoke
 //! meanwhile, and a new one once it has everything.
@@ -17,7 +17,7 @@ use crate::{Lsn, MemberName, Reason, TimelineId};
 /// An election waits for the WAL no longer than this. Where it could not go on without, the next try follows after as
 /// long a pause.
 const FETCH_MAX: Duration = Duration::from_secs(5);
-/// Lets `chosen` fetch what only a member has that may not lead. `is_stuck` says that the election could not go on
+/// Lets `chosen` fetch what only a member has that is not to lead. `is_stuck` says that the election could not go on
 /// without. `None` where there is nothing to fetch, or was no more time for it.
 pub(super) fn before(
     input: &Input<'_>,
@@ -64,10 +64,10 @@ pub(super) fn before(
 
 fn text(fetch: &Fetch) -> String {
     let Fetch { member, from, .. } = fetch;
-    format!("{member} fetches WAL from {from}, which has more and may not become primary")
+    format!("{member} fetches WAL from {from}, which has more and is not to become primary")
 }
 
-/// The member with the most WAL that may not lead, if it has more than `candidate`, which can stream it.
+/// The member with the most WAL that may not lead or is further away, if it has more than `candidate`, which can stream it.
 fn source<'a, 'b>(
     input: &Input<'_>,
     candidates: &'b [Candidate<'a>],
@@ -77,7 +77,7 @@ fn source<'a, 'b>(
     let may_serve = |other: &&Candidate<'_>| {
         let standing = other.standing;
         let position = &standing.position;
-        other.refused.is_some()
+        (other.refused.is_some() || candidate.is_near && !other.is_near)
             && standing.running
             && !standing.former_primary
             && amount(position) > amount(own)

@@ -19,7 +19,7 @@ use crate::state::PrimaryRecord;
 use facts::{is_cut_off, journaled, judge, knows_its_end, never_gets_consistent, wanted};
 use replace::{clone, rewind};
 
-pub(super) use upstream::is_circle;
+pub(super) use upstream::{is_circle, is_due};
 
 pub(super) fn follow(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     decision.is(Role::None, MemberState::Stopped, Reason::WaitingForPrimary);

@@ -60,7 +60,8 @@ fn serves(input: &Input<'_>, record: &PrimaryRecord, name: &MemberName) -> bool 
     follows && kept && may_return && !is_circle(input.state, &input.me.name, name)
 }
 
-fn is_due(input: &Input<'_>, name: &MemberName) -> bool {
+/// Whether this member may return to a replica that it has streamed from.
+pub(in crate::decide) fn is_due(input: &Input<'_>, name: &MemberName) -> bool {
     let left = input.local.left_upstream.as_ref();
     let left = left.filter(|(node, _)| node == name);
     let due = |at: Mono| input.now >= at + RETURN_AFTER;

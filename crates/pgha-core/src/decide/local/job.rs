@@ -1,10 +1,10 @@
 //! Jobs: work that takes longer than a step of the loop.
 
-use super::{Copies, Data, Local, Maintenance, Unreplayed};
+use super::{Copies, Data, DataCluster, Local, Maintenance, Unreplayed};
 use crate::command::Opened;
 use crate::journal::LostRange;
-use crate::lineage::Position;
-use crate::{Epoch, MemberName, Mono, SystemIdentifier, TimelineId};
+use crate::lineage::{Position, Verdict};
+use crate::{ClusterState, Epoch, MemberName, Mono, SystemIdentifier, TimelineId};
 
 /// Copies that fail in a row before an order for one is given up: the first from a replica, the second from the primary.
 const REINIT_FAILURES_MAX: u32 = 2;
@@ -138,6 +138,24 @@ impl Local {
     /// The job that replaces the data, if one runs. A cancelled one counts until it has ended.
     pub fn replacing(&self) -> Option<&Job> {
         self.job.as_ref().filter(|job| job.kind.replaces_data())
+    }
+
+    /// Whether the data that a copy is about to replace is sound, and only lacks WAL that no member has any more. Archived WAL does
+    /// as well as a copy then.
+    pub fn lacks_only_wal(&self, state: &ClusterState) -> bool {
+        let is_sound = self.flaws.damage.is_none() && self.start_failures.count == 0;
+        let is_own = |data: &DataCluster| {
+            Some(data.system_identifier) == state.system_identifier && !data.never_replayed
+        };
+        let is_untouched =
+            self.rewound.is_none() && matches!(&self.data, Data::Cluster(data) if is_own(data));
+        let position = self.settled.as_ref().filter(|_| self.unreplayed.is_none());
+        let is_on_line = position
+            .zip(state.primary())
+            .is_some_and(|(position, record)| {
+                state.lineage.judge(position, record.timeline) == Verdict::OnLine
+            });
+        is_sound && is_untouched && is_on_line && self.maintenance.is_none()
     }
 
     /// Cancels the running job. A job that replaces the data stays until it has let go of the directory, as it may

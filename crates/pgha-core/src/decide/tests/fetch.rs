@@ -108,3 +108,31 @@ fn nothing_is_fetched_from_another_line() {
     scene.settled(at(2, 0x800, &[]));
     assert_eq!(followed(&scene.decide()), None);
 }
+
+#[test]
+fn the_near_member_fetches_what_only_the_far_one_has_and_goes_first() {
+    let mut scene = spared();
+    let far = scene.state.members.get_mut(&name(3)).expect("there");
+    (far.priority, far.tags.site) = (900, "far".to_owned());
+    let fetch = ordered(&scene).expect("n1 lacks WAL");
+    assert_eq!((&fetch.member, &fetch.from), (&name(1), &name(3)));
+    assert_eq!(scene.elects(), None);
+
+    let late = NOW - Duration::from_secs(5);
+    scene.local.orders_fetch(fetch, late);
+    let far = Some((name(3), StartKind::Promotion));
+    assert_eq!(scene.elects(), far, "no commit is lost for a site");
+    scene.settled(at(1, 0x1000, &[]));
+    assert_eq!(scene.elects(), Some((name(1), StartKind::Promotion)));
+    scene.state.settings.failover_prefer = crate::settings::Preferred::Priority;
+    assert_eq!(scene.elects(), far);
+}
+
+#[test]
+fn clients_do_not_wait_for_a_near_member_that_lacks_much() {
+    let mut scene = spared();
+    let far = scene.state.members.get_mut(&name(3)).expect("there");
+    (far.priority, far.tags.site) = (100, "far".to_owned());
+    has(&mut scene, 20 << 20);
+    assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
+}

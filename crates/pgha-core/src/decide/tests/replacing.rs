@@ -264,3 +264,26 @@ fn a_copy_is_ended_with_the_sidecar_and_a_rewind_is_not() {
         assert!(!again, "once");
     }
 }
+
+#[test]
+fn archived_wal_mends_only_sound_data_of_the_line() {
+    let sound = || {
+        let mut scene = Scene::new();
+        scene.settled(at(1, 0x800, &[]));
+        scene
+    };
+    let scene = sound();
+    assert!(scene.local.lacks_only_wal(&scene.state));
+    let doubts: [fn(&mut Scene); 5] = [
+        |scene| scene.settled(at(7, 0x800, &[])),
+        |scene| scene.local.settled = None,
+        |scene| scene.local.maintains(Maintenance::Reinit),
+        |scene| scene.local.rewound = Some(scene.state.epoch),
+        |scene| scene.local.start_failed(String::new(), NOW),
+    ];
+    for (number, doubt) in doubts.into_iter().enumerate() {
+        let mut scene = sound();
+        doubt(&mut scene);
+        assert!(!scene.local.lacks_only_wal(&scene.state), "{number}");
+    }
+}

@@ -216,3 +216,28 @@ fn a_promoted_cluster_chooses_a_primary_on_a_new_timeline() {
         (name(1), TimelineId(33), TimelineId(2))
     );
 }
+
+#[test]
+fn members_stream_from_the_first_one_while_it_is_close() {
+    let mut scene = follows(IDENTIFIER);
+    takes_line(&mut scene);
+    scene.me.name = name(2);
+    scene.settled(at(1, 0x1000, &[]));
+    let mut upstream = |end: u64, from: &str, left: Option<Mono>| {
+        let mut first = report_of(1);
+        first.state = MemberState::Streaming;
+        first.system_identifier = Some(IDENTIFIER);
+        (first.received, first.upstream) = (Some(Lsn(end)), Some(from.into()));
+        scene.hears(first);
+        scene.local.left_upstream = left.map(|at| (name(1), at));
+        followed(&scene.decide()).expect("it follows").node.0
+    };
+    assert_eq!(upstream(0x2000, THERE, None), "n1");
+    assert_eq!(upstream(1 << 30, THERE, None), THERE, "n1 may lack the WAL");
+    assert_eq!(upstream(0x2000, "n3", None), THERE, "no chain, no circle");
+    assert_eq!(
+        upstream(0x2000, THERE, Some(NOW)),
+        THERE,
+        "n1 has just failed"
+    );
+}

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use pgha_core::ClusterState;
 use pgha_core::journal::{Cause, JournalEntry};
+use pgha_core::rehearsal::Rehearsal;
 use pgha_core::report::{MemberReport, MemberState, Role};
 use pgha_node::context::Joined;
 use pgha_node::lag::{end_of_primary, lag_of};
@@ -19,6 +20,7 @@ pub(super) fn of_the_cluster(joined: &Joined) -> Vec<MetricFamily> {
         .collect();
     let mut families = replication(&view.state, &members);
     families.extend(last_change(&view.state.journal));
+    families.extend(last_rehearsal(view.state.rehearsal.as_ref()));
     families.push(gauge(
         "pgha_commits_wait_for",
         "How many replicas have to confirm a commit.",
@@ -101,6 +103,37 @@ fn replication(state: &ClusterState, members: &Members<'_>) -> Vec<MetricFamily>
 
 fn sample(member: &str, value: u64) -> Sample {
     (vec![member.to_owned()], value as f64)
+}
+
+fn last_rehearsal(last: Option<&Rehearsal>) -> [MetricFamily; 3] {
+    let last = last.filter(|last| last.runs_in.is_none());
+    let of_it = |name, help, value: Option<f64>| {
+        labelled(
+            name,
+            help,
+            MetricType::GAUGE,
+            &[],
+            value.map(|value| (Vec::new(), value)),
+        )
+    };
+    [
+        of_it(
+            "pgha_rehearsal_timestamp_seconds",
+            "When the last rehearsal of the failover began, in seconds since 1970.",
+            last.map(|last| last.at as f64),
+        ),
+        of_it(
+            "pgha_rehearsal_faults",
+            "How many members and programs failed in it.",
+            last.map(|last| last.faults().len() as f64),
+        ),
+        of_it(
+            "pgha_rehearsal_gap_seconds",
+            "Its longest time without writes.",
+            last.and_then(Rehearsal::longest_gap_ms)
+                .map(|ms| ms as f64 / 1000.0),
+        ),
+    ]
 }
 
 /// The journal is replicated, so these survive restarts. It forgets old entries, and no sum over it would only grow.

@@ -36,6 +36,8 @@ pub(super) struct Data {
     settings: Option<SettingsReply>,
     /// Null where no member has a repository.
     backups: Option<Backups>,
+    /// When the last rehearsal of the failover began, and what it has found.
+    rehearsal: Option<(u64, String)>,
 }
 
 #[derive(Debug, Serialize)]
@@ -99,6 +101,10 @@ impl Data {
             changes: page.changes().await,
             settings: page.settings().await,
             backups: Backups::of(&page.context),
+            rehearsal: page.context.joined().and_then(|joined| {
+                let last = joined.raft.state().borrow().state.rehearsal.clone()?;
+                Some((last.at, last.sentence()))
+            }),
             status,
         }
     }

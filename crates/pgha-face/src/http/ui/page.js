@@ -36,6 +36,7 @@ function render(data) {
   show(byId("backups"), parts.backups(data));
   byId("no-backups").hidden = data.backups !== null;
   show(byId("checked"), sentence(parts.checked(data)));
+  byId("rehearsed").textContent = parts.rehearsed(data);
   show(byId("checks"), parts.checks(data));
   byId("source").textContent = `As ${status.answered_by} sees it, asked every 2 s.`;
   byId("main").hidden = false;

@@ -137,6 +137,9 @@ export function checked({ checks }) {
   return `${count(checks.fine, "check")} of \`pgha-ctl doctor\` found nothing, ${span(checks.age_s * 1000)} ago.`;
 }
 
+export const rehearsed = ({ rehearsal }) =>
+  rehearsal ? `${moment(rehearsal[0] * 1000)}: ${rehearsal[1]}` : "The failover has not been rehearsed.";
+
 export const checks = (data) => (data.checks?.findings ?? [])
   .filter((finding) => finding.level !== "problem")
   .map(({ text, way_out }) => element("li", {}, [

@@ -68,6 +68,14 @@ impl AdminService {
         Ok((sender, request))
     }
 
+    /// A switchover that this member orders by itself.
+    pub(in crate::services) async fn hand_over(
+        &self,
+        request: v1::SwitchoverRequest,
+    ) -> Answer<Progressing> {
+        self.order(PrimaryChange::Switchover(request)).await
+    }
+
     /// Changes the settings here if this member is the Raft leader, else there.
     async fn change_settings(
         &self,

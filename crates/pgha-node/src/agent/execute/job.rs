@@ -53,6 +53,8 @@ impl Agent {
                 }
                 _ => None,
             },
+            catch_up: (self.catch_up.clone())
+                .filter(|_| self.local.lacks_only_wal(&self.state.borrow().state)),
             progress: Box::new(move |text| drop(progress.send(Event::Progress(text)))),
             cancel: CancellationToken::new(),
         };

@@ -5,9 +5,11 @@ mod replace;
 mod settle;
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures_util::future::BoxFuture;
 use pgha_core::decide::{Copies, JobDone, JobKind};
 use pgha_core::lineage::Position;
 use pgha_core::{ClusterState, Secret};
@@ -25,6 +27,9 @@ const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 /// A job without progress for this long is given up.
 const STALL_MAX: Duration = Duration::from_secs(120);
 
+/// Brings the stopped data up to the primary's by archived WAL. It ends only when its PostgreSQL has.
+pub type CatchUp = Arc<dyn Fn(&JobContext) -> BoxFuture<'_, Result<(), String>> + Send + Sync>;
+
 /// What a job works with.
 pub struct JobContext {
     pub worker: Worker,
@@ -35,6 +40,8 @@ pub struct JobContext {
     pub copies: Copies,
     /// How a clone gets the data without its source.
     pub restored: Option<RestoredCopy>,
+    /// What a clone tries first, where the data only lacks WAL.
+    pub catch_up: Option<CatchUp>,
     /// Tells how far it is, in words.
     pub progress: Box<dyn Fn(String) + Send + Sync>,
     /// Ends a clone or a rewind. Its task goes on until the program is gone.

@@ -25,6 +25,22 @@ pub(super) async fn clone(
     from: &MemberName,
     epoch: Epoch,
 ) -> anyhow::Result<JobDone> {
+    if let Some(catch_up) = &context.catch_up {
+        match catch_up(context).await {
+            Ok(()) => {
+                return Ok(JobDone::Replaced {
+                    lost: None,
+                    commits: None,
+                    rewound: None,
+                });
+            }
+            Err(why) if context.cancel.is_cancelled() => bail!("{why}"),
+            Err(why) => tracing::warn!(
+                why,
+                "the repository does not give the WAL that is missing, so the data is copied"
+            ),
+        }
+    }
     let server = context.worker.server();
     let options = CloneOptions {
         job: options(server, &context.state, from, epoch)?,

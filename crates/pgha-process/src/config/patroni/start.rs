@@ -133,9 +133,24 @@ fn size(rate: &str) -> String {
 }
 
 fn programs(file: &mut Theirs) {
+    for ours in [
+        "scripts.on_start",
+        "scripts.on_stop",
+        "scripts.on_role_change",
+    ] {
+        let theirs = ours.replace("scripts", "postgresql.callbacks");
+        let Some(command) = file.text(&theirs) else {
+            continue;
+        };
+        // Patroni starts without the program, too.
+        match crate::scripts::command(&command) {
+            Ok(_) => file.give(ours, command),
+            Err(why) => file.leave_out(&theirs, format!("{command:?} cannot be run: {why}")),
+        }
+    }
     if let Some(Node::Map(callbacks)) = file.take("postgresql.callbacks") {
         for (name, _) in callbacks {
-            let way = "virtual_ip moves an address, notify_file tells of changes, and scripts.* run before them";
+            let way = "a restart runs on_stop and on_start, and a reload runs no script";
             let key = format!("postgresql.callbacks.{name}");
             file.leave_out(&key, format!("{way}; {TAKE_OUT}"));
         }

@@ -292,7 +292,7 @@ name: n1
 log: {level: WARNING, dir: /var/log/patroni}
 tags: {nofailover: true, noloadbalance: true, nosync: false}
 postgresql:
-  callbacks: {on_role_change: /bin/vip}
+  callbacks: {on_role_change: \"/bin/true -x 'a b'\", on_stop: /bin/vip, on_reload: /bin/true}
   create_replica_methods: [pgbackrest, basebackup]
   pgbackrest: {command: x, keep_data: true}
   recovery_conf: {restore_command: x}
@@ -301,10 +301,11 @@ postgresql:
 ";
     let config = load(PEERS, &[], file).expect("accepted");
     assert_eq!(config.log.filter, "warn");
+    assert_eq!(config.scripts.on_role_change.0, ["/bin/true", "-x", "a b"]);
     let told = warnings(&config);
     says(
         &told,
-        "`pgha-ctl member set n1 priority=0 no_load_balance=true` | virtual_ip | backup.repository | postgres.socket_dir |
+        "`pgha-ctl member set n1 priority=0 no_load_balance=true` | /bin/vip | on_reload | backup.repository | postgres.socket_dir |
          log.dir | `postgresql.frobnicate` of the configuration file is not taken over: pgha does not know it",
     );
 }

@@ -1,0 +1,89 @@
+//! A replica replays WAL from the repository that no member has any more, in the place of a whole copy.
+//!
+//! A PostgreSQL of its own does that, while the member counts as one without data. The member's standby has no `restore_command`:
+//! its WAL could grow after it has reported the end (P4). The data is compared with the cluster's line afterwards, as a copy is (P7).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pgha_backup::Target;
+use pgha_node::context::Context;
+use pgha_node::postgres::{CatchUp, JobContext};
+use tokio::time::{Instant, sleep};
+
+use super::Backups;
+use super::copy::archive_all;
+use super::line::Start;
+use super::recovery::{Purpose, Recovery, Running, Stop};
+
+const LOOK: Duration = Duration::from_millis(200);
+/// A standby waits for ever for a file that the repository lacks. One that it has takes less, in most cases.
+const FILE_MAX: Duration = Duration::from_secs(30);
+
+/// How this member gets such WAL.
+pub fn catch_up(context: &Arc<Context>, backups: &Arc<Backups>) -> CatchUp {
+    let (context, backups) = (Arc::clone(context), Arc::clone(backups));
+    Arc::new(move |job| {
+        let (context, backups) = (Arc::clone(&context), Arc::clone(&backups));
+        Box::pin(async move {
+            let started = job
+                .cancel
+                .run_until_cancelled(start(&context, &backups, job));
+            let mut running = started.await.ok_or("it was cancelled")??;
+            let replayed = job
+                .cancel
+                .run_until_cancelled(replay(&mut running, job))
+                .await;
+            running.end_it().await;
+            replayed.ok_or("it was cancelled")?
+        })
+    })
+}
+
+async fn start(context: &Context, backups: &Backups, job: &JobContext) -> Result<Running, String> {
+    let record = job.state.primary().ok_or("there is no primary")?;
+    let seen = context.joined().ok_or("there is no cluster")?.latest();
+    // The primary keeps WAL for this member from here on, and the archive has to reach as far.
+    let end = seen.report(&record.node).and_then(|report| report.received);
+    let end = end.ok_or("the primary has not reported its position")?;
+    archive_all(context, &record.node).await?;
+    let start = Start::find(&backups.tool, &Target::Latest, Some(record.timeline), None).await?;
+    let server = job.worker.server();
+    let data_dir = server.layout.data_dir.clone();
+    // Without it PostgreSQL would start as a primary.
+    pgha_postgres::prepare_standby(&data_dir).map_err(|error| error.to_string())?;
+    Recovery::beside(server, backups, data_dir, Purpose::CatchUp)
+        .begin(&start.line, &Stop::After(end))
+}
+
+async fn replay(running: &mut Running, job: &JobContext) -> Result<(), String> {
+    let mut last = (None, Instant::now());
+    loop {
+        if let Ok(Some(status)) = running.server.try_wait() {
+            // A request to stop ends it well too.
+            if !status.success() || !running.of.tail().contains("shutdown at recovery target") {
+                return Err(running.of.last_words());
+            }
+            tracing::info!(
+                "the WAL that was missing came from the repository, in the place of a copy"
+            );
+            return Ok(());
+        }
+        let file = running.of.last_file();
+        if let Some(name) = file.as_ref().filter(|_| file != last.0) {
+            (job.progress)(format!("it replays WAL from the repository: {name}"));
+            last = (file, Instant::now());
+        } else if last.1.elapsed() > FILE_MAX {
+            let after = last
+                .0
+                .map(|name| format!(" after {name}"))
+                .unwrap_or_default();
+            let log = running.of.log();
+            return Err(format!(
+                "no WAL file has come{after} for {FILE_MAX:?}: see {}",
+                log.display()
+            ));
+        }
+        sleep(LOOK).await;
+    }
+}

@@ -1,0 +1,202 @@
+//! Keeps the next primary as fast as this one. The primary notes its pages in memory and the tables that vacuum is due for. Replicas
+//! fetch that note and read those pages. A new primary has lost its counters, and analyses those tables.
+
+mod note;
+
+use std::fmt::Write as _;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use pgha_core::report::{MemberState, Trouble};
+use pgha_core::{ClusterState, Epoch, MemberName};
+use pgha_node::context::{Context, Joined};
+use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
+use pgha_postgres::Session;
+use pgha_proto::v1;
+use pgha_proto::v1::readiness_client::ReadinessClient;
+use tokio::io::AsyncWriteExt as _;
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use crate::tunnel::{CHUNKS, RemoteStream, bytes, send};
+
+const NAME: &str = "prewarm";
+/// How soon a change of `prewarm.every` counts.
+const LOOK: Duration = Duration::from_secs(2);
+/// With many databases a note takes long. It takes no more than this part of the time.
+const SHARE: u32 = 20;
+/// With fewer pages read and rows written the last note stands: a new one would write WAL.
+const WORK_MIN: u64 = 1000;
+/// A note of some terabytes of data.
+const NOTE_BYTES_MAX: usize = 256 << 20;
+const CHUNK_MAX: Duration = Duration::from_secs(30);
+
+fn path(server: &LocalPostgres) -> PathBuf {
+    server.layout.run_dir.join("hot_pages")
+}
+
+/// Works until the process ends.
+pub(crate) async fn keep(context: Arc<Context>) {
+    let (Some(server), Some(joined)) = (&context.server, context.joined()) else {
+        return;
+    };
+    let mut primary = Primary::default();
+    let (mut since, mut took) = (Instant::now(), Duration::ZERO);
+    loop {
+        sleep(LOOK).await;
+        let view = joined.raft.state().borrow().clone();
+        let every = Duration::from_millis(view.state.settings.prewarm_every_ms);
+        let Some(record) = view.state.primary().filter(|_| !every.is_zero()) else {
+            context.troubles.warn(NAME, None);
+            continue;
+        };
+        if since.elapsed() < every.max(took * SHARE) {
+            continue;
+        }
+        let began = Instant::now();
+        let done = match context.gate.open_epoch() {
+            Some(epoch) => primary.note(server, joined, epoch).await,
+            None => warm(server, joined, &view.state, &record.node).await,
+        };
+        (since, took) = (Instant::now(), primary.took.take().unwrap_or_default());
+        let lacks = done
+            .as_ref()
+            .err()
+            .filter(|error| error.to_string().contains("pg_buffercache"));
+        context.troubles.warn(NAME, lacks.map(|error| Trouble {
+            text: format!("replicas do not know which pages to keep in memory: {error}"),
+            way_out: "install PostgreSQL's contrib package, or `pgha-ctl settings set prewarm.every=0`".to_owned(),
+        }));
+        tracing::debug!(?done, took = ?began.elapsed(), "prewarm");
+    }
+}
+
+#[derive(Default)]
+struct Primary {
+    /// The epoch in which the tables of the last note were analysed.
+    counted: Epoch,
+    /// [`Session::work_done`] at the last note.
+    work: u64,
+    took: Option<Duration>,
+}
+
+impl Primary {
+    async fn note(
+        &mut self,
+        server: &LocalPostgres,
+        joined: &Joined,
+        epoch: Epoch,
+    ) -> anyhow::Result<()> {
+        let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
+        let path = path(server);
+        if self.counted != epoch {
+            count_anew(&session, &path).await?;
+            (self.counted, self.work) = (epoch, 0);
+        }
+        let work = session.work_done(STATEMENT_MAX).await?;
+        let has_room = joined
+            .published
+            .borrow()
+            .report
+            .as_ref()
+            .is_some_and(|it| it.room.is_enough());
+        if work.abs_diff(self.work) < WORK_MIN || !has_room {
+            return Ok(());
+        }
+        let (new, began) = (path.with_extension("new"), Instant::now());
+        session.write_buffers(&new).await?;
+        let mut tables = String::new();
+        for (database, table) in session.changed_tables(STATEMENT_MAX).await? {
+            writeln!(tables, "{database}\t{table}")?;
+        }
+        (self.work, self.took) = (work, Some(began.elapsed()));
+        let written = spawn_blocking(move || {
+            std::fs::File::options()
+                .append(true)
+                .open(&new)?
+                .write_all(tables.as_bytes())?;
+            std::fs::rename(new, path)
+        });
+        Ok(written.await??)
+    }
+}
+
+async fn count_anew(session: &Session, path: &Path) -> anyhow::Result<()> {
+    let path = path.to_owned();
+    let mut count = 0;
+    for (database, tables) in spawn_blocking(move || note::tables(&path)).await? {
+        count += session.count_anew(database, &tables, STATEMENT_MAX).await?;
+    }
+    if count > 0 {
+        tracing::info!(
+            tables = count,
+            "analysed the tables whose counters for autovacuum were lost"
+        );
+    }
+    Ok(())
+}
+
+/// On a replica that could take over.
+async fn warm(
+    server: &LocalPostgres,
+    joined: &Joined,
+    state: &ClusterState,
+    primary: &MemberName,
+) -> anyhow::Result<()> {
+    let own = state.members.get(&server.config.name);
+    let streams = joined.published.borrow().why.state == MemberState::Streaming;
+    if !streams || own.is_none_or(|own| own.kept_from_leading().is_some()) {
+        return Ok(());
+    }
+    let path = path(server);
+    fetch(joined, primary, &path).await?;
+    let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
+    let data = note::Data {
+        directory: server.layout.data_dir.clone(),
+        major: session.version().major,
+        format: session.page_format(STATEMENT_MAX).await?,
+    };
+    drop(session);
+    let rate = state.settings.prewarm_max_rate;
+    Ok(spawn_blocking(move || data.read_pages(&path, rate)).await??)
+}
+
+async fn fetch(joined: &Joined, primary: &MemberName, path: &Path) -> anyhow::Result<()> {
+    let member = joined.reach(primary).await?;
+    let request = v1::HotPagesRequest {
+        identity: Some(member.identity),
+    };
+    let mut client = ReadinessClient::new(member.channel);
+    let mut chunks = timeout(CHUNK_MAX, client.hot_pages(request))
+        .await??
+        .into_inner();
+    let (new, mut length) = (path.with_extension("new"), 0);
+    let mut file = tokio::fs::File::create(&new).await?;
+    while let Some(chunk) = timeout(CHUNK_MAX, chunks.message()).await?? {
+        length += chunk.data.len();
+        ensure!(
+            length <= NOTE_BYTES_MAX,
+            "the note has more than {NOTE_BYTES_MAX} bytes"
+        );
+        file.write_all(&chunk.data).await?;
+    }
+    file.flush().await?;
+    tokio::fs::rename(new, path)
+        .await
+        .context("the note is not kept")
+}
+
+/// Gives the note to another member.
+pub async fn serve(server: &LocalPostgres) -> Result<RemoteStream, Status> {
+    let file = tokio::fs::File::open(path(server)).await;
+    let file = file.map_err(|_| Status::not_found("there is no note yet"))?;
+    let (sender, receiver) = mpsc::channel(CHUNKS);
+    tokio::spawn(async move { send(file, &sender, |data| Ok(bytes(data))).await });
+    Ok(Box::pin(ReceiverStream::new(receiver)))
+}

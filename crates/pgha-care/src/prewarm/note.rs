@@ -1,0 +1,138 @@
+//! Reads the primary's note. It has numbers only: six in a line for pages, as [`pgha_postgres::Session::write_buffers`] says, and two
+//! for a table.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, BufRead as _, BufReader};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use pgha_postgres::pages::PageFormat;
+
+const DEFAULT_TABLESPACE: i64 = 1663;
+const GLOBAL_TABLESPACE: i64 = 1664;
+/// By the number of the fork. The fourth is that of unlogged tables.
+const FORKS: [&str; 3] = ["", "_fsm", "_vm"];
+
+fn lines<const N: usize>(note: File) -> impl Iterator<Item = [i64; N]> {
+    BufReader::new(note)
+        .lines()
+        .map_while(Result::ok)
+        .filter_map(|line| {
+            let numbers: Option<Vec<i64>> =
+                line.split('\t').map(|word| word.parse().ok()).collect();
+            numbers?.try_into().ok()
+        })
+}
+
+/// The tables by database. None without a note.
+pub(super) fn tables(note: &Path) -> BTreeMap<u32, Vec<u32>> {
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    for numbers in File::open(note).into_iter().flat_map(lines) {
+        if let [Ok(database), Ok(table)] = numbers.map(u32::try_from) {
+            all.entry(database).or_default().push(table);
+        }
+    }
+    all
+}
+
+/// The files of a replica.
+pub(super) struct Data {
+    pub(super) directory: PathBuf,
+    pub(super) major: u32,
+    pub(super) format: PageFormat,
+}
+
+impl Data {
+    /// Has the kernel bring the noted pages into its cache, so that PostgreSQL's buffers stay those of the replica's readers. Only
+    /// what comes from the disk counts for `rate`. Blocks.
+    pub(super) fn read_pages(&self, note: &Path, rate: u64) -> io::Result<()> {
+        let (per_file, page_bytes) = (
+            i64::from(self.format.pages_per_file),
+            self.format.page_bytes as u64,
+        );
+        let (mut open, mut read) = (None, read_bytes());
+        for [space, database, file, fork, first, bits] in lines(File::open(note)?) {
+            let key = [space, database, file, fork, first / per_file];
+            if open.as_ref().is_none_or(|(known, _)| *known != key) {
+                // The table may be dropped, or not replayed yet.
+                open = Some((key, self.path(key).and_then(|path| File::open(path).ok())));
+            }
+            let Some((_, Some(file))) = &open else {
+                continue;
+            };
+            let offset =
+                |page: u32| (first % per_file + i64::from(page)) * page_bytes.cast_signed();
+            for (from, to) in runs(bits.cast_unsigned()) {
+                let length = offset(to) - offset(from);
+                posix_fadvise(
+                    file,
+                    offset(from),
+                    length,
+                    PosixFadviseAdvice::POSIX_FADV_WILLNEED,
+                )?;
+            }
+            let before = std::mem::replace(&mut read, read_bytes());
+            let all = u64::from(bits.count_ones()) * page_bytes;
+            let from_disk = read
+                .zip(before)
+                .map_or(all, |(now, before)| now.saturating_sub(before));
+            if let Some(micros) = (from_disk * 1_000_000).checked_div(rate) {
+                std::thread::sleep(Duration::from_micros(micros));
+            }
+        }
+        Ok(())
+    }
+
+    fn path(&self, [space, database, file, fork, segment]: [i64; 5]) -> Option<PathBuf> {
+        let directory = match space {
+            GLOBAL_TABLESPACE => self.directory.join("global"),
+            DEFAULT_TABLESPACE => self.directory.join(format!("base/{database}")),
+            _ => {
+                let own = format!("PG_{}_", self.major);
+                let mut versions = fs::read_dir(self.directory.join(format!("pg_tblspc/{space}")))
+                    .ok()?
+                    .flatten();
+                let version =
+                    versions.find(|it| it.file_name().to_string_lossy().starts_with(&own))?;
+                version.path().join(database.to_string())
+            }
+        };
+        let name = format!("{file}{}", FORKS.get(usize::try_from(fork).ok()?)?);
+        Some(directory.join(match segment {
+            0 => name,
+            _ => format!("{name}.{segment}"),
+        }))
+    }
+}
+
+/// Where each row of set bits begins and ends.
+fn runs(mut bits: u64) -> impl Iterator<Item = (u32, u32)> {
+    std::iter::from_fn(move || {
+        let from = (bits != 0).then(|| bits.trailing_zeros())?;
+        let to = from + (bits >> from).trailing_ones();
+        bits &= u64::MAX.checked_shl(to).unwrap_or(0);
+        Some((from, to))
+    })
+}
+
+/// What this thread has had the disks read, where the kernel counts that.
+fn read_bytes() -> Option<u64> {
+    let text = fs::read_to_string("/proc/thread-self/io").ok()?;
+    text.lines()
+        .find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neighbours_are_read_together() {
+        let of = |bits| runs(bits).collect::<Vec<_>>();
+        assert_eq!(of(0), []);
+        assert_eq!(of(u64::MAX), [(0, 64)]);
+        assert_eq!(of(0b1101 | 1 << 63), [(0, 1), (2, 4), (63, 64)]);
+    }
+}

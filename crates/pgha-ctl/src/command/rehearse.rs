@@ -1,0 +1,91 @@
+//! `pgha-ctl rehearse`: the primary goes to each replica and back. The primary's sidecar carries that out.
+
+use pgha_core::rehearsal::{Rehearsal, Switchover};
+use pgha_proto::v1;
+
+use crate::cli::RehearseArgs;
+use crate::confirm::Permission;
+use crate::error::{CtlError, Result};
+use crate::output::{self, note};
+use crate::proof::by;
+use crate::session::{Session, change_failed};
+
+pub(crate) async fn run(session: &Session, args: &RehearseArgs) -> Result {
+    let permission = Permission::from_flag(args.yes || args.last)?;
+    let contact = session.contact().await?;
+    let mut client = contact.readiness().await?;
+    if args.last {
+        let last = session
+            .answer(client.last_rehearsal(v1::LastRehearsalRequest {}))
+            .await?;
+        let none = || {
+            CtlError::Refused(
+                "the failover has not been rehearsed: `pgha-ctl rehearse` does that".to_owned(),
+            )
+        };
+        return print(session, &last.report.ok_or_else(none)?);
+    }
+    permission.obtain(&format!(
+        "Move the primary of cluster {} to each replica and back? Sessions end at each switchover.",
+        contact.status.cluster
+    ))?;
+    let request = v1::RehearseRequest {
+        passed_on_by: None,
+        by: by(),
+    };
+    let mut replies = session.answer(client.rehearse(request)).await?;
+    while let Some(reply) = replies.message().await.map_err(change_failed)? {
+        match reply.report {
+            Some(report) => return print(session, &report),
+            None => note(&reply.text),
+        }
+    }
+    Err(CtlError::OutcomeUnknown(
+        "the member has ended without a report".to_owned(),
+    ))
+}
+
+fn print(session: &Session, json: &str) -> Result {
+    let report: Rehearsal = serde_json::from_str(json).map_err(|error| {
+        CtlError::Failed(format!(
+            "the report is not understood ({error}): use the members' version of pgha-ctl"
+        ))
+    })?;
+    session.print(&report, text)?;
+    report
+        .faults()
+        .is_empty()
+        .then_some(())
+        .ok_or(CtlError::Told(1))
+}
+
+fn text(report: &Rehearsal) -> String {
+    let row = |switchover: &Switchover| {
+        let missing = switchover
+            .missing
+            .iter()
+            .map(|program| match program.was_idle {
+                true => format!("{program}, which was idle"),
+                false => program.to_string(),
+            });
+        let missing: Vec<_> = missing.collect();
+        [
+            switchover.to.to_string(),
+            format!("{} ms", switchover.gap_ms),
+            output::cell(switchover.failed_statements),
+            output::cell((!missing.is_empty()).then(|| missing.join("; "))),
+        ]
+    };
+    let headings = ["TO", "GAP", "FAILED STATEMENTS", "DID NOT CONNECT AGAIN"];
+    let table = (!report.switchovers.is_empty())
+        .then(|| output::of(&headings, report.switchovers.iter().map(row)) + "\n");
+    let at = i64::try_from(report.at)
+        .ok()
+        .and_then(|at| jiff::Timestamp::from_second(at).ok());
+    format!(
+        "{}{}: {}\n",
+        table.unwrap_or_default(),
+        output::cell(at),
+        output::on_one_line(&report.sentence())
+    )
+}

@@ -1,0 +1,86 @@
+//! Begins a rehearsal on the primary when the setting `rehearse` asks for one, and the last minute was quiet.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use pgha_core::ClusterState;
+use pgha_core::report::Trouble;
+use pgha_node::context::Context;
+use pgha_node::postgres::STATEMENT_MAX;
+use pgha_postgres::Session;
+use tokio::time::{Instant, sleep};
+
+use super::rehearse;
+use crate::services::admin::AdminService;
+
+const NAME: &str = "rehearsal";
+const QUIET_FOR: Duration = Duration::from_secs(60);
+/// Most clusters have a quiet minute each night.
+const WARNS_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Works until the process ends.
+pub fn rehearse_when_due(context: &Arc<Context>) {
+    tokio::spawn(keep(AdminService(Arc::clone(context))));
+}
+
+async fn keep(admin: AdminService) {
+    let (context, Ok(joined)) = (&admin.0, admin.joined()) else {
+        return;
+    };
+    let mut waits_since = None;
+    loop {
+        let view = joined.raft.state().borrow().clone();
+        if !context.gate.is_open() || !is_due(&view.state) {
+            waits_since = None;
+            context.troubles.warn(NAME, None);
+            sleep(QUIET_FOR / 10).await;
+            continue;
+        }
+        let since = *waits_since.get_or_insert_with(Instant::now);
+        if let Err(error) = rehearse_if_quiet(&admin, view.state.settings.rehearse_max_writes).await
+        {
+            let trouble = Trouble {
+                text: format!(
+                    "the rehearsal of the failover has been due for over a day: {error:#}"
+                ),
+                way_out:
+                    "raise rehearse.max_writes, or run `pgha-ctl rehearse` at a time of your choice"
+                        .to_owned(),
+            };
+            tracing::debug!("the rehearsal waits: {error:#}");
+            context
+                .troubles
+                .warn(NAME, (since.elapsed() > WARNS_AFTER).then_some(trouble));
+        }
+    }
+}
+
+fn is_due(state: &ClusterState) -> bool {
+    let last = state.rehearsal.as_ref().map_or(0, |last| last.at);
+    let every = state.settings.rehearse.seconds();
+    every.is_some_and(|every| rehearse::now() >= last + every)
+}
+
+async fn rehearse_if_quiet(admin: &AdminService, writes_max: u64) -> anyhow::Result<()> {
+    let (context, epoch) = (&admin.0, admin.0.gate.open_epoch());
+    let before = transactions(context).await;
+    sleep(QUIET_FOR).await;
+    let each_second = transactions(context).await?.saturating_sub(before?) / QUIET_FOR.as_secs();
+    ensure!(
+        each_second <= writes_max,
+        "{each_second} transactions a second write"
+    );
+    let view = admin.joined()?.raft.state().borrow().clone();
+    if context.gate.open_epoch() == epoch && is_due(&view.state) {
+        let ran = rehearse::run(admin, "pgha", &|_| {}).await;
+        ran.map_err(|status| anyhow::anyhow!("{}", status.message()))?;
+    }
+    Ok(())
+}
+
+async fn transactions(context: &Context) -> anyhow::Result<u64> {
+    let server = context.server.as_ref().context("a witness has no data")?;
+    let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
+    Ok(session.transactions(STATEMENT_MAX).await?)
+}

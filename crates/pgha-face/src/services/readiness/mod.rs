@@ -1,0 +1,119 @@
+//! Serves `Readiness`: rehearsals of the failover, and the primary's note of its pages.
+
+mod due;
+mod obstacle;
+mod rehearse;
+mod report;
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use futures_util::Stream;
+use pgha_care::tunnel::RemoteStream;
+use pgha_care::{prewarm, survey};
+use pgha_core::rehearsal::Rehearsal;
+use pgha_node::context::Context;
+use pgha_proto::v1;
+use pgha_proto::v1::readiness_client::ReadinessClient;
+use pgha_proto::v1::readiness_server::Readiness;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+use super::Answer;
+use super::admin::AdminService;
+use super::orders::Refused;
+
+pub use due::rehearse_when_due;
+
+/// More than a person reads while a message is on its way.
+const PROGRESS_MAX: usize = 256;
+
+type Replies = Pin<Box<dyn Stream<Item = Result<v1::RehearseReply, Status>> + Send>>;
+
+/// Serves `Readiness`.
+#[derive(Clone)]
+pub struct ReadinessService(pub Arc<Context>);
+
+impl ReadinessService {
+    fn admin(&self) -> AdminService {
+        AdminService(Arc::clone(&self.0))
+    }
+}
+
+fn reply(report: Option<&Rehearsal>) -> v1::RehearseReply {
+    v1::RehearseReply {
+        text: String::new(),
+        report: report.and_then(|report| serde_json::to_string(report).ok()),
+    }
+}
+
+#[tonic::async_trait]
+impl Readiness for ReadinessService {
+    type RehearseStream = Replies;
+    type HotPagesStream = RemoteStream;
+
+    async fn rehearse(&self, request: Request<v1::RehearseRequest>) -> Answer<Replies> {
+        let admin = self.admin();
+        let (sender, mut request) = admin.take(request, |request| &request.passed_on_by)?;
+        request.by = sender.signature(&request.by);
+        let joined = admin.joined()?;
+        let primary = obstacle::primary(joined)?;
+        if primary != self.0.config.name {
+            if request.passed_on_by.is_some() {
+                return Err(Refused::because(
+                    "changed_meanwhile",
+                    "the primary has just changed: try again",
+                )
+                .into());
+            }
+            let member = joined.reach(&primary).await?;
+            request.passed_on_by = Some(member.identity);
+            let replies = ReadinessClient::new(member.channel)
+                .rehearse(request)
+                .await?;
+            return Ok(Response::new(Box::pin(replies.into_inner())));
+        }
+        let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
+        tokio::spawn(async move {
+            // A caller that does not read must not hold the rehearsal up.
+            let say = |text| drop(sender.try_send(Ok(v1::RehearseReply { text, report: None })));
+            let last = rehearse::run(&admin, &request.by, &say).await;
+            let _gone = sender.send(last.map(|report| reply(Some(&report)))).await;
+        });
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+    }
+
+    async fn last_rehearsal(
+        &self,
+        _request: Request<v1::LastRehearsalRequest>,
+    ) -> Answer<v1::RehearseReply> {
+        let view = self.admin().joined()?.raft.state().borrow().clone();
+        Ok(Response::new(reply(view.state.rehearsal.as_ref())))
+    }
+
+    async fn note_rehearsal(
+        &self,
+        request: Request<v1::NoteRehearsalRequest>,
+    ) -> Answer<v1::RehearseReply> {
+        let admin = self.admin();
+        let (_, request) = admin.take(request, |request| &request.identity)?;
+        let noted = serde_json::from_str(&request.report);
+        let noted = noted.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        report::commit(admin.joined()?, &request.by, noted).await
+    }
+
+    async fn survey(&self, request: Request<v1::SurveyRequest>) -> Answer<v1::SurveyReply> {
+        let (_, request) = self.admin().take(request, |request| &request.identity)?;
+        let reply = survey::answer(&self.0, &request).await;
+        let reply = reply.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
+        Ok(Response::new(reply))
+    }
+
+    async fn hot_pages(&self, request: Request<v1::HotPagesRequest>) -> Answer<RemoteStream> {
+        self.admin().take(request, |request| &request.identity)?;
+        let server = self.0.server.as_ref();
+        let server = server.ok_or_else(|| Status::failed_precondition("a witness has no data"))?;
+        Ok(Response::new(prewarm::serve(server).await?))
+    }
+}

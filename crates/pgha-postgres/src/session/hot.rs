@@ -1,0 +1,100 @@
+//! What a primary knows and its replicas do not: which pages it has in memory, and which tables vacuum is due for.
+
+use std::path::Path;
+use std::time::Duration;
+
+use pgha_data::config::quote_literal;
+
+use super::logical::LONG;
+use super::{Session, SessionError};
+
+/// So many rows may change in a table, beside a fiftieth of it, before that is worth a note.
+const ROWS_MIN: u32 = 500;
+
+impl Session {
+    /// Grows with the pages that were read and the rows that were written.
+    pub async fn work_done(&self, limit: Duration) -> Result<u64, SessionError> {
+        let sql = "SELECT sum(blks_read + tup_inserted + tup_updated + tup_deleted) AS work FROM pg_stat_database";
+        self.rows(sql, limit).await?.one()?.required("work")
+    }
+
+    /// Has a primary write a line for each 64 pages of which it has some in its buffers: tablespace, database, file, fork, the first
+    /// page, and a bit for each. The function of `pg_buffercache` exists for this one statement, so no database gets an extension.
+    pub async fn write_buffers(&self, to: &Path) -> Result<(), SessionError> {
+        let sql = format!(
+            "BEGIN; CREATE FUNCTION pg_temp.buffers() RETURNS SETOF record LANGUAGE c AS '$libdir/pg_buffercache', 'pg_buffercache_pages'; \
+             COPY (SELECT space, db, file, fork, page / 64 * 64, bit_or(1::int8 << (page % 64)::int) FROM pg_temp.buffers() \
+              AS b (id int, file oid, space oid, db oid, fork int2, page int8, is_dirty bool, uses int2, pins int) \
+              WHERE file IS NOT NULL GROUP BY 1, 2, 3, 4, 5 ORDER BY 1, 2, 3, 4, 5) TO {}",
+            quote_literal(&to.to_string_lossy())?
+        );
+        let written = self.query(&sql, LONG).await;
+        self.query("ROLLBACK", LONG).await?;
+        written.map(drop)
+    }
+
+    /// The tables with many changed rows that autovacuum has not dealt with yet, by the numbers of database and table.
+    pub async fn changed_tables(&self, limit: Duration) -> Result<Vec<(u32, u32)>, SessionError> {
+        let busy = format!(
+            "SELECT datid FROM pg_stat_database WHERE tup_inserted + tup_updated + tup_deleted > {ROWS_MIN} AND datid <> 0"
+        );
+        let changed = format!(
+            "SELECT oid FROM pg_class WHERE relkind IN ('r', 'm') AND relpersistence = 'p' \
+             AND greatest(pg_stat_get_dead_tuples(oid), pg_stat_get_mod_since_analyze(oid)) > {ROWS_MIN} + reltuples / 50"
+        );
+        let mut tables = Vec::new();
+        for row in self.rows(&busy, limit).await?.iter() {
+            let database = row.required("datid")?;
+            let Some(name) = self.database_name(database, limit).await? else {
+                continue;
+            };
+            for row in self
+                .visit(&name, limit)
+                .await?
+                .rows(&changed, limit)
+                .await?
+                .iter()
+            {
+                tables.push((database, row.required("oid")?));
+            }
+        }
+        Ok(tables)
+    }
+
+    /// Analyses those of these tables whose counters PostgreSQL has lost, at the pace of autovacuum. That counts their dead rows
+    /// anew. Returns how many they were.
+    pub async fn count_anew(
+        &self,
+        database: u32,
+        tables: &[u32],
+        limit: Duration,
+    ) -> Result<usize, SessionError> {
+        let Some(name) = self.database_name(database, limit).await? else {
+            return Ok(0);
+        };
+        let there = self.visit(&name, limit).await?;
+        let tables: Vec<_> = tables.iter().map(ToString::to_string).collect();
+        let sql = format!(
+            "RESET default_statistics_target; SET vacuum_cost_delay = '2ms'; \
+             SELECT oid::regclass FROM pg_class WHERE oid = ANY ('{{{}}}') AND relkind IN ('r', 'm') \
+             AND pg_stat_get_analyze_count(oid) + pg_stat_get_autoanalyze_count(oid) = 0 \
+             AND NOT EXISTS (SELECT FROM pg_options_to_table(reloptions) WHERE option_name = 'autovacuum_enabled' AND NOT option_value::bool) \
+             AND current_setting('autovacuum')::bool",
+            tables.join(",")
+        );
+        let mut count = 0;
+        for table in there.rows(&sql, limit).await?.first_column() {
+            match there
+                .query(&format!("ANALYZE (SKIP_LOCKED) {table}"), LONG)
+                .await
+            {
+                // It was dropped meanwhile, or a function of an index fails.
+                Err(error @ SessionError::Server { .. }) => {
+                    tracing::debug!(%error, "a table is not analysed");
+                }
+                done => count += done.map(|_| 1)?,
+            }
+        }
+        Ok(count)
+    }
+}
