@@ -181,11 +181,12 @@ async fn the_next_primary_knows_the_hot_tables_and_the_fate_of_commits() -> anyh
         by_number == "committed",
         "another transaction was to get that number"
     );
-    for (token, fate) in [
-        (kept, "committed"),
-        (unfinished, "rolled back"),
-        (lost, "rolled back"),
-    ] {
+    let ask = format!("SELECT pgha_commits.status('{lost}')");
+    until_value(&port, &ask, "rolled back").await?;
+    let early = port.connect(WITHIN).await?;
+    early.run("SET pgha.opened = 0").await?;
+    ensure!(early.value::<String>(&ask).await? == "not known");
+    for (token, fate) in [(kept, "committed"), (unfinished, "rolled back")] {
         ensure!(status(&port, &token).await? == fate, "{token}");
     }
     until_value(

@@ -61,9 +61,11 @@ BEGIN
     END;
     RETURN CASE
         WHEN there.number > asked THEN 'not known'
-        WHEN there.token <> parts[3]::uuid THEN 'rolled back'
-        WHEN there.xact = pg_current_xact_id() THEN 'not known'
-        ELSE 'committed'
+        WHEN there.token = parts[3]::uuid THEN CASE WHEN there.xact = pg_current_xact_id() THEN 'not known' ELSE 'committed' END
+        -- Until the members have committed this primary's opening, the next one may go on with the former primary's data.
+        WHEN nullif(current_setting('pgha.opened', true), '')::bigint
+            <> ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint THEN 'not known'
+        ELSE 'rolled back'
     END;
 END $$;
 

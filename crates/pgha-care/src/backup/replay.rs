@@ -121,6 +121,10 @@ impl Recovery {
             settings.extend([
                 ("restore_command", self.archive_get()?),
                 ("lc_messages", "C".to_owned()),
+                // By these two the next sidecar knows this PostgreSQL as pgha's, and ends it.
+                ("restart_after_crash", "off".to_owned()),
+                ("data_sync_retry", "off".to_owned()),
+                ("fsync", "on".to_owned()),
                 ("log_min_messages", "warning".to_owned()),
             ]);
             if tablespaces::are_inside(&self.data_dir) {

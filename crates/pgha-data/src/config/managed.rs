@@ -60,6 +60,9 @@ pub struct ManagedSettings {
     pub certificate: Option<ServerCertificate>,
     /// Members talk to this PostgreSQL, and it to them, by TLS alone.
     pub require_tls: bool,
+    /// On a primary whose opening the members have committed, its timeline. Until then the next primary may go on with commits
+    /// that this one lacks, so `pgha_commits.status` calls none rolled back.
+    pub opened: Option<TimelineId>,
     /// PostgreSQL can flush its file systems as a whole after a crash, as from version 14 on. File by file, 120,000 take half a minute.
     pub knows_syncfs: bool,
     /// The users' parameters.
@@ -130,6 +133,7 @@ impl ManagedSettings {
         let conninfo = conninfo.transpose()?.unwrap_or_default();
         let slot = upstream.and_then(|upstream| upstream.slot.as_deref());
         let timeline = self.pinned.map(|timeline| timeline.to_string());
+        let opened = self.opened.unwrap_or_default().to_string();
         let delay = self.apply_delay_ms.to_string();
         let slot_wal = self.max_slot_wal.map(|bytes| match bytes {
             0 => "-1".to_owned(),
@@ -154,6 +158,7 @@ impl ManagedSettings {
                 "synchronous_standby_names",
                 self.synchronous_standby_names.as_str(),
             ),
+            ("pgha.opened", opened.as_str()),
             (REVISION, revision),
         ];
         let tls = self.tls();

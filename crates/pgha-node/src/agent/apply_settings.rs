@@ -11,7 +11,7 @@ use pgha_raft::StateView;
 
 use super::{Agent, Event};
 use crate::formation::join;
-use crate::postgres::idle_lines;
+use crate::postgres::{idle_lines, opened_here};
 
 /// Pause before the next try after PostgreSQL or the disk has refused something.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -48,7 +48,11 @@ impl Agent {
         let delay = own.map(|member| member.tags.apply_delay_ms);
         // The role may change while the settings do not.
         let scoped = view.state.scoped_parameters(self.own_name());
-        let parameters = hash(&format!("{:?} {delay:?} {scoped:?}", view.state.settings));
+        let opened = opened_here(state, self.own_name());
+        let parameters = hash(&format!(
+            "{:?} {delay:?} {scoped:?} {opened:?}",
+            view.state.settings
+        ));
         if self.seen.parameters != parameters {
             self.seen.parameters = parameters;
             self.forget_left_out(&view.state);

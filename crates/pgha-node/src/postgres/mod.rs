@@ -31,6 +31,7 @@ pub use jobs::{CatchUp, JobContext, own_copy, reaches, run_job};
 pub use local::{LocalPostgres, find_programs};
 pub use prober::{ProbeReport, Prober};
 pub use scoped::{check_own_parameters, check_scoped};
+pub use settings::opened_here;
 pub use source::{SourceWatch, ask_each};
 pub use start::Running;
 pub use trial::{StartJudged, missing_folder, room};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use pgha_core::decide::Upstream;
 use pgha_core::report::{LeftOut, Trouble, WaitingValue};
 use pgha_core::settings::PARAMETER_PREFIX;
-use pgha_core::{ClusterState, Source};
+use pgha_core::{ClusterState, MemberName, Source, TimelineId};
 use pgha_postgres::config::{self, CheckError, ParameterTrust, Trial, UserParameters};
 
 use super::copies::SYNCS_SINCE;
@@ -25,6 +25,14 @@ pub(super) struct Startable {
     pub(super) left_out: BTreeMap<String, LeftOut>,
 }
 
+/// See [`config::ManagedSettings::opened`].
+pub fn opened_here(state: &ClusterState, name: &MemberName) -> Option<TimelineId> {
+    let record = state
+        .primary()
+        .filter(|record| record.opened && record.node == *name);
+    record.map(|record| record.timeline)
+}
+
 impl ExclusiveSession {
     /// Takes over the cluster's PostgreSQL parameters, below this member's own. Acts at the next start or reload. Returns
     /// the values that are not in force here.
@@ -33,6 +41,7 @@ impl ExclusiveSession {
         self.source.clone_from(&state.source);
         self.settings.apply_delay_ms = own.map_or(0, |member| member.tags.apply_delay_ms);
         self.settings.max_slot_wal = Some(state.settings.max_slot_wal);
+        self.settings.opened = opened_here(state, &self.server.config.name);
         self.settings.knows_syncfs = self.server.knows_syncfs();
         self.settings.certificate = self.server.certificate();
         self.settings.require_tls = self.server.requires_tls(state);

@@ -49,6 +49,14 @@ pub enum Failure {
         /// The generation.
         generation: Generation,
     },
+    /// A commit that a primary lacked counts after all.
+    #[error("epoch {epoch} has a commit that was rolled back for the clients of epoch {lost_in}")]
+    CommitReturned {
+        /// The first epoch without it.
+        lost_in: Epoch,
+        /// The epoch that has it again.
+        epoch: Epoch,
+    },
     /// A write was acknowledged although the next primary had opened already.
     #[error("{member} acknowledged a write of epoch {epoch} when epoch {opened} was open")]
     LateAcknowledgement {

@@ -107,6 +107,7 @@ impl Judges {
             return;
         };
         let (mut missing, mut times, mut promised) = (Vec::new(), Vec::new(), Vec::new());
+        let mut returned = Vec::new();
         for write in &mut self.writes {
             let there = data
                 .wal
@@ -115,7 +116,7 @@ impl Judges {
             if there {
                 // A primary whose opening was never committed may have lacked the write. Its
                 // successor continues from before it.
-                write.lost_in = None;
+                returned.extend(write.lost_in.take());
             } else if write.lost_in.is_none() {
                 write.lost_in = Some(epoch);
                 let gone = write.missing_in(epoch);
@@ -125,6 +126,9 @@ impl Judges {
             }
         }
         self.check_promise(world, &promised);
+        returned
+            .into_iter()
+            .for_each(|lost_in| self.check_fate(world, lost_in, epoch));
         if !missing.is_empty() {
             self.count("opening with loss");
             missing.iter().for_each(|_| self.count("lost write"));
@@ -142,6 +146,20 @@ impl Judges {
             if entry.kind == Some(StartKind::Promotion) && world.truth.promised().is_some() {
                 self.count("promotion that the synchronous rule allows");
             }
+        }
+    }
+
+    /// `epoch` has a commit that the primary of `lost_in` lacked. Once its opening was committed, that primary told clients that the
+    /// commit was rolled back.
+    fn check_fate(&mut self, world: &World, lost_in: Epoch, epoch: Epoch) {
+        let journal = world.truth.journal.iter();
+        let mut since = journal.filter(|entry| entry.epoch > lost_in);
+        if since.any(|entry| entry.cause.accepts_loss_for().is_some()) {
+            self.count("lost write that an operator brought back");
+        } else if entry_of(world, lost_in).is_some_and(|entry| entry.opened) {
+            self.fail(world, Failure::CommitReturned { lost_in, epoch });
+        } else {
+            self.count("lost write that came back after an opening that was never committed");
         }
     }
 
