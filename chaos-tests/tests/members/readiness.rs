@@ -46,6 +46,7 @@ async fn a_rehearsal_names_what_would_fail_and_scripts_follow_the_role() -> anyh
     for flag in ["--scripts-on-role-change", "--scripts-on-stop"] {
         cluster.members[1].set_flag(flag, &script);
     }
+    cluster.members[1].set_flag("--scripts-primary-role", "master");
     cluster
         .members
         .iter_mut()
@@ -97,8 +98,8 @@ async fn a_rehearsal_names_what_would_fail_and_scripts_follow_the_role() -> anyh
         let told_n2 = fs::read_to_string(&roles)?;
         let expected = [
             "on_role_change replica chaos",
-            "on_role_change primary chaos",
-            "on_stop primary chaos",
+            "on_role_change master chaos",
+            "on_stop master chaos",
             "on_role_change replica chaos",
         ];
         ensure!(told_n2.lines().eq(expected), "{told_n2}");

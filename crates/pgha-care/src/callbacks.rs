@@ -36,48 +36,72 @@ async fn follow(context: Arc<Context>, mut ended: oneshot::Receiver<()>) {
         return;
     };
     let mut published = joined.published.clone();
-    let (mut serves, mut last) = (None, None);
+    let cluster = joined.raft.state();
+    let is_replaced = || {
+        let cluster = cluster.borrow();
+        let primary = cluster.state.primary();
+        primary.is_some_and(|record| record.node != context.config.name)
+    };
+    let mut before = Roles::default();
     loop {
-        let changed = published.wait_for(|published| serving(published, serves) != serves);
-        let now = tokio::select! {
-            Ok(published) = changed => Some(serving(&published, serves)),
-            _ = &mut ended => None,
+        let next = |published: &Published| before.next(serving(published, before), is_replaced());
+        let changed = published.wait_for(|published| next(published) != before);
+        let (now, is_last) = tokio::select! {
+            Ok(published) = changed => (next(&published), false),
+            _ = &mut ended => (before.next(None, false), true),
         };
-        for (action, role) in actions((serves, last), now.flatten()) {
+        for (action, role) in before.actions(now) {
             run(&context, action, role).await;
         }
-        let Some(now) = now else { return };
-        (serves, last) = (now, now.or(last));
+        if is_last {
+            return;
+        }
+        before = now;
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Roles {
+    serves: Option<Role>,
+    /// The role that `on_role_change` has last got.
+    announced: Option<Role>,
+}
+
+impl Roles {
+    /// A former primary is a replica once another member is primary, even if it never serves again: its script has to give the address up.
+    fn next(self, serves: Option<Role>, is_replaced: bool) -> Self {
+        let demoted = self
+            .announced
+            .filter(|_| is_replaced)
+            .map(|_| Role::Replica);
+        let announced = serves.or(demoted).or(self.announced);
+        Self { serves, announced }
+    }
+
+    /// The scripts to run on the way to `now`, each with its role.
+    fn actions(self, now: Self) -> impl Iterator<Item = (&'static str, Role)> {
+        let changed = now.announced.filter(|_| now.announced != self.announced);
+        let all = [
+            ("on_stop", self.serves.filter(|_| now.serves.is_none())),
+            ("on_start", now.serves.filter(|_| self.serves.is_none())),
+            ("on_role_change", changed),
+        ];
+        all.into_iter()
+            .filter_map(|(action, role)| Some((action, role?)))
     }
 }
 
 /// The role in which this member serves. A replica counts as one until its promotion is over.
-fn serving(published: &Published, before: Option<Role>) -> Option<Role> {
+fn serving(published: &Published, before: Roles) -> Option<Role> {
     let report = published.report.as_ref()?;
     match (report.role, report.state) {
         _ if report.gate_open.is_some() => Some(Role::Primary),
         (Role::Replica, _) => Some(Role::Replica),
         (_, MemberState::Promoting | MemberState::Starting) => {
-            before.filter(|it| *it == Role::Replica)
+            before.serves.filter(|it| *it == Role::Replica)
         }
         _ => None,
     }
-}
-
-/// The scripts to run, each with its role. `last` is the role in which the member served last.
-fn actions(
-    (before, last): (Option<Role>, Option<Role>),
-    now: Option<Role>,
-) -> Vec<(&'static str, Role)> {
-    let all = [
-        ("on_stop", before.filter(|_| now.is_none())),
-        ("on_start", now.filter(|_| before.is_none())),
-        ("on_role_change", now.filter(|_| now != last)),
-    ];
-    let due = all
-        .into_iter()
-        .filter_map(|(action, role)| Some((action, role?)));
-    due.collect()
 }
 
 async fn run(context: &Context, action: &'static str, role: Role) {
@@ -91,10 +115,11 @@ async fn run(context: &Context, action: &'static str, role: Role) {
     if !is_new_primary {
         context.troubles.note(NAME, None);
     }
-    match scripts
-        .call_back(command, [action, &role.to_string(), cluster])
-        .await
-    {
+    let word = match role {
+        Role::Primary => &scripts.primary_role,
+        _ => "replica",
+    };
+    match scripts.call_back(command, [action, word, cluster]).await {
         // An address may lead to another host now.
         Err(error) if is_new_primary => {
             let trouble = Trouble {
@@ -106,5 +131,24 @@ async fn run(context: &Context, action: &'static str, role: Role) {
         // Scripts often fail to give back an address that the host does not have.
         Err(error) => tracing::warn!(error = format!("{error:#}"), "a script has failed"),
         Ok(()) => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_former_primary_that_stays_down_becomes_a_replica_once() {
+        let primary = Roles::default().next(Some(Role::Primary), false);
+        let down = primary.next(None, false);
+        assert!(primary.actions(down).eq([("on_stop", Role::Primary)]));
+        let replaced = down.next(None, true);
+        assert!(
+            down.actions(replaced)
+                .eq([("on_role_change", Role::Replica)])
+        );
+        let back = replaced.next(Some(Role::Replica), true);
+        assert!(replaced.actions(back).eq([("on_start", Role::Replica)]));
     }
 }

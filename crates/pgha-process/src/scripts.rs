@@ -27,6 +27,8 @@ pub struct Scripts {
     pub on_stop: Callback,
     /// After it has begun to serve in another role than before.
     pub on_role_change: Callback,
+    /// What these three call the role of a primary.
+    pub primary_role: String,
     /// How long each may take.
     pub max: Duration,
 }

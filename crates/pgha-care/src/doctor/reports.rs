@@ -94,20 +94,23 @@ fn rehearsal(state: &ClusterState, seen: &LatestReports, findings: &mut Findings
     let Some(last) = &state.rehearsal else { return };
     let at = crate::describe::time(last.at);
     let leader = seen.report(&last.primary).map(|report| report.nonce);
-    let (text, is_well) = match last.runs_in {
+    let (text, level) = match last.runs_in {
         Some(nonce) if leader != Some(nonce) => {
             let text = format!(
                 "the rehearsal of the failover has ended with the sidecar of {}",
                 last.primary
             );
-            (text, false)
+            (text, Some("warning"))
         }
-        _ => (last.sentence(), last.faults().is_empty()),
+        _ => {
+            let level = (!last.faults().is_empty()).then_some("problem");
+            (last.sentence(), level)
+        }
     };
     let text = format!("{at}: {text}");
-    let bad = (!is_well).then(|| {
+    let bad = level.map(|level| {
         (
-            "warning",
+            level,
             text.clone(),
             "mend that, and run `pgha-ctl rehearse`",
         )

@@ -280,6 +280,8 @@ keys! {
         "Runs after its PostgreSQL has begun to serve";
     "scripts.on_stop", Given::Flag("scripts-on-stop"), Text, "COMMAND", "none",
         "Runs after its PostgreSQL has ceased to serve";
+    "scripts.primary_role", Given::Flag("scripts-primary-role"), Text, "WORD", "primary",
+        "What these three scripts get as the role of a primary: `master` for scripts that were written for Patroni before version 4";
     "scripts.max_ms", Given::Flag("scripts-max-ms"), Text, "MS", "10000",
         "How long each script may take (100 to 25000)";
     "notify_file", Given::Flag("notify-file"), Text, "FILE", "none",

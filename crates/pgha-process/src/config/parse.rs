@@ -262,6 +262,10 @@ fn parse_scripts(resolver: &mut Resolver) -> Result<Scripts, ConfigError> {
         on_start: command("scripts.on_start")?,
         on_stop: command("scripts.on_stop")?,
         on_role_change: command("scripts.on_role_change")?,
+        primary_role: resolver.required("scripts.primary_role", |text| match text {
+            "primary" | "master" => Ok(text.to_owned()),
+            _ => Err("expected primary or master".to_owned()),
+        })?,
         max: resolver.millis("scripts.max_ms", 100..=25_000)?,
     })
 }

@@ -109,6 +109,7 @@ impl World {
             by_hand_meanwhile: false,
             operator_helped: 0,
             consumed: None,
+            consumed_at: BTreeMap::new(),
             chronicle: None,
             mutant,
             next_id: 1,

@@ -114,6 +114,8 @@ pub struct World {
     pub operator_helped: u32,
     /// The slot that its consumer read last, and how far.
     pub consumed: Option<(u64, Lsn)>,
+    /// The same for each node that it has read from.
+    pub consumed_at: BTreeMap<usize, (u64, Lsn)>,
     /// The events for the reader of a script, in order; `None` if the faults are random.
     pub chronicle: Option<Vec<String>>,
     mutant: Option<Mutant>,

@@ -228,6 +228,9 @@ impl World {
         let from = feed.from;
         feed.from = from.max(end);
         self.consumed = Some((feed.made, feed.from));
+        let here = self.consumed_at.insert(node, (feed.made, feed.from));
+        // An operator may go back to a former primary, whose slot stands where the consumer left it, on another timeline.
+        let before = here.filter(|here| *here == (feed.made, from)).or(before);
         // A new slot begins without what was before, and the journal says so.
         let read = before.filter(|(made, _)| *made == feed.made);
         let read = read.map(|(_, read)| read);
