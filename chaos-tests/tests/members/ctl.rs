@@ -226,6 +226,7 @@ async fn metrics(member: &Member, leads: bool) -> anyhow::Result<()> {
         "pgha_disk_",
         "pgha_pool_",
         "pgha_last_change_",
+        "pgha_rehearsal_",
     ];
     documented.retain(|name, _| !absent.iter().any(|begin| name.starts_with(begin)));
     if leads {

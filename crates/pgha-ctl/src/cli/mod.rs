@@ -281,6 +281,9 @@ pub(crate) struct RehearseArgs {
     /// Only show the report of the last one.
     #[arg(long)]
     pub(crate) last: bool,
+    /// Return once it has begun.
+    #[arg(long, conflicts_with = "last")]
+    pub(crate) no_wait: bool,
     /// Do not ask.
     #[arg(long, short)]
     pub(crate) yes: bool,

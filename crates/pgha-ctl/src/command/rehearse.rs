@@ -37,6 +37,13 @@ pub(crate) async fn run(session: &Session, args: &RehearseArgs) -> Result {
     while let Some(reply) = replies.message().await.map_err(change_failed)? {
         match reply.report {
             Some(report) => return print(session, &report),
+            None if args.no_wait => {
+                let begun = |_: &_| {
+                    "the rehearsal has begun: `pgha-ctl rehearse --last` shows its report\n"
+                        .to_owned()
+                };
+                return session.print(&serde_json::json!({ "begun": true }), begun);
+            }
             None => note(&reply.text),
         }
     }

@@ -5,12 +5,13 @@ use std::time::Duration;
 use pgha_core::settings::HolderKind;
 use pgha_data::config::quote_literal;
 
-use super::{Session, SessionError};
+use super::{OWN_ROLE, Session, SessionError};
 
 /// Every snapshot is as old as the oldest open transaction, through no fault of its own. So a snapshot counts only where it
 /// is older than this statement's, and where its session has had a minute to end after that transaction did. A replica's
-/// logical slots are copies of the primary's.
-const HOLDERS: &str = "WITH activity AS MATERIALIZED (SELECT * FROM pg_stat_activity),
+/// logical slots are copies of the primary's. pgha's own sessions are the superuser's until its role exists.
+fn holders_sql() -> String {
+    format!("WITH activity AS MATERIALIZED (SELECT * FROM pg_stat_activity),
     own AS (SELECT age(backend_xmin) AS newest FROM activity WHERE pid = pg_backend_pid()),
     holders (kind, id, age, since, role, database, state) AS (
         SELECT 'prepared', gid, age(transaction), prepared, owner, database, NULL FROM pg_prepared_xacts WHERE NOT pg_is_in_recovery()
@@ -20,11 +21,13 @@ const HOLDERS: &str = "WITH activity AS MATERIALIZED (SELECT * FROM pg_stat_acti
         UNION ALL SELECT 'session', pid::text, greatest(age(backend_xid), CASE
                 WHEN age(backend_xmin) > newest AND coalesce(xact_start < now() - interval '1 minute', true) THEN age(backend_xmin) END),
             xact_start, usename, datname, CASE backend_type WHEN 'walsender' THEN 'a replica' ELSE state END
-            FROM activity, own WHERE backend_type IN ('client backend', 'walsender') AND usename <> current_user
+            FROM activity, own WHERE backend_type IN ('client backend', 'walsender') AND usename <> '{OWN_ROLE}'
+            AND (usename, application_name) <> (current_user, current_setting('application_name'))
             AND pid NOT IN (SELECT pid FROM pg_stat_get_progress_info('VACUUM'))
     )
     SELECT kind, id, age, role, database, state, date_trunc('second', since) AS since, extract(epoch FROM now() - since)::int8 AS seconds
-    FROM holders WHERE age > 0 ORDER BY age DESC, id LIMIT 20";
+    FROM holders WHERE age > 0 ORDER BY age DESC, id LIMIT 20")
+}
 
 /// Something that holds vacuum back.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +74,7 @@ pub struct Unfrozen {
 impl Session {
     /// The oldest first.
     pub async fn vacuum_holders(&self, limit: Duration) -> Result<Vec<Holder>, SessionError> {
-        let rows = self.rows(HOLDERS, limit).await?;
+        let rows = self.rows(&holders_sql(), limit).await?;
         let holders = rows.iter().map(|row| {
             let seconds: Option<i64> = row.optional("seconds")?;
             Ok(Holder {

@@ -151,3 +151,17 @@ fn slow_is_told_from_dead() {
         session.probe(LIMIT).await.unwrap();
     });
 }
+
+/// This session has opened before pgha's own role existed.
+#[test]
+fn a_session_as_the_superuser_sees_that_roles_old_transactions() {
+    common::run(async {
+        let (node, session) = Node::primary("n1").await;
+        let (idle, other) = (node.client().await, node.client().await);
+        execute(&idle, "BEGIN; SELECT txid_current()").await;
+        execute(&other, "SELECT txid_current()").await;
+        let holders = session.vacuum_holders(LIMIT).await.unwrap();
+        let roles: Vec<_> = holders.iter().map(|it| it.role.as_deref()).collect();
+        assert_eq!(roles, [Some("postgres")]);
+    });
+}
