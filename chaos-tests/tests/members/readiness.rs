@@ -92,25 +92,33 @@ async fn a_rehearsal_names_what_would_fail_and_scripts_follow_the_role() -> anyh
             "{report}"
         );
         ensure!(there["failed_statements"].as_u64() >= Some(1), "{report}");
-        let found = ctl.run(&["doctor"]).await?.stdout;
-        ensure!(found.contains("billing (postgres at 127."), "{found}");
-        ensure!(metric_of(&cluster, "n2", "pgha_rehearsal_faults").await? == 2);
-        let told_n2 = fs::read_to_string(&roles)?;
         let expected = [
             "on_role_change replica chaos",
             "on_role_change master chaos",
             "on_stop master chaos",
             "on_role_change replica chaos",
         ];
-        ensure!(told_n2.lines().eq(expected), "{told_n2}");
+        // No switchover waits for scripts, and each member applies the report in its own time.
+        wait::until("the report and the scripts", WITHIN, || async {
+            let found = ctl.run(&["doctor"]).await?.stdout;
+            let is_it = |line: &str| {
+                line.starts_with("problem") && line.contains("billing (postgres at 127.")
+            };
+            ensure!(found.to_lowercase().lines().any(is_it), "{found}");
+            ensure!(metric_of(&cluster, "n2", "pgha_rehearsal_faults").await? == 2);
+            let told_n2 = fs::read_to_string(&roles)?;
+            ensure!(told_n2.lines().eq(expected), "{told_n2}");
+            Ok(())
+        })
+        .await?;
 
         install(2)?;
         until_connected(&port, 1).await?;
-        told(
-            &ctl,
-            &["rehearse", "--yes"],
-            &["passed: the primary went to n2, n3"],
-        )
+        told(&ctl, &["rehearse", "--yes", "--no-wait"], &["has begun"]).await?;
+        let passed = ["passed: the primary went to n2, n3"];
+        wait::until("the rehearsal without its caller", WITHIN, || {
+            told(&ctl, &["rehearse", "--last"], &passed)
+        })
         .await?;
         anyhow::Ok(())
     };
