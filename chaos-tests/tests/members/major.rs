@@ -349,11 +349,28 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
         &report,
     )
     .await?;
-    order(&ctl, &["--to", "15", "--in-place"], "none").await?;
+    order(&ctl, &["--to", "15", "--in-place"], "preparing").await?;
+    ctl.done(&["pause"]).await?;
+    wait::until("three twins", WITHIN, || async {
+        let state: Value = ctl.json(&["upgrade", "postgres"]).await?;
+        ensure!(
+            state.to_string().matches("\"following\"").count() == 3,
+            "{state}"
+        );
+        Ok(())
+    })
+    .await?;
+    port.run("INSERT INTO notes VALUES ('late')").await?;
+    // At this rate no copy of the new data would end within the test.
+    ctl.done(&["settings", "set", "--yes", "clone.max_rate=32KiB"])
+        .await?;
+    ctl.done(&["resume"]).await?;
+    until_stage(&ctl, "none").await?;
     until_nothing_is_left(&cluster).await?;
-    let large = format!("SELECT concat(({VERSION}), convert_from(lo_get(7), 'UTF8'))");
+    let large =
+        format!("SELECT concat(({VERSION}), convert_from(lo_get(7), 'UTF8'), t) FROM notes");
     for name in cluster.names() {
-        until_value(&cluster.direct(&name)?, &large, "15large").await?;
+        until_value(&cluster.direct(&name)?, &large, "15largelate").await?;
     }
 
     wait::until("a backup of the new version", WITHIN, || async {

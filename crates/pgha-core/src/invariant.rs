@@ -19,7 +19,7 @@ pub use order::{
     GateView, StartView, no_endless_wait, obeyed, one_gate, one_promise, order, quorum, role_kept,
     start,
 };
-pub use version::{each_commit_once, given_up_unused, twin_spared};
+pub use version::{each_commit_once, given_up_unused, replica_kept, twin_spared};
 
 /// A promise that was broken.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -236,6 +236,12 @@ pub enum Violation {
         member: MemberName,
         /// What it does.
         does: &'static str,
+    },
+    /// P14.
+    #[error("P14 version: the new version took over in epoch {epoch} without a replica")]
+    NoReplica {
+        /// The epoch of the exchange.
+        epoch: Epoch,
     },
     /// P11.
     #[error("P11 role: epoch {epoch} began although nothing was taken from the primary")]

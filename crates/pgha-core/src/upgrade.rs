@@ -26,7 +26,7 @@ pub struct Upgrade {
     pub primary: MemberName,
     /// The member whose twin takes the changes.
     pub lead: MemberName,
-    /// The lead's twin is a physical standby, and is converted while clients wait.
+    /// The twins are physical standbys of the primary, and are converted while clients wait.
     pub in_place: bool,
     /// How far it is.
     pub stage: Stage,
@@ -177,6 +177,13 @@ pub enum TwinState {
     Failed,
     /// It is deleted, and on the primary so is all that fed it.
     Gone,
+}
+
+impl TwinState {
+    /// Whether the exchange waits for a standby twin in this state. Without a primary no other one can catch up.
+    pub const fn keeps_up(self) -> bool {
+        matches!(self, Self::Following | Self::Ready(_) | Self::Holds(_))
+    }
 }
 
 impl Upgrade {

@@ -12,6 +12,7 @@ pub mod layout;
 pub mod marker;
 pub mod old_wal;
 pub mod pages;
+pub mod parcel;
 pub mod postmaster;
 pub mod removal;
 pub mod restored;

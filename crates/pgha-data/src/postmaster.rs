@@ -62,9 +62,9 @@ const LOOK_AGAIN: Duration = Duration::from_millis(50);
 /// After this time an immediate stop replaces the orderly one, and that stop waits for no consumer.
 const STOP_MAX: Duration = Duration::from_secs(10);
 
-/// While PostgreSQL stops, ends the WAL senders of consumers. Members log in as `member_role`
-/// and are spared. The consumers connect again and continue where they were.
-pub async fn end_consumers(data_dir: &Path, member_role: &str) {
+/// While PostgreSQL stops, ends the WAL senders of consumers. Those of the `spared` roles
+/// get all WAL first. The consumers connect again and continue where they were.
+pub async fn end_consumers(data_dir: &Path, spared: &[&str]) {
     let Some(postmaster) = running_postmaster(data_dir) else {
         return;
     };
@@ -75,7 +75,7 @@ pub async fn end_consumers(data_dir: &Path, member_role: &str) {
             return;
         }
         for (pid, title) in processes(postmaster) {
-            if is_consumer(&title, member_role) {
+            if spared.iter().all(|role| is_consumer(&title, role)) {
                 tracing::info!(
                     pid,
                     "a consumer of WAL keeps PostgreSQL from stopping: it is ended"

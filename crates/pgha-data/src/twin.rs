@@ -56,6 +56,13 @@ pub fn major_in(directory: &Path) -> Option<u32> {
     text.trim().parse().ok()
 }
 
+/// Makes a finished directory the twin.
+pub fn put_in_place(finished: &Path, data_dir: &Path) -> Result<(), FileError> {
+    let directory = directory(data_dir);
+    fs::rename(finished, &directory).at("rename into place", &directory)?;
+    sync_parent(&directory)
+}
+
 /// Lets the data and its twin change places. That is one step of the file system, so a crash leaves either as it was.
 pub fn exchange(data_dir: &Path) -> Result<(), FileError> {
     exchange_with(data_dir, &directory(data_dir))
@@ -100,15 +107,15 @@ pub fn remove(directory: &Path) -> Result<(), FileError> {
     remove_tree(directory)
 }
 
+/// Whether PostgreSQL has made this entry of a data directory.
+pub(crate) fn is_of_postgres(name: &str) -> bool {
+    OF_POSTGRES.contains(&name) || name.starts_with("pg_") && !name.ends_with(".conf")
+}
+
 /// Brings over what `pg_upgrade` leaves behind: the files of configuration, certificates, and the marks of pgha.
 pub fn bring_files(from: &Path, to: &Path) -> Result<(), FileError> {
-    let is_meant = |name: &str| {
-        let is_own =
-            OF_POSTGRES.contains(&name) || name.starts_with("pg_") && !name.ends_with(".conf");
-        !is_own
-    };
     let mut names = names_in(from)?;
-    names.retain(|name| is_meant(&name.to_string_lossy()));
+    names.retain(|name| !is_of_postgres(&name.to_string_lossy()));
     names
         .iter()
         .try_for_each(|name| copy(&from.join(name), &to.join(name)))?;

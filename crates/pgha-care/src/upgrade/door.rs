@@ -2,7 +2,7 @@
 //! for logins: the sidecars know each other by the cluster's certificates.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::Context as _;
@@ -11,21 +11,22 @@ use pgha_node::context::Context;
 use pgha_node::postgres::LocalPostgres;
 use pgha_postgres::config::{Conninfo, replication_options};
 use pgha_postgres::session::OWN_ROLE;
-use pgha_postgres::{Session, SessionOptions, twins};
+use pgha_postgres::{Session, SessionOptions, parcel, twins};
 use pgha_proto::v1;
 use pgha_proto::v1::upgrade_client::UpgradeClient;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
-use super::site::{ANSWER_MAX, place};
+use super::site::{ANSWER_MAX, parcel_of, place};
 use crate::tunnel::{CHUNKS, RemoteStream, bytes, receive, send};
 
 /// Names the socket, beside that of the twin.
 pub(super) const PORT: u16 = 3;
+const PARCEL: &str = "parcel";
 
 /// Which PostgreSQL of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -175,23 +176,10 @@ async fn pass(
         }
         return Ok(());
     }
-    let other = context
-        .joined()
-        .context("there is no cluster yet")?
-        .reach(member)
-        .await?;
-    let first = v1::RemoteBytes {
-        identity: Some(other.identity),
-        arguments: vec![behind.word().to_owned()],
-        data: Vec::new(),
-    };
-    sender.send(first).await?;
-    let answers = UpgradeClient::new(other.channel)
-        .reach(ReceiverStream::new(receiver))
-        .await?;
+    let answers = reach(context, (member, behind.word()), &sender, receiver).await?;
     tokio::select! {
         () = asks => {}
-        () = receive(answers.into_inner(), write) => {}
+        () = receive(answers, write) => {}
     }
     Ok(())
 }
@@ -242,23 +230,74 @@ fn flushed_in(message: &[u8]) -> Option<Lsn> {
     )))
 }
 
-/// Connects another member's door to a PostgreSQL here.
+/// Copies the parcel of the lead. Its reader notices where that was cut short.
+pub(super) async fn fetch_parcel(
+    context: &Context,
+    lead: &MemberName,
+    to: &Path,
+) -> anyhow::Result<()> {
+    let file = tokio::fs::File::from_std(parcel::begin(to)?);
+    let (sender, receiver) = mpsc::channel(1);
+    let answers = reach(context, (lead, PARCEL), &sender, receiver).await?;
+    receive(answers, file).await;
+    Ok(())
+}
+
+/// Asks another member for what `word` names. It gets all that `sender` sends from then on.
+async fn reach(
+    context: &Context,
+    (member, word): (&MemberName, &str),
+    sender: &mpsc::Sender<v1::RemoteBytes>,
+    receiver: mpsc::Receiver<v1::RemoteBytes>,
+) -> anyhow::Result<Streaming<v1::RemoteBytes>> {
+    let joined = context.joined().context("there is no cluster yet")?;
+    let other = joined.reach(member).await?;
+    let first = v1::RemoteBytes {
+        identity: Some(other.identity),
+        arguments: vec![word.to_owned()],
+        data: Vec::new(),
+    };
+    sender.send(first).await?;
+    let mut client = UpgradeClient::new(other.channel);
+    Ok(client
+        .reach(ReceiverStream::new(receiver))
+        .await?
+        .into_inner())
+}
+
+/// Connects another member's door to a PostgreSQL here, or sends it the parcel.
 pub async fn serve(
     server: &LocalPostgres,
     arguments: &[String],
     requests: Streaming<v1::RemoteBytes>,
 ) -> Result<Response<RemoteStream>, Status> {
+    let unavailable = |error: std::io::Error| Status::unavailable(error.to_string());
+    if arguments == [PARCEL] {
+        let file = tokio::fs::File::open(parcel_of(server)).await;
+        return Ok(join(
+            requests,
+            file.map_err(unavailable)?,
+            tokio::io::sink(),
+        ));
+    }
     let is_meant = |behind: &Behind| arguments == [behind.word()];
     let behind = [Behind::Data, Behind::Twin].into_iter().find(is_meant);
-    let behind = behind.ok_or_else(|| Status::invalid_argument("expected `data` or `twin`"))?;
+    let behind =
+        behind.ok_or_else(|| Status::invalid_argument("expected `data`, `twin` or `parcel`"))?;
     let stream = UnixStream::connect(behind.socket(server)).await;
-    let (read, write) = stream
-        .map_err(|error| Status::unavailable(error.to_string()))?
-        .into_split();
+    let (read, write) = stream.map_err(unavailable)?.into_split();
+    Ok(join(requests, read, write))
+}
+
+fn join(
+    requests: Streaming<v1::RemoteBytes>,
+    read: impl AsyncRead + Unpin + Send + 'static,
+    write: impl AsyncWrite + Unpin + Send + 'static,
+) -> Response<RemoteStream> {
     let (sender, receiver) = mpsc::channel(CHUNKS);
     tokio::spawn(async move {
         let sends = async move { send(read, &sender, |data| Ok(bytes(data))).await };
         tokio::join!(receive(requests, write), sends);
     });
-    Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+    Response::new(Box::pin(ReceiverStream::new(receiver)))
 }

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use pgha_core::journal::Cause;
 use pgha_core::report::{MemberReport, Trouble};
 use pgha_core::upgrade::{TwinReport, TwinState, Upgrade};
-use pgha_core::{ClusterState, Phase, SystemIdentifier};
+use pgha_core::{ClusterState, MemberName, Phase, SystemIdentifier};
 use pgha_node::context::Event;
 use pgha_postgres::Session;
 use pgha_postgres::twins::Twin;
@@ -122,16 +122,21 @@ impl<'a> Duty<'a> {
         self.site.joined.published.borrow().report.clone()
     }
 
+    fn twin_of(&self, member: &MemberName) -> Option<TwinReport> {
+        let twin = self.site.joined.latest().report(member)?.twin.clone();
+        twin.filter(|twin| twin.index == self.upgrade.index)
+    }
+
     /// What the lead reports of its twin.
     pub(super) fn lead(&self) -> Option<TwinReport> {
-        let twin = self
-            .site
-            .joined
-            .latest()
-            .report(&self.upgrade.lead)?
-            .twin
-            .clone();
-        twin.filter(|twin| twin.index == self.upgrade.index)
+        self.twin_of(&self.upgrade.lead)
+    }
+
+    /// Whether a twin that keeps up is still to be converted.
+    pub(super) fn awaits_standby(&self) -> bool {
+        let state = self.site.state();
+        let mut twins = state.members.keys().filter_map(|name| self.twin_of(name));
+        twins.any(|twin| twin.state.keeps_up() && twin.system_identifier.is_none())
     }
 
     /// Waits until the next look is due. Fails where the twin has ended, or takes room that the data needs.

@@ -1,23 +1,38 @@
-//! The change for data that logical replication cannot carry. The lead's twin is a physical standby until the primary has stopped,
-//! and is converted while clients wait. The data that served stays as it is, so it goes on where that fails.
+//! The change for data that logical replication cannot carry. Each twin is a physical standby until the primary has stopped. While
+//! clients wait, the lead converts its own, and the others repeat that by its [`parcel`]. The data that served stays as it is, so it
+//! goes on where that fails.
+
+use std::convert::Infallible;
+use std::time::Duration;
 
 use anyhow::Context as _;
-use pgha_core::upgrade::{Seal, TwinState};
+use pgha_core::Lsn;
+use pgha_core::upgrade::{Seal, TwinState, TwinTask};
+use pgha_postgres::files::on_disk;
+use pgha_postgres::parcel::{self, Before, Stop};
 use pgha_postgres::session::logical::Prevents;
 use pgha_postgres::twins::{Role, Twin};
-use pgha_postgres::{Installation, Session};
+use pgha_postgres::{ControlData, Installation, Session};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::door::Behind;
+use super::door::{self, Behind, Door};
 use super::duty::{Duty, Lasting, lasting};
 use super::lead::pass_primary;
 use super::seal::{own_end, replays, sealed};
-use super::site::Site;
+use super::site::{ANSWER_MAX, Site, parcel_of};
 use super::standby;
 
 /// Rows of each table that are read for its first statistics, in units of 300.
 const ROUGH: u32 = 5;
+const LOOK: Duration = Duration::from_millis(10);
+/// Clients wait for another member as long as for the conversion, and at least this long. Then it copies the data later.
+const REPEAT_MIN: Duration = Duration::from_secs(30);
 
-pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::Result<()> {
+pub(super) async fn run(
+    duty: &Duty<'_>,
+    task: TwinTask,
+    running: &mut Option<Twin>,
+) -> anyhow::Result<()> {
     let (site, upgrade) = (&duty.site, &duty.upgrade);
     let programs = site.programs(upgrade.other).map_err(lasting)?;
     let (door, mut primary) = duty.enter(Behind::Data).await?;
@@ -34,6 +49,11 @@ pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
         revoke = duty.primary_stops() => revoke,
         Err(error) = standby::watch(duty, (&door, &mut primary), copy, &session) => return Err(error),
     };
+    drop(door);
+    if task == TwinTask::Follow {
+        let Err(error) = follow(duty, (copy, session), &programs).await;
+        return Err(lasting(error));
+    }
     duty.say(format!(
         "pg_upgrade converts the copy to PostgreSQL {}, and clients wait",
         upgrade.other
@@ -43,38 +63,96 @@ pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
         .map_err(lasting)?;
     duty.is(
         TwinState::Sealed(seal),
-        "it was converted too late".to_owned(),
+        "it was converted, and no replica followed in time".to_owned(),
     );
     std::future::pending().await
 }
 
+/// Lets the copy replay the primary's WAL to `end`, and write its pages.
+async fn stop_at(site: &Site<'_>, copy: &Session, end: Lsn) -> anyhow::Result<Stop> {
+    // Without the last WAL the copy would wait for it as long as the clients do.
+    let replayed = timeout(ANSWER_MAX, replays(copy, end)).await;
+    replayed.context("the copy lacks the last WAL of the primary")??;
+    let end = copy.position().await?;
+    copy.checkpoint(standby::CHECKPOINT_MAX).await?;
+    let programs = site.server.installation();
+    let control = on_disk(|| ControlData::read(&programs, &site.copy_directory()))?;
+    Ok(Stop {
+        timeline: control.timeline,
+        checkpoint: control.checkpoint,
+        end,
+    })
+}
+
 async fn seal(
     duty: &Duty<'_>,
-    (copy, session): (&mut Twin, Session),
+    (twin, session): (&mut Twin, Session),
     programs: &Installation,
     revoke: u64,
 ) -> anyhow::Result<Seal> {
+    let site = &duty.site;
     let (timeline, end) = own_end(duty, revoke).await?;
-    // Without the last WAL the copy would wait for it as long as the clients do.
-    let replayed = tokio::time::timeout(super::site::ANSWER_MAX, replays(&session, end)).await;
-    replayed.context("the copy lacks the last WAL of the primary")??;
-    let has = convert(&duty.site, copy, programs).await?;
+    let stop = stop_at(site, &session, end).await?;
+    let before = on_disk(|| Before::note(&site.copy_directory(), stop))?;
+    let has = site.convert(twin, programs).await?;
+    on_disk(|| before.pack(&site.directory(), &parcel_of(site.server)))?;
+    let own = site.own_session().await?;
+    *twin = site.start(programs, &Role::Subscriber(0), &own).await?;
+    duty.has(site.identifier(programs));
+    analyze_roughly(&twin.session().await?, programs).await?;
+    duty.say("it is converted, and clients wait for its replicas".to_owned());
+    while duty.awaits_standby() {
+        sleep(LOOK).await;
+    }
+    twin.stop().await?;
     sealed(duty, programs, revoke, (timeline, has))
 }
 
-/// All that clients wait for. Returns the position of the cluster's data before which the twin has every commit.
-pub(super) async fn convert(
-    site: &Site<'_>,
-    copy: &mut Twin,
-    programs: &Installation,
-) -> anyhow::Result<pgha_core::Lsn> {
-    let has = site.convert(copy, programs).await?;
-    // PostgreSQL 18 keeps the statistics of the planner.
+/// The statistics that clients wait for. PostgreSQL 18 keeps those of the former version.
+pub(super) async fn analyze_roughly(twin: &Session, programs: &Installation) -> anyhow::Result<()> {
     if programs.version.major < 18 {
-        let own = site.own_session().await?;
-        let mut twin = site.start(programs, &Role::Subscriber(0), &own).await?;
-        twin.session().await?.analyze_all(Some(ROUGH)).await?;
-        twin.stop().await?;
+        twin.analyze_all(Some(ROUGH)).await?;
     }
-    Ok(has)
+    Ok(())
+}
+
+/// Makes a standby of the lead's twin out of the copy, and reports how far it gets.
+async fn follow(
+    duty: &Duty<'_>,
+    (twin, session): (&mut Twin, Session),
+    programs: &Installation,
+) -> anyhow::Result<Infallible> {
+    let (lead, began) = (&duty.upgrade.lead, Instant::now());
+    duty.say(format!("it waits for pg_upgrade on {lead}"));
+    while duty.lead().and_then(|it| it.system_identifier).is_none() {
+        sleep(LOOK).await;
+    }
+    duty.say(format!("it links its files as {lead} has"));
+    let limit = began.elapsed().max(REPEAT_MIN);
+    let repeated = timeout(limit, repeat(duty, (twin, session), programs)).await;
+    let late = || format!("it did not follow {lead} within {} s", limit.as_secs());
+    let (_door, session) = repeated.with_context(late)??;
+    // The lead stops its twin on this report, and sends its last WAL only to a standby that streams.
+    duty.has(duty.site.identifier(programs));
+    standby::holds(duty, &session).await
+}
+
+async fn repeat(
+    duty: &Duty<'_>,
+    (twin, session): (&mut Twin, Session),
+    programs: &Installation,
+) -> anyhow::Result<(Door, Session)> {
+    let (site, parcel) = (&duty.site, parcel_of(duty.site.server));
+    door::fetch_parcel(site.context, &duty.upgrade.lead, &parcel).await?;
+    let stop = stop_at(site, &session, on_disk(|| parcel::stop_of(&parcel))?.end).await?;
+    twin.stop().await?;
+    site.unpack(stop).await?;
+    let (door, source) = duty.enter(Behind::Twin).await?;
+    let role = standby::role(duty, &door, &source).await?;
+    *twin = site.start(programs, &role, &source).await?;
+    let session = twin.session().await?;
+    while !session.streams().await? {
+        sleep(LOOK).await;
+    }
+    Ok((door, session))
 }

@@ -126,7 +126,7 @@ async fn run(duty: &Duty<'_>, task: TwinTask, twin: &mut Option<Twin>) {
     let mut failures = 0;
     let why = loop {
         let outcome = match task {
-            TwinTask::Lead if duty.upgrade.in_place => in_place::run(duty, twin).await,
+            _ if duty.upgrade.in_place => in_place::run(duty, task, twin).await,
             TwinTask::Lead => lead::run(duty, twin).await,
             _ => standby::run(duty, twin).await,
         };

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::check::{fits, free_site, programs};
 use super::door::{Behind, Door};
-use super::in_place::convert;
+use super::in_place::analyze_roughly;
 use super::site::{Say, Site};
 
 /// The planners of two versions count a little differently. A plan is worse if it costs so many times as much.
@@ -65,11 +65,12 @@ async fn run(site: &Site<'_>, major: u32, say: &Say<'_>) -> anyhow::Result<v1::R
     say(format!(
         "pg_upgrade converts the copy to PostgreSQL {major}"
     ));
-    convert(site, &mut copy, &to).await?;
-    report.in_place_ms = done("pg_upgrade");
-    say("it gathers statistics for the planner".to_owned());
+    site.convert(&mut copy, &to).await?;
     let twin = site.start(&to, &Role::Subscriber(0), &own).await?;
     let session = twin.session().await?;
+    analyze_roughly(&session, &to).await?;
+    report.in_place_ms = done("pg_upgrade");
+    say("it gathers statistics for the planner".to_owned());
     session.analyze_all(None).await?;
     done("statistics");
     let after = plans(known, twin.options()).await;

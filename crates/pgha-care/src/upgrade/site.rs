@@ -12,8 +12,9 @@ use pgha_node::context::{Context, Joined};
 use pgha_node::postgres::{LocalPostgres, own_copy};
 use pgha_postgres::files::on_disk;
 use pgha_postgres::job::{self, CloneOptions};
+use pgha_postgres::parcel::{self, Stop};
 use pgha_postgres::twins::{Conversion, Origin, Place, Role, Twin, end_processes};
-use pgha_postgres::{ControlData, Installation, Layout, Session, twin};
+use pgha_postgres::{ControlData, Installation, Layout, Session, twin, wal_directory};
 use tokio::sync::MutexGuard;
 
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -26,6 +27,11 @@ pub(super) fn place(server: &LocalPostgres) -> Place {
         run_dir: server.layout.run_dir.join("twin"),
         superuser: server.session_options().superuser,
     }
+}
+
+/// Where the [`parcel`] of a change in place lies.
+pub(super) fn parcel_of(server: &LocalPostgres) -> PathBuf {
+    twin::scratch(&server.layout.data_dir, "work").join("parcel")
 }
 
 /// What this member may begin with its twin.
@@ -166,6 +172,17 @@ impl<'a> Site<'a> {
             .await?;
         self.clear_but(Some(&self.directory())).await?;
         Ok(end)
+    }
+
+    /// Makes the twin of a copy that has stopped, by the lead's parcel.
+    pub(super) async fn unpack(&self, stop: Stop) -> anyhow::Result<()> {
+        let (copy, new) = (self.copy_directory(), twin::scratch(self.data_dir(), "new"));
+        on_disk(|| {
+            let wal = wal_directory::of_copy(self.data_dir())?;
+            parcel::unpack(&parcel_of(self.server), (&copy, stop), &new, wal.as_deref())?;
+            twin::put_in_place(&new, self.data_dir())
+        })?;
+        self.clear_but(Some(&self.directory())).await
     }
 
     pub(super) fn conversion<'b>(

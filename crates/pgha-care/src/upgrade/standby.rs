@@ -22,7 +22,7 @@ const LOOK: Duration = Duration::from_millis(100);
 const LOOK_AT_THE_END: Duration = Duration::from_millis(3);
 /// A twin that gets no further for this long behind a server that answers lacks WAL, or has left the line.
 const DETACHED_MAX: Duration = Duration::from_secs(20);
-const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
+pub(super) const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 
 pub(super) fn is_standby_slot(name: &str) -> bool {
     name.starts_with(&format!("{NAME}_for_"))
@@ -159,7 +159,7 @@ pub(super) async fn watch(
 }
 
 /// Reports the end of its WAL once that reaches the end of the lead's twin.
-async fn holds(duty: &Duty<'_>, session: &Session) -> anyhow::Result<Infallible> {
+pub(super) async fn holds(duty: &Duty<'_>, session: &Session) -> anyhow::Result<Infallible> {
     loop {
         sleep(LOOK_AT_THE_END).await;
         // The lead's twin sends its last WAL before it ends, and ends before its seal.

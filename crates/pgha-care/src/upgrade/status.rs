@@ -82,8 +82,6 @@ fn stage(upgrade: &Upgrade) -> (&'static str, String) {
 fn twins(joined: &Joined, state: &ClusterState, upgrade: &Upgrade) -> Vec<v1::TwinStatus> {
     let seen = joined.latest();
     let members = state.data_members().map(|(name, _)| name);
-    let members =
-        members.filter(|name| !upgrade.in_place || **name == upgrade.lead || !upgrade.is_live());
     let of = |name| {
         let report = seen.report(name);
         let twin = report

@@ -58,7 +58,7 @@ impl Tidy {
         // Room comes first: a primary whose disk is full could not write what follows.
         site.clear().await?;
         let ends = state.upgrade.as_ref();
-        // In place only the lead has a twin, and the primary's slot feeds it.
+        // The Raft leader has yet to end a change that keeps no way back.
         if ends.is_some_and(|upgrade| upgrade.is_live()) {
             return Ok(false);
         }

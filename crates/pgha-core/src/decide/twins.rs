@@ -44,17 +44,12 @@ pub(super) fn twin_of<'a>(
     twin.filter(|twin| twin.index == upgrade.index)
 }
 
-/// Whether the standbys of the lead's twin are as `is_so` asks. The new version is to have the replicas that the old one has.
-/// The way back is for a bad day, and does not wait for a twin that has failed.
-pub(super) fn standbys_are(
-    input: &Input<'_>,
+/// What the members report whose twins are waited for, beside the lead. None where the new version would have no replica although
+/// the old one has. The way back is for a bad day, and does without.
+pub(super) fn standbys<'a>(
+    input: &Input<'a>,
     upgrade: &Upgrade,
-    is_so: impl Fn(TwinState) -> bool,
-) -> bool {
-    if upgrade.in_place {
-        return true;
-    }
-    let data = twin_of(input, upgrade, &upgrade.lead).and_then(|lead| lead.system_identifier);
+) -> Option<Vec<Option<&'a TwinReport>>> {
     let others = || {
         let members = input.state.data_members();
         members.filter(|(name, _)| **name != upgrade.lead)
@@ -62,11 +57,24 @@ pub(super) fn standbys_are(
     let lives = |name: &MemberName| *name == input.me.name || input.living(name).is_some();
     let twins = others().filter(|(name, member)| lives(name) && !member.tags.stopped);
     let twins = twins.map(|(name, _)| twin_of(input, upgrade, name));
-    let counts = |twin: &Option<&TwinReport>| twin.is_none_or(|it| it.state != TwinState::Failed);
+    let counts = |twin: &Option<&TwinReport>| match input.state.primary() {
+        Some(_) => twin.is_none_or(|it| it.state != TwinState::Failed),
+        None => twin.is_some_and(|it| it.state.keeps_up()),
+    };
     let twins: Vec<_> = twins.filter(counts).collect();
-    let fits = |twin: &TwinReport| twin.system_identifier == data && is_so(twin.state);
     let may_be_alone = upgrade.former.is_some() || others().next().is_none();
-    twins.iter().all(|twin| twin.is_some_and(fits)) && (may_be_alone || !twins.is_empty())
+    (may_be_alone || !twins.is_empty()).then_some(twins)
+}
+
+/// Whether the [`standbys`] have the data of the lead's twin, and are as `is_so` asks.
+pub(super) fn standbys_are(
+    input: &Input<'_>,
+    upgrade: &Upgrade,
+    is_so: impl Fn(TwinState) -> bool,
+) -> bool {
+    let data = twin_of(input, upgrade, &upgrade.lead).and_then(|lead| lead.system_identifier);
+    let fits = |twin: &TwinReport| twin.system_identifier == data && is_so(twin.state);
+    standbys(input, upgrade).is_some_and(|twins| twins.iter().all(|twin| twin.is_some_and(fits)))
 }
 
 /// Whether the lead's twin and its standbys are all in this state.

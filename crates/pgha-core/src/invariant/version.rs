@@ -25,6 +25,18 @@ pub fn each_commit_once<T: Ord>(
     }
 }
 
+/// P14: the new version begins with a replica, if the cluster has two data members. `before` is the state before the exchange, and
+/// `whole` the number of members that had all WAL of the new data. The way back may begin without.
+pub fn replica_kept(before: &ClusterState, whole: usize) -> Result<(), Violation> {
+    let is_back = (before.upgrade.as_ref()).is_some_and(|it| it.former.is_some());
+    match is_back || whole >= before.data_members().count().min(2) {
+        true => Ok(()),
+        false => Err(Violation::NoReplica {
+            epoch: before.epoch.next(),
+        }),
+    }
+}
+
 /// P14: a member that has applied a change of version neither serves nor reports the former data as the cluster's. `state` is
 /// what it has applied, and `data` what it relies on for what it `does`.
 pub fn given_up_unused(

@@ -28,8 +28,8 @@ impl ClusterState {
         }
         match self.upgrade.as_ref().filter(|upgrade| upgrade.has_twins()) {
             Some(upgrade) if upgrade.lead == *name => TwinTask::Lead,
-            Some(upgrade) if !upgrade.in_place => TwinTask::Follow,
-            Some(_) | None => TwinTask::Remove,
+            Some(_) => TwinTask::Follow,
+            None => TwinTask::Remove,
         }
     }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pgha_data::config::{INCLUDE_FILE, quote_setting, refused_lines};
-use pgha_data::files::{At as _, on_disk, read_if_present, sync_parent};
+use pgha_data::files::{At as _, on_disk, read_if_present};
 use pgha_data::{ControlData, Installation, twin, wal_directory, write_atomically};
 
 use super::TwinError;
@@ -134,9 +134,7 @@ impl Conversion<'_> {
                 ),
             )?;
         }
-        let directory = twin::directory(self.data_dir);
-        fs::rename(&new, &directory).at("rename into place", &directory)?;
-        Ok(sync_parent(&directory)?)
+        Ok(twin::put_in_place(&new, self.data_dir)?)
     }
 
     /// Empty data of the new version, with the files of configuration of `like`.

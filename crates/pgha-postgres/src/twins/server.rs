@@ -329,6 +329,8 @@ fn settings(
         }
         Role::Standby(upstream) => {
             prepare_standby(directory)?;
+            // A copy is promoted for `pg_upgrade`, and each file that changes then has to be sent to the other members.
+            settings.push(("autovacuum", "off".to_owned()));
             (upstream.as_ref(), 0)
         }
     };

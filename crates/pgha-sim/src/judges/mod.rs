@@ -51,6 +51,7 @@ struct Judges {
     orders: Orders,
     /// How many copies the member that stays broken has begun.
     copies: u64,
+    twins: versions::TwinEnds,
 }
 
 impl Observer for Judges {
@@ -75,6 +76,7 @@ impl Observer for Judges {
                 );
             }
             Observation::Reported(node, report) => {
+                self.note_twin(world, node);
                 self.check_offered(world, node, report);
                 self.check_answer(world, node, report);
             }

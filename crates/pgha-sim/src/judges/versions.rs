@@ -3,13 +3,24 @@
 use std::collections::BTreeMap;
 
 use pgha_core::report::{MemberReport, Reading};
-use pgha_core::{ClusterState, Epoch, invariant};
+use pgha_core::{ClusterState, Epoch, Lsn, SystemIdentifier, invariant};
 
 use crate::judges::Judges;
 use crate::model::World;
 use crate::model::wal::{DataDirectory, Record};
 
+/// Where the twin of each member ended when it last reported. A disk may be lost between that report and the exchange.
+pub(super) type TwinEnds = BTreeMap<(SystemIdentifier, usize), Lsn>;
+
 impl Judges {
+    pub(super) fn note_twin(&mut self, world: &World, node: usize) {
+        if let Some(twin) = &world.nodes[node].disk.twin {
+            let data = &twin.data;
+            self.twins
+                .insert((data.system_identifier, node), data.end());
+        }
+    }
+
     /// The twins have become the cluster's data. From now on the other judges look for each write where the new data has it.
     pub(super) fn check_exchange(&mut self, world: &World, before: &ClusterState) {
         let Some(upgrade) = &before.upgrade else {
@@ -26,6 +37,10 @@ impl Judges {
         let kept = kept.map(|write| write.origin);
         let checked = invariant::each_commit_once(world.truth.epoch, kept, commits(wal));
         self.check(world, checked);
+        let whole = self.twins.iter().filter(|((data, _), end)| {
+            Some(*data) == world.truth.system_identifier && Some(**end) >= world.truth.sealed_end
+        });
+        self.check(world, invariant::replica_kept(before, whole.count()));
         let places: BTreeMap<u64, usize> = wal.iter().map(|it| it.origin).zip(0..).collect();
         let stopped = before.granted_epoch();
         for write in self.writes.iter_mut().filter(|it| it.lost_in.is_none()) {

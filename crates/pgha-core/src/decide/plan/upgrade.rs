@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Reports;
 use super::own_orders::order;
-use crate::decide::twins::{all_are, standbys_are, twin_of};
+use crate::decide::twins::{all_are, standbys, standbys_are, twin_of};
 use crate::decide::{Decision, Input};
 use crate::journal::Cause;
 use crate::order::Change;
@@ -120,6 +120,7 @@ pub(super) fn exchanges(
         _ if input.now >= until || !may_lead => return false,
         None | Some(TwinState::Failed | TwinState::Building) => return false,
         Some(TwinState::Unsealed(index)) if index == revoked.index => return false,
+        Some(TwinState::Sealed(_)) if standbys(input, upgrade).is_none() => return false,
         Some(TwinState::Sealed(seal)) if is_whole(input, reports, revoked, upgrade, &seal) => {
             let (index, to) = (upgrade.index, upgrade.other);
             let waited = input.now.since(input.since.phase).as_millis();

@@ -175,6 +175,19 @@ fn a_twin_that_lags_holds_up_the_exchange_until_the_same_primary_goes_on() {
 }
 
 #[test]
+fn the_new_version_takes_over_only_with_a_replica_also_in_place() {
+    for in_place in [false, true] {
+        let (mut scene, _) = sealed(in_place);
+        scene.twin(1, TwinState::Following);
+        assert!(scene.next_step().is_none() && scene.waits_for_seal());
+        scene.twin(1, TwinState::Building);
+        assert!(matches!(scene.next_step(), Some(Step::Exchange { .. })));
+        scene.twin(2, TwinState::Failed);
+        assert!(scene.next_step().is_none() && !scene.waits_for_seal());
+    }
+}
+
+#[test]
 fn clients_wait_for_a_conversion_only_while_the_lead_has_all_wal() {
     let waits = |has, seconds| {
         let (mut scene, _) = sealed(true);

@@ -48,8 +48,7 @@ pub(super) fn plan(
     }
     text.push_str(match in_place {
         true => {
-            "\n  clients wait while pg_upgrade converts a copy of the data, and there is no way back afterwards\
-             \n  the new primary has no replica until the others have copied its data"
+            "\n  clients wait while pg_upgrade converts a copy of the data, and there is no way back afterwards"
         }
         false => {
             "\n  each member builds the new version beside its data, and clients wait for a moment, as in a switchover\

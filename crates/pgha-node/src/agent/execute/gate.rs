@@ -9,6 +9,7 @@ use pgha_core::lease::Hold;
 use pgha_core::{Epoch, Phase, StartKind};
 use pgha_guard::{GuardCommand, GuardHandle, clock};
 use pgha_postgres::end_consumers;
+use pgha_postgres::session::OWN_ROLE;
 use pgha_proxy::Gate;
 
 use crate::agent::{Agent, Event};
@@ -146,24 +147,23 @@ impl Agent {
     ) {
         let gate = Arc::clone(&self.context.gate);
         let worker = self.worker.clone();
-        let switches = self.state.borrow().state.switching().is_some();
+        let in_place = self.state.borrow().state.switching().map(|it| it.in_place);
         tokio::spawn(async move {
             drained(&gate, epoch).await;
             let logins = logged_in(&gate, epoch, worker.as_ref());
             if tokio::time::timeout(LOGIN_MAX, logins).await.is_err() {
                 tracing::warn!("PostgreSQL is stopped while clients are logging in");
             }
-            if let Some(worker) = worker.as_ref().filter(|_| switches) {
+            if let Some(worker) = worker.as_ref().filter(|_| in_place.is_some()) {
                 worker.await_consumers().await;
             }
             super::order(&guard, &order);
             if let Some(worker) = worker {
                 let server = worker.server();
-                end_consumers(
-                    &server.layout.data_dir,
-                    &server.config.postgres.replication_user,
-                )
-                .await;
+                let mut spared = vec![server.config.postgres.replication_user.as_str()];
+                // These twins need the last checkpoint, however long that takes.
+                spared.extend((in_place == Some(true)).then_some(OWN_ROLE));
+                end_consumers(&server.layout.data_dir, &spared).await;
             }
         });
     }

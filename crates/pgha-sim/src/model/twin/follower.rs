@@ -50,6 +50,41 @@ impl World {
         }
     }
 
+    /// In place a twin follows the primary as the lead's does, and then repeats the lead's conversion.
+    pub(super) fn repeater_works(
+        &mut self,
+        node: usize,
+        upgrade: &Upgrade,
+        work: &mut TwinWork,
+    ) -> TwinState {
+        let n = &self.nodes[node];
+        if n.disk.state.primary().is_some() {
+            return self.lead_works(node, upgrade, work);
+        }
+        let heard = n.sidecar.as_ref().and_then(|s| s.peers.get(&upgrade.lead));
+        let told = heard.and_then(|heard| heard.report.twin.as_ref());
+        let told = told.filter(|told| told.index == upgrade.index && work.runs());
+        let Some(TwinState::Sealed(seal)) = told.map(|told| told.state) else {
+            return work.state;
+        };
+        if !self.has_worked(work, 10, 1000) {
+            return work.state;
+        }
+        let lead = self.index_of(&upgrade.lead);
+        let lead = lead.filter(|lead| self.linked(node, *lead));
+        let converted = lead.and_then(|lead| self.twin_data(lead));
+        let converted = converted.filter(|data| data.system_identifier == seal.system_identifier);
+        let has_the_same = self.fed_until(node, upgrade.index) == Some(seal.has.1);
+        let data = converted.filter(|_| has_the_same).map(DataDirectory::copy);
+        let Some(data) = data.filter(|_| !self.fault_chance(self.profile.job_fails_percent)) else {
+            return TwinState::Failed;
+        };
+        self.count("conversion repeated");
+        let end = data.end();
+        self.nodes[node].disk.twin = Some(Twin { data, fed: None });
+        TwinState::Holds(end)
+    }
+
     fn twin_data(&self, node: usize) -> Option<&DataDirectory> {
         self.nodes[node].disk.twin.as_ref().map(|twin| &twin.data)
     }

@@ -62,7 +62,7 @@ impl World {
     }
 
     /// Up to where the twin has the primary's commits, if it takes them for this change of version.
-    fn fed_until(&self, node: usize, index: u64) -> Option<Lsn> {
+    pub(super) fn fed_until(&self, node: usize, index: u64) -> Option<Lsn> {
         let (of, until) = self.nodes[node].disk.twin.as_ref()?.fed?;
         (of == index).then_some(until)
     }
@@ -144,7 +144,8 @@ impl World {
         for node in 0..self.nodes.len() {
             let work = self.nodes[node].sidecar.as_ref();
             let work = work.and_then(|sidecar| sidecar.twin.as_ref());
-            let takes = work.is_some_and(|work| work.is_lead && work.runs())
+            let takes = work.is_some_and(TwinWork::runs)
+                && (self.nodes[node].disk.twin.as_ref()).is_some_and(|twin| twin.fed.is_some())
                 && self.nodes[node].sidecar_runs()
                 && self.feeding(node) == Some(from);
             if takes && !self.fault_chance(10) {

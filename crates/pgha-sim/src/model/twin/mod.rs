@@ -19,7 +19,7 @@ use crate::time::Nanos;
 pub struct Twin {
     /// What lies in it.
     pub data: DataDirectory,
-    /// Of a lead: the change of version that it takes commits for, and the end of the last record that it took.
+    /// Of a lead, and in place of each twin: the change of version that it takes commits for, and the end of the last record that it took.
     fed: Option<(u64, Lsn)>,
 }
 
@@ -51,6 +51,7 @@ impl World {
             (Some(work), Some(upgrade)) => {
                 work.state = match work.is_lead {
                     true => self.lead_works(node, upgrade, work),
+                    false if upgrade.in_place => self.repeater_works(node, upgrade, work),
                     false => self.follower_works(node, upgrade, work),
                 };
                 Some((work.index, work.state))
