@@ -57,11 +57,27 @@ pub struct Program {
 }
 
 impl Program {
-    /// Whether both are the same program, as two members see it. Its own host has another address for it than the others do.
-    pub fn is(&self, other: &Self) -> bool {
-        let is_local = |it: &Self| it.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-        let is_same_host = self.host == other.host || is_local(self) != is_local(other);
-        is_same_host && (&self.name, &self.user) == (&other.name, &other.user)
+    fn is_local(&self) -> bool {
+        self.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    }
+
+    /// Those of `before` that the next primary does not have among `there`. A program's own host sees it at the loopback address, and
+    /// the other members at another one, so each program that is there stands for one at most.
+    pub fn missing(before: &[Self], there: &[Self]) -> Vec<Self> {
+        let fits: [fn(&Self, &Self) -> bool; 3] = [
+            |one, other| one.host == other.host && !one.is_local(),
+            |one, other| one.is_local() != other.is_local(),
+            |one, other| one.host == other.host,
+        ];
+        let (mut missing, mut there) = (before.to_vec(), there.to_vec());
+        for fits in fits {
+            missing.retain(|one| {
+                let is_it = |it: &Self| (&it.name, &it.user) == (&one.name, &one.user);
+                let found = there.iter().position(|it| is_it(it) && fits(one, it));
+                found.map(|place| there.remove(place)).is_none()
+            });
+        }
+        missing
     }
 }
 
@@ -76,6 +92,14 @@ impl std::fmt::Display for Program {
 }
 
 impl Rehearsal {
+    /// The report as it counts now. `sidecar` is that of its primary, if one answers: a rehearsal ends with the one that leads it.
+    pub fn beside(mut self, sidecar: Option<Nonce>) -> Self {
+        if self.runs_in.take_if(|it| Some(*it) != sidecar).is_some() {
+            self.stopped = Some(format!("it has ended with the sidecar of {}", self.primary));
+        }
+        self
+    }
+
     /// What needs people, each as a sentence.
     pub fn faults(&self) -> Vec<String> {
         let unfit = self.unfit.iter();
@@ -122,5 +146,42 @@ impl Rehearsal {
             "the rehearsal of the failover {outcome}: {}",
             parts.join("; ")
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn missing(before: &[&str], there: &[&str]) -> Vec<String> {
+        let at = |host: &&str| Program {
+            host: (*host).to_owned(),
+            ..Program::default()
+        };
+        let [before, there] = [before, there].map(|all| all.iter().map(at).collect::<Vec<_>>());
+        let missing = Program::missing(&before, &there);
+        missing.into_iter().map(|it| it.host).collect()
+    }
+
+    #[test]
+    fn a_program_that_came_back_does_not_hide_its_like_on_another_host() {
+        let (local, n1, n2, far) = ("127.0.0.1", "10.0.0.1", "10.0.0.2", "10.0.0.9");
+        assert!(missing(&[local, n2, far], &[far, local, n1]).is_empty());
+        assert!(missing(&[local], &[local]).is_empty());
+        assert_eq!(missing(&[local, far], &[far]), [local]);
+        assert_eq!(missing(&[n2, far], &[local]).len(), 1);
+    }
+
+    #[test]
+    fn a_rehearsal_fails_with_its_sidecar() {
+        let running = Rehearsal {
+            runs_in: Some(Nonce(1)),
+            ..Rehearsal::default()
+        };
+        assert_eq!(running.clone().beside(Some(Nonce(1))), running);
+        for sidecar in [None, Some(Nonce(2))] {
+            let ended = running.clone().beside(sidecar);
+            assert!(ended.sentence().contains("failed: it has ended with"));
+        }
     }
 }

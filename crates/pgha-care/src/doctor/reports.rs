@@ -84,37 +84,19 @@ pub(super) fn look(joined: &Joined, findings: &mut Findings) {
     receiver(&view.state, findings);
     by_hand(&view.state, &seen, findings);
     backups(&seen, &view, findings);
-    rehearsal(state, &seen, findings);
+    rehearsal(joined, findings);
     let good = "no change of primary is known to have lost a commit in the last day";
     findings.check("loss", Some(good), loss(&state.journal, Timestamp::now()));
 }
 
 /// What the last rehearsal of the failover has found.
-fn rehearsal(state: &ClusterState, seen: &LatestReports, findings: &mut Findings) {
-    let Some(last) = &state.rehearsal else { return };
-    let at = crate::describe::time(last.at);
-    let leader = seen.report(&last.primary).map(|report| report.nonce);
-    let (text, level) = match last.runs_in {
-        Some(nonce) if leader != Some(nonce) => {
-            let text = format!(
-                "the rehearsal of the failover has ended with the sidecar of {}",
-                last.primary
-            );
-            (text, Some("warning"))
-        }
-        _ => {
-            let level = (!last.faults().is_empty()).then_some("problem");
-            (last.sentence(), level)
-        }
+fn rehearsal(joined: &Joined, findings: &mut Findings) {
+    let Some(last) = joined.rehearsal() else {
+        return;
     };
-    let text = format!("{at}: {text}");
-    let bad = level.map(|level| {
-        (
-            level,
-            text.clone(),
-            "mend that, and run `pgha-ctl rehearse`",
-        )
-    });
+    let text = format!("{}: {}", crate::describe::time(last.at), last.sentence());
+    let way_out = "mend that, and run `pgha-ctl rehearse`";
+    let bad = (!last.faults().is_empty()).then(|| ("problem", text.clone(), way_out));
     findings.check("rehearsal", Some(&text), bad);
 }
 

@@ -126,7 +126,48 @@ fn read_bytes() -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::FileExt as _;
+
     use super::*;
+
+    #[test]
+    fn the_noted_pages_come_from_the_disk_and_no_others() {
+        // The usual place for temporary files may be in memory.
+        let program = std::env::current_exe().unwrap();
+        let disk = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
+        let (table, note) = (disk.path().join("base/5/77.1"), disk.path().join("note"));
+        fs::create_dir_all(table.parent().unwrap()).unwrap();
+        fs::write(&table, vec![1; 256 << 13]).unwrap();
+        fs::write(&note, "1663\t5\t77\t0\t320\t255\n").unwrap();
+        let file = File::open(&table).unwrap();
+        file.sync_all().unwrap();
+        let from_disk = |work: &dyn Fn()| {
+            let before = read_bytes().unwrap_or_default();
+            work();
+            read_bytes().unwrap_or_default() - before
+        };
+        let read_noted = || file.read_exact_at(&mut vec![0; 8 << 13], 64 << 13).unwrap();
+        let forget =
+            || posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
+        posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM).unwrap();
+        forget();
+        if from_disk(&read_noted) == 0 {
+            return eprintln!("SKIPPED: this kernel does not count what the disk reads");
+        }
+        forget();
+        let data = Data {
+            directory: disk.path().to_owned(),
+            major: 15,
+            format: PageFormat {
+                page_bytes: 8192,
+                pages_per_file: 256,
+                checksums: false,
+            },
+        };
+        let warmed = from_disk(&|| data.read_pages(&note, 0).unwrap());
+        assert!((8 << 13..128 << 13).contains(&warmed), "{warmed}");
+        assert!(from_disk(&read_noted) < 1 << 13);
+    }
 
     #[test]
     fn neighbours_are_read_together() {

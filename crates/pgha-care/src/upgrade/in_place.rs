@@ -63,7 +63,7 @@ pub(super) async fn run(
         .map_err(lasting)?;
     duty.is(
         TwinState::Sealed(seal),
-        "it was converted, and no replica followed in time".to_owned(),
+        "it is converted, and waits for the exchange".to_owned(),
     );
     std::future::pending().await
 }

@@ -66,7 +66,7 @@ pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
             );
             duty.is(
                 TwinState::Sealed(seal),
-                "it has every commit, and took too long to take over".to_owned(),
+                "it has every commit, and waits for the exchange".to_owned(),
             );
         }
         Err(error) if error.is::<Lasting>() => return Err(error),

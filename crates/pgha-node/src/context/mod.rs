@@ -6,6 +6,7 @@ mod checks;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use pgha_core::rehearsal::Rehearsal;
 use pgha_core::{MemberName, Mono, Nonce, Reason};
 use pgha_notify::Target;
 use pgha_process::config::Config;
@@ -124,6 +125,13 @@ impl Joined {
     pub fn latest(&self) -> LatestReports {
         let own = self.published.borrow().report.clone();
         LatestReports::new(own, &self.peers)
+    }
+
+    /// The last rehearsal of the failover.
+    pub fn rehearsal(&self) -> Option<Rehearsal> {
+        let last = self.raft.state().borrow().state.rehearsal.clone()?;
+        let sidecar = self.latest().report(&last.primary).map(|it| it.nonce);
+        Some(last.beside(sidecar))
     }
 
     /// Connects to another member, to pass something on.

@@ -20,7 +20,7 @@ pub(super) fn of_the_cluster(joined: &Joined) -> Vec<MetricFamily> {
         .collect();
     let mut families = replication(&view.state, &members);
     families.extend(last_change(&view.state.journal));
-    families.extend(last_rehearsal(view.state.rehearsal.as_ref()));
+    families.extend(last_rehearsal(joined.rehearsal().as_ref()));
     families.push(gauge(
         "pgha_commits_wait_for",
         "How many replicas have to confirm a commit.",

@@ -102,7 +102,7 @@ impl Data {
             settings: page.settings().await,
             backups: Backups::of(&page.context),
             rehearsal: page.context.joined().and_then(|joined| {
-                let last = joined.raft.state().borrow().state.rehearsal.clone()?;
+                let last = joined.rehearsal()?;
                 Some((last.at, last.sentence()))
             }),
             status,

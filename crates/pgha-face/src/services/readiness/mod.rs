@@ -88,8 +88,8 @@ impl Readiness for ReadinessService {
         &self,
         _request: Request<v1::LastRehearsalRequest>,
     ) -> Answer<v1::RehearseReply> {
-        let view = self.admin().joined()?.raft.state().borrow().clone();
-        Ok(Response::new(reply(view.state.rehearsal.as_ref())))
+        let last = self.admin().joined()?.rehearsal();
+        Ok(Response::new(reply(last.as_ref())))
     }
 
     async fn note_rehearsal(

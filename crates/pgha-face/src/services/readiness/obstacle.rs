@@ -36,10 +36,8 @@ pub(super) fn candidates(joined: &Joined) -> Result<Vec<MemberName>, Refused> {
     let backs_up = reports
         .iter()
         .find_map(|report| Some((&report.name, report.backup.as_ref()?.runs.as_ref()?)));
-    let rehearses = state.rehearsal.as_ref().and_then(|last| {
-        let runs_in = last.runs_in.filter(|_| last.primary != primary)?;
-        (seen.report(&last.primary)?.nonce == runs_in).then_some(&last.primary)
-    });
+    let runs = joined.rehearsal().filter(|last| last.runs_in.is_some());
+    let rehearses = runs.map(|it| it.primary).filter(|name| *name != primary);
     let busy = if state.paused {
         "the cluster is paused: `pgha-ctl resume` first".to_owned()
     } else if state.upgrade.is_some()

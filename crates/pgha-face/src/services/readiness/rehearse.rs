@@ -249,7 +249,7 @@ impl Run<'_> {
     async fn missing(
         &self,
         primary: &MemberName,
-        mut missing: Vec<Program>,
+        mut before: Vec<Program>,
     ) -> anyhow::Result<Vec<Program>> {
         let wait = Duration::from_millis(
             self.joined
@@ -263,11 +263,13 @@ impl Run<'_> {
         if wait.is_zero() {
             return Ok(Vec::new());
         }
-        missing.sort_by_key(|program| program.was_idle);
-        let (until, mut told) = (Instant::now() + wait, None);
+        before.sort_by_key(|program| program.was_idle);
+        let (until, mut told, mut came) = (Instant::now() + wait, None, BTreeMap::new());
         loop {
-            let there = self.programs(primary, false).await?;
-            missing.retain(|program| !there.iter().any(|it| it.is(program)));
+            for it in self.programs(primary, false).await? {
+                came.insert([&it.name, &it.user, &it.host].map(String::clone), it);
+            }
+            let missing = Program::missing(&before, &came.values().cloned().collect::<Vec<_>>());
             let Some(busy) = missing
                 .first()
                 .filter(|it| !it.was_idle && Instant::now() < until)
