@@ -349,6 +349,9 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
         &report,
     )
     .await?;
+    let late = others(&cluster, &cluster.primary().await?).remove(1);
+    ctl.done(&["member", "set", &late, "apply_delay=1h"])
+        .await?;
     order(&ctl, &["--to", "15", "--in-place"], "preparing").await?;
     ctl.done(&["pause"]).await?;
     wait::until("three twins", WITHIN, || async {
@@ -366,6 +369,7 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
         .await?;
     ctl.done(&["resume"]).await?;
     until_stage(&ctl, "none").await?;
+    ctl.done(&["member", "set", &late, "apply_delay="]).await?;
     until_nothing_is_left(&cluster).await?;
     let large =
         format!("SELECT concat(({VERSION}), convert_from(lo_get(7), 'UTF8'), t) FROM notes");

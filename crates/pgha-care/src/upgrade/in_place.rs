@@ -42,8 +42,7 @@ pub(super) async fn run(
     }
     site.clear().await?;
     let role = standby::role(duty, &door, &primary).await?;
-    pass_primary(duty, &primary).await?;
-    let copy = running.insert(site.copy_own(&role, &|text| duty.say(text)).await?);
+    let copy = running.insert(copy(duty, (&door, &primary), &role).await?);
     let session = copy.session().await?;
     let revoke = tokio::select! {
         revoke = duty.primary_stops() => revoke,
@@ -66,6 +65,23 @@ pub(super) async fn run(
         "it is converted, and waits for the exchange".to_owned(),
     );
     std::future::pending().await
+}
+
+/// A member copies its own data, unless it replays late on purpose: all others would wait for it.
+async fn copy(
+    duty: &Duty<'_>,
+    (door, primary): (&Door, &Session),
+    role: &Role,
+) -> anyhow::Result<Twin> {
+    let (site, say) = (&duty.site, |text| duty.say(text));
+    let own = site.state().members.remove(&site.context.config.name);
+    if own.is_some_and(|own| own.tags.apply_delay_ms > 0) {
+        let programs = site.server.installation();
+        standby::copy_through(duty, door, &programs, &site.copy_directory()).await?;
+        return site.start_copy(role, &say).await;
+    }
+    pass_primary(duty, primary).await?;
+    site.copy_own(role, &say).await
 }
 
 /// Lets the copy replay the primary's WAL to `end`, and write its pages.

@@ -128,6 +128,11 @@ impl<'a> Site<'a> {
         let (programs, directory) = (self.server.installation(), self.copy_directory());
         let options = own_copy(self.server, &self.state())?;
         self.copy(&programs, &directory, options, say).await?;
+        self.start_copy(role, say).await
+    }
+
+    pub(super) async fn start_copy(&self, role: &Role, say: &Say<'_>) -> anyhow::Result<Twin> {
+        let (programs, directory) = (self.server.installation(), self.copy_directory());
         say("it replays the WAL of the copy".to_owned());
         let limits = self.own_session().await?.limits_in_force().await?;
         Ok(Twin::start(&programs, (&directory, &place(self.server)), role, &limits).await?)

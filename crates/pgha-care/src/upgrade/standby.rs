@@ -1,17 +1,18 @@
 //! A twin that is a physical standby of the lead's. So the other version has its replicas from its first moment on.
 
 use std::convert::Infallible;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use pgha_core::Lsn;
 use pgha_core::upgrade::TwinState;
 use pgha_node::postgres::own_copy;
-use pgha_postgres::Session;
 use pgha_postgres::job::{CloneOptions, JobOptions};
 use pgha_postgres::session::OWN_ROLE;
 use pgha_postgres::session::logical::NAME;
 use pgha_postgres::twins::{Role, Twin};
+use pgha_postgres::{Installation, Session};
 use tokio::time::{Instant, sleep};
 
 use super::consumers::AHEAD;
@@ -39,6 +40,32 @@ pub(super) async fn role(duty: &Duty<'_>, door: &Door, source: &Session) -> anyh
     ))))
 }
 
+/// Copies the server behind the door.
+pub(super) async fn copy_through(
+    duty: &Duty<'_>,
+    door: &Door,
+    programs: &Installation,
+    directory: &Path,
+) -> anyhow::Result<()> {
+    let site = &duty.site;
+    let own = own_copy(site.server, &site.state())?;
+    let job = JobOptions {
+        host: door.options.socket_dir.display().to_string(),
+        port: door::PORT,
+        user: OWN_ROLE.to_owned(),
+        require_tls: false,
+        ..own.job
+    };
+    let wal_like = Some(site.data_dir().to_owned());
+    let options = CloneOptions {
+        job,
+        wal_like,
+        ..own
+    };
+    let say = |text| duty.say(text);
+    site.copy(programs, directory, options, &say).await
+}
+
 /// Ends only with an error.
 pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::Result<()> {
     let (site, upgrade) = (&duty.site, &duty.upgrade);
@@ -57,24 +84,7 @@ pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
     let role = role(duty, &door, &source).await?;
     if site.identifier(&programs) != Some(wanted) {
         site.clear().await?;
-        let own = own_copy(site.server, &site.state())?;
-        let job = JobOptions {
-            host: door.options.socket_dir.display().to_string(),
-            port: door::PORT,
-            user: OWN_ROLE.to_owned(),
-            require_tls: false,
-            ..own.job
-        };
-        let wal_like = Some(site.data_dir().to_owned());
-        let options = CloneOptions {
-            job,
-            wal_like,
-            ..own
-        };
-        site.copy(&programs, &site.directory(), options, &|text| {
-            duty.say(text);
-        })
-        .await?;
+        copy_through(duty, &door, &programs, &site.directory()).await?;
     }
     let twin = match site.start(&programs, &role, &source).await {
         Ok(twin) => running.insert(twin),
