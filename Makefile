@@ -7,7 +7,7 @@ SEED ?= 1
 SET ?=
 BUILT = $(or $(CARGO_TARGET_DIR),target)/debug
 # The major versions of PostgreSQL that `make test-versions` runs, beside that of `make test`.
-VERSIONS ?= 13 14 16 17 18
+VERSIONS ?= 13 14 16 17 18 19
 # What `make upgrade-test` rolls this checkout out over: the newest release, 0.1.0.
 FROM ?= f9518c9
 

@@ -2,7 +2,7 @@
 # Fetches the server programs of another major version of PostgreSQL than the distribution's, and prints the directory
 # that has them: what PGHA_PG_BIN_DIR takes. Nothing is installed; they are kept in target/postgres.
 #
-#   scripts/postgres.sh MAJOR        13 to 18
+#   scripts/postgres.sh MAJOR        13 to 19
 set -euo pipefail
 
 root=$(cd "$(dirname "$(readlink -f "$0")")/.." && pwd)
@@ -14,39 +14,51 @@ fail() {
     exit 1
 }
 
-[[ $major =~ ^1[3-8]$ ]] || fail "expected a major version from 13 to 18, got \`$major\`"
+[[ $major =~ ^1[3-9]$ ]] || fail "expected a major version from 13 to 19, got \`$major\`"
 
 from_conda_forge() {
     command -v micromamba >/dev/null || fail "micromamba is missing: it fetches the programs from conda-forge"
     micromamba create --yes --quiet --prefix "$to" --channel conda-forge "postgresql=$major" >&2
 }
 
-# Out of Debian 11, with the libraries that later releases do not have any more. Nothing is installed.
-from_debian_11() {
-    local mirror package file
-    command -v apt-get >/dev/null || fail "PostgreSQL 13 comes out of Debian's packages, and there is no apt-get"
+# from_debian "SUITE..." PACKAGE...: out of other releases of Debian, with the libraries that this one does not have.
+from_debian() {
+    local mirror suite package file loader libraries
+    command -v apt-get >/dev/null || fail "PostgreSQL $major comes out of Debian's packages, and there is no apt-get"
     mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' | head -1)
     [ -n "$mirror" ] || fail "apt-get knows no mirror of Debian: run apt-get update"
     mkdir -p "$new"/{lists/partial,cache,root}
-    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror bullseye main" >"$new/sources"
+    for suite in $1; do
+        echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $suite main"
+    done >"$new/sources"
     local apt=(apt-get -qq -o Dir::Etc::SourceList="$new/sources" -o Dir::Etc::SourceParts=/dev/null
-        -o Dir::State::Lists="$new/lists" -o Dir::Cache="$new/cache" -o APT::Sandbox::User="$(id -un)")
+        -o Dir::State::Lists="$new/lists" -o Dir::State::Status=/dev/null -o Dir::Cache="$new/cache" -o APT::Sandbox::User="$(id -un)")
     "${apt[@]}" update >&2
-    (cd "$new" && "${apt[@]}" download postgresql-13 postgresql-client-13 libicu67 libldap-2.4-2 libssl1.1 >&2)
+    if [ "$2" = --with-all-libraries ]; then
+        # Not by apt's resolver: in sid some package is always waiting for another one.
+        mapfile -t libraries < <(apt-cache "${apt[@]:2}" depends --important "${@:3}" | awk '$1 == "Depends:" && $2 ~ /^(lib|zlib)/ { print $2 }' |
+            xargs apt-cache "${apt[@]:2}" depends --important --recurse | grep -E '^(lib|zlib)' | grep -vx libpq5)
+        set -- "$1" "${@:3}" "${libraries[@]}"
+    fi
+    (cd "$new" && "${apt[@]}" download "${@:2}" >&2)
     for package in "$new"/*.deb; do
         dpkg -x "$package" "$new/root"
     done
     python3 -m pip install --quiet --disable-pip-version-check --target "$new/tools" patchelf >&2 2>/dev/null ||
         fail "python3 with pip is missing: the programs find their libraries by it"
-    for file in "$new"/root/usr/lib/postgresql/13/{bin,lib}/*; do
-        # Scripts have none to find.
-        "$new/tools/bin/patchelf" --force-rpath --set-rpath "\$ORIGIN/../../../x86_64-linux-gnu" "$file" 2>/dev/null || true
+    libraries=$(uname -m)-linux-gnu
+    # A newer C library needs its own loader.
+    loader=$(cd "$new/root/usr" && compgen -G "lib/$libraries/ld-linux*" || true)
+    for file in "$new/root/usr/lib/postgresql/$major"/{bin,lib}/*; do
+        # Scripts have no libraries to find, and libraries no loader.
+        "$new/tools/bin/patchelf" --force-rpath --set-rpath "\$ORIGIN/../../../$libraries" "$file" 2>/dev/null || true
+        [ -z "$loader" ] || "$new/tools/bin/patchelf" --set-interpreter "$to/$loader" "$file" 2>/dev/null || true
     done
     # Where the file is missing PostgreSQL compiles no queries; its library is as large as all the rest.
-    rm "$new/root/usr/lib/postgresql/13/lib/llvmjit.so"
+    rm -f "$new/root/usr/lib/postgresql/$major/lib/llvmjit.so"
     mv "$new/root/usr" "$to"
     # Programs look for their files beside the place that they were built for.
-    ln -s lib/postgresql/13/bin "$to/bin"
+    ln -s "lib/postgresql/$major/bin" "$to/bin"
 }
 
 new=$to.unfinished
@@ -54,7 +66,11 @@ if [ ! -x "$to/bin/postgres" ] || [ -e "$new" ]; then
     rm -rf "$new" "$to"
     mkdir -p "$new"
     echo "postgres: fetching PostgreSQL $major" >&2
-    if [ "$major" = 13 ]; then from_debian_11; else from_conda_forge; fi
+    case $major in
+    13) from_debian bullseye postgresql-13 postgresql-client-13 libicu67 libldap-2.4-2 libssl1.1 ;;
+    19) from_debian "sid experimental" --with-all-libraries postgresql-19 postgresql-client-19 libpq5/experimental ;;
+    *) from_conda_forge ;;
+    esac
     rm -rf "$new"
     # The tests run PostgreSQL as another user.
     chmod -R a+rX "$to"

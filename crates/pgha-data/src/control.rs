@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::Installation;
 use crate::files::{At, FileError};
 
-/// `PG_CONTROL_FILE_SIZE`, versions 10 to 18.
+/// `PG_CONTROL_FILE_SIZE`, versions 10 to 19.
 const CONTROL_FILE_BYTES: u64 = 8192;
 
 /// The state that PostgreSQL last wrote into its control file.
@@ -175,7 +175,7 @@ impl ControlData {
         }
     }
 
-    /// Parses what `pg_controldata` prints under `LC_ALL=C`, versions 13 to 18.
+    /// Parses what `pg_controldata` prints under `LC_ALL=C`, versions 13 to 19.
     pub fn parse(text: &str) -> Result<Self, ControlError> {
         if let Some(warning) = text.lines().find(|line| line.starts_with("WARNING")) {
             return Err(ControlError::Damaged(warning.to_owned()));

@@ -54,7 +54,7 @@ pub enum InstallationError {
     /// `postgres --version` printed something else.
     #[error(transparent)]
     Version(#[from] ParseVersionError),
-    /// Too old or too new.
+    /// Too old.
     #[error(
         "PostgreSQL {version} in {} is not supported: pgha works with {} to {}",
         dir.display(), Version::MAJOR_MIN, Version::MAJOR_MAX
@@ -64,6 +64,19 @@ pub enum InstallationError {
         dir: PathBuf,
         /// Its version.
         version: Version,
+    },
+    /// Newer than pgha, with files that pgha cannot read.
+    #[error(
+        "PostgreSQL {version} in {} is newer than this pgha, which knows up to {}, and {why}: upgrade pgha",
+        dir.display(), Version::MAJOR_MAX
+    )]
+    Changed {
+        /// The directory.
+        dir: PathBuf,
+        /// Its version.
+        version: Version,
+        /// What pgha does not understand.
+        why: String,
     },
     /// No search path holds a usable version.
     #[error(
@@ -90,7 +103,7 @@ fn list(nearly: &[String]) -> String {
 
 impl Installation {
     /// The installation in `bin_dir`, or else the highest version found in `PATH` and in the
-    /// directories of Debian and PGDG.
+    /// directories of Debian and PGDG. Versions that pgha knows go first.
     pub fn find(bin_dir: Option<&Path>) -> Result<Self, InstallationError> {
         match bin_dir {
             Some(dir) => Self::in_directory(dir),
@@ -127,7 +140,7 @@ impl Installation {
         }
         found
             .into_iter()
-            .max_by_key(|installation| installation.version)
+            .max_by_key(|it| (it.version.is_known(), it.version))
             .ok_or(InstallationError::NotFound { nearly })
     }
 
@@ -145,7 +158,7 @@ impl Installation {
             return Err(InstallationError::Incomplete { dir: real, missing });
         }
         let version = ask_version(&real.join("postgres"))?;
-        if !version.is_supported() {
+        if version.major < Version::MAJOR_MIN {
             return Err(InstallationError::Unsupported { dir: real, version });
         }
         Ok(Self {
@@ -222,10 +235,10 @@ impl Version {
     /// The oldest major version that pgha works with.
     pub const MAJOR_MIN: u32 = 13;
     /// The newest major version that pgha was made for.
-    pub const MAJOR_MAX: u32 = 18;
+    pub const MAJOR_MAX: u32 = 19;
 
-    /// Whether pgha works with this version.
-    pub const fn is_supported(self) -> bool {
+    /// Whether pgha was made for this version. A newer one has to pass [`crate::newer::try_out`].
+    pub const fn is_known(self) -> bool {
         Self::MAJOR_MIN <= self.major && self.major <= Self::MAJOR_MAX
     }
 
@@ -291,13 +304,14 @@ mod tests {
     }
 
     #[test]
-    fn takes_the_highest_complete_version() {
+    fn takes_the_highest_complete_version_that_it_knows() {
         let root = tempfile::tempdir().unwrap();
         let mut dirs = BTreeSet::new();
         for (version, programs) in [
             ("14.9", &PROGRAMS[..]),
             ("16.1", &PROGRAMS),
             ("18.0", &PROGRAMS[..3]),
+            ("99.0", &PROGRAMS),
         ] {
             let dir = root.path().join(version);
             fake(&dir, version, programs);
@@ -347,7 +361,7 @@ mod tests {
     #[test]
     fn finds_what_this_machine_has() {
         let found = Installation::find(None).unwrap();
-        assert!(found.version.is_supported());
+        assert!(found.version.is_known());
         assert!(found.program("pg_rewind").is_file());
     }
 

@@ -10,6 +10,7 @@ pub mod floor;
 pub mod installation;
 pub mod layout;
 pub mod marker;
+pub mod newer;
 pub mod old_wal;
 pub mod pages;
 pub mod parcel;

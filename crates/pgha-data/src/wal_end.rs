@@ -210,8 +210,13 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_versions_13_to_18_say() {
+    fn reads_what_versions_13_to_19_say() {
         for (answer, last) in [
+            (
+                "pg_waldump: error: error in WAL record at 0/0174FF18: invalid record length at \
+                 0/0174FF98: expected at least 24, got 0",
+                Last::At(lsn("0/174FF18")),
+            ),
             (
                 "pg_waldump: fatal: error in WAL record at 0/50625A0: invalid record length at \
                  0/50625C8: wanted 24, got 0",

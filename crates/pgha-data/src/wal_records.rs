@@ -33,8 +33,8 @@ const WITH_TIME: [u8; 2] = [RESTORE_POINT, 0x90];
 const ENDS: [u8; 4] = [0x00, 0x20, 0x30, 0x40];
 /// Of `STANDBY` (`standbydefs.h`).
 const LOCK: u8 = 0x00;
-/// The offset of the time in the data of a checkpoint (`CheckPoint.time`), versions 13 to 18.
-const CHECKPOINT_TIME_AT: usize = 64;
+/// The time of a checkpoint (`CheckPoint.time`) begins so many bytes before the end of its record. Version 19 has more before it.
+const CHECKPOINT_TIME_FROM_END: usize = 24;
 
 /// A record that says when it was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -254,7 +254,11 @@ impl Record {
         let ends = self.kind == TRANSACTION && ENDS.contains(&(self.info & 0x70));
         let micros = match (self.kind, self.info) {
             (XLOG, info) if CHECKPOINTS.contains(&info) => {
-                number(CHECKPOINT_TIME_AT)?.checked_mul(1_000_000)?
+                let length = u32::from_ne_bytes(*self.head.first_chunk()?) as usize;
+                let time = self
+                    .head
+                    .get(length.checked_sub(CHECKPOINT_TIME_FROM_END)?..)?;
+                i64::from_ne_bytes(*time.first_chunk()?).checked_mul(1_000_000)?
             }
             (XLOG, info) if WITH_TIME.contains(&info) => number(0)?.checked_add(YEAR_2000)?,
             _ if ends => number(0)?.checked_add(YEAR_2000)?,

@@ -9,14 +9,15 @@ use pgha_core::upgrade::TwinTask;
 use pgha_node::context::Context;
 use pgha_node::postgres::room;
 use pgha_postgres::session::logical::Prevents;
-use pgha_postgres::{Installation, Session, Version, is_mount_point, twin};
+use pgha_postgres::{Installation, Session, is_mount_point, twin};
 use pgha_proto::v1;
 use tokio::time::Instant;
 
 use super::site::{ANSWER_MAX, Site, place, task};
 
 /// The first version of pgBackRest that knows each of PostgreSQL, as its second number.
-const BACKREST_SINCE: [(u32, u32); 5] = [(14, 34), (15, 41), (16, 46), (17, 53), (18, 55)];
+const BACKREST_SINCE: [(u32, u32); 6] =
+    [(14, 34), (15, 41), (16, 46), (17, 53), (18, 55), (19, 60)];
 
 /// Reserves the directories of the twin, unless they are in use or may hold data that is needed.
 pub(super) async fn free_site(context: &Arc<Context>) -> anyhow::Result<Site<'_>> {
@@ -55,11 +56,6 @@ pub(super) fn programs(site: &Site<'_>, major: u32) -> anyhow::Result<Installati
     ensure!(
         major > own,
         "it runs PostgreSQL {own}: name a later version by --to"
-    );
-    ensure!(
-        major <= Version::MAJOR_MAX,
-        "this version of pgha works with PostgreSQL up to {}",
-        Version::MAJOR_MAX
     );
     let programs = site.programs(major)?;
     for name in ["pg_upgrade", "pg_dump", "pg_restore"] {

@@ -13,6 +13,7 @@ use pgha_postgres::config::{
     CheckError, OwnNetworks, PortRules, UserParameters, WalBounds, archives_by_file,
     check_parameters,
 };
+use pgha_postgres::newer;
 use pgha_postgres::session::SessionOptions;
 use pgha_postgres::session::sorting::Compared;
 use pgha_postgres::twin::major_in;
@@ -45,9 +46,10 @@ pub struct LocalPostgres {
 pub fn find_programs(config: &PostgresConfig) -> Result<Installation, InstallationError> {
     let newest = Installation::find(config.bin_dir.as_deref())?;
     let other = major_in(&config.data_dir).filter(|major| *major != newest.version.major);
-    Ok(other
-        .and_then(|major| newest.of_major(major))
-        .unwrap_or(newest))
+    let found = other.and_then(|major| newest.of_major(major));
+    let found = found.unwrap_or(newest);
+    newer::try_out(&found)?;
+    Ok(found)
 }
 
 impl LocalPostgres {
@@ -102,6 +104,7 @@ impl LocalPostgres {
                  postgresql{major}-server), or put its programs into the PATH of pgha"
             )
         })?;
+        newer::try_out(&found)?;
         lock(&self.installations).push(found.clone());
         Ok(found)
     }

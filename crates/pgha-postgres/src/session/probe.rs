@@ -268,7 +268,7 @@ fn parse_slot(row: &Row) -> Result<Slot, SessionError> {
 // The statements of a probe. All are in one message, so that they take one round trip and show one moment.
 //
 // They use functions and no views: the views over sessions join `pg_authid` and `pg_database`, so a lock on
-// one of those would make a living PostgreSQL look hung. All of the versions 13 to 18 have these columns; those that
+// one of those would make a living PostgreSQL look hung. All of the versions 13 to 19 have these columns; those that
 // PostgreSQL 17 added are read as fields of the row.
 
 /// Role, positions and control data. `pg_is_in_recovery` is evaluated once, as it may change

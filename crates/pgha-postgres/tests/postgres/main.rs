@@ -5,6 +5,7 @@ mod failover;
 mod initdb;
 mod jobs;
 mod logins;
+mod newer;
 mod parameters;
 mod people;
 mod quoting;

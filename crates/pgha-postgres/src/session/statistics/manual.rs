@@ -14,7 +14,7 @@ fn families() -> Vec<Family> {
     let slow = server::slow();
     let of_databases = [databases::TABLES, databases::STATEMENTS];
     let known = slow.iter().map(|question| question.family);
-    let quick = (13..=18).flat_map(quick).map(|question| question.family);
+    let quick = (13..=19).flat_map(quick).map(|question| question.family);
     let all_known = quick.chain(known).chain(of_databases);
     for family in std::iter::once(server::start().family).chain(all_known) {
         let same = |one: &Family| one.prefix == family.prefix && one.help == family.help;
@@ -47,7 +47,7 @@ fn the_manual_has_all_statistics() {
 /// A name that two questions answer would be a second value to Prometheus, which then drops the whole answer.
 #[test]
 fn each_version_has_each_name_once() {
-    for major in 13..=18 {
+    for major in 13..=19 {
         let mut names = std::collections::BTreeSet::new();
         let asked = quick(major);
         let families = asked.iter().map(|question| question.family);

@@ -11,10 +11,11 @@ use crate::config::node::Node;
 
 const KEY: &str = "postgresql.parameters";
 
-/// Parameters that PostgreSQL 13 to 18 have dropped, and would not start with. Patroni leaves them out by itself.
-const GONE: [&str; 10] = [
+/// Parameters that PostgreSQL 13 to 19 have dropped, and would not start with. Patroni leaves them out by itself.
+const GONE: [&str; 11] = [
     "checkpoint_segments",
     "default_with_oids",
+    "escape_string_warning",
     "force_parallel_mode",
     "old_snapshot_threshold",
     "operator_precedence_warning",

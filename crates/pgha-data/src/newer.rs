@@ -1,0 +1,64 @@
+//! A PostgreSQL that is newer than pgha. The numbers of its formats change with every major version, and what pgha reads seldom does.
+//! So pgha tries its readers on a new data directory.
+
+use std::error::Error;
+use std::fs::File;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crate::control::ClusterState;
+use crate::{ControlData, Installation, InstallationError, Version, WalFiles};
+use crate::{end_of_wal, segment_name};
+
+/// More than `initdb` takes on a slow disk.
+const AGE_MAX: Duration = Duration::from_secs(3600);
+
+/// Fails unless pgha knows the version, or understands its files. Blocks for a second in the latter case.
+pub fn try_out(installation: &Installation) -> Result<(), InstallationError> {
+    let version = installation.version;
+    if version.is_known() {
+        return Ok(());
+    }
+    let tried = tempfile::tempdir().map_err(Box::from);
+    let tried = tried.and_then(|scratch| read(installation, &scratch.path().join("data")));
+    tried.map_err(|why| InstallationError::Changed {
+        dir: installation.bin_dir.clone(),
+        version,
+        why: why.to_string(),
+    })?;
+    tracing::warn!(
+        "PostgreSQL {version} is newer than this pgha, which knows up to {}: its files are understood, but no test has run on it; upgrade pgha",
+        Version::MAJOR_MAX
+    );
+    Ok(())
+}
+
+fn read(installation: &Installation, data: &Path) -> Result<(), Box<dyn Error>> {
+    let mut initdb = Command::new(installation.program("initdb"));
+    initdb.args(["--no-sync", "--no-locale", "--username=postgres"]);
+    let initdb = initdb.args(["--set=huge_pages=off", "--pgdata"]).arg(data);
+    let made = initdb.stdin(Stdio::null()).output()?;
+    if !made.status.success() {
+        let said = String::from_utf8_lossy(&made.stderr);
+        return Err(format!("its initdb fails: {}", said.trim()).into());
+    }
+    let control = ControlData::read(installation, data)?;
+    let (at, bytes) = (control.checkpoint, control.wal_segment_bytes);
+    let end = end_of_wal(installation, data, control.timeline, at)?;
+    let name = segment_name(control.timeline, at, bytes);
+    let mut wal = WalFiles::new(bytes);
+    wal.add(at.0 / bytes, File::open(data.join("pg_wal").join(name))?);
+    let (records, _) = wal.times(at.0 / bytes);
+    let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros();
+    let is_recent = |micros: i64| now.abs_diff(micros.unsigned_abs().into()) < AGE_MAX.as_micros();
+    let is_understood = control.state == ClusterState::ShutDown
+        && end > at
+        && records.last().is_some_and(|last| last.at == at)
+        && records.iter().all(|record| is_recent(record.micros))
+        && records.iter().any(|record| record.ends);
+    match is_understood {
+        true => Ok(()),
+        false => Err("its WAL has another format".into()),
+    }
+}

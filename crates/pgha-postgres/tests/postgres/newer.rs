@@ -1,0 +1,45 @@
+//! A PostgreSQL of a version that pgha does not know yet.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+
+use pgha_postgres::{Installation, PROGRAMS, newer};
+
+use crate::common::{self, installation};
+
+/// Tries the real programs under the number 99. One of them has its output changed by `sed`.
+fn try_out(changed: &str, by: &str) -> Result<(), String> {
+    let (real, directory) = (installation(), tempfile::tempdir().unwrap());
+    for name in PROGRAMS {
+        let program = real.program(name).display().to_string();
+        let script = match name {
+            "postgres" => "echo 'postgres (PostgreSQL) 99beta1'".to_owned(),
+            // Before version 16 it has no `--set`.
+            "initdb" => format!("exec {program} \"${{@/--set=*/--no-sync}}\""),
+            _ if name == changed => format!("{program} \"$@\" 2> >(sed '{by}' >&2) | sed '{by}'"),
+            _ => format!("exec {program} \"$@\""),
+        };
+        let path = directory.path().join(name);
+        fs::write(&path, format!("#!/bin/bash\nset -o pipefail\n{script}\n")).unwrap();
+        fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
+    }
+    let found = Installation::find(Some(directory.path())).unwrap();
+    newer::try_out(&found).map_err(|error| error.to_string())
+}
+
+#[test]
+fn a_newer_version_is_taken_while_its_files_are_understood() {
+    common::run(async {
+        assert_eq!(try_out("", ""), Ok(()));
+        for (program, by) in [
+            ("pg_controldata", "s/REDO location/redo position/"),
+            ("pg_waldump", "s/error in WAL record/bad record/"),
+        ] {
+            let refusal = try_out(program, by).unwrap_err();
+            assert!(
+                refusal.contains("99.0") && refusal.contains(program),
+                "{refusal}"
+            );
+        }
+    });
+}
