@@ -6,7 +6,7 @@ set -euo pipefail
 
 cd "$(dirname "$(readlink -f "$0")")/.."
 cargo=${CARGO:-cargo}
-members=(formation:: failover:: switchover:: rejoin:: people:: disks:: subscription::)
+members=(apply:: formation:: failover:: switchover:: rejoin:: people:: disks:: subscription::)
 
 # The programs that the tests start.
 "$cargo" build --workspace --all-targets --locked

@@ -3,7 +3,7 @@
 use std::error::Error;
 
 const ROOT: &str = "../../proto";
-const FILES: [&str; 8] = [
+const FILES: [&str; 9] = [
     "pgha/v1/common.proto",
     "pgha/v1/raft.proto",
     "pgha/v1/member.proto",
@@ -12,6 +12,7 @@ const FILES: [&str; 8] = [
     "pgha/v1/backup.proto",
     "pgha/v1/upgrade.proto",
     "pgha/v1/readiness.proto",
+    "pgha/v1/objects.proto",
 ];
 
 /// Messages that programs read as they are, as JSON. There too the names and the order of the fields are a contract.

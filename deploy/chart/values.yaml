@@ -35,6 +35,15 @@ settings:
   # A member that has not answered for so long is taken out, as after scaling down. It comes back when it runs again.
   member_ttl: 2min
 
+# Roles, databases and more, which a pod applies at each change: docs/reference/apply.md
+apply:
+  # {roles: {app: {password: {file: /run/passwords/shop-app/password}}}, databases: {shop: {owner: app}}}
+  file: {}
+  # A ConfigMap with the key `cluster.yml`, in its place.
+  existingConfigMap: ""
+  # Secrets with passwords. Each is a folder in /run/passwords.
+  secrets: []
+
 # A Secret of your own with the keys `password` and `secret`, in the place of the one that the chart makes.
 existingSecret: ""
 

@@ -2,6 +2,7 @@
 //! there is always another one that goes on.
 
 mod access;
+mod apply;
 mod backup;
 mod bad_company;
 mod bad_start;

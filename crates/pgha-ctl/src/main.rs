@@ -23,9 +23,9 @@ use cli::{
     SettingsCommand,
 };
 use command::{
-    backup, bundle, change, check, doctor, dsn, events, history, major, member, operate, pool,
-    quorum, rehearse, restart, restore, secret, settings, standby_cluster, status, top, topology,
-    upgrade, wait, watch,
+    apply, backup, bundle, change, check, doctor, dsn, events, history, major, member, operate,
+    pool, quorum, rehearse, restart, restore, secret, settings, standby_cluster, status, top,
+    topology, upgrade, wait, watch,
 };
 use error::{CtlError, EXIT_DONE, Result, with_way_out};
 use output::{Output, note, write_out};
@@ -112,6 +112,7 @@ async fn run(session: &Session, proof: &ProofArgs, command: Command) -> Result {
             SettingsCommand::Apply(args) => settings::apply(session, args).await,
             SettingsCommand::History => settings::history(session).await,
         },
+        Command::Apply(args) => apply::run(session, &args).await,
         Command::Explain(args) => history::explain(session, args.epoch).await,
         Command::Doctor => doctor::run(session).await,
         Command::Check(args) => check::run(session, &args).await,

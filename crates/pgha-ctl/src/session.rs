@@ -6,6 +6,7 @@ use std::time::Duration;
 use pgha_proto::v1;
 use pgha_proto::v1::admin_client::AdminClient;
 use pgha_proto::v1::backup_client::BackupClient;
+use pgha_proto::v1::objects_client::ObjectsClient;
 use pgha_proto::v1::operate_client::OperateClient;
 use pgha_proto::v1::readiness_client::ReadinessClient;
 use pgha_proto::v1::upgrade_client::UpgradeClient;
@@ -70,6 +71,11 @@ impl Contact {
     /// The same member for rehearsals.
     pub(crate) async fn readiness(&self) -> Result<ReadinessClient<Channel>> {
         Ok(ReadinessClient::new(self.channel().await?))
+    }
+
+    /// The same for roles and databases.
+    pub(crate) async fn objects(&self) -> Result<ObjectsClient<Channel>> {
+        Ok(ObjectsClient::new(self.channel().await?))
     }
 
     async fn channel(&self) -> Result<Channel> {

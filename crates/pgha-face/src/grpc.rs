@@ -17,6 +17,7 @@ use pgha_proto::v1::admin_server::AdminServer;
 use pgha_proto::v1::backup_server::BackupServer;
 use pgha_proto::v1::lease_server::LeaseServer;
 use pgha_proto::v1::member_server::MemberServer;
+use pgha_proto::v1::objects_server::ObjectsServer;
 use pgha_proto::v1::operate_server::OperateServer;
 use pgha_proto::v1::readiness_server::ReadinessServer;
 use pgha_proto::v1::upgrade_server::UpgradeServer;
@@ -29,7 +30,8 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 use crate::services::{
-    AdminService, BackupService, MemberService, OperateService, ReadinessService, UpgradeService,
+    AdminService, BackupService, MemberService, ObjectsService, OperateService, ReadinessService,
+    UpgradeService,
 };
 
 /// Finds connections of hosts that are gone, to close them; nothing waits for that.
@@ -95,6 +97,7 @@ fn routes(
     let operate = OperateServer::new(OperateService(Arc::clone(context)));
     let upgrade = UpgradeServer::new(UpgradeService(Arc::clone(context)));
     let readiness = ReadinessServer::new(ReadinessService(Arc::clone(context)));
+    let objects = ObjectsServer::new(ObjectsService(Arc::clone(context)));
     let backup = BackupServer::new(BackupService {
         context: Arc::clone(context),
         backups,
@@ -108,6 +111,7 @@ fn routes(
         .add_service(Checked::new(operate, access))
         .add_service(Checked::new(upgrade, access))
         .add_service(Checked::new(readiness, access))
+        .add_service(Checked::new(objects, access))
         .add_service(Checked::new(backup, access));
     let others = others.into_axum_router();
     let others = others.layer(middleware::from_fn_with_state(main.clone(), on_main));

@@ -144,6 +144,7 @@ impl Command {
             | Self::Restore(_)
             | Self::Notify { .. } => true,
             Self::Rehearse(args) => !args.last,
+            Self::Apply(_) => true,
             Self::Upgrade(UpgradeArgs {
                 of: Some(UpgradeOf::Postgres(args)),
                 ..

@@ -25,7 +25,7 @@ pub(crate) use look::{
     BundleArgs, CheckArgs, DsnArgs, EventsArgs, Notation, PsqlArgs, StatusArgs, TargetArgs, TopArgs,
 };
 pub(crate) use proof::{IdentityCommand, NewIdentityArgs, ProofArgs, RotateArgs, SecretCommand};
-pub(crate) use settings::{ApplyArgs, EditArgs, SetArgs, SettingsCommand, parse_pair};
+pub(crate) use settings::{ApplyArgs, EditArgs, FileArgs, SetArgs, SettingsCommand, parse_pair};
 
 const EXIT_CODES: &str = "\
 Exit codes: 0 done, 1 refused or failed, 2 wrong usage or not confirmed, 3 nobody reachable,
@@ -100,6 +100,8 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: SettingsCommand,
     },
+    /// Make settings, tags, roles and databases as a file says; shows the difference first.
+    Apply(FileArgs),
     /// Tell why the primary changed.
     Explain(ExplainArgs),
     /// Check the cluster for what is wrong or soon will be; exit code 1 if there is a problem.

@@ -55,6 +55,23 @@ pub(crate) struct ApplyArgs {
     pub(crate) wait: WaitArgs,
 }
 
+/// A file with settings, tags, roles and databases.
+#[derive(Debug, Args)]
+pub(crate) struct FileArgs {
+    /// The file; - for standard input. What it leaves out stays as it is.
+    #[arg(value_name = "FILE")]
+    pub(crate) file: PathBuf,
+    /// Show what would change; change nothing.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Stay, and apply the file whenever it or one of its passwords changes.
+    #[arg(long, requires = "yes", conflicts_with = "dry_run")]
+    pub(crate) watch: bool,
+    /// Do not ask.
+    #[arg(long, short)]
+    pub(crate) yes: bool,
+}
+
 /// `KEY=VALUE`, also as a line of a file.
 pub(crate) fn parse_pair(text: &str) -> Result<(String, String), String> {
     match split_pair(text) {

@@ -41,7 +41,8 @@ fn the_manual_names_every_command_and_option() {
 /// Commands that change something and end with the order: the cluster has committed it, or the member has it, and there
 /// is nothing left to wait for. `drain` and `member remove` first move the primary away, as the order is refused for
 /// a primary.
-const END_WITH_THE_ORDER: [&str; 12] = [
+const END_WITH_THE_ORDER: [&str; 13] = [
+    "apply",
     "demote-cluster",
     "identity revoke",
     "identity unrevoke",

@@ -1,5 +1,6 @@
 //! One file for each command.
 
+pub(crate) mod apply;
 pub(crate) mod backup;
 pub(crate) mod bundle;
 pub(crate) mod change;

@@ -1,6 +1,6 @@
 //! `pgha-ctl settings`: what the whole cluster has agreed on.
 
-mod file;
+pub(super) mod file;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -258,6 +258,43 @@ pub(crate) async fn apply(session: &Session, args: ApplyArgs) -> Result {
     }
     let shown = (client, before);
     submit(session, shown, change, permission, args.wait.no_wait).await
+}
+
+/// Sets these and leaves the others alone; no value stands for the default. Returns a line for each change.
+pub(super) async fn merge(
+    session: &Session,
+    wanted: &BTreeMap<String, Option<String>>,
+    dry_run: bool,
+) -> Result<Vec<String>> {
+    let (mut client, before) = read(session).await?;
+    let mut change = Change::default();
+    for (key, value) in wanted {
+        match value {
+            None if before.changed.contains(key) => change.unset.push(key.clone()),
+            Some(value) if before.values.get(key) != Some(value) => {
+                change.values.insert(key.clone(), value.clone());
+            }
+            _ => {}
+        }
+    }
+    let restarts = attempt(session, &mut client, &before, &change).await?;
+    if !dry_run && change != Change::default() {
+        let request = change.request(&before, false);
+        session.answer(set_by_leader(&mut client, &request)).await?;
+    }
+    let line = |(key, value): (&str, &str)| {
+        let waits = restarts
+            .iter()
+            .any(|name| key.ends_with(&format!(".{name}")));
+        let when = if waits {
+            ", after `pgha-ctl restart --pending`"
+        } else {
+            ""
+        };
+        let (old, new) = (shown(&before, key), for_people(key, value));
+        format!("setting {key}: {old} -> {new}{when}")
+    };
+    Ok(change.items().map(line).collect())
 }
 
 /// Has the cluster check the change, and its members try it. Returns the parameters that need a restart.

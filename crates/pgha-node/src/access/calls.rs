@@ -51,6 +51,7 @@ pub(super) const CALLS: &[(&str, Needs)] = &[
     ("Readiness/NoteRehearsal", Member),
     ("Readiness/Survey", Member),
     ("Readiness/HotPages", Member),
+    ("Objects/Apply", ADMIN),
     ("Member/Hello", Member),
     ("Member/Form", Member),
     ("Member/Rejoin", Member),

@@ -165,6 +165,16 @@ impl Sender {
         }
     }
 
+    /// Refuses a request that gives the rights of a superuser, if an open cluster has let its sender in without a proof.
+    pub fn must_be_known(&self) -> Result<(), Status> {
+        match self.caller {
+            Caller::Stranger(_) => Err(Status::permission_denied(
+                "roles and databases are applied only by the cluster's secret or an identity: see \"Close an open cluster\" in docs/security.md",
+            )),
+            Caller::Member(_) | Caller::Person { .. } => Ok(()),
+        }
+    }
+
     /// Refuses a request that brings a secret, unless its sender has proven to be a member.
     pub fn must_have_the_secret(&self) -> Result<(), Status> {
         match &self.caller {

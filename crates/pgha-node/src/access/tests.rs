@@ -6,7 +6,7 @@ use tonic::Code;
 use super::calls::CALLS;
 use super::*;
 
-const PROTOS: [&str; 7] = [
+const PROTOS: [&str; 8] = [
     include_str!("../../../../proto/pgha/v1/admin.proto"),
     include_str!("../../../../proto/pgha/v1/backup.proto"),
     include_str!("../../../../proto/pgha/v1/member.proto"),
@@ -14,6 +14,7 @@ const PROTOS: [&str; 7] = [
     include_str!("../../../../proto/pgha/v1/raft.proto"),
     include_str!("../../../../proto/pgha/v1/upgrade.proto"),
     include_str!("../../../../proto/pgha/v1/readiness.proto"),
+    include_str!("../../../../proto/pgha/v1/objects.proto"),
 ];
 
 /// Every call of every service, as the interface files have them.

@@ -17,6 +17,7 @@ mod kept_wal;
 mod lock_queues;
 pub mod logical;
 mod login_probe;
+pub mod objects;
 mod probe;
 mod promote;
 mod receiver;

@@ -192,6 +192,6 @@ impl Session {
 }
 
 /// PostgreSQL receives only this, never the password.
-fn verifier(password: &Secret) -> Result<String, SessionError> {
+pub(super) fn verifier(password: &Secret) -> Result<String, SessionError> {
     Ok(quote_literal(&scram_sha_256(password.expose().as_bytes()))?)
 }

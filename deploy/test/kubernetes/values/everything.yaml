@@ -32,3 +32,10 @@ pod:
 barman:
   backupSchedule: "0 1 * * *"
   volume: {storageClass: fast}
+apply:
+  secrets: [shop-app]
+  file:
+    roles:
+      app: {password: {file: /run/passwords/shop-app/password}}
+    databases:
+      shop: {owner: app}

@@ -22,8 +22,20 @@ const STANDARD_INPUT: &str = "-";
 
 /// The settings in a file.
 pub(super) fn read(path: &Path) -> Result<Values> {
-    let shown = path.display();
-    let refused = |why: String| CtlError::Usage(format!("{shown}: {why}; nothing was changed"));
+    let values = parse(&text_of(path)?).map_err(|why| refusal(path, &why))?;
+    if values.is_empty() {
+        return Err(refusal(path, "it has no settings"));
+    }
+    Ok(values)
+}
+
+pub(crate) fn refusal(path: &Path, why: &str) -> CtlError {
+    CtlError::Usage(format!("{}: {why}; nothing was changed", path.display()))
+}
+
+/// The text of a file, as any editor saves it.
+pub(crate) fn text_of(path: &Path) -> Result<String> {
+    let refused = |why: String| refusal(path, &why);
     let mut bytes = Vec::new();
     let done = if path == Path::new(STANDARD_INPUT) {
         let input = io::stdin().lock();
@@ -39,12 +51,7 @@ pub(super) fn read(path: &Path) -> Result<Values> {
     let text = pgha_core::text::decode(&bytes);
     let text = text.ok_or_else(|| refused("it is not UTF-8: save it as UTF-8".to_owned()))?;
     // Some editors end lines as the Mac once did.
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let values = parse(&text).map_err(refused)?;
-    if values.is_empty() {
-        return Err(refused("it has no settings".to_owned()));
-    }
-    Ok(values)
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Reads `KEY=VALUE` lines, YAML, JSON, and the table that people see.
@@ -89,14 +96,18 @@ fn table_row(line: &str) -> Result<Option<(String, String)>, String> {
 }
 
 /// YAML, which JSON is as well.
-fn document(text: &str) -> Result<Vec<(String, String)>, String> {
+pub(crate) fn yaml(text: &str) -> Result<Value, String> {
     // `on` and `off` are words of PostgreSQL here, not YAML 1.1 booleans.
     let options = serde_saphyr::options! { strict_booleans: true, with_snippet: false };
     let root = serde_saphyr::from_str_with_options::<Value>(text, options);
-    let mut root = root.map_err(|error| {
+    root.map_err(|error| {
         let why = error.without_snippet().to_string();
         why.split_whitespace().collect::<Vec<_>>().join(" ")
-    })?;
+    })
+}
+
+fn document(text: &str) -> Result<Vec<(String, String)>, String> {
+    let mut root = yaml(text)?;
     // `settings show` has them beside other things.
     let shown = root.get_mut("values").map(Value::take);
     let mut pairs = Vec::new();
@@ -129,7 +140,7 @@ fn flatten(key: &str, value: Value, pairs: &mut Vec<(String, String)>) -> Result
 
 /// The key and value as `settings show` has them, so that `16MB` is no change of `16MiB`. What this program does not accept
 /// stays as it is: the cluster judges it.
-fn as_shown(key: String, value: String) -> (String, String) {
+pub(crate) fn as_shown(key: String, value: String) -> (String, String) {
     let key = match key.strip_prefix(PARAMETER_PREFIX) {
         Some(name) => format!("{PARAMETER_PREFIX}{}", name.to_ascii_lowercase()),
         None => key,

@@ -1,0 +1,149 @@
+//! A cluster becomes as the file of the manual says, and follows its changes.
+
+use std::fs;
+use std::process::Stdio;
+
+use anyhow::{Context as _, ensure};
+use pgha_chaos::sql::Target;
+use pgha_chaos::{Cluster, ClusterOptions, wait};
+use serde_json::Value;
+use tokio::process::Command;
+
+use crate::access::{FLAG, new_secret};
+use crate::steps::{WITHIN, others, shown, until_value};
+
+const PAGE: &str = include_str!("../../../docs/reference/apply.md");
+
+/// What psql prints, as this role in the database `shop`.
+async fn psql(port: &Target, (role, password): (&str, &str), sql: &str) -> anyhow::Result<String> {
+    let (host, port) = (port.address.ip(), port.address.port());
+    let to = format!("host={host} port={port} dbname=shop user={role}");
+    let mut psql = Command::new("psql");
+    let psql = psql
+        .args(["-XAtqw", "-c", sql, &to])
+        .env("PGPASSWORD", password);
+    let output = psql.output().await?;
+    Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_becomes_as_its_file_says() -> anyhow::Result<()> {
+    let options = ClusterOptions::new(2).initial("postgres.parameters.log_statement", "all");
+    let mut cluster = Cluster::prepare(options)?;
+    let secret = new_secret(cluster.scratch.path(), "secret", &cluster.account)?;
+    for member in &mut cluster.members {
+        member.set_flag(FLAG, &shown(&secret));
+        member.start()?;
+    }
+    cluster.wait_healthy(WITHIN).await?;
+    let primary = cluster.primary().await?;
+    let ctl = cluster.ctl_of(&others(&cluster, &primary)[0])?;
+    let (port, folder) = (cluster.read_write("n1")?, cluster.scratch.path());
+    let (app, analyst) = (("app", "it's \u{aa} \\one"), ("analyst", "two"));
+    for (role, password) in [app, analyst] {
+        fs::write(
+            folder.join(format!("{role}.password")),
+            format!("{password}\n"),
+        )?;
+    }
+    let example = PAGE
+        .split("```")
+        .nth(1)
+        .and_then(|it| it.strip_prefix("yaml"));
+    let (example, file) = (
+        example.context("no example")?,
+        shown(&folder.join("cluster.yml")),
+    );
+    let changes = async |text: &str, flag| {
+        fs::write(&file, text)?;
+        let applied: Value = ctl.json(&["apply", &file, flag]).await?;
+        anyhow::Ok(serde_json::from_value::<Vec<String>>(
+            applied["changes"].clone(),
+        )?)
+    };
+
+    let tried = changes(example, "--dry-run").await?;
+    ensure!(
+        tried.len() > 10 && changes(example, "--yes").await? == tried,
+        "{tried:?}"
+    );
+    let made = "CREATE TABLE bills AS SELECT similarity('a', 'a'); SHOW statement_timeout";
+    ensure!(psql(&port, app, made).await? == "30s\n");
+    ensure!(psql(&port, analyst, "TABLE billing.bills").await? == "1\n");
+    let delete = "DELETE FROM billing.bills";
+    ensure!(
+        psql(&port, analyst, delete)
+            .await?
+            .contains("permission denied")
+    );
+    let again = changes(example, "--yes").await?;
+    ensure!(again.is_empty(), "{again:?}");
+
+    let odd = r#"a"b'; --"#;
+    let more = format!(
+        "roles: {{{odd:?}: {{member_of: [app]}}}}\ndatabases: {{shop: {{grants: {{{odd:?}: read, readers: write}}}}}}"
+    );
+    ensure!(changes(&more, "--yes").await?.len() == 4);
+    ensure!(psql(&port, analyst, delete).await?.is_empty());
+    let less = "roles: {analyst: {member_of: []}, readers: {absent: true}}\ndatabases: {shop: {grants: {readers: none}}}\n\
+                settings: {postgres.parameters.work_mem: null}\nmembers: {n2: {site: null}}";
+    ensure!(changes(less, "--yes").await?.len() == 5);
+    ensure!(
+        psql(&port, analyst, "TABLE billing.bills")
+            .await?
+            .contains("permission denied")
+    );
+
+    for (text, word) in [
+        (
+            "databases: {shop: {extensions: [none_such]}}",
+            "none_such is not installed",
+        ),
+        ("databases: {shop: {owner: none_such}}", "no role none_such"),
+        (
+            "databases: {shop: {encoding: latin1}}",
+            "cannot become latin1",
+        ),
+        ("settings: {postgres.parameters.work_mem: much}", "much"),
+    ] {
+        fs::write(&file, format!("roles: [early]\n{text}"))?;
+        ctl.run(&["apply", &file, "--yes"])
+            .await?
+            .refused(1, &[word])?;
+    }
+    ensure!(
+        port.value::<bool>("SELECT to_regrole('early') IS NULL")
+            .await?
+    );
+
+    fs::write(&file, example)?;
+    let mut watch = Command::new(&ctl.program);
+    let watch = watch.args([
+        "--endpoint",
+        &ctl.endpoints[0],
+        "apply",
+        "--yes",
+        "--watch",
+        &file,
+    ]);
+    let _watch = watch
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()?;
+    until_value(&port, "SHOW work_mem", &"64MB".to_owned()).await?;
+    fs::write(folder.join("app.password"), "three")?;
+    wait::until("the new password", WITHIN, || async {
+        ensure!(psql(&port, ("app", "three"), "SELECT 1").await? == "1\n");
+        Ok(())
+    })
+    .await?;
+    let log = cluster
+        .member(&primary)?
+        .postgres_directory()
+        .with_file_name("run/postgres.log");
+    let log = fs::read_to_string(log)?;
+    ensure!(log.contains("CREATE TABLE bills") && !log.contains("SCRAM-SHA-256$"));
+    cluster.finish();
+    Ok(())
+}

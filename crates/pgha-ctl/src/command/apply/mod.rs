@@ -1,0 +1,176 @@
+//! `pgha-ctl apply`: makes settings, tags, roles and databases as a file says.
+
+mod file;
+
+use std::time::Duration;
+
+use pgha_core::{Addresses, Member, MemberKind, RaftId, StoreId, Tags};
+use pgha_proto::v1;
+use pgha_proto::v1::order_request::Change;
+use serde::Serialize;
+use tonic::Code;
+
+use super::{operate, settings, status};
+use crate::cli::{DryRun, FileArgs};
+use crate::confirm::Permission;
+use crate::error::{CtlError, Result};
+use crate::output::note;
+use crate::proof::by;
+use crate::session::{Session, change_failed, too_late};
+use file::{Pairs, Wanted};
+
+/// How soon `--watch` notices a change, or tries again.
+const LOOK: Duration = Duration::from_secs(2);
+
+#[derive(Serialize)]
+struct Applied {
+    /// `done`, or `tried` after `--dry-run`.
+    outcome: &'static str,
+    changes: Vec<String>,
+}
+
+pub(crate) async fn run(session: &Session, args: &FileArgs) -> Result {
+    let permission = Permission::from_flag(args.yes || args.dry_run)?;
+    if !args.watch {
+        return apply(session, &file::read(&args.file)?, permission, args.dry_run).await;
+    }
+    if args.file.as_os_str() == "-" {
+        return Err(CtlError::Usage(
+            "--watch needs a file, not standard input".to_owned(),
+        ));
+    }
+    let (mut applied, mut said) = (None, String::new());
+    loop {
+        let done = async {
+            let wanted = file::read(&args.file)?;
+            if applied.as_ref() != Some(&wanted) {
+                // After a failure halfway the former file has to be applied again too.
+                applied = None;
+                apply(session, &wanted, permission, false).await?;
+                applied = Some(wanted);
+            }
+            Ok::<_, CtlError>(())
+        };
+        let failure = done.await.err().map(|error| error.to_string());
+        if let Some(failure) = failure.as_ref().filter(|it| **it != said) {
+            note(&format!("pgha-ctl: {failure}; it tries again"));
+        }
+        said = failure.unwrap_or_default();
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+async fn apply(
+    session: &Session,
+    wanted: &Wanted,
+    permission: Permission,
+    dry_run: bool,
+) -> Result {
+    let mut changes = Vec::new();
+    pass(session, wanted, true, &mut changes).await?;
+    if !dry_run && !changes.is_empty() {
+        permission.obtain(&format!("{}Apply these changes?", lines(&changes)))?;
+        note("applying the file");
+        changes.clear();
+        if let Err(error) = pass(session, wanted, false, &mut changes).await {
+            note(format!("{}it has changed nothing else", lines(&changes)).as_str());
+            return Err(error);
+        }
+    }
+    let outcome = if dry_run { "tried" } else { "done" };
+    session.print(&Applied { outcome, changes }, |applied| {
+        let end = match (applied.changes.is_empty(), dry_run) {
+            (false, true) => "nothing was changed",
+            _ => "the cluster is as the file says",
+        };
+        format!("{}{end}\n", lines(&applied.changes))
+    })
+}
+
+fn lines(changes: &[String]) -> String {
+    let line = |change: &String| format!("  {}\n", change.replace(char::is_control, " "));
+    changes.iter().map(line).collect()
+}
+
+/// Settings come last: a slot names its database.
+async fn pass(
+    session: &Session,
+    wanted: &Wanted,
+    dry_run: bool,
+    changes: &mut Vec<String>,
+) -> Result {
+    if let Some(wanted) = &wanted.objects {
+        // An open cluster refuses this, before a password travels without TLS.
+        objects(session, "{}", true).await?;
+        let reply = objects(session, wanted, dry_run).await?;
+        changes.extend(reply.changes);
+        reply
+            .failure
+            .map_or(Ok(()), |why| Err(CtlError::Failed(why)))?;
+    }
+    for (name, wanted) in &wanted.tags {
+        changes.extend(tags(session, name, wanted, dry_run).await?);
+    }
+    changes.extend(settings::merge(session, &wanted.settings, dry_run).await?);
+    Ok(())
+}
+
+async fn objects(session: &Session, objects: &str, dry_run: bool) -> Result<v1::ApplyObjectsReply> {
+    let request = v1::ApplyObjectsRequest {
+        passed_on_by: None,
+        by: by(),
+        objects: objects.to_owned(),
+        dry_run,
+    };
+    let mut client = session.contact().await?.objects().await?;
+    let reply = tokio::time::timeout(session.timeout, client.apply(request)).await;
+    match reply.unwrap_or_else(|_| Err(too_late())) {
+        Ok(reply) => Ok(reply.into_inner()),
+        Err(status) if status.code() == Code::Unimplemented => Err(CtlError::Refused(
+            "a member cannot apply roles and databases: upgrade pgha first, see `pgha-ctl upgrade --check`".to_owned(),
+        )),
+        Err(status) => Err(change_failed(status)),
+    }
+}
+
+async fn tags(session: &Session, name: &str, wanted: &Pairs, dry_run: bool) -> Result<Vec<String>> {
+    let refused = |why| CtlError::Refused(format!("members.{name}: {why}"));
+    let members = status::ask(session).await?.members;
+    let has = members.into_iter().find(|member| member.name == name);
+    let has = has.ok_or_else(|| refused("the cluster has no such member".to_owned()))?;
+    // The core's own rules say whether `90min` is another value than `5400s`.
+    let mut member = Member {
+        kind: MemberKind::Data,
+        raft_id: RaftId::default(),
+        store_id: StoreId::default(),
+        addresses: Addresses::default(),
+        priority: 100,
+        excluded: false,
+        tags: Tags::default(),
+    };
+    for (key, value) in &has.tags {
+        let _is_no_tag_of_users = member.set_tag(key, value);
+    }
+    let (mut tags, mut changes) = (Vec::new(), Vec::new());
+    for (key, value) in wanted {
+        let (before, given) = (member.clone(), value.clone().unwrap_or_default());
+        member.set_tag(key, &given).map_err(refused)?;
+        if member != before {
+            changes.push(match value {
+                Some(value) => format!("member {name}: {key} = {value}"),
+                None => format!("member {name}: unset {key}"),
+            });
+            tags.push((key.clone(), given));
+        }
+    }
+    if !tags.is_empty() {
+        let (name, tags) = (name.to_owned(), tags.into_iter().collect());
+        operate::order(
+            session,
+            Change::Set(v1::SetTags { name, tags }),
+            DryRun { dry_run },
+        )
+        .await?;
+    }
+    Ok(changes)
+}

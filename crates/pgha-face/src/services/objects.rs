@@ -1,0 +1,81 @@
+//! Serves `Objects`: the primary makes its roles and databases as a file says.
+
+use std::sync::Arc;
+
+use pgha_node::context::Context;
+use pgha_node::postgres::STATEMENT_MAX;
+use pgha_postgres::Session;
+use pgha_postgres::session::objects::{Objects as Wanted, Run};
+use pgha_proto::v1;
+use pgha_proto::v1::objects_client::ObjectsClient;
+use pgha_proto::v1::objects_server::Objects;
+use tokio::sync::Mutex;
+use tonic::{Request, Response, Status};
+
+use super::Answer;
+use super::admin::AdminService;
+use super::orders::Refused;
+
+/// Two callers with the same file would both make the same role.
+static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
+
+/// Serves `Objects`.
+#[derive(Clone)]
+pub struct ObjectsService(pub Arc<Context>);
+
+#[tonic::async_trait]
+impl Objects for ObjectsService {
+    async fn apply(
+        &self,
+        request: Request<v1::ApplyObjectsRequest>,
+    ) -> Answer<v1::ApplyObjectsReply> {
+        let admin = AdminService(Arc::clone(&self.0));
+        let (sender, mut request) = admin.take(request, |request| &request.passed_on_by)?;
+        sender.must_be_known()?;
+        request.by = sender.signature(&request.by);
+        if self.0.gate.is_open() {
+            // It goes on if the caller leaves: a statement that is cut off has no known outcome.
+            let applied = tokio::spawn(apply(admin, request)).await;
+            return applied.map_err(|error| Status::unavailable(error.to_string()))?;
+        }
+        let joined = admin.joined()?;
+        let view = joined.raft.state().borrow().clone();
+        let primary = view.state.primary().map(|record| &record.node);
+        let is_first = request.passed_on_by.is_none();
+        let Some(primary) = primary.filter(|name| is_first && **name != self.0.config.name) else {
+            let text = "no member takes writes: see `pgha-ctl status`";
+            return Err(Refused::because("no_primary", text).into());
+        };
+        let member = joined.reach(primary).await?;
+        request.passed_on_by = Some(member.identity);
+        ObjectsClient::new(member.channel).apply(request).await
+    }
+}
+
+async fn apply(
+    admin: AdminService,
+    request: v1::ApplyObjectsRequest,
+) -> Answer<v1::ApplyObjectsReply> {
+    let server = admin.0.server.as_ref();
+    let server = server.ok_or_else(|| Status::failed_precondition("a witness has no data"))?;
+    let wanted = Wanted::parse(&request.objects, &server.config.postgres.replication_user);
+    let wanted = wanted.map_err(Status::invalid_argument)?;
+    let _alone = ONE_AT_A_TIME.lock().await;
+    let view = admin.joined()?.raft.state().borrow().clone();
+    // pgha's own sessions pass the guard that refuses changes of the schema.
+    if !request.dry_run && view.state.upgrade.is_some() {
+        let text = "the major version of PostgreSQL changes: apply the file after `pgha-ctl upgrade postgres accept`";
+        return Err(Refused::from(text).into());
+    }
+    let session = Session::connect(&server.session_options(), STATEMENT_MAX).await;
+    let session = session.map_err(|error| Status::failed_precondition(error.to_string()))?;
+    let mut run = Run::new(request.dry_run);
+    let failure = run.apply(&session, &wanted).await.err();
+    for change in run.changes.iter().filter(|_| !request.dry_run) {
+        tracing::info!(by = request.by, change, "a file was applied");
+    }
+    Ok(Response::new(v1::ApplyObjectsReply {
+        changes: run.changes,
+        failure,
+    }))
+}

@@ -1,0 +1,195 @@
+//! Makes roles and databases as a file says: docs/reference/apply.md. It asks the catalogs for each difference, so it can be repeated.
+
+mod database;
+mod role;
+mod step;
+mod wanted;
+
+use std::time::Duration;
+
+use pgha_data::config::quote_identifier;
+
+use crate::{Session, SessionError};
+use step::{LOOK_MAX, Steps};
+use wanted::Database;
+
+pub use wanted::Objects;
+
+/// A new database is a copy of its template, and an extension may fill tables.
+const STEP_MAX: Duration = Duration::from_secs(600);
+/// Unlike pgha's own writes these count as those of a user, and must not hold a queue for a lock.
+const AS_A_USER: &str =
+    "SET synchronous_commit = on; SET session_replication_role = origin; SET lock_timeout = '10s'";
+
+/// One pass through a file.
+pub struct Run {
+    is_dry: bool,
+    /// What it has changed so far, or would change, for people.
+    pub changes: Vec<String>,
+}
+
+impl Run {
+    /// With `is_dry` it changes nothing.
+    pub const fn new(is_dry: bool) -> Self {
+        let changes = Vec::new();
+        Self { is_dry, changes }
+    }
+
+    /// Stops at the first statement that fails, and says which.
+    pub async fn apply(&mut self, session: &Session, wanted: &Objects) -> Result<(), String> {
+        check(session, wanted).await?;
+        as_superuser(session)
+            .await
+            .map_err(|error| error.to_string())?;
+        let roles = |absent| {
+            wanted
+                .roles
+                .iter()
+                .filter(move |(_, it)| it.absent == absent)
+        };
+        for (name, role) in roles(false) {
+            let steps = role::attributes(session, name, role).await;
+            self.take(Some(session), &format!("role {name}"), steps)
+                .await?;
+        }
+        for (name, role) in roles(false) {
+            let steps = role::relations(session, name, role).await;
+            self.take(Some(session), &format!("role {name}"), steps)
+                .await?;
+        }
+        for (name, database) in &wanted.databases {
+            let (what, steps) = (
+                format!("database {name}"),
+                database::attributes(session, name, database).await,
+            );
+            self.take(Some(session), &what, steps).await?;
+            if !database.absent {
+                let there = visit(session, name).await;
+                let there = there.map_err(|error| format!("{what}: {error}"))?;
+                self.fill(there.as_ref(), &what, database).await?;
+            }
+        }
+        for (name, _) in roles(true) {
+            let steps = role::removal(session, name).await;
+            self.take(Some(session), &format!("role {name}"), steps)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// An extension may lie in a schema, so schemas come before it, and go after it.
+    async fn fill(
+        &mut self,
+        there: Option<&Session>,
+        what: &str,
+        wanted: &Database,
+    ) -> Result<(), String> {
+        self.schemas(there, what, wanted, false).await?;
+        for (name, extension) in &wanted.extensions {
+            let steps = database::extension(there, name, extension).await;
+            self.take(there, &format!("{what}, extension {name}"), steps)
+                .await?;
+        }
+        self.schemas(there, what, wanted, true).await?;
+        for (role, level) in &wanted.grants {
+            let steps = database::grants(there, role, *level).await;
+            self.take(there, &format!("{what}, grant to {role}"), steps)
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn schemas(
+        &mut self,
+        there: Option<&Session>,
+        what: &str,
+        wanted: &Database,
+        absent: bool,
+    ) -> Result<(), String> {
+        for (name, schema) in wanted.schemas.iter().filter(|(_, it)| it.absent == absent) {
+            let steps = database::schema(there, (name, schema), wanted.owner.as_deref()).await;
+            self.take(there, &format!("{what}, schema {name}"), steps)
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn take(
+        &mut self,
+        session: Option<&Session>,
+        what: &str,
+        steps: Steps,
+    ) -> Result<(), String> {
+        for step in steps.map_err(|error| format!("{what}: {error}"))? {
+            let change = format!("{what}: {}", step.text);
+            let done = match session.filter(|_| !self.is_dry) {
+                // `CREATE DATABASE` runs in no transaction, and only a role's statements carry a verifier.
+                Some(session) if what.starts_with("role") => {
+                    session
+                        .in_silence(&format!("{};", step.sql), STEP_MAX)
+                        .await
+                }
+                Some(session) => session.query(&step.sql, STEP_MAX).await.map(drop),
+                None => Ok(()),
+            };
+            done.map_err(|error| format!("{change}: {error}"))?;
+            self.changes.push(change);
+        }
+        Ok(())
+    }
+}
+
+/// Refuses what is known to fail halfway.
+async fn check(session: &Session, wanted: &Objects) -> Result<(), String> {
+    let said = |error: SessionError| error.to_string();
+    let is_there = async |catalog, name| {
+        Ok::<_, String>(
+            database::find(Some(session), catalog, name)
+                .await
+                .map_err(said)?
+                .first()
+                .is_some(),
+        )
+    };
+    for name in wanted.needed_roles() {
+        let will_be = match wanted.roles.get(name) {
+            Some(role) => !role.absent,
+            None => is_there(("1", "pg_roles", "rolname"), name).await?,
+        };
+        if !will_be {
+            return Err(format!("there is no role {name}: add it under `roles`"));
+        }
+    }
+    for (name, database) in wanted.databases.iter().filter(|(_, it)| !it.absent) {
+        let found = database::row_of(session, name).await.map_err(said)?;
+        if let Some(why) = database::lasting_difference(&found, database) {
+            return Err(format!("database {name}: {why}"));
+        }
+        for (name, _) in database.extensions.iter().filter(|(_, it)| !it.absent) {
+            if !is_there(("1", "pg_available_extensions", "name"), name).await? {
+                return Err(format!(
+                    "the extension {name} is not installed: install its package on every host"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// None in a dry run, where the database is yet to be made.
+async fn visit(session: &Session, name: &str) -> Result<Option<Session>, SessionError> {
+    if database::row_of(session, name).await?.first().is_none() {
+        return Ok(None);
+    }
+    let there = session.visit(name, LOOK_MAX).await?;
+    as_superuser(&there).await?;
+    Ok(Some(there))
+}
+
+/// pgha's own role must own nothing: it is dropped when a server leaves pgha.
+async fn as_superuser(session: &Session) -> Result<(), SessionError> {
+    let first = "SELECT rolname FROM pg_authid WHERE rolsuper ORDER BY oid LIMIT 1";
+    let first = session.value(first, LOOK_MAX).await?.unwrap_or_default();
+    let sql = format!("{AS_A_USER}; SET ROLE {}", quote_identifier(&first)?);
+    session.query(&sql, LOOK_MAX).await.map(drop)
+}

@@ -1,0 +1,78 @@
+//! One difference between a file and the server, with the statements that remove it.
+
+use std::time::Duration;
+
+use pgha_data::config::{quote_identifier, quote_literal};
+
+use super::wanted::Parameters;
+use crate::{Session, SessionError};
+
+/// For a look at the catalogs.
+pub(super) const LOOK_MAX: Duration = Duration::from_secs(60);
+/// PostgreSQL takes each part of these as a name of its own (manual, "SET").
+const LISTS: [&str; 4] = [
+    "local_preload_libraries",
+    "search_path",
+    "session_preload_libraries",
+    "temp_tablespaces",
+];
+
+pub(super) type Steps = Result<Vec<Step>, SessionError>;
+
+pub(super) struct Step {
+    pub(super) text: String,
+    pub(super) sql: String,
+}
+
+pub(super) fn step(text: impl Into<String>, sql: String) -> Step {
+    let text = text.into();
+    Step { text, sql }
+}
+
+/// What sets the parameters of `target`, such as `ROLE "app"`. `is_its` finds its row of `pg_db_role_setting`.
+pub(super) async fn parameters(
+    session: &Session,
+    (target, is_its): (&str, &str),
+    wanted: &Parameters,
+) -> Steps {
+    let mut steps = Vec::new();
+    for (name, value) in wanted {
+        let small = name.to_ascii_lowercase();
+        let stored = format!(
+            "(SELECT substr(pair, strpos(pair, '=') + 1) FROM pg_db_role_setting, unnest(setconfig) AS pair \
+             WHERE {is_its} AND lower(split_part(pair, '=', 1)) = {})",
+            quote_literal(&small)?
+        );
+        let alter = |verb| {
+            Ok::<_, SessionError>(format!(
+                "ALTER {target} {verb} {}",
+                quote_identifier(&small)?
+            ))
+        };
+        let (as_stored, change) = match value {
+            None => (
+                "NULL".to_owned(),
+                step(format!("unset {name}"), alter("RESET")?),
+            ),
+            Some(value) => {
+                let (as_stored, given) = value_of(&small, value)?;
+                let sql = format!("{} TO {given}", alter("SET")?);
+                (as_stored, step(format!("{name} = {value}"), sql))
+            }
+        };
+        let differs = format!("SELECT 1 WHERE {stored} IS DISTINCT FROM {as_stored}");
+        steps.extend(session.value(&differs, LOOK_MAX).await?.map(|_| change));
+    }
+    Ok(steps)
+}
+
+/// An expression for the value as PostgreSQL stores it, and the value as `SET` takes it.
+fn value_of(name: &str, value: &str) -> Result<(String, String), SessionError> {
+    if !LISTS.contains(&name) {
+        return Ok((quote_literal(value)?, quote_literal(value)?));
+    }
+    let parts = value.split(',').map(|it| it.trim().trim_matches('"'));
+    let parts = parts.map(quote_literal).collect::<Result<Vec<_>, _>>()?;
+    let stored = parts.join(") || ', ' || quote_ident(");
+    Ok((format!("quote_ident({stored})"), parts.join(", ")))
+}
