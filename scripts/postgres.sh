@@ -2,7 +2,7 @@
 # Fetches the server programs of another major version of PostgreSQL than the distribution's, and prints the directory
 # that has them: what PGHA_PG_BIN_DIR takes. Nothing is installed; they are kept in target/postgres.
 #
-#   scripts/postgres.sh MAJOR        13 to 19
+#   scripts/postgres.sh MAJOR        13 to 19; with 19 comes a pgBackRest that knows them all, in `tools` beside `bin`
 set -euo pipefail
 
 root=$(cd "$(dirname "$(readlink -f "$0")")/.." && pwd)
@@ -49,13 +49,15 @@ from_debian() {
     libraries=$(uname -m)-linux-gnu
     # A newer C library needs its own loader.
     loader=$(cd "$new/root/usr" && compgen -G "lib/$libraries/ld-linux*" || true)
-    for file in "$new/root/usr/lib/postgresql/$major"/{bin,lib}/*; do
+    [ ! -e "$new/root/usr/bin/pgbackrest" ] || install -D -t "$new/root/usr/lib/postgresql/$major/tools" "$new/root/usr/bin/pgbackrest"
+    for file in "$new/root/usr/lib/postgresql/$major"/{bin,lib,tools}/*; do
         # Scripts have no libraries to find, and libraries no loader.
         "$new/tools/bin/patchelf" --force-rpath --set-rpath "\$ORIGIN/../../../$libraries" "$file" 2>/dev/null || true
         [ -z "$loader" ] || "$new/tools/bin/patchelf" --set-interpreter "$to/$loader" "$file" 2>/dev/null || true
     done
     # Where the file is missing PostgreSQL compiles no queries; its library is as large as all the rest.
     rm -f "$new/root/usr/lib/postgresql/$major/lib/llvmjit.so"
+    rm -rf "$new/root/usr/bin"
     mv "$new/root/usr" "$to"
     # Programs look for their files beside the place that they were built for.
     ln -s "lib/postgresql/$major/bin" "$to/bin"
@@ -68,7 +70,7 @@ if [ ! -x "$to/bin/postgres" ] || [ -e "$new" ]; then
     echo "postgres: fetching PostgreSQL $major" >&2
     case $major in
     13) from_debian bullseye postgresql-13 postgresql-client-13 libicu67 libldap-2.4-2 libssl1.1 ;;
-    19) from_debian "sid experimental" --with-all-libraries postgresql-19 postgresql-client-19 libpq5/experimental ;;
+    19) from_debian "sid experimental" --with-all-libraries postgresql-19 postgresql-client-19 libpq5/experimental pgbackrest ;;
     *) from_conda_forge ;;
     esac
     rm -rf "$new"

@@ -6,15 +6,19 @@ set -euo pipefail
 
 cd "$(dirname "$(readlink -f "$0")")/.."
 cargo=${CARGO:-cargo}
-members=(apply:: formation:: failover:: switchover:: rejoin:: people:: disks:: subscription::)
+members=(apply:: backup:: readiness:: formation:: failover:: switchover:: rejoin:: people:: disks:: subscription::)
 
 # The programs that the tests start.
 "$cargo" build --workspace --all-targets --locked
 failed=()
+# The distribution's pgBackRest may be older than these versions.
+newest=$(scripts/postgres.sh 19)
+path=${newest%/bin}/tools:$PATH
 for major in "$@"; do
     directory=$(scripts/postgres.sh "$major")
     echo "== PostgreSQL $major"
-    export PGHA_PG_BIN_DIR=$directory
+    # `pgha receive-wal` takes the newest programs that it finds.
+    export PGHA_PG_BIN_DIR=$directory PATH=$directory:$path
     if ! "$cargo" test --workspace --locked --no-fail-fast --test postgres ||
         ! "$cargo" test --workspace --locked --no-fail-fast --test members -- "${members[@]}"; then
         failed+=("$major")

@@ -28,6 +28,8 @@ const LOOK_WHILE_SENDING: Duration = Duration::from_millis(20);
 const COUNT_WHILE_SENDING: Duration = Duration::from_secs(1);
 /// A repository that hangs must show as one that fails.
 const SEND_MAX: Duration = Duration::from_secs(120);
+/// The replay of a dropped database waits for the archiver, which answers only between two calls.
+const WAIT_MAX: Duration = Duration::from_secs(60);
 const SAID_BYTES_MAX: u64 = 16 << 10;
 /// A file of this name is in the repository with other content.
 const DIFFERS: i32 = 45;
@@ -82,7 +84,8 @@ impl Archiving {
         let Some(name) = self.file.file_name().and_then(|name| name.to_str()) else {
             return Outcome::Again;
         };
-        loop {
+        let until = Instant::now() + WAIT_MAX;
+        while Instant::now() < until {
             if self.is_stopping() {
                 return Outcome::Stopping;
             }
@@ -100,6 +103,8 @@ impl Archiving {
             }
             std::thread::sleep(LOOK);
         }
+        eprintln!("{name} stays here until the primary has archived it: see `pgha-ctl doctor`");
+        Outcome::Again
     }
 
     /// Names begin with the timeline.

@@ -96,6 +96,27 @@ fn is_consumer(title: &str, member_role: &str) -> bool {
     })
 }
 
+/// Ends the `archive_command` that runs. PostgreSQL starts its archiver anew, and that repeats the file.
+pub fn end_archive_command(data_dir: &Path) {
+    let all = running_postmaster(data_dir)
+        .map(processes)
+        .unwrap_or_default();
+    let is_archiver = |title: &str| {
+        title
+            .split(": ")
+            .take(3)
+            .any(|it| it.starts_with("archiver "))
+    };
+    let archivers = all.iter().filter(|(_, title)| is_archiver(title));
+    for (pid, _) in archivers.flat_map(|(pid, _)| processes(pid.unsigned_abs())) {
+        tracing::info!(
+            pid,
+            "archive_command keeps PostgreSQL from its promotion: it is ended"
+        );
+        let _gone = kill(Pid::from_raw(pid), Signal::SIGKILL);
+    }
+}
+
 /// The WAL segment that the startup process of `data_dir` replays or waits for, from the title
 /// of the process. The number grows as long as recovery advances, whichever timeline the
 /// process tries. `None` if there is no such process, or if `update_process_title` is off.

@@ -230,7 +230,9 @@ fn parse_base(row: &Row) -> Result<Probe, SessionError> {
 fn parse_receiver(row: &Row) -> Result<Receiver, SessionError> {
     Ok(Receiver {
         pid: row.required("pid")?,
-        status: row.text("status").unwrap_or_default().to_owned(),
+        // Version 19 has a word of its own for the time from the login until the stream begins. A receiver that lacks WAL is
+        // seen only then.
+        status: (row.text("status").unwrap_or_default()).replace("connecting", "streaming"),
         timeline: TimelineId(row.optional("received_tli")?.unwrap_or(0)),
         upstream_end: row.optional("latest_end_lsn")?,
         port: row.optional("sender_port")?,

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::receiver::Look;
 use super::{Session, SessionError};
+use pgha_data::postmaster::end_archive_command;
 use pgha_data::timeline::{TimelineError, block_timelines, verify_promoted};
 
 const POLL: Duration = Duration::from_millis(5);
@@ -70,7 +71,9 @@ impl Session {
         block_timelines(data_dir, own, assigned)?;
         self.value("SELECT pg_catalog.pg_promote(false)", limit)
             .await?;
-        let found = self.await_primary(before, deadline, limit).await?;
+        let found = self
+            .await_primary(data_dir, before, deadline, limit)
+            .await?;
         if found != assigned {
             return Err(PromoteError::OtherTimeline { found, assigned });
         }
@@ -79,6 +82,7 @@ impl Session {
 
     async fn await_primary(
         &self,
+        data_dir: &Path,
         mut last: Look,
         deadline: Instant,
         limit: Duration,
@@ -92,6 +96,11 @@ impl Session {
             if now.replay != last.replay {
                 moved_at = Instant::now();
             } else if moved_at.elapsed() >= PATIENCE {
+                // All processes have to answer for a dropped database, and from version 19 on for the promotion itself. The
+                // archiver answers only between two commands.
+                if now.wait.as_deref() == Some("ProcSignalBarrier") {
+                    end_archive_command(data_dir);
+                }
                 self.end_conflicting_sessions(now.wait.as_deref(), limit)
                     .await?;
                 moved_at = Instant::now();

@@ -175,6 +175,36 @@ fn a_conflicting_reader_stops_neither_cut_nor_promotion() {
     });
 }
 
+#[test]
+fn an_archive_command_that_hangs_does_not_stop_a_promotion() {
+    common::run(async {
+        let (mut a, on_a) = Node::primary("a").await;
+        let mut b = Node::new("b");
+        b.copy(&a).await.unwrap();
+        let hangs = [
+            ("archive_mode", "always"),
+            ("archive_command", "touch hangs; exec sleep 600"),
+        ];
+        b.settings.parameters = common::parameters(&hangs);
+        let mut on_b = b.follow(&a, &on_a).await;
+        let client = a.client().await;
+        execute(&client, "CREATE DATABASE gone").await;
+        execute(&client, "SELECT pg_switch_wal()").await;
+        let mark = b.layout.data_dir.join("hangs");
+        until(&b, &mut on_b, "the archiver", |_| mark.exists()).await;
+        // From version 15 on its replay waits for all processes.
+        execute(&client, "DROP DATABASE gone").await;
+        let end = on_a.flush_lsn(LIMIT).await.unwrap();
+        until(&b, &mut on_b, "the WAL", |probe| probe.receive >= Some(end)).await;
+        b.cut_receiver(&on_b).await;
+        a.stop(Signal::SIGQUIT).await;
+        b.promote(&on_b, 1, 2).await;
+        let was_ended = b.log_text().contains("terminated by signal 9");
+        assert_eq!(was_ended, installation().version.major >= 15);
+        b.stop(Signal::SIGQUIT).await;
+    });
+}
+
 /// The same by rows: vacuum removed what the reader still sees. Nobody tells who is in the way.
 #[test]
 fn a_reader_of_removed_rows_does_not_stop_a_promotion() {

@@ -51,7 +51,11 @@ fn statistics_tell_what_happens() {
         node.start(None);
         drop(node.session().await);
         // The name would end a statement, a line and a label.
-        let name = "a\"b'<c>\n;d";
+        let name = match common::installation().version.major {
+            ..19 => "a\"b'<c>\n;d",
+            // It refuses a name with two lines.
+            _ => "a\"b'<c>\\;d",
+        };
         let client = node.client().await;
         let quoted = format!("\"{}\"", name.replace('"', "\"\""));
         let create = format!("CREATE DATABASE {quoted}");
