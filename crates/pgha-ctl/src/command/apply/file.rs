@@ -47,7 +47,10 @@ fn parse(text: &str, directory: &Path) -> Result<Wanted, String> {
         }
     }
     wanted.objects = (!objects.is_empty()).then(|| Value::Object(objects).to_string());
-    Ok(wanted)
+    match wanted == Wanted::default() {
+        true => Err("it has no settings, members, roles or databases".to_owned()),
+        false => Ok(wanted),
+    }
 }
 
 fn shown((key, value): (String, Option<String>)) -> (String, Option<String>) {
@@ -115,6 +118,11 @@ fn named(place: &str, value: Value, directory: &Path) -> Result<Value, String> {
                     let password = password(&value, directory);
                     password.map_err(|why| format!("{place}: {why}"))?.into()
                 }
+                ("version", Value::Number(_)) => {
+                    return Err(format!(
+                        "{place}: put it in quotes, as YAML reads 1.10 as 1.1"
+                    ));
+                }
                 (_, value) => value,
             };
         }
@@ -175,6 +183,11 @@ mod tests {
     #[test]
     fn a_refusal_names_its_place_and_no_password() {
         for (text, expected) in [
+            ("# nothing", "it has no settings"),
+            (
+                "databases: {a: {extensions: {b: {version: 1.10}}}}",
+                "in quotes",
+            ),
             ("role: {}", "there is no key `role`"),
             (
                 "roles: {app: {password: hunter2}}",

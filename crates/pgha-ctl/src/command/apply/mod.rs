@@ -73,7 +73,11 @@ async fn apply(
         note("applying the file");
         changes.clear();
         if let Err(error) = pass(session, wanted, false, &mut changes).await {
-            note(format!("{}it has changed nothing else", lines(&changes)).as_str());
+            note(&format!(
+                "{}changes made before the failure: {}",
+                lines(&changes),
+                changes.len()
+            ));
             return Err(error);
         }
     }
@@ -129,6 +133,10 @@ async fn objects(session: &Session, objects: &str, dry_run: bool) -> Result<v1::
         Err(status) if status.code() == Code::Unimplemented => Err(CtlError::Refused(
             "a member cannot apply roles and databases: upgrade pgha first, see `pgha-ctl upgrade --check`".to_owned(),
         )),
+        Err(status) if status.code() == Code::InvalidArgument => Err(CtlError::Usage(format!(
+            "{}; nothing was changed, and docs/reference/apply.md has the keys",
+            status.message()
+        ))),
         Err(status) => Err(change_failed(status)),
     }
 }
