@@ -67,7 +67,7 @@ pub(super) async fn run(
     std::future::pending().await
 }
 
-/// A member copies its own data, unless it replays late on purpose: all others would wait for it.
+/// A member copies its own data, unless that stays behind on purpose: all others would wait for it.
 async fn copy(
     duty: &Duty<'_>,
     (door, primary): (&Door, &Session),
@@ -75,7 +75,7 @@ async fn copy(
 ) -> anyhow::Result<Twin> {
     let (site, say) = (&duty.site, |text| duty.say(text));
     let own = site.state().members.remove(&site.context.config.name);
-    if own.is_some_and(|own| own.tags.apply_delay_ms > 0) {
+    if own.is_some_and(|own| own.tags.apply_delay_ms > 0 || own.tags.stopped) {
         let programs = site.server.installation();
         standby::copy_through(duty, door, &programs, &site.copy_directory()).await?;
         return site.start_copy(role, &say).await;
@@ -150,7 +150,23 @@ async fn follow(
     let (_door, session) = repeated.with_context(late)??;
     // The lead stops its twin on this report, and sends its last WAL only to a standby that streams.
     duty.has(duty.site.identifier(programs));
-    standby::holds(duty, &session).await
+    tokio::select! {
+        held = standby::holds(duty, &session) => held,
+        error = stays_behind(duty) => Err(error),
+    }
+}
+
+/// The lead's twin does not start again, so clients would wait in vain for a standby that has missed its last WAL.
+async fn stays_behind(duty: &Duty<'_>) -> anyhow::Error {
+    loop {
+        let lead = duty.lead().map(|lead| lead.state);
+        sleep(ANSWER_MAX).await;
+        if let Some(TwinState::Sealed(seal)) = lead
+            && !matches!(duty.state(), TwinState::Holds(end) if end >= seal.end.1)
+        {
+            return anyhow::anyhow!("it lacks the last WAL of {}", duty.upgrade.lead);
+        }
+    }
 }
 
 async fn repeat(

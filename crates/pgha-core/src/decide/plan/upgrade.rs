@@ -51,7 +51,9 @@ fn next(input: &Input<'_>, record: &PrimaryRecord, upgrade: &Upgrade) -> Option<
         return None;
     }
     let is_spent = upgrade.tries >= if upgrade.in_place { 1 } else { TRIES_MAX };
-    let last = twin_of(input, upgrade, &upgrade.lead).map_or("", |lead| &lead.text);
+    let last = twin_of(input, upgrade, &upgrade.lead).map(|lead| lead.text.as_str());
+    let last = last.filter(|text| !text.is_empty());
+    let last = last.unwrap_or("its sidecar was away");
     if let Some(last) = lead_is_barred(input, upgrade).or_else(|| is_spent.then_some(last)) {
         let why = format!(
             "PostgreSQL {} could not take over; {}: {last}",

@@ -18,9 +18,9 @@ impl Session {
 
     /// Whether this standby streams.
     pub async fn streams(&self) -> Result<bool, SessionError> {
-        let status = self
-            .value("SELECT status FROM pg_stat_wal_receiver", SHORT)
-            .await?;
+        // Before version 19 the status says so from the login on.
+        let sql = "SELECT status FROM pg_stat_wal_receiver WHERE latest_end_lsn IS NOT NULL";
+        let status = self.value(sql, SHORT).await?;
         Ok(status.as_deref() == Some("streaming"))
     }
 
