@@ -46,7 +46,10 @@ impl Before {
     pub fn note(copy: &Path, stop: Stop) -> Result<Self, FileError> {
         let (mut files, latest) = (HashMap::new(), SystemTime::now() - TICK);
         walk(copy, &mut |name, found| {
-            if found.is_file() {
+            // PostgreSQL renames other files at any time, and `pg_upgrade` links only these.
+            let own = name.file_name().unwrap_or_default().to_string_lossy();
+            let is_relation = own.starts_with(|first: char| first.is_ascii_digit());
+            if found.is_file() && is_relation && !name.starts_with("pg_wal") {
                 if found.modified()? > latest {
                     File::open(copy.join(name))?.set_modified(latest)?;
                 }

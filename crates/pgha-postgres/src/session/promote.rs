@@ -14,6 +14,8 @@ use pgha_data::timeline::{TimelineError, block_timelines, verify_promoted};
 const POLL: Duration = Duration::from_millis(5);
 /// If replay stands still for this time and sessions block it, pgha ends these sessions.
 const PATIENCE: Duration = Duration::from_millis(60);
+/// Replay waits for a buffer that a reader has pinned. Version 19 has the second name for it.
+const FOR_A_BUFFER: [&str; 2] = ["BufferPin", "BufferCleanup"];
 
 /// A promotion failed. Its timeline number is used up.
 #[derive(Debug, thiserror::Error)]
@@ -126,8 +128,9 @@ impl Session {
         limit: Duration,
     ) -> Result<u64, SessionError> {
         let mut ended = self.count(BLOCKERS_BY_LOCK, limit).await?;
-        let by_rows = startup_wait
-            .is_some_and(|wait| wait.starts_with("RecoveryConflict") || wait == "BufferPin");
+        let by_rows = startup_wait.is_some_and(|wait| {
+            wait.starts_with("RecoveryConflict") || FOR_A_BUFFER.contains(&wait)
+        });
         if by_rows || ended == 0 && startup_wait_is_lock(startup_wait) {
             ended += self.count(HOLDERS_OF_SNAPSHOTS, limit).await?;
         }

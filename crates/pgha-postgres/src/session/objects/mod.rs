@@ -123,8 +123,7 @@ impl Run {
         for step in steps.map_err(|error| format!("{what}: {error}"))? {
             let change = format!("{what}: {}", step.text);
             let done = match session.filter(|_| !self.is_dry) {
-                // `CREATE DATABASE` runs in no transaction, and only a role's statements carry a verifier.
-                Some(session) if what.starts_with("role") => {
+                Some(session) if step.is_secret => {
                     session
                         .in_silence(&format!("{};", step.sql), STEP_MAX)
                         .await

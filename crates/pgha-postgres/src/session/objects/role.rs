@@ -7,7 +7,7 @@ use openssl::sign::Signer;
 use pgha_core::Secret;
 use pgha_data::config::{quote_identifier, quote_literal};
 
-use super::step::{LOOK_MAX, Steps, parameters, step};
+use super::step::{LOOK_MAX, Step, Steps, parameters, step};
 use super::wanted::Role;
 use crate::Session;
 use crate::session::roles::verifier;
@@ -53,7 +53,10 @@ pub(super) async fn attributes(session: &Session, name: &str, wanted: &Role) -> 
         words.push("password".to_owned());
     }
     words.splice(..0, is_new.then(|| "create".to_owned()));
-    let change = (!words.is_empty()).then(|| step(words.join(", "), sql));
+    let change = (!words.is_empty()).then(|| Step {
+        is_secret: wanted.password.is_some(),
+        ..step(words.join(", "), sql)
+    });
     Ok(change.into_iter().collect())
 }
 

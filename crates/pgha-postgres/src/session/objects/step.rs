@@ -22,11 +22,16 @@ pub(super) type Steps = Result<Vec<Step>, SessionError>;
 pub(super) struct Step {
     pub(super) text: String,
     pub(super) sql: String,
+    /// It has the verifier of a password, and has to stay out of logs.
+    pub(super) is_secret: bool,
 }
 
 pub(super) fn step(text: impl Into<String>, sql: String) -> Step {
-    let text = text.into();
-    Step { text, sql }
+    Step {
+        text: text.into(),
+        sql,
+        is_secret: false,
+    }
 }
 
 /// What sets the parameters of `target`, such as `ROLE "app"`. `is_its` finds its row of `pg_db_role_setting`.
