@@ -37,6 +37,10 @@ impl Judges {
         let kept = kept.map(|write| write.origin);
         let checked = invariant::each_commit_once(world.truth.epoch, kept, commits(wal));
         self.check(world, checked);
+        // A Raft leader decides by its own twin before it reports that, and may end in between.
+        for node in 0..world.nodes.len() {
+            self.note_twin(world, node);
+        }
         let whole = self.twins.iter().filter(|((data, _), end)| {
             Some(*data) == world.truth.system_identifier && Some(**end) >= world.truth.sealed_end
         });
