@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use crate::session::OWN_ROLE;
 
-/// PostgreSQL would cut a longer name short, and never have the one that is asked for.
+/// PostgreSQL truncates a longer name, so the file and the catalog would always differ.
 const NAME_BYTES_MAX: usize = 63;
 /// pgha and `CREATE DATABASE` need them.
 const KEPT: [&str; 3] = ["postgres", "template0", "template1"];
