@@ -16,10 +16,11 @@ const FILES: [&str; 9] = [
 ];
 
 /// Messages that programs read as they are, as JSON. There too the names and the order of the fields are a contract.
-const JSON: [&str; 18] = [
+const JSON: [&str; 20] = [
     "ChangedSetting",
     "Finding",
     "HistoryEntry",
+    "MemberSizes",
     "Pool",
     "Proof",
     "QuorumMember",
@@ -28,6 +29,7 @@ const JSON: [&str; 18] = [
     "RehearsedStep",
     "Restored",
     "SettingsReply",
+    "Size",
     "SyncStatus",
     "Trouble",
     "TwinStatus",

@@ -165,6 +165,18 @@ expect "tables" "$(sql 'SELECT relname FROM pg_stat_user_tables')" kept
 docker exec "$name" sh -c 'ls /wal/*' | grep -q 000000010000000000000001 || fail "the WAL is not in its directory"
 stop
 
+section "sizes fit the limit of a container, and are PostgreSQL's own without one"
+start -e POSTGRES_PASSWORD=x
+ready
+expect "without a limit" "$(sql 'SHOW shared_buffers')" 128MB
+volumes+=("$name-sized")
+for limit in 2048 256; do
+    start -e POSTGRES_PASSWORD=x -v "$name-sized:/var/lib/postgresql/data" --memory "${limit}m"
+    ready
+    expect "with $limit MB" "$(sql 'SHOW shared_buffers')" "$((limit / 4))MB"
+    stop
+done
+
 section "any user, a read-only file system, no password"
 start --user 1234:1234 --read-only --tmpfs /tmp --tmpfs /var/run/postgresql:mode=1777 -e POSTGRES_HOST_AUTH_METHOD=trust
 ready

@@ -42,6 +42,7 @@ mod restarted;
 mod service;
 mod sessions;
 mod settings;
+mod sizes;
 mod slots;
 mod sorting;
 mod standby_cluster;

@@ -16,9 +16,10 @@ const FIRST: u16 = 12_000;
 /// Ports of one reservation.
 const BLOCK: u16 = 40;
 const BLOCKS: u16 = 500;
+const SIZES: &str = "sizes";
 const REGISTRY: &str = "/tmp/pgha-test-ports";
 
-/// A cluster to start; the defaults are pgha's own.
+/// A cluster to start. The defaults are pgha's own, but for the sizes of memory: many clusters share this machine.
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
     /// How many members.
@@ -38,14 +39,23 @@ pub struct ClusterOptions {
 impl ClusterOptions {
     /// `members` members on loopback.
     pub fn new(members: usize) -> Self {
+        // Programs from elsewhere may not know the setting.
+        let is_own = std::env::var_os(crate::binaries::BIN_DIR_VARIABLE).is_none();
+        let sizes = is_own.then(|| (SIZES.to_owned(), "postgres".to_owned()));
         Self {
             members,
             cluster: "chaos".to_owned(),
-            initial: Vec::new(),
+            initial: Vec::from_iter(sizes),
             namespaces: false,
             tls: false,
             flags: Vec::new(),
         }
+    }
+
+    /// With the sizes of memory that a cluster has by default.
+    pub fn with_usual_sizes(mut self) -> Self {
+        self.initial.retain(|(key, _)| key != SIZES);
+        self
     }
 
     /// Members in network namespaces.

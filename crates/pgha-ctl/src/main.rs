@@ -110,6 +110,7 @@ async fn run(session: &Session, proof: &ProofArgs, command: Command) -> Result {
             SettingsCommand::Set(args) => settings::set(session, args).await,
             SettingsCommand::Edit(args) => settings::edit(session, args).await,
             SettingsCommand::Apply(args) => settings::apply(session, args).await,
+            SettingsCommand::Suggest(args) => settings::sizes::suggest(session, args).await,
             SettingsCommand::History => settings::history(session).await,
         },
         Command::Apply(args) => apply::run(session, &args).await,

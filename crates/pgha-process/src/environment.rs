@@ -8,6 +8,9 @@ use std::sync::OnceLock;
 /// Where systemd listens. A program that inherits it could speak for the sidecar, and PostgreSQL does.
 pub const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
+/// Set in a container, by its engine or by `pgha container` (systemd's "Container Interface").
+pub const CONTAINER: &str = "container";
+
 static HIDDEN: OnceLock<Vec<(String, OsString)>> = OnceLock::new();
 
 /// Takes these secrets and the service manager's socket out of the environment. Every child would inherit them

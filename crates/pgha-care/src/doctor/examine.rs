@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use pgha_core::settings::Sizes;
 use pgha_core::{Member, MemberKind, MemberName, Settings};
 use pgha_node::context::{Context, Joined};
 use pgha_postgres::config::{CheckError, Trial};
@@ -123,6 +124,7 @@ async fn ask(
             .as_ref()
             .map(|changed| changed.lines.clone())
             .unwrap_or_default(),
+        fits_sizes: changed.as_ref().is_some_and(|it| it.sizes == Sizes::Host),
         scoped_parameters: changed
             .map(|changed| changed.scoped_parameters)
             .unwrap_or_default(),
@@ -145,6 +147,10 @@ pub async fn answer(context: &Context, request: v1::ExamineRequest) -> v1::Exami
         postgres_parameters: given.values,
         lines: request.lines,
         scoped_parameters: request.scoped_parameters,
+        sizes: match request.fits_sizes {
+            true => Sizes::Host,
+            false => Sizes::Postgres,
+        },
         ..Settings::default()
     });
     own(context, changed.as_ref()).await

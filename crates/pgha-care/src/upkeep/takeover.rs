@@ -39,6 +39,8 @@ struct Watch {
     tried: Option<Tried>,
     /// What `ALTER SYSTEM` has set, as it was last told.
     altered: BTreeMap<String, u64>,
+    /// The sizes that fitted at the last look.
+    fitted: BTreeMap<String, String>,
 }
 
 /// Looks until the process ends.
@@ -53,6 +55,7 @@ pub(super) async fn watch(context: Arc<Context>) {
         database: None,
         tried: None,
         altered: BTreeMap::new(),
+        fitted: BTreeMap::new(),
     };
     loop {
         tokio::time::sleep(LOOK).await;
@@ -70,6 +73,11 @@ impl Watch {
         self.restore_files(serves).await;
         if !serves {
             return;
+        }
+        // People set a size in PostgreSQL's files, or change the limit of a container, without a word to pgha.
+        let fitted = self.server.fitted(&state);
+        if std::mem::replace(&mut self.fitted, fitted) != self.fitted {
+            self.tell(Event::ApplyParameters);
         }
         self.look_at_roles().await;
         self.try_start(&state).await;

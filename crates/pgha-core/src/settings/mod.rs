@@ -62,6 +62,21 @@ impl Preferred {
     const WORDS: &[(&str, Self)] = &[("site", Self::Site), ("priority", Self::Priority)];
 }
 
+/// Where the sizes of memory come from that are set nowhere.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Sizes {
+    /// PostgreSQL's defaults.
+    #[default]
+    Postgres,
+    /// Each member fits them to its memory.
+    Host,
+}
+
+impl Sizes {
+    const WORDS: &[(&str, Self)] = &[("postgres", Self::Postgres), ("host", Self::Host)];
+}
+
 /// How often the cluster rehearses a failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

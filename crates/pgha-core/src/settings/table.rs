@@ -10,7 +10,8 @@ use super::kind::{
     Switch, Word,
 };
 use super::{
-    DeclaredSlot, Every, HolderKind, OnPrimaryCrash, Preferred, ReadMode, SyncMode, SyncSite, kind,
+    DeclaredSlot, Every, HolderKind, OnPrimaryCrash, Preferred, ReadMode, Sizes, SyncMode,
+    SyncSite, kind,
 };
 use crate::Level;
 use crate::member::{is_false, is_zero};
@@ -250,4 +251,8 @@ settings! {
     prewarm_max_rate: u64 = PREWARM_RATE,
         "prewarm.max_rate", SizeOrNone { min: 1 << 20, max: 1 << 30 }, Level::THIRD,
         "How many bytes a second a replica reads from its disk for that at most, 0 for any number";
+    #[serde(skip_serializing_if = "is_default")]
+    sizes: Sizes = Sizes::Postgres,
+        "sizes", Word(Sizes::WORDS), Level::THIRD,
+        "Where sizes of memory come from that are set nowhere: the defaults of `postgres`, or each member's `host`; `host` in new clusters";
 }

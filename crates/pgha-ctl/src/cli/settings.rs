@@ -10,7 +10,7 @@ use super::WaitArgs;
 /// Settings.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SettingsCommand {
-    /// Print all settings.
+    /// Print all settings, and where each member's sizes of memory come from.
     Show,
     /// Change settings; all of them, or none.
     Set(SetArgs),
@@ -18,6 +18,8 @@ pub(crate) enum SettingsCommand {
     Edit(EditArgs),
     /// Make the settings those of a file, as `show` prints or `edit` opens them.
     Apply(ApplyArgs),
+    /// Propose sizes of memory that fit each member, and take them if you agree.
+    Suggest(EditArgs),
     /// List who changed which setting, from what to what.
     History,
 }
@@ -35,7 +37,7 @@ pub(crate) struct SetArgs {
     pub(crate) wait: WaitArgs,
 }
 
-/// An edit.
+/// A change that has no arguments of its own.
 #[derive(Debug, Args)]
 pub(crate) struct EditArgs {
     #[command(flatten)]

@@ -140,7 +140,7 @@ pub(crate) async fn psql(session: &Session, args: PsqlArgs) -> Result {
         .exec();
     let why = match error.kind() {
         ErrorKind::NotFound => {
-            "psql is not installed: `apt-get install postgresql-client` brings it".to_owned()
+            "psql is not installed: install its package (Debian: postgresql-client, Red Hat: postgresql)".to_owned()
         }
         _ => format!(
             "psql does not start: {error}; `pgha-ctl dsn` has the address for other programs"

@@ -1,6 +1,7 @@
 //! `pgha-ctl settings`: what the whole cluster has agreed on.
 
 pub(super) mod file;
+pub(crate) mod sizes;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -33,13 +34,21 @@ struct Change {
 }
 
 pub(crate) async fn show(session: &Session) -> Result {
-    session.print(&ask(session).await?, text)
+    session.print(&with_sizes(session).await?, text)
+}
+
+/// The settings, and the sizes of the members that answer.
+pub(super) async fn with_sizes(session: &Session) -> Result<Settings> {
+    ask_for(session, v1::SettingsRequest { sizes: true }).await
 }
 
 /// The settings as any member knows them.
 pub(super) async fn ask(session: &Session) -> Result<Settings> {
-    let question =
-        |mut client: Client| async move { client.settings(v1::SettingsRequest {}).await };
+    ask_for(session, v1::SettingsRequest::default()).await
+}
+
+async fn ask_for(session: &Session, request: v1::SettingsRequest) -> Result<Settings> {
+    let question = |mut client: Client| async move { client.settings(request).await };
     session.ask(question).await
 }
 
@@ -75,7 +84,8 @@ pub(crate) async fn edit(session: &Session, args: EditArgs) -> Result {
 /// A connection for the change, and the settings before it.
 async fn read(session: &Session) -> Result<(Client, Settings)> {
     let mut client = session.contact().await?.client;
-    let reply = timeout(session.timeout, client.settings(v1::SettingsRequest {})).await;
+    let request = v1::SettingsRequest::default();
+    let reply = timeout(session.timeout, client.settings(request)).await;
     let reply = reply.unwrap_or_else(|_| Err(too_late()));
     let settings = reply.map_err(|status| CtlError::Refused(Failure::from(status).text()))?;
     Ok((client, settings.into_inner()))
@@ -196,7 +206,8 @@ fn text(settings: &Settings) -> String {
     });
     let table = output::of(&["KEY", "VALUE", "SET"], rows);
     let (version, own, pending) = (settings.version, own(settings), pending(settings));
-    format!("{table}version {version}\n{own}{pending}")
+    let sizes = sizes::text(settings);
+    format!("{table}version {version}\n{own}{pending}{sizes}")
 }
 
 /// What members have in their own configurations.

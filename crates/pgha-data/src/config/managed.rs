@@ -16,6 +16,9 @@ use crate::files::{At as _, FileError, write_atomically};
 /// A parameter without meaning to PostgreSQL. It shows which version of the file a process has loaded.
 pub(crate) const REVISION: &str = "pgha.revision";
 
+/// Another such parameter. It names the sizes in the file that fit this host, and so no other.
+pub(crate) const FITTED: &str = "pgha.fitted";
+
 /// What a standby streams from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upstream {
@@ -67,6 +70,8 @@ pub struct ManagedSettings {
     pub knows_syncfs: bool,
     /// The users' parameters.
     pub parameters: UserParameters,
+    /// The names of those among them that pgha has fitted to this host.
+    pub fitted: Vec<String>,
 }
 
 /// Limits in bytes that replace the defaults where a disk has too little room for these. The users' parameters go before them.
@@ -143,6 +148,7 @@ impl ManagedSettings {
             .as_deref()
             .map(|size| ("max_slot_wal_keep_size", size));
         let bounds = self.wal_bounds.settings();
+        let fitted = self.fitted.join(" ");
         let owned = [
             ("primary_conninfo", conninfo.as_str()),
             ("primary_slot_name", slot.unwrap_or_default()),
@@ -159,6 +165,7 @@ impl ManagedSettings {
                 self.synchronous_standby_names.as_str(),
             ),
             ("pgha.opened", opened.as_str()),
+            (FITTED, fitted.as_str()),
             (REVISION, revision),
         ];
         let tls = self.tls();

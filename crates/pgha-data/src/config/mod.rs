@@ -20,6 +20,7 @@ mod port_rules;
 mod quote;
 mod refused_lines;
 pub mod server_rules;
+pub mod sizes;
 mod trial;
 
 pub use auto_conf::altered;
@@ -34,6 +35,7 @@ pub use hba_lint::{HbaError, check_shared_hba, check_shared_ident, lint_hba};
 pub use include::{
     BEFORE, INCLUDE_FILE, WRITTEN_BY, has_unread_rules, mark_unread, restore_include,
 };
+pub(crate) use managed::FITTED;
 pub use managed::{
     ManagedSettings, NO_STANDBY, Place, ServerCertificate, Upstream, WalBounds, place_of,
     standby_names,

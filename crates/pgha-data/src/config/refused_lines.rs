@@ -251,7 +251,7 @@ impl Line {
 }
 
 /// Shows each line of the files that people may edit.
-fn each_line(data_dir: &Path, seen: &mut dyn FnMut(&Path, usize, &str)) {
+pub(super) fn each_line(data_dir: &Path, seen: &mut dyn FnMut(&Path, usize, &str)) {
     for name in ["postgresql.conf", auto_conf::FILE] {
         read_into(&data_dir.join(name), 0, seen);
     }

@@ -13,6 +13,7 @@ use tokio::process::Command;
 
 use super::conf::megabytes;
 use super::parameters::UserParameters;
+use super::sizes::meminfo;
 use super::{ManagedSettings, PostgresCommand, StartOptions, leave_out_refused, postgres_command};
 use crate::files::{At, FileError, on_disk};
 use crate::{Installation, Layout};
@@ -198,8 +199,8 @@ fn is_data(name: &str) -> bool {
 fn memory_limit() -> String {
     /// For programs and libraries, in KiB.
     const ROOM: u64 = 2 << 20;
-    let swap = memory("SwapTotal:").unwrap_or_default();
-    memory("MemTotal:").map_or_else(
+    let swap = meminfo("SwapTotal:").unwrap_or_default();
+    meminfo("MemTotal:").map_or_else(
         || "unlimited".to_owned(),
         |there| (there + swap + ROOM).to_string(),
     )
@@ -208,13 +209,7 @@ fn memory_limit() -> String {
 /// Whether the running PostgreSQL uses huge pages. If so, the number left for the next one is
 /// unknown until it has ended.
 fn huge_pages_are_taken() -> bool {
-    memory("HugePages_Free:") < memory("HugePages_Total:")
-}
-
-fn memory(name: &str) -> Option<u64> {
-    let text = fs::read_to_string("/proc/meminfo").ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-    line.split_whitespace().next()?.parse().ok()
+    meminfo("HugePages_Free:") < meminfo("HugePages_Total:")
 }
 
 /// The messages of PostgreSQL, without those that it logs at each start.

@@ -7,7 +7,7 @@ use super::keep::SLOT_LIMIT;
 use super::kept::{BY_PGHA, HBA_FILE, IDENT_FILE};
 use super::{Given, read_conf};
 use crate::config::include::is_include;
-use crate::config::{INCLUDE_FILE, Place, WRITTEN_BY, place_of, quote_setting};
+use crate::config::{FITTED, INCLUDE_FILE, Place, WRITTEN_BY, place_of, quote_setting};
 use crate::files::{At, FileError, write_atomically};
 
 /// The archive is that of the former cluster, and the certificate was on its hosts.
@@ -29,7 +29,12 @@ pub fn forget_cluster(data_dir: &Path) -> Result<(), FileError> {
     text.push(b'\n');
     let managed = data_dir.join(INCLUDE_FILE);
     let given = managed.exists().then(|| read_conf(&managed)).transpose()?;
-    for Given { name, value, .. } in given.into_iter().flatten().filter(goes_on) {
+    let mut given = given.unwrap_or_default();
+    let fitted = given.iter().find(|given| given.name == FITTED);
+    let fitted = fitted.map(|names| names.value.clone()).unwrap_or_default();
+    // This host may be smaller.
+    given.retain(|given| !fitted.split(' ').any(|name| name == given.name));
+    for Given { name, value, .. } in given.into_iter().filter(goes_on) {
         let value = quote_setting(&value).at("write", &conf)?;
         text.extend(format!("{name} = {value}\n").bytes());
     }
@@ -74,6 +79,7 @@ mod tests {
         let conf = format!("{WRITTEN_BY}\nwork_mem = 9MB\ninclude 'pgha.conf'\n");
         write("postgresql.conf", &conf);
         let managed = "max_slot_wal_keep_size = '16384MB'\nshared_buffers = '2GB'\nwal_level = 'logical'\n\
+                       maintenance_work_mem = '1500MB'\npgha.fitted = 'maintenance_work_mem'\n\
                        archive_command = 'pgha archive-wal'\nprimary_slot_name = 'pgha_t1_n1'\n";
         write(INCLUDE_FILE, managed);
         let replay = r#"postgres "-c" "autovacuum=off" "-c" "shared_buffers=32MB""#;

@@ -263,6 +263,16 @@ impl Member for MemberService {
         raft.check_sender(&names, request.identity.as_ref())?;
         Ok(Response::new(examine::answer(&self.0, request).await))
     }
+
+    async fn sizes(&self, request: Request<v1::SizesRequest>) -> Answer<v1::MemberSizes> {
+        let raft = &self.joined()?.raft;
+        let names = ProvenNames::of(&request);
+        raft.check_sender(&names, request.get_ref().identity.as_ref())?;
+        let server = self.0.server.as_ref();
+        let server = server.ok_or_else(|| Status::failed_precondition("a witness has no sizes"))?;
+        let state = raft.state().borrow().state.clone();
+        Ok(Response::new(server.sizes(&state)))
+    }
 }
 
 #[cfg(test)]

@@ -58,6 +58,7 @@ pub(super) const CALLS: &[(&str, Needs)] = &[
     ("Member/Watch", Member),
     ("Member/Examine", Member),
     ("Member/TakeSecrets", Member),
+    ("Member/Sizes", Member),
     // It carries the secret of an epoch that has ended. A handshake would delay the next primary.
     ("Member/Release", Nothing),
     ("Lease/Renew", Member),

@@ -14,6 +14,7 @@ mod port_rules;
 mod prober;
 mod scoped;
 mod settings;
+mod sizes;
 mod sorting;
 mod source;
 mod start;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use pgha_core::decide::Upstream;
 use pgha_core::report::{LeftOut, Trouble, WaitingValue};
-use pgha_core::settings::PARAMETER_PREFIX;
+use pgha_core::settings::{MEMBER_PREFIX, PARAMETER_PREFIX};
 use pgha_core::{ClusterState, MemberName, Source, TimelineId};
 use pgha_postgres::config::{self, CheckError, ParameterTrust, Trial, UserParameters};
 
@@ -57,7 +57,10 @@ impl ExclusiveSession {
                 .entry("archive_timeout".to_owned())
                 .or_insert_with(|| ARCHIVE_TIMEOUT.to_owned());
         }
-        let given = &with_scoped(state, &self.server.config.name, given);
+        let mut fitted = self.server.fitted(state);
+        self.settings.fitted = fitted.keys().cloned().collect();
+        fitted.append(&mut given);
+        let given = &with_scoped(state, &self.server.config.name, fitted);
         self.scoped_keys = state
             .scoped_parameters(&self.server.config.name)
             .into_iter()
@@ -213,6 +216,10 @@ impl ExclusiveSession {
     fn way_out(&self, name: &str, value: &str) -> String {
         if self.server.own_parameters.get(name) == Some(value) {
             return format!("change postgres.parameters.{name} in this member's configuration");
+        }
+        if self.settings.fitted.iter().any(|fitted| fitted == name) {
+            let member = &self.server.config.name;
+            return format!("`pgha-ctl settings set {MEMBER_PREFIX}{member}.{name}=SIZE`");
         }
         format!("`pgha-ctl settings set --unset {}`", self.key_of(name))
     }

@@ -44,15 +44,15 @@ pub(super) fn parse(resolver: &mut Resolver) -> Result<Settings, ConfigError> {
     Ok(settings)
 }
 
-/// What is given of `proxy.client_addresses`, which is true in new clusters where nothing is.
-pub(super) fn client_addresses(
+/// The settings, if they give this key. Where they do not, a new cluster has another value for some keys than an older one.
+pub(super) fn giving<'a>(
     resolver: &Resolver,
-    initial: &Result<Settings, ConfigError>,
-) -> Option<bool> {
+    initial: &'a Result<Settings, ConfigError>,
+    key: &str,
+) -> Option<&'a Settings> {
     let mut given = resolver.items(KEY).iter();
-    let is_given = given.any(|item| item.trim_start().starts_with("proxy.client_addresses"));
-    let initial = initial.as_ref().ok().filter(|_| is_given);
-    initial.map(|initial| initial.client_addresses)
+    let is_given = given.any(|item| item.trim_start().starts_with(key));
+    initial.as_ref().ok().filter(|_| is_given)
 }
 
 /// A member that has a store goes on with a file that an earlier release took: a cluster that exists ignores these settings. Returns

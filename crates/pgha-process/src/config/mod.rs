@@ -33,6 +33,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pgha_core::room::Reserve;
+use pgha_core::settings::Sizes;
 use pgha_core::{Addresses, MemberName, Settings};
 use pgha_tls::{OwnFiles, Secrets};
 
@@ -101,6 +102,8 @@ pub struct Config {
     pub initial: Settings,
     /// Whether rules judge clients by their own addresses in a new cluster, where that is given.
     pub client_addresses: Option<bool>,
+    /// Where its sizes of memory come from, where that is given.
+    pub sizes: Option<Sizes>,
     /// Why these are refused. Of no concern where the cluster exists.
     pub refused_initial: Option<String>,
     /// The lease is not renewed once the loop stood still for so long.

@@ -88,7 +88,9 @@ pub(super) fn parse(
     let virtual_ip = virtual_ip::parse(resolver, &peers, &join, &advertised, &listeners, witness)?;
     let members = postgres::members(&peers, &advertised)?;
     let initial = initial::parse(resolver);
-    let client_addresses = initial::client_addresses(resolver, &initial);
+    let giving = |key| initial::giving(resolver, &initial, key);
+    let client_addresses = giving("proxy.client_addresses").map(|it| it.client_addresses);
+    let sizes = giving("sizes").map(|it| it.sizes);
     let by_address = client_addresses != Some(false);
     let members = (is_new && !by_address).then_some(members.as_slice());
     postgres::check(&postgres.hba, &postgres.server_hba, members)?;
@@ -121,6 +123,7 @@ pub(super) fn parse(
         notify_file: resolver.optional_path("notify_file")?,
         initial,
         client_addresses,
+        sizes,
         refused_initial,
         agent_stall: resolver.millis("agent_stall_ms", 500..=60_000)?,
         primary_hang: resolver.millis("primary_hang_ms", 1000..=600_000)?,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
-use pgha_process::environment::hidden;
+use pgha_process::environment::{CONTAINER, hidden};
 
 const DATA: &str = "/var/lib/postgresql/data";
 const SCRIPTS: &str = "/docker-entrypoint-initdb.d";
@@ -213,6 +213,7 @@ impl Variables {
             ("PGHA_INITDB_DATABASE", Some(database)),
             ("PGHA_INITDB_SCRIPTS", scripts),
             ("RES_OPTIONS", resolves),
+            (CONTAINER, Some("pgha".to_owned())),
         ];
         for (name, value) in defaults {
             if let Some(value) = value.filter(|_| self.get(name).is_none()) {

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use pgha_core::command::Create;
-use pgha_core::settings::KEYS;
+use pgha_core::settings::{KEYS, Sizes};
 use pgha_core::{Command, Level, Secret, Settings};
 use pgha_node::context::Context;
 use pgha_node::formation::Entry;
 use pgha_node::lease::{
     ElectorateWatch, Grants, HolderHandle, HolderThread, LeaseService, LeaseSlot,
 };
+use pgha_postgres::config::sizes::Memory;
+use pgha_process::environment::CONTAINER;
 use pgha_raft::{Binding, InitializeError, RaftNode, RaftService, RoleView, Store};
 
 const CREATE_MAX: Duration = Duration::from_secs(5);
@@ -60,6 +62,15 @@ fn keep(settings: &mut Settings, of_server: impl IntoIterator<Item = (String, St
     }
 }
 
+/// A container without a limit shares its host with others that pgha does not see.
+fn usual_sizes() -> Sizes {
+    let has_limit = Memory::find().is_some_and(|memory| memory.is_limit);
+    match std::env::var_os(CONTAINER).is_some() && !has_limit {
+        true => Sizes::Postgres,
+        false => Sizes::Host,
+    }
+}
+
 /// Writes the cluster's first entry while this member is the Raft leader. Returns once the entry is there.
 pub(super) async fn found(raft: Arc<RaftNode>, context: Arc<Context>) {
     let mut state = raft.state();
@@ -72,6 +83,10 @@ pub(super) async fn found(raft: Arc<RaftNode>, context: Arc<Context>) {
             settings.require_secret = context.access.has_secret();
             let knows = agreed.level >= Level::THIRD;
             settings.client_addresses = context.config.client_addresses.unwrap_or(knows);
+            // A server that moves in keeps what it runs with.
+            if knows && agreed.adopted.is_none() {
+                settings.sizes = context.config.sizes.unwrap_or_else(usual_sizes);
+            }
             keep(&mut settings, agreed.parameters);
             let create = Create {
                 cluster: binding.cluster,

@@ -89,7 +89,7 @@ fn prepare(args: SetupArgs) -> anyhow::Result<Plan> {
     if !args.dry_run {
         system::find_service()?;
     }
-    let what = "which runs PostgreSQL: `apt install postgresql` makes it";
+    let what = "which runs PostgreSQL: pgha's package makes it, and so does that of PostgreSQL";
     let account = User::from_name(ACCOUNT)?;
     let account = account.with_context(|| format!("there is no user {ACCOUNT}, {what}"))?;
     let data_dir = check::data_dir(&config);

@@ -16,7 +16,7 @@ pub(super) fn find_service() -> anyhow::Result<()> {
     let shown = Command::new("systemctl").args(["cat", SERVICE]).output();
     ensure!(
         shown.is_ok_and(|output| output.status.success()),
-        "systemd has no service {SERVICE}: install the Debian package pgha, or start `pgha run` in another way"
+        "systemd has no service {SERVICE}: install the package pgha, or start `pgha run` in another way"
     );
     Ok(())
 }

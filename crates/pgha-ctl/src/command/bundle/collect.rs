@@ -59,7 +59,7 @@ impl Collected {
 pub(super) async fn from_members(given: &Session, contact: Contact) -> Collected {
     let session = &given.beyond(&contact);
     let mut all = Collected::default();
-    let settings = all.told("settings", settings::ask(session).await);
+    let settings = all.told("settings", settings::with_sizes(session).await);
     let events = events::ask_of(&contact, session).await;
     let events = all.told("events", events).unwrap_or_default();
     // What must not be shown may also stand in the words of PostgreSQL, so it has to be known first.

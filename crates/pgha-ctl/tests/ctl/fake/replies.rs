@@ -177,5 +177,17 @@ pub(crate) fn settings() -> v1::SettingsReply {
             member: "n2".into(),
             values: [("shared_buffers".into(), "8GB".into())].into(),
         }],
+        sizes: vec![v1::MemberSizes {
+            member: "n1".into(),
+            memory_bytes: 8 << 30,
+            is_limit: true,
+            members_on_host: 1,
+            sizes: vec![v1::Size {
+                name: "work_mem".into(),
+                value: "4MB".into(),
+                source: "PostgreSQL's default".into(),
+                fits: Some("20MB".into()),
+            }],
+        }],
     }
 }

@@ -60,7 +60,9 @@ impl Page {
     }
 
     async fn settings(&self) -> Option<SettingsReply> {
-        let reply = self.service.settings(Request::new(v1::SettingsRequest {}));
+        let reply = self
+            .service
+            .settings(Request::new(v1::SettingsRequest::default()));
         let mut settings = reply.await.ok()?.into_inner();
         redact(&mut settings.values);
         Some(settings)

@@ -235,8 +235,13 @@ impl Admin for AdminService {
         Ok(Response::new(doctor::doctor(&self.0).await))
     }
 
-    async fn settings(&self, _request: Request<v1::SettingsRequest>) -> Answer<v1::SettingsReply> {
-        Ok(Response::new(settings::settings(self.joined()?)))
+    async fn settings(&self, request: Request<v1::SettingsRequest>) -> Answer<v1::SettingsReply> {
+        let joined = self.joined()?;
+        let mut reply = settings::settings(joined);
+        if request.into_inner().sizes {
+            reply.sizes = settings::sizes(&self.0, joined).await;
+        }
+        Ok(Response::new(reply))
     }
 
     async fn set_settings(

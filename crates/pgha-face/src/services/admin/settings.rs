@@ -1,6 +1,7 @@
 //! The settings of the cluster, shown and changed.
 
 mod resolve;
+mod sizes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use tonic::Status;
 use crate::services::orders::ordered;
 
 pub(super) use resolve::resolve;
+pub(super) use sizes::sizes;
 
 /// The state that a change is resolved against. Fails if the settings have changed since they were shown as
 /// version `expected`.
@@ -82,7 +84,8 @@ pub(super) async fn try_on_members(
 ) -> Result<Restarts, Status> {
     let new_lines = changed.lines != current.lines;
     let same_parameters = changed.postgres_parameters == current.postgres_parameters
-        && changed.scoped_parameters == current.scoped_parameters;
+        && changed.scoped_parameters == current.scoped_parameters
+        && changed.sizes == current.sizes;
     if same_parameters && !new_lines {
         return Ok(Restarts::new());
     }
@@ -203,6 +206,7 @@ pub(super) fn settings(joined: &Joined) -> v1::SettingsReply {
         changed,
         restart_pending: pending.unwrap_or_default(),
         own_parameters: own_parameters(joined, &view.state),
+        sizes: Vec::new(),
     }
 }
 

@@ -1,0 +1,87 @@
+//! Sizes of memory that fit the host. `deploy/test/image.sh` tries the limit of a container.
+
+use std::io::Write as _;
+
+use pgha_chaos::{Cluster, ClusterOptions};
+
+use crate::steps::{WITHIN, primary_first, set, told, until_told, until_value};
+
+const BUFFERS: &str = "SELECT pg_size_bytes(current_setting('shared_buffers')) / 1024 / 1024";
+
+/// A quarter of what each of so many members has of this machine, in megabytes.
+async fn quarter(cluster: &Cluster, members: i64) -> anyhow::Result<i64> {
+    let shown = cluster
+        .ctl()
+        .done(&["settings", "show", "-o", "json"])
+        .await?;
+    let shown: serde_json::Value = serde_json::from_str(&shown.stdout)?;
+    let memory = shown["sizes"][0]["memory_bytes"].as_i64().expect("memory");
+    Ok(((memory / members) >> 20) / 4)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_cluster_fits_what_is_set_nowhere() -> anyhow::Result<()> {
+    let cluster = Cluster::start_with(ClusterOptions::new(2).with_usual_sizes()).await?;
+    let [primary, replica] = primary_first(&cluster).await?;
+    let (first, second) = (cluster.direct(&primary)?, cluster.direct(&replica)?);
+    let quarter = quarter(&cluster, 2).await?;
+    assert_eq!(first.value::<i64>(BUFFERS).await?, quarter);
+    assert_eq!(second.value::<i64>(BUFFERS).await?, quarter);
+
+    // Without a reload, and although pgha's file is read after this one.
+    let conf = cluster.member(&replica)?.postgres_directory();
+    let mut options = std::fs::OpenOptions::new();
+    let mut conf = options.append(true).open(conf.join("postgresql.conf"))?;
+    writeln!(conf, "work_mem = 3MB")?;
+    until_value(&second, "SHOW work_mem", "3MB").await?;
+    set(&cluster, &["postgres.parameters.maintenance_work_mem=33MB"]).await?;
+    until_value(&first, "SHOW maintenance_work_mem", "33MB").await?;
+    first
+        .run("ALTER SYSTEM SET maintenance_work_mem = '44MB'")
+        .await?;
+    first.run("SELECT pg_reload_conf()").await?;
+    until_value(&first, "SHOW maintenance_work_mem", "44MB").await?;
+
+    let shown = cluster.ctl().done(&["settings", "show"]).await?.stdout;
+    for (member, row) in [
+        (&primary, format!("shared_buffers {quarter}MB fitted")),
+        (&primary, "44MB ALTER SYSTEM".to_owned()),
+        (
+            &replica,
+            "33MB postgres.parameters.maintenance_work_mem".to_owned(),
+        ),
+        (&replica, "work_mem 3MB postgresql.conf".to_owned()),
+    ] {
+        let lines = shown.lines().filter(|line| line.starts_with(member));
+        let mut lines = lines.map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
+        assert!(lines.any(|line| line.ends_with(&row)), "{row}: {shown}");
+    }
+    told(
+        &cluster.ctl(),
+        &["settings", "suggest"],
+        &["nothing to suggest"],
+    )
+    .await?;
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_cluster_keeps_its_sizes_until_the_suggestion_is_accepted() -> anyhow::Result<()> {
+    let cluster = Cluster::start_with(ClusterOptions::new(2)).await?;
+    let (ctl, quarter) = (cluster.ctl(), quarter(&cluster, 2).await?);
+    let suggested = format!("{quarter}MB");
+    told(&ctl, &["settings", "show"], &["settings suggest"]).await?;
+    told(&ctl, &["settings", "suggest"], &[&suggested, "--yes"]).await?;
+    assert_eq!(cluster.direct("n1")?.value::<i64>(BUFFERS).await?, 128);
+
+    told(&ctl, &["settings", "suggest", "--yes"], &[&suggested]).await?;
+    until_told(&ctl, &["settings", "show"], &["next time: shared_buffers"]).await?;
+    ctl.done(&["restart", "--pending", "--yes"]).await?;
+    cluster.wait_healthy(WITHIN).await?;
+    for name in cluster.names() {
+        assert_eq!(cluster.direct(&name)?.value::<i64>(BUFFERS).await?, quarter);
+    }
+    cluster.finish();
+    Ok(())
+}

@@ -1,0 +1,118 @@
+//! Sizes of memory that fit a host. PostgreSQL's own defaults are the same on every machine.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::cgroup;
+use super::conf::{Given, entry, whole_number};
+use super::refused_lines::each_line;
+
+/// The parameters that pgha fits, with PostgreSQL's defaults.
+pub const DEFAULTS: [(&str, &str); 4] = [
+    ("shared_buffers", "128MB"),
+    ("effective_cache_size", "4GB"),
+    ("maintenance_work_mem", "64MB"),
+    ("work_mem", "4MB"),
+];
+
+const CONNECTIONS: u32 = 100;
+/// Some index builds take all that they are allowed, and gain little above this many megabytes.
+const MAINTENANCE_MAX: u64 = 2048;
+/// One query may have many sorts, each with its parallel workers.
+const WORK_MAX: u64 = 256;
+
+/// What this process and its PostgreSQL may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Memory {
+    /// How much.
+    pub bytes: u64,
+    /// It is the limit of a container or service, and less than the host has.
+    pub is_limit: bool,
+}
+
+impl Memory {
+    /// `None` where `/proc` does not say.
+    pub fn find() -> Option<Self> {
+        let of_host = meminfo("MemTotal:")? << 10;
+        let limit = cgroup::memory_limit().filter(|limit| *limit < of_host);
+        Some(Self {
+            bytes: limit.unwrap_or(of_host),
+            is_limit: limit.is_some(),
+        })
+    }
+}
+
+/// A number of `/proc/meminfo`; sizes are in KiB.
+pub(super) fn meminfo(name: &str) -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    line.split_whitespace().next()?.parse().ok()
+}
+
+/// The values for the parameters of [`DEFAULTS`], in their order. A quarter of the memory goes to the buffers, a quarter to three
+/// autovacuum workers and one index build, and a quarter to one sort of each connection.
+pub fn fit(bytes: u64, max_connections: Option<&str>) -> [String; 4] {
+    let memory = bytes >> 20;
+    let connections = max_connections.and_then(whole_number);
+    let connections = connections.unwrap_or(CONNECTIONS).max(1);
+    [
+        memory / 4,
+        memory / 4 * 3,
+        (memory / 16).min(MAINTENANCE_MAX),
+        (memory / 4 / u64::from(connections)).min(WORK_MAX),
+    ]
+    .map(|megabytes| format!("{}MB", megabytes.max(1)))
+}
+
+/// What people have set in PostgreSQL's own files, by name.
+pub fn set_in_files(data_dir: &Path) -> BTreeMap<String, Given> {
+    let mut found = BTreeMap::new();
+    each_line(data_dir, &mut |file, _, line| {
+        let Some((name, value)) = entry(line) else {
+            return;
+        };
+        // initdb writes this line on every host.
+        if (&*name, &*value) == DEFAULTS[0] && file.ends_with("postgresql.conf") {
+            found.remove(&name);
+        } else {
+            let file = Some(file.to_owned());
+            found.insert(name.clone(), Given { name, value, file });
+        }
+    });
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_follow_the_memory_and_the_connections() {
+        for (megabytes, connections, expected) in [
+            (128, None, "32MB 96MB 8MB 1MB"),
+            (8 << 10, None, "2048MB 6144MB 512MB 20MB"),
+            (8 << 10, Some("1e3"), "2048MB 6144MB 512MB 2MB"),
+            (1 << 20, Some("0"), "262144MB 786432MB 2048MB 256MB"),
+        ] {
+            assert_eq!(fit(megabytes << 20, connections).join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn the_line_of_initdb_and_the_file_of_pgha_set_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |name, text| std::fs::write(dir.path().join(name), text).unwrap();
+        let conf = "shared_buffers = 128MB\t# min 128kB\n#work_mem = 4MB\ninclude 'gone.conf'\n\
+                    include 'own.conf'\ninclude 'pgha.conf'\n";
+        write("postgresql.conf", conf);
+        write("pgha.conf", "work_mem = '20MB'\n");
+        write("own.conf", "Maintenance_Work_Mem = '1GB'\n");
+        let values = || {
+            let found = set_in_files(dir.path());
+            DEFAULTS.map(|(name, _)| found.get(name).map(|given| given.value.clone()))
+        };
+        assert_eq!(values(), [None, None, Some("1GB".into()), None]);
+        write("postgresql.auto.conf", "shared_buffers = '128MB'\n");
+        assert_eq!(values()[0].as_deref(), Some("128MB"));
+    }
+}

@@ -1,0 +1,93 @@
+//! The sizes of memory of this member's PostgreSQL: where each is set, and what fits the host where one is set nowhere.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use pgha_core::ClusterState;
+use pgha_core::settings::Sizes;
+use pgha_postgres::config::sizes::{DEFAULTS, Memory, fit, set_in_files};
+use pgha_postgres::files::on_disk;
+use pgha_proto::v1;
+
+use super::{LocalPostgres, host_and_port};
+use crate::lock;
+
+const ALTERED: &str = "postgresql.auto.conf";
+
+impl LocalPostgres {
+    /// The parameters that pgha fits to this host in a cluster of this state.
+    pub fn fitted(&self, state: &ClusterState) -> BTreeMap<String, String> {
+        if state.settings.sizes != Sizes::Host {
+            return BTreeMap::new();
+        }
+        let sizes = self.sizes(state).sizes.into_iter();
+        let fitted = sizes.filter_map(|size| Some((size.name, size.fits?)));
+        fitted.collect()
+    }
+
+    /// What PostgreSQL here is given, and by what.
+    pub fn sizes(&self, state: &ClusterState) -> v1::MemberSizes {
+        let data_dir = &self.layout.data_dir;
+        let (memory, in_files) = on_disk(|| (Memory::find(), set_in_files(data_dir)));
+        let unusable = lock(&self.unusable).clone();
+        let starts = |name: &str, value: &str| unusable.get(name).is_none_or(|bad| bad != value);
+        // In the order in which they count: PostgreSQL reads `pgha.conf` between its own two files.
+        let set = |name: &str| {
+            let in_file = in_files.get(name).and_then(|given| {
+                let file = given.file.as_ref()?;
+                Some((file.strip_prefix(data_dir).unwrap_or(file), &given.value))
+            });
+            let altered = in_file.filter(|(file, _)| file.ends_with(ALTERED));
+            let own = self.own_parameters.get(name);
+            let places = [
+                altered.map(|(_, value)| ("ALTER SYSTEM".to_owned(), value.clone())),
+                own.map(|value| ("its own configuration".to_owned(), value.to_owned())),
+                state.parameter_of(&self.config.name, name),
+                in_file.map(|(file, value)| (file.display().to_string(), value.clone())),
+            ];
+            let mut places = places.into_iter().flatten();
+            places.find(|(_, value)| starts(name, value))
+        };
+        let members_on_host = self.members_on_host(state);
+        let connections = set("max_connections").map(|(_, value)| value);
+        let share = memory.map(|memory| memory.bytes / u64::from(members_on_host));
+        let fitting = share.map(|bytes| fit(bytes, connections.as_deref()));
+        let size = |(at, (name, default)): (usize, (&str, &str))| {
+            let set = set(name);
+            let fits = fitting.as_ref().filter(|_| set.is_none());
+            let fits = fits.map(|values| values[at].clone());
+            let fitted = fits.clone().filter(|value| starts(name, value));
+            let fitted = fitted.filter(|_| state.settings.sizes == Sizes::Host);
+            let (source, value) = set
+                .or_else(|| Some(("fitted".to_owned(), fitted?)))
+                .unwrap_or_else(|| ("PostgreSQL's default".to_owned(), default.to_owned()));
+            v1::Size {
+                name: name.to_owned(),
+                value,
+                source,
+                fits,
+            }
+        };
+        v1::MemberSizes {
+            member: self.config.name.to_string(),
+            memory_bytes: memory.map_or(0, |memory| memory.bytes),
+            is_limit: memory.is_some_and(|memory| memory.is_limit),
+            members_on_host,
+            sizes: DEFAULTS.into_iter().enumerate().map(size).collect(),
+        }
+    }
+
+    /// The data members whose address names this host, this one included.
+    fn members_on_host(&self, state: &ClusterState) -> u32 {
+        let own = &self.config.advertised.postgres;
+        let is_here = |host: String| {
+            let is_loopback = host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+            host == own.host() || is_loopback && own.is_loopback()
+        };
+        let others = state.members.iter().filter(|(name, member)| {
+            let host = host_and_port(&member.addresses.postgres).map(|(host, _)| host);
+            **name != self.config.name && member.has_data() && host.is_ok_and(is_here)
+        });
+        others.map(|_| 1).sum::<u32>() + 1
+    }
+}
