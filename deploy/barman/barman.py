@@ -128,6 +128,9 @@ def main():
         os.execvp("barman", ["barman", "-c", CONFIG, *sys.argv[1:]])
     times = schedule()
     write_config(name)
+    if "SSH_ENABLE" in os.environ:
+        print("SSH_ENABLE has no effect: backups need no SSH", flush=True)
+    print(f"port 8080 has no metrics, unlike PostDock's: `pgha-barman check {name}` says whether backups work", flush=True)
     until = time.monotonic() + int(number("WAIT_UPSTREAM_TIMEOUT", "60"))
     while not answers(name):
         if time.monotonic() > until:

@@ -9,12 +9,12 @@ use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
 use pgha_chaos::member::{Member, Part};
 use pgha_chaos::process::{self, signal};
-use pgha_chaos::{Cluster, wait};
+use pgha_chaos::{Cluster, ClusterOptions, wait};
 use tokio::time::timeout;
 
 use crate::steps::{
     WITHIN, judge_load, lose, others, primary_first, read_write_ports, refuses, set, start_load,
-    until_value,
+    told, until_told, until_value,
 };
 
 /// A commit that waits for a replica does not end in this time.
@@ -274,6 +274,28 @@ async fn an_acknowledged_row_is_on_another_host() -> anyhow::Result<()> {
     let doctor = cluster.ctl().run(&["doctor"]).await?;
     let away = "the slot receive is away";
     ensure!(doctor.stdout.contains(away), "{doctor:?}");
+    cluster.finish();
+    Ok(())
+}
+
+/// As Governor's own files have it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_promised_of_commits_that_do_not_wait() -> anyhow::Result<()> {
+    const KEY: &str = "postgres.parameters.synchronous_commit";
+    let options = ClusterOptions::new(2).initial("sync.mode", "sync");
+    let cluster = Cluster::start_with(options.initial(KEY, "local")).await?;
+    let (ctl, primary) = (cluster.ctl(), cluster.direct(&cluster.primary().await?)?);
+    let listed = "SELECT count(*) FROM pg_stat_replication WHERE sync_state <> 'async'";
+    until_value(&primary, listed, &1_i64).await?;
+    told(&ctl, &["status"], &["commits wait for no replica"]).await?;
+    let doctor = ctl.run(&["doctor"]).await?.stdout;
+    ensure!(
+        doctor.contains("take synchronous_commit = local out"),
+        "{doctor}"
+    );
+    ctl.done(&["settings", "set", "--yes", "--unset", KEY])
+        .await?;
+    until_told(&ctl, &["status"], &["a failover loses none"]).await?;
     cluster.finish();
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pgha_core::membership::votes_are_missing;
 use pgha_core::report::{MemberReport, MemberState, Role};
+use pgha_core::settings::waits_for_replicas;
 use pgha_core::{ClusterState, Lsn, MemberKind, MemberName, Phase, RaftId, Reason};
 use pgha_guard::clock;
 use pgha_node::context::{Context, Joined};
@@ -67,7 +68,7 @@ pub fn status(context: &Context) -> v1::StatusReply {
 pub fn synchronous(view: &StateView, seen: &LatestReports) -> v1::SyncStatus {
     let state = &view.state;
     let set = state.sync_set();
-    let waits = set.count() > 0;
+    let waits = set.count() > 0 && skips_replicas(state, seen).is_none();
     let names = set.names().iter().filter(|_| waits);
     let synchronous = state.synchronous.as_ref().filter(|_| waits);
     let primary = state.primary().and_then(|record| seen.report(&record.node));
@@ -86,6 +87,19 @@ pub fn synchronous(view: &StateView, seen: &LatestReports) -> v1::SyncStatus {
         keeps_commits: synchronous.is_some_and(|synchronous| synchronous.is_promised),
         receiver: receiver.map(|receiver| receiver.0.clone()),
     }
+}
+
+/// The primary's `synchronous_commit`, if commits wait for no replica with it. `settings set` refuses that beside `sync.mode`, but a
+/// new cluster or a member may bring it along, as with Governor's files.
+pub fn skips_replicas(state: &ClusterState, seen: &LatestReports) -> Option<String> {
+    const NAME: &str = "synchronous_commit";
+    let primary = &state.primary()?.node;
+    let own = seen
+        .report(primary)
+        .and_then(|it| it.own_parameters.get(NAME));
+    let of_cluster = || state.parameter_of(primary, NAME).map(|(_, value)| value);
+    let value = own.cloned().or_else(of_cluster)?;
+    (!waits_for_replicas(&value)).then_some(value)
 }
 
 /// How much of the primary's WAL the best replica lacks that could take over, by the last reports.

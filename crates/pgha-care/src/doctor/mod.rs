@@ -85,12 +85,16 @@ fn judge(context: &Context, obstacles: &[(MemberName, String)], links: &Links) -
             }
         }
     }
+    let members = context
+        .joined()
+        .map(|joined| joined.raft.state().borrow().state.members.len());
+    let has_others = members.is_some_and(|members| members > 1);
     // These may have been mended since the start.
     let may_be_over = |warning: &Warning| {
         matches!(
             warning,
             Warning::NotifyFile { .. } | Warning::NoWatchdog { .. }
-        )
+        ) || matches!(warning, Warning::ClusterOfOne) && has_others
     };
     let warnings = context.config.warnings.iter();
     for warning in warnings.filter(|warning| !may_be_over(warning)) {

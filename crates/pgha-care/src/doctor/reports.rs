@@ -80,7 +80,8 @@ pub(super) fn look(joined: &Joined, findings: &mut Findings) {
         let way_out = "it moves by itself; the loss of both at once costs an election more";
         findings.add("warning", "leadership", text, way_out);
     }
-    commits(&status::synchronous(&view, &seen), findings);
+    let skips = status::skips_replicas(state, &seen);
+    commits(&status::synchronous(&view, &seen), skips, findings);
     receiver(&view.state, findings);
     by_hand(&view.state, &seen, findings);
     backups(&seen, &view, findings);
@@ -101,17 +102,19 @@ fn rehearsal(joined: &Joined, findings: &mut Findings) {
 }
 
 /// What a failover would cost now.
-fn commits(sync: &v1::SyncStatus, findings: &mut Findings) {
+fn commits(sync: &v1::SyncStatus, skips: Option<String>, findings: &mut Findings) {
     let mode = &sync.mode;
+    let way_out = match skips {
+        Some(value) => format!(
+            "take synchronous_commit = {value} out: `pgha-ctl settings show` says where it is set"
+        ),
+        None => "see in `pgha-ctl status` why no replica keeps up".to_owned(),
+    };
     let lost = (mode != "async" && !sync.keeps_commits).then(|| {
         let text = format!(
             "sync.mode is {mode}, and commits wait for no replica: a failover may lose some"
         );
-        (
-            "warning",
-            text,
-            "see in `pgha-ctl status` why no replica keeps up",
-        )
+        ("warning", text, way_out.as_str())
     });
     let good = match sync.keeps_commits {
         true => "a failover loses no acknowledged commit",

@@ -22,7 +22,7 @@ pub use change::{SettingsChange, ValueChange};
 pub use keys::{PARAMETER_PREFIX, SettingError, split_pair};
 pub use kind::{for_people, format_size, parse_size};
 pub use lines::{HBA_PREFIX, IDENT_PREFIX};
-pub use parameters::{ParameterNameError, parameter_name, switch};
+pub use parameters::{ParameterNameError, parameter_name, switch, waits_for_replicas};
 pub use scoped::{MEMBER_PREFIX, ROLE_PREFIX, members_meant};
 pub use slots::SLOT_PREFIX;
 pub use table::{KEYS, Key, Settings};

@@ -65,6 +65,11 @@ pub fn switch(value: &str) -> Option<bool> {
     }
 }
 
+/// Whether a commit with this value of `synchronous_commit` waits for what `sync.mode` promises.
+pub fn waits_for_replicas(value: &str) -> bool {
+    switch(value) != Some(false) && !value.trim().eq_ignore_ascii_case("local")
+}
+
 /// pgha owns whole families: where recovery ends, and what pgha itself notes in PostgreSQL's configuration.
 const OWNED_PREFIXES: [&str; 2] = ["recovery_", "pgha."];
 

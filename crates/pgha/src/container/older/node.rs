@@ -7,7 +7,7 @@ use crate::container::variables::Variables;
 /// The port by which members find each other.
 pub(super) const PORT: u16 = 7400;
 /// With all names of one line the container is a node of PostDock. Others may have a meaning of their own to the user.
-const SIGNS: [&[&str]; 8] = [
+const SIGNS: [&[&str]; 9] = [
     &["CLUSTER_NODE_NETWORK_NAME"],
     &["REPLICATION_PRIMARY_HOST"],
     &["PARTNER_NODES"],
@@ -16,6 +16,7 @@ const SIGNS: [&[&str]; 8] = [
     &["BACKENDS", "DB_USERS"],
     &["BACKENDS", "PCP_USER"],
     &["BACKENDS", "CHECK_USER"],
+    &["PCP_USER", "DB_USERS"],
 ];
 const PGREPL: &str = "PGREPL_";
 

@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 
 use super::Older;
 use super::node::Node;
@@ -27,6 +27,12 @@ impl Older {
         let backends = backends.map(|host| host.trim().to_owned());
         let backends: Vec<String> = backends.filter(|host| !host.is_empty()).collect();
         let is_pooler = !backends.is_empty();
+        let is_node = primary.is_some() || node.given("CLUSTER_NODE_NETWORK_NAME").is_some();
+        ensure!(
+            is_pooler || is_node || node.given("PCP_USER").is_none(),
+            "pgha: BACKENDS is missing: with PCP_USER this container stands for Pgpool, and has to know the nodes, as in \
+             BACKENDS=0:pgmaster,1:pgslave1"
+        );
         self.is_first = primary.is_none() && !is_pooler;
         // A node with partners follows whichever of them is primary.
         self.upstream = primary.clone().filter(|_| partners.is_empty());

@@ -18,6 +18,10 @@ fn resolve(name: &str) -> Vec<IpAddr> {
 }
 
 fn read(lines: &str) -> Option<Older> {
+    try_read(lines).expect("accepted")
+}
+
+fn try_read(lines: &str) -> anyhow::Result<Option<Older>> {
     let lines = lines.lines().map(str::trim_start);
     let lines = lines.filter_map(|line| line.split_once(": "));
     let given = lines.map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -27,7 +31,7 @@ fn read(lines: &str) -> Option<Older> {
         host: HOST,
         resolve: &resolve,
     };
-    Older::read(&node).expect("accepted")
+    Older::read(&node)
 }
 
 fn variable<'a>(older: &'a Older, name: &str) -> Option<&'a str> {
@@ -38,6 +42,15 @@ fn variable<'a>(older: &'a Older, name: &str) -> Option<&'a str> {
 fn a_plain_server_has_no_older_names() {
     let common = "POSTGRES_PASSWORD: x\nNODE_NAME: worker-1\nLOG_LEVEL: verbose\nCLUSTER_NAME: k8s";
     assert_eq!(read(common), None);
+}
+
+#[test]
+fn a_pgpool_without_backends_is_no_database() {
+    let refused = try_read("PCP_USER: pcp\nDB_USERS: app:secret").expect_err("refused");
+    assert!(
+        refused.to_string().contains("BACKENDS is missing"),
+        "{refused}"
+    );
 }
 
 #[test]

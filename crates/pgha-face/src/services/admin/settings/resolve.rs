@@ -1,6 +1,6 @@
 //! Whether settings can be changed as somebody wants.
 
-use pgha_core::settings::{HBA_PREFIX, PARAMETER_PREFIX, ReadMode, SyncMode};
+use pgha_core::settings::{HBA_PREFIX, PARAMETER_PREFIX, ReadMode, SyncMode, waits_for_replicas};
 use pgha_core::{ClusterState, Settings};
 use pgha_node::postgres::{LocalPostgres, check_lines, check_scoped};
 use pgha_postgres::config::UserParameters;
@@ -81,12 +81,6 @@ fn refuses_addresses(changed: &Settings) -> Option<String> {
         "{key} = {line:?} means every client of the ports, and would mean those on the member's own host: write `all` in the \
          place of the address first"
     ))
-}
-
-/// Whether a commit with this value of `synchronous_commit` waits for what `sync.mode` promises.
-fn waits_for_replicas(value: &str) -> bool {
-    let value = value.trim().to_ascii_lowercase();
-    !["local", "off", "false", "no", "0"].contains(&value.as_str())
 }
 
 async fn check_parameters(
