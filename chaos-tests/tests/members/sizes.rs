@@ -56,6 +56,10 @@ async fn a_new_cluster_fits_what_is_set_nowhere() -> anyhow::Result<()> {
         let mut lines = lines.map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
         assert!(lines.any(|line| line.ends_with(&row)), "{row}: {shown}");
     }
+    let file = cluster.scratch.path().join("settings");
+    std::fs::write(&file, "postgres.parameters.maintenance_work_mem=33MB\n")?;
+    let apply = ["settings", "apply", "--yes", &crate::steps::shown(&file)];
+    told(&cluster.ctl(), &apply, &["nothing changed"]).await?;
     told(
         &cluster.ctl(),
         &["settings", "suggest"],

@@ -26,6 +26,9 @@ use crate::session::{Answer, Client, Failure, Session, change_failed, is_for_lat
 const TRIES_MAX: u32 = 10;
 const TRY_PAUSE: Duration = Duration::from_millis(200);
 
+/// A new cluster chooses these by itself, so a file that leaves them out does not ask for their defaults.
+const OF_NEW_CLUSTERS: [&str; 3] = ["proxy.client_addresses", "require_secret", "sizes"];
+
 /// The change that the user wants.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Change {
@@ -258,7 +261,10 @@ pub(crate) async fn apply(session: &Session, args: ApplyArgs) -> Result {
     let wanted = file::read(&args.file)?;
     let permission = Permission::from_flag(args.wait.yes || args.dry_run)?;
     let (mut client, before) = read(session).await?;
-    let change = difference(&before.values, &wanted);
+    let mut change = difference(&before.values, &wanted);
+    let goes_back =
+        |key: &String| before.changed.contains(key) && !OF_NEW_CLUSTERS.contains(&key.as_str());
+    change.unset.retain(goes_back);
     if args.dry_run {
         let trial = Trial {
             outcome: "tried",

@@ -28,6 +28,8 @@ pub struct Memory {
     pub bytes: u64,
     /// It is the limit of a container or service, and less than the host has.
     pub is_limit: bool,
+    /// The size of `/dev/shm`, where parallel workers keep what they share. Docker gives 64 MB, whatever the limit is.
+    pub for_workers: Option<u64>,
 }
 
 impl Memory {
@@ -35,10 +37,34 @@ impl Memory {
     pub fn find() -> Option<Self> {
         let of_host = meminfo("MemTotal:")? << 10;
         let limit = cgroup::memory_limit().filter(|limit| *limit < of_host);
+        let shared = nix::sys::statvfs::statvfs("/dev/shm").ok();
+        let for_workers = shared.map(|there| there.blocks() * there.fragment_size());
         Some(Self {
+            // A file system without a limit has no size.
+            for_workers: for_workers.filter(|bytes| *bytes > 0),
             bytes: limit.unwrap_or(of_host),
             is_limit: limit.is_some(),
         })
+    }
+
+    /// The values for the parameters of [`DEFAULTS`], in their order, for one of so many `members` that share the memory. A quarter
+    /// goes to the buffers, a quarter to three autovacuum workers and one index build, and a quarter to one sort of each connection.
+    pub fn fit(self, members: u32, max_connections: Option<&str>) -> [String; 4] {
+        let megabytes = |bytes: u64| (bytes / u64::from(members)) >> 20;
+        let memory = megabytes(self.bytes);
+        let for_workers = megabytes(self.for_workers.unwrap_or(u64::MAX));
+        let connections = max_connections.and_then(whole_number);
+        let connections = u64::from(connections.unwrap_or(CONNECTIONS).max(1));
+        // A parallel VACUUM takes all of its size in `/dev/shm`, and a parallel hash join six times its size.
+        let maintenance = (memory / 16).min(for_workers / 4 * 3);
+        let work = (memory / 4 / connections).min(for_workers / 16);
+        [
+            memory / 4,
+            memory / 4 * 3,
+            maintenance.min(MAINTENANCE_MAX),
+            work.min(WORK_MAX),
+        ]
+        .map(|megabytes| format!("{}MB", megabytes.max(1)))
     }
 }
 
@@ -47,21 +73,6 @@ pub(super) fn meminfo(name: &str) -> Option<u64> {
     let text = std::fs::read_to_string("/proc/meminfo").ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse().ok()
-}
-
-/// The values for the parameters of [`DEFAULTS`], in their order. A quarter of the memory goes to the buffers, a quarter to three
-/// autovacuum workers and one index build, and a quarter to one sort of each connection.
-pub fn fit(bytes: u64, max_connections: Option<&str>) -> [String; 4] {
-    let memory = bytes >> 20;
-    let connections = max_connections.and_then(whole_number);
-    let connections = connections.unwrap_or(CONNECTIONS).max(1);
-    [
-        memory / 4,
-        memory / 4 * 3,
-        (memory / 16).min(MAINTENANCE_MAX),
-        (memory / 4 / u64::from(connections)).min(WORK_MAX),
-    ]
-    .map(|megabytes| format!("{}MB", megabytes.max(1)))
 }
 
 /// What people have set in PostgreSQL's own files, by name.
@@ -88,13 +99,19 @@ mod tests {
 
     #[test]
     fn sizes_follow_the_memory_and_the_connections() {
-        for (megabytes, connections, expected) in [
-            (128, None, "32MB 96MB 8MB 1MB"),
-            (8 << 10, None, "2048MB 6144MB 512MB 20MB"),
-            (8 << 10, Some("1e3"), "2048MB 6144MB 512MB 2MB"),
-            (1 << 20, Some("0"), "262144MB 786432MB 2048MB 256MB"),
+        for (megabytes, for_workers, connections, expected) in [
+            (128, Some(64), None, "32MB 96MB 8MB 1MB"),
+            (8 << 10, Some(4 << 10), None, "2048MB 6144MB 512MB 20MB"),
+            (8 << 10, Some(64), None, "2048MB 6144MB 48MB 4MB"),
+            (8 << 10, None, Some("1e3"), "2048MB 6144MB 512MB 2MB"),
+            (1 << 20, None, Some("0"), "262144MB 786432MB 2048MB 256MB"),
         ] {
-            assert_eq!(fit(megabytes << 20, connections).join(" "), expected);
+            let memory = Memory {
+                bytes: megabytes << 20,
+                is_limit: true,
+                for_workers: for_workers.map(|megabytes: u64| megabytes << 20),
+            };
+            assert_eq!(memory.fit(1, connections).join(" "), expected);
         }
     }
 

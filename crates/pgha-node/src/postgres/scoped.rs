@@ -29,8 +29,8 @@ pub(super) fn with_scoped(
 impl LocalPostgres {
     /// What PostgreSQL here is given in a cluster of this state. What cannot be in force is left out.
     pub fn parameters(&self, state: &ClusterState) -> UserParameters {
-        let mut cluster = self.fitted(state);
-        cluster.extend(state.settings.postgres_parameters.clone());
+        let mut cluster = state.settings.postgres_parameters.clone();
+        cluster.extend(self.fitted(state));
         let cluster = with_scoped(state, &self.config.name, cluster);
         let (cluster, _) = UserParameters::sift(&cluster, ParameterTrust::from(&state.settings));
         self.usable(&cluster.overridden_by(&self.own_parameters))

@@ -57,10 +57,10 @@ impl ExclusiveSession {
                 .entry("archive_timeout".to_owned())
                 .or_insert_with(|| ARCHIVE_TIMEOUT.to_owned());
         }
-        let mut fitted = self.server.fitted(state);
+        let fitted = self.server.fitted(state);
         self.settings.fitted = fitted.keys().cloned().collect();
-        fitted.append(&mut given);
-        let given = &with_scoped(state, &self.server.config.name, fitted);
+        given.extend(fitted);
+        let given = &with_scoped(state, &self.server.config.name, given);
         self.scoped_keys = state
             .scoped_parameters(&self.server.config.name)
             .into_iter()

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use pgha_core::ClusterState;
 use pgha_core::settings::Sizes;
-use pgha_postgres::config::sizes::{DEFAULTS, Memory, fit, set_in_files};
+use pgha_postgres::config::sizes::{DEFAULTS, Memory, set_in_files};
 use pgha_postgres::files::on_disk;
 use pgha_proto::v1;
 
@@ -30,7 +30,6 @@ impl LocalPostgres {
         let data_dir = &self.layout.data_dir;
         let (memory, in_files) = on_disk(|| (Memory::find(), set_in_files(data_dir)));
         let unusable = lock(&self.unusable).clone();
-        let starts = |name: &str, value: &str| unusable.get(name).is_none_or(|bad| bad != value);
         // In the order in which they count: PostgreSQL reads `pgha.conf` between its own two files.
         let set = |name: &str| {
             let in_file = in_files.get(name).and_then(|given| {
@@ -45,21 +44,18 @@ impl LocalPostgres {
                 state.parameter_of(&self.config.name, name),
                 in_file.map(|(file, value)| (file.display().to_string(), value.clone())),
             ];
-            let mut places = places.into_iter().flatten();
-            places.find(|(_, value)| starts(name, value))
+            places.into_iter().flatten()
         };
         let members_on_host = self.members_on_host(state);
-        let connections = set("max_connections").map(|(_, value)| value);
-        let share = memory.map(|memory| memory.bytes / u64::from(members_on_host));
-        let fitting = share.map(|bytes| fit(bytes, connections.as_deref()));
+        let connections = set("max_connections").next().map(|(_, value)| value);
+        let fitting = memory.map(|memory| memory.fit(members_on_host, connections.as_deref()));
         let size = |(at, (name, default)): (usize, (&str, &str))| {
-            let set = set(name);
-            let fits = fitting.as_ref().filter(|_| set.is_none());
+            let fits = fitting.as_ref().filter(|_| set(name).next().is_none());
             let fits = fits.map(|values| values[at].clone());
-            let fitted = fits.clone().filter(|value| starts(name, value));
-            let fitted = fitted.filter(|_| state.settings.sizes == Sizes::Host);
-            let (source, value) = set
-                .or_else(|| Some(("fitted".to_owned(), fitted?)))
+            let fitted = fits.clone().filter(|_| state.settings.sizes == Sizes::Host);
+            let (source, value) = set(name)
+                .chain(fitted.map(|value| ("fitted".to_owned(), value)))
+                .find(|(_, value)| unusable.get(name) != Some(value))
                 .unwrap_or_else(|| ("PostgreSQL's default".to_owned(), default.to_owned()));
             v1::Size {
                 name: name.to_owned(),
