@@ -147,3 +147,20 @@ async fn a_cluster_becomes_as_its_file_says() -> anyhow::Result<()> {
     cluster.finish();
     Ok(())
 }
+
+/// Any host could make itself a superuser there.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_open_cluster_takes_no_roles() -> anyhow::Result<()> {
+    let cluster = Cluster::start_with(ClusterOptions::new(1)).await?;
+    let file = cluster.scratch.path().join("cluster.yml");
+    fs::write(&file, "roles: {intruder: {}}\n")?;
+    let answer = cluster
+        .ctl()
+        .run(&["apply", &shown(&file), "--yes"])
+        .await?;
+    answer.refused(1, &["Close an open cluster"])?;
+    let made = "SELECT count(*) FROM pg_roles WHERE rolname = 'intruder'";
+    assert_eq!(cluster.direct("n1")?.value::<i64>(made).await?, 0);
+    cluster.finish();
+    Ok(())
+}

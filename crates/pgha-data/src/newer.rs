@@ -5,13 +5,16 @@ use std::error::Error;
 use std::fs::File;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::control::ClusterState;
 use crate::{ControlData, Installation, InstallationError, Version, WalFiles};
 use crate::{end_of_wal, segment_name};
 
 /// More than `initdb` takes on a slow disk.
+const INITDB_MAX: Duration = Duration::from_secs(120);
+const PAUSE: Duration = Duration::from_millis(20);
+/// A time that is read from the wrong bytes is further from now.
 const AGE_MAX: Duration = Duration::from_secs(3600);
 
 /// Fails unless pgha knows the version, or understands its files. Blocks for a second in the latter case.
@@ -38,7 +41,17 @@ fn read(installation: &Installation, data: &Path) -> Result<(), Box<dyn Error>> 
     let mut initdb = Command::new(installation.program("initdb"));
     initdb.args(["--no-sync", "--no-locale", "--username=postgres"]);
     let initdb = initdb.args(["--set=huge_pages=off", "--pgdata"]).arg(data);
-    let made = initdb.stdin(Stdio::null()).output()?;
+    let initdb = initdb.stdin(Stdio::null()).stdout(Stdio::null());
+    let mut initdb = initdb.stderr(Stdio::piped()).spawn()?;
+    let end = Instant::now() + INITDB_MAX;
+    while initdb.try_wait()?.is_none() {
+        if Instant::now() > end {
+            initdb.kill().and_then(|()| initdb.wait())?;
+            return Err(format!("its initdb has not ended within {INITDB_MAX:?}").into());
+        }
+        std::thread::sleep(PAUSE);
+    }
+    let made = initdb.wait_with_output()?;
     if !made.status.success() {
         let said = String::from_utf8_lossy(&made.stderr);
         return Err(format!("its initdb fails: {}", said.trim()).into());
