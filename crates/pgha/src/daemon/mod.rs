@@ -60,18 +60,25 @@ pub(crate) fn run(config: Config) -> ExitCode {
         .worker_threads(1)
         .enable_all()
         .build();
-    let outcome = runtime.context("no threads").and_then(|runtime| {
-        let outcome = runtime.block_on(serve(Arc::new(config)));
-        runtime.shutdown_timeout(Duration::from_millis(200));
-        outcome
-    });
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            tracing::error!("{error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    let runtime = match runtime.context("no threads") {
+        Ok(runtime) => runtime,
+        Err(error) => return failed(&error).into(),
+    };
+    let outcome = runtime.block_on(serve(Arc::new(config)));
+    let code = outcome.map_or_else(|error| failed(&error), |()| 0);
+    // A task that has waited for a disk meanwhile finds the timers gone, and panics. The sidecar has ended in order by then.
+    std::panic::set_hook(Box::new(move |_| {
+        logging::end();
+        std::process::exit(code.into());
+    }));
+    runtime.shutdown_timeout(Duration::from_millis(200));
+    code.into()
+}
+
+/// Returns the exit code.
+fn failed(error: &anyhow::Error) -> u8 {
+    tracing::error!("{error:#}");
+    1
 }
 
 async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
