@@ -51,7 +51,10 @@ pub(crate) async fn connect_local(
     let socket = socket_for(address)?;
     if let Some(from) = from {
         // Else a port would be taken for all of its connections, and these are many.
-        setsockopt(&socket, sockopt::IpBindAddressNoPort, &true)?;
+        if let Err(error) = setsockopt(&socket, sockopt::IpBindAddressNoPort, &true) {
+            // Emulators such as qemu-user lack it.
+            tracing::debug!(%error, "cannot set IP_BIND_ADDRESS_NO_PORT");
+        }
         socket.bind((from, 0).into())?;
     }
     connect(socket, address, limit).await
