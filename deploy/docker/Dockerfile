@@ -5,13 +5,15 @@
 #   docker build -t pgha/postgres --build-arg BINARIES=prebuilt DIR        with DIR/dist/pgha and DIR/dist/pgha-ctl
 #
 # `--build-arg PG_FORMER=15` adds the version that the data has, for `pgha-ctl upgrade postgres`.
-# `--build-arg IMAGE=postgres-extended` adds extensions. `deploy/docker/build.sh` gives the image its tags.
+# `--build-arg IMAGE=postgres-extended` adds extensions. `--build-arg BASE=debian:trixie-slim` takes another release of Debian.
+# `deploy/docker/build.sh` gives the image its tags.
 # It takes BuildKit, which builds the stages that are needed and no other.
+ARG BASE=debian:bookworm-slim
 ARG BINARIES=compiled
 ARG IMAGE=postgres
 
 # Docker's older builder builds every stage in turn, and would fail only after it has compiled everything.
-FROM debian:bookworm-slim AS refusal
+FROM ${BASE} AS refusal
 RUN echo "this takes BuildKit: set DOCKER_BUILDKIT=1, and install docker-buildx if Docker asks for it" >&2; exit 1
 
 FROM rust:1-bookworm AS compiled
@@ -30,7 +32,7 @@ COPY dist/ /out/
 
 FROM ${BINARIES} AS binaries
 
-FROM debian:bookworm-slim AS postgres
+FROM ${BASE} AS packages
 ARG PG_MAJOR=15
 ARG PG_FORMER=
 
@@ -38,22 +40,47 @@ ARG PG_FORMER=
 RUN groupadd --system --gid 999 postgres \
     && useradd --system --uid 999 --gid postgres --home-dir /var/lib/postgresql --shell /bin/bash postgres
 
-# libnss-unknown gives every user a name, which PostgreSQL needs for `docker run --user`. Versions that Debian does not
-# have come from PostgreSQL's own repository, with a pgBackRest and a PgBouncer that know them.
+# libnss-unknown gives every user a name, which PostgreSQL needs for `docker run --user`. PostgreSQL's own repository has every
+# version, and the current pgBackRest and PgBouncer. Where only a mirror of Debian can be reached, Debian's packages serve.
 RUN apt-get update \
     && apt-get install -y --no-install-recommends ca-certificates gosu libnss-unknown less locales postgresql-common tini xz-utils zstd \
     && localedef -i en_US -c -f UTF-8 -A /usr/share/locale/locale.alias en_US.UTF-8 \
-    && sed -ri 's/^#?(create_main_cluster).*/\1 = false/' /etc/postgresql-common/createcluster.conf \
-    && if ! apt-cache show "postgresql-$PG_MAJOR" >/dev/null 2>&1 || ! apt-cache show "postgresql-${PG_FORMER:-$PG_MAJOR}" >/dev/null 2>&1; then \
-        /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y; \
+    && mkdir -p /etc/postgresql-common/createcluster.d \
+    && echo 'create_main_cluster = false' >/etc/postgresql-common/createcluster.d/none.conf \
+    && if ! /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y -c "$PG_MAJOR" || ! apt-cache policy pgbackrest | grep -q pgdg; then \
+        echo "PostgreSQL's own repository cannot be reached: the image gets Debian's packages" >&2; \
+        rm -f /etc/apt/sources.list.d/pgdg.*; \
     fi \
     && apt-get install -y --no-install-recommends pgbackrest pgbouncer "postgresql-$PG_MAJOR" ${PG_FORMER:+"postgresql-$PG_FORMER"} \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/log/*
+
+# Debian 12 has no package of pgvector, so it is built from the sources of Debian 13. With the usual OPTFLAGS the library would need
+# the processor of the machine that builds it.
+FROM packages AS pgvector
+ARG PG_MAJOR=15
+ARG PG_FORMER=
+WORKDIR /src
+RUN apt-get update && for major in $PG_MAJOR $PG_FORMER; do \
+        if apt-get download "postgresql-$major-pgvector"; then dpkg --extract "postgresql-$major-pgvector"*.deb /out || exit; continue; fi; \
+        echo "deb-src [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] \
+            $(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -1) trixie main" >/etc/apt/sources.list.d/sources.list \
+        && apt-get update \
+        && apt-get install -y --no-install-recommends gcc make "postgresql-server-dev-$major" \
+        && apt-get source --download-only pgvector \
+        && tar --extract --strip-components=1 --file pgvector_*.orig.tar.*z \
+        && make install OPTFLAGS= with_llvm=no DESTDIR=/out "PG_CONFIG=/usr/lib/postgresql/$major/bin/pg_config" || exit; \
+    done
+
+FROM packages AS postgres
+ARG PG_MAJOR=15
 
 # As in the official image, any user may write to them: see `--user`.
 RUN install --directory --owner postgres --group postgres --mode 1777 /var/lib/postgresql /var/lib/postgresql/data \
     && install --directory --owner postgres --group postgres --mode 3777 /var/run/postgresql \
     && mkdir /docker-entrypoint-initdb.d
+
+# pgha starts tini as `postgres`, with the passwords in its environment. Linux hides that of a program which its user may not read.
+RUN chmod 711 /usr/bin/tini
 
 # What the official image has, Alpine's names included: `initdb` copies the sample, and entry scripts of applications end with
 # `exec docker-entrypoint.sh postgres`.
@@ -69,7 +96,7 @@ RUN share=/usr/share/postgresql sample=postgresql.conf.sample \
         '    echo "docker-entrypoint.sh has no functions here: put scripts into /docker-entrypoint-initdb.d" >&2' \
         '    return 1' \
         'fi' \
-        'exec tini -s -- pgha container -- "$@"' >/usr/local/bin/docker-entrypoint.sh \
+        'exec pgha container -- "$@"' >/usr/local/bin/docker-entrypoint.sh \
     && chmod +x /usr/local/bin/docker-entrypoint.sh \
     && ln -s usr/local/bin/docker-entrypoint.sh /
 
@@ -89,6 +116,7 @@ RUN apt-get update \
             "postgresql-$major-postgis-3" "postgresql-$major-postgis-3-scripts" "postgresql-$major-repack" || exit; \
     done \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/log/*
+COPY --from=pgvector /out/ /
 
 FROM ${IMAGE}
 ARG IMAGE=postgres
@@ -118,8 +146,8 @@ STOPSIGNAL SIGINT
 # Applications are served. Scripts that fill a new database may take long before that. Nodes of PostDock have no check: Swarm, and
 # `depends_on` with `service_healthy`, let the nodes find each other only once the first one is healthy.
 HEALTHCHECK --interval=5s --timeout=5s --start-period=30m \
-    CMD [ -n "$PARTNER_NODES$REPLICATION_PRIMARY_HOST" ] || pg_isready --quiet --username "${POSTGRES_USER:-postgres}" --host 127.0.0.1 --port "${PGPORT:-5432}"
+    CMD [ -n "$PARTNER_NODES$REPLICATION_PRIMARY_HOST" ] || pg_isready --quiet --username "${POSTGRES_USER:-postgres}" --dbname postgres \
+        --host 127.0.0.1 --port "${PGPORT:-5432}"
 
-# tini collects processes that their parents have left, and passes signals on.
-ENTRYPOINT ["tini", "--", "pgha", "container", "--"]
+ENTRYPOINT ["pgha", "container", "--"]
 CMD ["postgres"]

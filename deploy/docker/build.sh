@@ -5,8 +5,8 @@
 #   pgha/postgres:latest-postgres15    the newest pgha with PostgreSQL 15
 #   pgha/postgres:latest               the newest pgha with the PostgreSQL of Debian; also without a tag
 #
-# IMAGE=postgres-extended adds extensions, PG_MAJOR=17 takes another version of PostgreSQL, and REPOSITORY=HOST/TEAM stands in the
-# place of `pgha`.
+# IMAGE=postgres-extended adds extensions, PG_MAJOR=17 takes another version of PostgreSQL, BASE=debian:trixie-slim another release of
+# Debian, and REPOSITORY=HOST/TEAM stands in the place of `pgha`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -20,5 +20,5 @@ tags=("$version-postgres$major" "latest-postgres$major")
 [ "$major" != "$default" ] || tags+=(latest)
 tags=("${tags[@]/#/$repository/$image:}")
 docker buildx build --load "${tags[@]/#/--tag=}" --build-arg "IMAGE=$image" --build-arg "PG_MAJOR=$major" \
-    --build-arg "VERSION=$version" --file deploy/docker/Dockerfile "${@:-.}" >&2
+    --build-arg "VERSION=$version" ${BASE:+--build-arg "BASE=$BASE"} --file deploy/docker/Dockerfile "${@:-.}" >&2
 printf '%s\n' "${tags[@]}"

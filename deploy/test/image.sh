@@ -174,8 +174,18 @@ for limit in 2048 256; do
     start -e POSTGRES_PASSWORD=x -v "$name-sized:/var/lib/postgresql/data" --memory "${limit}m"
     ready
     expect "with $limit MB" "$(sql 'SHOW shared_buffers')" "$((limit / 4))MB"
+    # Docker's /dev/shm is smaller than what a parallel VACUUM would take of a sixteenth of the limit.
+    sql 'CREATE TABLE t AS SELECT n, n AS m FROM generate_series(1, 400000) AS n; CREATE INDEX ON t (n); CREATE INDEX ON t (m); DELETE FROM t'
+    sql 'VACUUM (PARALLEL 2) t' -c 'DROP TABLE t' || fail "a parallel VACUUM"
     stop
 done
+
+section "without the right to signal other users"
+start -e POSTGRES_PASSWORD=hidden --cap-drop ALL --cap-add CHOWN --cap-add DAC_OVERRIDE --cap-add FOWNER --cap-add SETGID --cap-add SETUID
+ready
+expect "passwords that PostgreSQL's account reads" \
+    "$(docker exec --user postgres --env POSTGRES_PASSWORD= "$name" sh -c 'cat /proc/1/environ 2>/dev/null | grep -ac hidden')" 0
+stop
 
 section "any user, a read-only file system, no password"
 start --user 1234:1234 --read-only --tmpfs /tmp --tmpfs /var/run/postgresql:mode=1777 -e POSTGRES_HOST_AUTH_METHOD=trust

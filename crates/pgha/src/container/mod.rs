@@ -28,6 +28,7 @@ use variables::Variables;
 
 /// The variable with lines for `pg_hba.conf`.
 const RULES: &str = "PGHA_PG_SERVER_HBA";
+const INIT: &str = "/usr/bin/tini";
 /// As a shell says it.
 const EXIT_NOT_FOUND: u8 = 127;
 const EXIT_CANNOT_RUN: u8 = 126;
@@ -74,17 +75,23 @@ fn serve(command: &[OsString], given: Vec<(String, String)>) -> anyhow::Result<I
     variables.read_files(older::names_in_files(&variables))?;
     variables.set_data(&volume::find(&variables)?);
     let own = std::env::current_exe().context("cannot find pgha")?;
-    if nix::unistd::geteuid().is_root() {
-        let account = directories::give_to_postgres(&variables)?;
-        directories::go_on_as(&account)?;
+    let is_root = nix::unistd::geteuid().is_root();
+    // The first process has to collect orphans, and gets no signal that it does not handle. tini does both, and comes after the
+    // change of account: with `cap_drop: ALL` root may not signal `postgres`.
+    let needs_init = std::process::id() == 1 && Path::new(INIT).exists();
+    if is_root || needs_init {
+        let mut again = Command::new(if needs_init { Path::new(INIT) } else { &own });
+        if needs_init {
+            again.arg("--").arg(&own);
+        }
         // Secrets were read for an account that may not read their files.
-        let error = Command::new(own)
-            .arg("container")
-            .args(command)
-            .env_clear()
-            .envs(variables.iter())
-            .env("HOME", &account.dir)
-            .exec();
+        again.env_clear().envs(variables.iter());
+        if is_root {
+            let account = directories::give_to_postgres(&variables)?;
+            directories::go_on_as(&account)?;
+            again.env("HOME", &account.dir);
+        }
+        let error = again.arg("container").args(command).exec();
         return Err(error).context("cannot go on as the account postgres");
     }
     let older = Older::of(&variables)?.unwrap_or_default();
@@ -97,6 +104,11 @@ fn serve(command: &[OsString], given: Vec<(String, String)>) -> anyhow::Result<I
         );
     } else if variables.needs_password() && !older.draws_password {
         bail!(MISSING_PASSWORD);
+    }
+    if !has_data && variables.get("POSTGRES_HOST_AUTH_METHOD") == Some("trust") {
+        eprintln!(
+            "pgha: POSTGRES_HOST_AUTH_METHOD=trust: every client that reaches the port logs in without a password"
+        );
     }
     let secret = secret::find(&variables, &older)?;
     wait_for_name(&variables);
