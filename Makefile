@@ -10,18 +10,28 @@ BUILT = $(or $(CARGO_TARGET_DIR),target)/debug
 VERSIONS ?= 13 14 16 17 18 19
 # What `make upgrade-test` rolls this checkout out over: the newest release, 0.1.0.
 FROM ?= f9518c9
+# The processor that the parts of a release are for, amd64 or arm64; empty for this machine's.
+export ARCH ?=
+# The major versions of PostgreSQL that get an image, from 14 to 19.
+MAJORS ?= 15
+# The image of the system on which `make test-package` installs.
+ON ?= debian:bookworm-slim
 
 .DEFAULT_GOAL := help
-.PHONY: help build programs release check fix test demo demo-failover bench chaos upgrade-test test-versions mutants proof members-long model-long deny components deb test-deploy
+.PHONY: help build check fix test demo demo-failover bench chaos upgrade-test test-versions mutants proof members-long model-long deny test-deploy
+.PHONY: release programs deb rpm static images chart recipes components checksums push test-package check-workflow
+.NOTPARALLEL:
 
 help:
 	@echo "make build              daemon and CLI (target/debug/pgha, target/debug/pgha-ctl)"
 	@echo "make check              formatting, circles of imports and clippy, changes nothing"
 	@echo "make fix                formats, applies clippy's machine-applicable suggestions"
 	@echo "make deny               known flaws, licences and sources of all dependencies; reads RustSec's database on GitHub"
-	@echo "make components         lists what pgha and pgha-ctl are made of, as CycloneDX"
-	@echo "make deb                the Debian package, in target/debian"
-	@echo "make release            all that hosts without internet install from, in target/dist; ONLY=package,image,... selects"
+	@echo "make release            all files of a release, in target/dist; ARCH=arm64 for that processor. Each part is a target:"
+	@echo "                        deb rpm static images chart recipes components checksums; MAJORS=\"$(MAJORS)\" get images"
+	@echo "make push TO=HOST/TEAM  sends the images in target/dist to a registry"
+	@echo "make test-package       installs the package in target/dist ON=$(ON), and starts a cluster there"
+	@echo "make check-workflow     actionlint on the workflow that publishes releases"
 	@echo "make test               installs what is missing, then every test"
 	@echo "make demo               three members on this machine; Ctrl-C ends them"
 	@echo "make demo-failover      the same, kills the primary under load and prints the gap"
@@ -39,15 +49,34 @@ build:
 	@scripts/install.sh build
 	$(CARGO) build --workspace --locked
 
-release: programs
-	@scripts/release.sh $(ONLY)
+comma := ,
+# ONLY selects parts; `package` and `image` are other words for two of them.
+PARTS = $(patsubst package,deb,$(patsubst image,images,$(subst $(comma), ,$(ONLY))))
+release: programs $(or $(PARTS),deb rpm static images chart recipes components) checksums
 
 programs:
-	@scripts/install.sh build
-	$(CARGO) build --workspace --bins --release --locked
+	@scripts/programs.sh
 
-deb: programs
-	deploy/debian/build.sh
+deb rpm: programs
+
+deb rpm chart recipes components checksums:
+	@scripts/release.sh $@
+
+static:
+	@scripts/programs.sh static
+	@scripts/release.sh static
+
+images:
+	@scripts/release.sh images $(MAJORS)
+
+push:
+	@scripts/release.sh push "$(TO)"
+
+test-package:
+	@deploy/test/package.sh "$(ON)"
+
+check-workflow:
+	actionlint
 
 check:
 	@! git grep -nE '\((design|faults) M?[0-9]' -- '*.rs' || { echo 'a comment cites what is not in the repository' >&2; exit 1; }
@@ -57,9 +86,6 @@ check:
 
 deny:
 	@scripts/deny.sh check --hide-inclusion-graph
-
-components:
-	@scripts/components.sh
 
 fix:
 	$(CARGO) clippy --workspace --all-targets --locked --fix --allow-dirty --allow-staged
@@ -101,8 +127,7 @@ test-versions:
 	@scripts/install.sh test
 	@CARGO="$(CARGO)" scripts/test-versions.sh $(VERSIONS)
 
-comma := ,
-DEPLOY = debian build-image image application compose major barman cascades names swarm chart kubernetes haproxy nomad marathon bosh
+DEPLOY = debian rpm build-image image application compose major barman cascades names swarm chart kubernetes haproxy nomad marathon bosh
 test-deploy:
 	@for way in $(or $(subst $(comma), ,$(ONLY)),$(DEPLOY)); do \
 		echo "== $$way"; deploy/test/$$way.sh || exit; \

@@ -2,7 +2,7 @@
 # Installs what building, testing, measuring or the demo need on Debian and Ubuntu, and says so
 # before it does. Silent and without any change when nothing is missing.
 #
-#   scripts/install.sh [build|demo|test|bench]      (default: test)
+#   scripts/install.sh [build|cross|rpm|demo|test|bench]      (default: test)
 #   scripts/install.sh --packages NAME...           as root: only installs these, as above
 set -euo pipefail
 
@@ -62,12 +62,27 @@ missing_managers() {
     fi
 }
 
+missing_for_other_processor() {
+    local machine=aarch64 arch=arm64
+    [ "$(uname -m)" != aarch64 ] || machine=x86_64 arch=amd64
+    have "$machine-linux-gnu-gcc" || echo "gcc-${machine/_/-}-linux-gnu the C compiler and linker for $arch"
+    [ -e "/usr/$machine-linux-gnu/include/stdio.h" ] || echo "libc6-dev-$arch-cross its C library"
+    have "qemu-$machine" || echo "qemu-user runs the programs, which write their own manual pages"
+}
+
 # One line per missing package: `package reason`.
 missing() {
     have cc || echo "build-essential the C compiler and linker that Rust calls"
     have pkg-config || echo "pkg-config finds the next one"
     [ -e /usr/include/openssl/ssl.h ] || echo "libssl-dev OpenSSL, by which pgha connects to PostgreSQL as libpq does"
-    [ "$purpose" = build ] && return
+    case $purpose in
+    build) return ;;
+    cross) missing_for_other_processor && return ;;
+    rpm)
+        have rpmbuild || echo "rpm makes the package for Red Hat's systems"
+        return
+        ;;
+    esac
     have_postgresql || echo "postgresql the server that pgha runs (no cluster of its own, nothing is started)"
     have psql || echo "postgresql-client psql"
     have ss || echo "iproute2 ip and ss"
@@ -157,14 +172,14 @@ become_root_and_install() {
 
 main() {
     case "$purpose" in
-    build | demo | test | bench) ;;
+    build | cross | rpm | demo | test | bench) ;;
     --packages)
         shift
         install_packages "$@"
         exit
         ;;
     *)
-        say "unknown purpose \`$purpose\`: expected build, demo, test or bench" >&2
+        say "unknown purpose \`$purpose\`: expected build, cross, rpm, demo, test or bench" >&2
         exit 2
         ;;
     esac

@@ -1,62 +1,82 @@
 #!/usr/bin/env bash
-# Writes what a host without internet installs pgha from, into dist/ of the target directory: docs/install.md has the list.
+# Writes one part of a release into dist/ of the target directory. docs/install.md lists the files; `make` has a target for each part.
 #
-#   scripts/release.sh [package,image,chart,recipes,components]      (default: all of them)
-#
-# Needs cargo-deb for the package, docker with BuildKit for the image, and cargo-cyclonedx for the components.
+#   ARCH=arm64 scripts/release.sh deb|rpm|static|chart|recipes|components|checksums
+#   ARCH=arm64 scripts/release.sh images MAJOR...
+#   scripts/release.sh push HOST/TEAM      the images in dist/, under one name for all processors
 set -euo pipefail
 cd "$(dirname "$0")/.."
+# shellcheck source=scripts/arch.sh
+. scripts/arch.sh
+export ARCH
 
-IFS=, read -ra parts <<<"${1:-package,image,chart,recipes,components}"
-target=${CARGO_TARGET_DIR:-target}
 place=$target/dist
-version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)
-# The same commit gives the same archives.
-time=$(git log -1 --format=@%ct)
+programs=$target/programs/$ARCH
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
 
-say() { printf 'release: %s\n' "$*" >&2; }
+fail() {
+    echo "release: $*" >&2
+    exit 2
+}
 archive() { # NAME FOLDER MEMBER...
-    tar --create --sort=name --owner=0 --group=0 --numeric-owner --mtime="$time" --directory "$2" \
+    tar --create --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" --directory "$2" \
         --transform "s,^\(\./\?\)\?,${1%%-*}/," "${@:3}" | gzip --no-name >"$place/$1"
+    echo "$place/$1"
+}
+image_file() { echo "$place/pgha-postgres-$version-postgres$1-$2.image.tar.gz"; }
+
+images() {
+    docker buildx version >/dev/null 2>&1 || fail "images take docker with its plugin buildx"
+    [ -e "$programs/pgha" ] || fail "there are no programs in $programs: \`make programs ARCH=$ARCH\` builds them"
+    install -D -t "$scratch/dist" "$programs"/{pgha,pgha-ctl}
+    local major tags
+    for major in "$@"; do
+        echo "release: the image with PostgreSQL $major (after $SECONDS s)" >&2
+        tags=$(PG_MAJOR=$major deploy/docker/build.sh --platform "linux/$ARCH" --build-arg BINARIES=prebuilt "$scratch")
+        xargs docker save <<<"$tags" | gzip >"$scratch/image"
+        mv "$scratch/image" "$(image_file "$major" "$ARCH")"
+        image_file "$major" "$ARCH"
+    done
 }
 
-for part in "${parts[@]}"; do
-    case $part in
-    package) command -v cargo-deb >/dev/null || missing="cargo-deb: \`cargo install --locked cargo-deb\`" ;;
-    components) command -v cargo-cyclonedx >/dev/null || missing="cargo-cyclonedx: \`cargo install --locked cargo-cyclonedx\`" ;;
-    image) docker buildx version >/dev/null 2>&1 || missing="docker with its plugin buildx" ;;
-    chart | recipes) ;;
-    *) missing="part called \`$part\`: there are package, image, chart, recipes and components" ;;
-    esac
-    if [ -n "${missing:-}" ]; then
-        say "there is no $missing"
-        exit 2
-    fi
-done
+push() {
+    [ -n "$1" ] || fail "say where the images go: \`make push TO=HOST/TEAM\`"
+    local majors major file names name parts
+    majors=$(compgen -G "$(image_file '*' '*')" | sed 's/.*-postgres\([0-9]*\)-.*/\1/' | sort -u) ||
+        fail "there is no image in $place: \`make images\` builds them"
+    for major in $majors; do
+        parts=()
+        for file in "$place/pgha-postgres-$version-postgres$major"-*.image.tar.gz; do
+            mapfile -t names < <(docker load --input "$file" | sed -n 's,^Loaded image: .*/,,p')
+            name=${file%.image.tar.gz}
+            parts+=("$1/postgres:$version-postgres$major-${name##*-}")
+            docker tag "pgha/postgres:$version-postgres$major" "${parts[-1]}"
+            docker push --quiet "${parts[-1]}"
+        done
+        docker buildx imagetools create "${names[@]/#/--tag=$1/}" "${parts[@]}"
+    done
+}
 
-rm -rf "$place"
 mkdir -p "$place"
-for part in "${parts[@]}"; do
-    say "$part (after $SECONDS s)"
-    case $part in
-    package)
-        deploy/debian/build.sh >/dev/null
-        cp "$target"/debian/pgha_"$version"-*.deb "$place/"
-        ;;
-    image)
-        context=$(mktemp -d)
-        trap 'rm -rf "$context"' EXIT
-        install -D -t "$context/dist" "$target/release/pgha" "$target/release/pgha-ctl"
-        mapfile -t tags < <(deploy/docker/build.sh --quiet --build-arg BINARIES=prebuilt "$context")
-        docker save "${tags[@]}" | gzip >"$place/pgha-postgres-$version.image.tar.gz"
-        ;;
-    chart) archive "pgha-$version.tgz" deploy/chart . ;;
-    recipes)
-        mapfile -t pages < <(scripts/pages.sh)
-        archive "recipes-$version.tar.gz" . "${pages[@]}"
-        ;;
-    components) scripts/components.sh | xargs cp -t "$place" ;;
-    esac
-done
-(cd "$place" && sha256sum -- * >SHA256SUMS)
-du -h "$place"/*
+case ${1:-} in
+deb) deploy/debian/build.sh "$programs" "$place" ;;
+rpm) scripts/install.sh rpm && deploy/rpm/build.sh "$programs" "$place" ;;
+static)
+    cp "$programs-static"/* LICENSE deploy/systemd/*.service "$scratch"
+    chmod 755 "$scratch"
+    archive "pgha-$version-linux-$ARCH.tar.gz" "$scratch" .
+    ;;
+images | push) "$@" ;;
+chart) archive "pgha-$version.tgz" deploy/chart . ;;
+recipes)
+    mapfile -t pages < <(scripts/pages.sh)
+    archive "recipes-$version.tar.gz" . "${pages[@]}"
+    ;;
+components) scripts/components.sh | xargs cp -t "$place" ;;
+checksums)
+    (cd "$place" && rm -f SHA256SUMS && sha256sum -- * >"$scratch/sums" && cp "$scratch/sums" SHA256SUMS)
+    du -h "$place"/*
+    ;;
+*) fail "there is no part called \`${1:-}\`: the first lines of scripts/release.sh name them" ;;
+esac

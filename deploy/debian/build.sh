@@ -1,36 +1,32 @@
 #!/usr/bin/env bash
 # Makes the Debian package of programs that are built already, and prints its path.
 #
-#   deploy/debian/build.sh [DIRECTORY [FLAG OF CARGO-DEB]...]      (default: target/release)
+#   deploy/debian/build.sh PROGRAMS DIRECTORY [REVISION]      for the processor that ARCH names
 set -euo pipefail
+programs=$(realpath "$1") place=$(realpath "$2")
 cd "$(dirname "$0")/../.."
+# shellcheck source=scripts/arch.sh
+. scripts/arch.sh
+umask 022
 
-target=${CARGO_TARGET_DIR:-target}
-programs=${1:-$target/release}
-
-command -v cargo-deb >/dev/null || {
-    echo "build: no cargo-deb in PATH: \`cargo install --locked cargo-deb\` builds it in some minutes" >&2
-    exit 1
-}
-# cargo-deb takes everything from target/release, and no other profile.
+release=$version-${3:-1}
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
-generated=$stage/release/deb
-mkdir -p "$generated/man" "$target/debian"
-for program in pgha pgha-ctl; do
-    cp "$programs/$program" "$stage/release/"
-    for shell in bash zsh fish; do
-        "$programs/$program" completions "$shell" >"$generated/$program.$shell"
-    done
-    "$programs/$program" manual "$generated/man"
-done
-gzip -9 --no-name "$generated"/man/*
-# At the same places as here, so that links among them work.
-mkdir "$generated/doc"
-scripts/pages.sh | grep -vx LICENSE | xargs cp --parents -t "$generated/doc"
+root=$stage/root doc=$stage/root/usr/share/doc/pgha
+deploy/package/tree.sh "$programs" "$root"
+mv "$root/usr/share/zsh"/{site-functions,vendor-completions}
+mv "$doc/LICENSE" "$doc/copyright"
+needrestart=/etc/needrestart/conf.d/pgha.conf
+install -D -m 644 deploy/debian/needrestart.conf "$root$needrestart"
 # What `apt changelog` and the like read.
-field() { sed -n "s/^$1 = \"\(.*\)\"/\1/p" "$2" | head -1; }
-printf '%s\n' "pgha ($(field version Cargo.toml)-1) unstable; urgency=medium" '' '  * CHANGELOG.md, beside this file, has the changes.' '' \
-    " -- $(field maintainer crates/pgha/Cargo.toml)  $(git log -1 --format=%cD)" | gzip -9 --no-name >"$generated/doc/changelog.Debian.gz"
-output=$(realpath "$target/debian")
-CARGO_TARGET_DIR=$stage cargo deb --package pgha --no-build --locked --output "$output/" "${@:2}"
+printf '%s\n' "pgha ($release) unstable; urgency=medium" '' '  * CHANGELOG.md, beside this file, has the changes.' '' \
+    " -- $(sed -n 's/^Maintainer: //p' deploy/debian/control)  $(date -uRd "@$SOURCE_DATE_EPOCH")" | gzip -9 --no-name >"$doc/changelog.Debian.gz"
+
+glibc=$(readelf --version-info "$root"/usr/bin/* | grep -o 'GLIBC_[0-9.]*' | sort -V | tail -1)
+size=$(du -sk --apparent-size "$root" | cut -f1)
+install -D -t "$root/DEBIAN" deploy/debian/{postinst,prerm,postrm}
+sed "s/@VERSION@/$release/; s/@ARCH@/$ARCH/; s/@SIZE@/$size/; s/@GLIBC@/${glibc#GLIBC_}/" deploy/debian/control >"$root/DEBIAN/control"
+echo "$needrestart" >"$root/DEBIAN/conffiles"
+(cd "$root" && find usr -type f -print0 | sort -z | xargs -0 md5sum >DEBIAN/md5sums)
+dpkg-deb --root-owner-group -Zxz --build "$root" "$place/pgha_${release}_$ARCH.deb" >/dev/null
+echo "$place/pgha_${release}_$ARCH.deb"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Follows docs/install-debian.md on hosts that are containers with systemd, with the commands as they stand on the page: all but
-# those of the watchdog device. Needs docker, root and cargo-deb. KEEP=1 leaves the containers.
+# those of the watchdog device. Needs docker and root. KEEP=1 leaves the containers.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -71,8 +71,8 @@ packages() {
     cargo build --workspace --bins --locked
     local revision
     for revision in 1 2; do
-        deploy/debian/build.sh "${CARGO_TARGET_DIR:-target}/debug" --deb-revision "$revision" --fast >"$scratch/path"
-        cp "$(cat "$scratch/path")" "$scratch/pgha_$revision.deb"
+        DPKG_DEB_COMPRESSOR_LEVEL=0 deploy/debian/build.sh "${CARGO_TARGET_DIR:-target}/debug" "$scratch" "$revision" >"$scratch/path"
+        mv "$(cat "$scratch/path")" "$scratch/pgha_$revision.deb"
     done
 }
 

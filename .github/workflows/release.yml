@@ -1,0 +1,121 @@
+# Tests every change, and builds all files of a release. A tag such as v0.3.0 publishes them.
+# Each step is a target of the Makefile, so it runs on any machine.
+name: release
+
+on:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: rust:1.95-bookworm
+      # The tests make network namespaces and mount small disks.
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - run: git config --global --add safe.directory "$PWD"
+      - run: rustup component add clippy rustfmt && cargo install --locked cargo-deny@0.19.9
+      - run: .ci/run
+
+  packages:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    # The programs run on every system whose C library is not much older than this one's.
+    container: rust:1.95-bookworm
+    strategy:
+      matrix:
+        arch: [amd64, arm64]
+    env:
+      ARCH: ${{ matrix.arch }}
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - run: git config --global --add safe.directory "$PWD"
+      - run: make deb rpm static
+      - uses: actions/upload-artifact@v4
+        with: {name: "dist-${{ matrix.arch }}", path: target/dist}
+      - uses: actions/upload-artifact@v4
+        with: {name: "programs-${{ matrix.arch }}", path: "target/programs/${{ matrix.arch }}"}
+
+  install:
+    needs: packages
+    runs-on: ${{ matrix.arch == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
+    timeout-minutes: 15
+    strategy:
+      fail-fast: false
+      matrix:
+        arch: [amd64, arm64]
+        system: ["debian:12", "debian:13", "ubuntu:22.04", "ubuntu:24.04", "almalinux:9", "almalinux:10"]
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: actions/download-artifact@v5
+        with: {name: "dist-${{ matrix.arch }}", path: target/dist}
+      - run: make test-package ON=${{ matrix.system }}
+
+  images:
+    needs: packages
+    runs-on: ${{ matrix.arch == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        arch: [amd64, arm64]
+        major: [14, 15, 16, 17, 18, 19]
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: actions/download-artifact@v5
+        with: {name: "programs-${{ matrix.arch }}", path: "target/programs/${{ matrix.arch }}"}
+      - run: make images MAJORS=${{ matrix.major }}
+      - name: The packages are the current ones, from PostgreSQL's own repository
+        run: docker run --rm pgha/postgres:latest-postgres${{ matrix.major }} dpkg-query --show pgbackrest | grep pgdg
+      - run: deploy/test/image.sh pgha/postgres:latest-postgres${{ matrix.major }}
+      - uses: actions/upload-artifact@v4
+        with: {name: "dist-${{ matrix.arch }}-${{ matrix.major }}", path: target/dist, compression-level: 0, retention-days: 1}
+
+  publish:
+    if: github.ref_type == 'tag'
+    needs: [test, install, images]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: actions/download-artifact@v5
+        with: {pattern: "dist-*", merge-multiple: true, path: target/dist}
+      - name: The tag names the version of the packages
+        run: test -e "target/dist/pgha_${GITHUB_REF_NAME#v}-1_amd64.deb"
+      - run: cargo install --locked cargo-cyclonedx@0.5.10
+      - run: make chart recipes components checksums
+      # Where the repository has the variable IMAGES (HOST/TEAM), and the secrets to log in there.
+      - name: Send the images to a registry
+        if: vars.IMAGES != ''
+        env:
+          TO: ${{ vars.IMAGES }}
+          USER_NAME: ${{ secrets.IMAGES_USER }}
+          PASSWORD: ${{ secrets.IMAGES_PASSWORD }}
+        run: |
+          docker login --username "$USER_NAME" --password-stdin "${TO%%/*}" <<<"$PASSWORD"
+          make push
+      - name: Publish the release
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          awk '/^## / { n++; next } n == 1' CHANGELOG.md >notes.md
+          gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md target/dist/*
