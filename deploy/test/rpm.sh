@@ -34,12 +34,11 @@ on 'DEBIAN_FRONTEND=noninteractive apt-get install -y -qq postgresql >/dev/null 
 on 'pgha setup --yes --name db1 --peers "db1=$(hostname -i)" >/dev/null && pgha-ctl wait'
 sql 'CREATE TABLE kept AS SELECT 42'
 
-section "an upgrade replaces the sidecar"
+section "an upgrade stops nothing, and asks the sidecar to make room"
+started=$(sql 'SELECT pg_postmaster_start_time()')
 on 'rpm --upgrade --nodeps /packages/2.rpm 2>/dev/null; systemctl --quiet is-enabled pgha
-    for _ in {1..60}; do
-        [ "$(su postgres -c "readlink /proc/$(systemctl show --property MainPID --value pgha)/exe")" = /usr/bin/pgha ] && exec pgha-ctl wait
-        sleep 1
-    done; false'
+    timeout 60 sh -c "until journalctl --unit pgha | grep -q \"asked to make room\"; do sleep 1; done"'
+[ "$(sql 'SELECT pg_postmaster_start_time()')" = "$started" ]
 
 section "removal stops it, and it returns with its data"
 on 'rpm --erase pgha; ! pgrep -u postgres -x "pgha|postgres" && test ! -e /usr/share/doc/pgha'
