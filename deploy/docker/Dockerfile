@@ -40,11 +40,12 @@ ARG PG_FORMER=
 RUN groupadd --system --gid 999 postgres \
     && useradd --system --uid 999 --gid postgres --home-dir /var/lib/postgresql --shell /bin/bash postgres
 
-# libnss-unknown gives every user a name, which PostgreSQL needs for `docker run --user`. PostgreSQL's own repository has every
-# version, and the current pgBackRest and PgBouncer. Where only a mirror of Debian can be reached, Debian's packages serve.
+# PostgreSQL's own repository has every version, and the current pgBackRest and PgBouncer. Where only a mirror of Debian can be
+# reached, Debian's packages serve. libnss-unknown gives every user a name, which PostgreSQL needs for `docker run --user`; it comes
+# last, as no package finds a free number for its account then.
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates gosu libnss-unknown less locales postgresql-common tini xz-utils zstd \
-    && localedef -i en_US -c -f UTF-8 -A /usr/share/locale/locale.alias en_US.UTF-8 \
+    && apt-get install -y --no-install-recommends ca-certificates gosu less locales postgresql-common tini xz-utils zstd \
+    && echo 'en_US.UTF-8 UTF-8' >>/etc/locale.gen && locale-gen \
     && mkdir -p /etc/postgresql-common/createcluster.d \
     && echo 'create_main_cluster = false' >/etc/postgresql-common/createcluster.d/none.conf \
     && if ! /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y -c "$PG_MAJOR" || ! apt-cache policy pgbackrest | grep -q pgdg; then \
@@ -52,6 +53,7 @@ RUN apt-get update \
         rm -f /etc/apt/sources.list.d/pgdg.*; \
     fi \
     && apt-get install -y --no-install-recommends pgbackrest pgbouncer "postgresql-$PG_MAJOR" ${PG_FORMER:+"postgresql-$PG_FORMER"} \
+    && apt-get install -y --no-install-recommends libnss-unknown \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/log/*
 
 # Debian 12 has no package of pgvector, so it is built from the sources of Debian 13. With the usual OPTFLAGS the library would need
