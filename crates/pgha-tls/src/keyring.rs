@@ -41,6 +41,8 @@ struct Keys {
     client: Arc<ClientConfig>,
     accepted: Vec<Accepted>,
     by_authority: Option<Arc<OwnCertificate>>,
+    /// False once other keys have replaced these.
+    stands: Arc<AtomicBool>,
 }
 
 /// The authorities that follow from one secret.
@@ -63,7 +65,7 @@ pub enum Greeted {
         stream: Box<TlsStream<TcpStream>>,
         /// Who called.
         caller: Caller,
-        /// False once the secret that proved the caller is no longer accepted.
+        /// False once the secret that proved the caller is no longer accepted; for a stranger, once the secrets change.
         stands: Arc<AtomicBool>,
     },
 }
@@ -90,6 +92,7 @@ impl Keyring {
         let now = Keys::of(Some(secrets), &self.name, by_authority, &before.accepted)?;
         let now = Arc::new(now);
         self.keys.set(Arc::clone(&now));
+        before.stands.store(false, Ordering::Relaxed);
         for dropped in &before.accepted {
             let stays = now.accepted.iter().any(|kept| kept.mark == dropped.mark);
             dropped.stands.store(stays, Ordering::Relaxed);
@@ -186,14 +189,15 @@ impl Keys {
             client: Arc::new(client),
             accepted,
             by_authority,
+            stands: Arc::new(AtomicBool::new(true)),
         })
     }
 
     /// The handshake has proven that the caller has the key of its certificate; this says what the certificate is worth, and
     /// for how long.
     fn caller(&self, chain: Option<&[CertificateDer<'_>]>) -> (Caller, Arc<AtomicBool>) {
-        // A stranger is judged at each call, and needs no end.
-        let stranger = |why| (Caller::Stranger(why), Arc::new(AtomicBool::new(true)));
+        // The next secret may prove a stranger to be a member, and members keep a connection that answers.
+        let stranger = |why| (Caller::Stranger(why), Arc::clone(&self.stands));
         let Some([certificate, rest @ ..]) = chain else {
             return stranger("no identity was given");
         };

@@ -235,3 +235,14 @@ async fn one_port_takes_both_forms_and_says_which() {
     };
     assert_eq!(stream.read_u8().await.expect("still there"), b'P');
 }
+
+/// The Raft leader may have called while this member still had the old secret.
+#[test]
+fn a_stranger_has_to_call_again_after_a_change_of_the_secret() {
+    let keyring = member(&Secrets::from(ClusterSecret::draw()), "n1");
+    let (_, stands) = keyring.keys.get().caller(None);
+    assert!(stands.load(Ordering::Relaxed));
+    let changed = keyring.change(&Secrets::from(ClusterSecret::draw()));
+    changed.expect("changed");
+    assert!(!stands.load(Ordering::Relaxed));
+}
