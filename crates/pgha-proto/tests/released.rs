@@ -37,7 +37,8 @@ fn check<M: Message + Default + Debug>(block: &Block<'_>) {
     let mut present = shown.lines();
     for line in block.shown.lines() {
         assert!(
-            present.any(|found| found == line),
+            // A message without fields is shown without a brace.
+            present.any(|found| found == line || found.strip_suffix(" {") == Some(line)),
             "{name} has no `{}` in its place any more; it is read as\n{shown}",
             line.trim()
         );
