@@ -174,9 +174,8 @@ for limit in 2048 256; do
     start -e POSTGRES_PASSWORD=x -v "$name-sized:/var/lib/postgresql/data" --memory "${limit}m"
     ready
     expect "with $limit MB" "$(sql 'SHOW shared_buffers')" "$((limit / 4))MB"
-    # Docker's /dev/shm is smaller than what a parallel VACUUM would take of a sixteenth of the limit.
-    sql 'CREATE TABLE t AS SELECT n, n AS m FROM generate_series(1, 400000) AS n; CREATE INDEX ON t (n); CREATE INDEX ON t (m); DELETE FROM t'
-    sql 'VACUUM (PARALLEL 2) t' -c 'DROP TABLE t' || fail "a parallel VACUUM"
+    # A sixteenth of the limit, and at most three quarters of Docker's /dev/shm.
+    expect "for VACUUM with $limit MB" "$(sql 'SHOW maintenance_work_mem')" "$((limit / 16 < 48 ? limit / 16 : 48))MB"
     stop
 done
 

@@ -4,7 +4,7 @@
 #
 #   ARCH=arm64 deploy/test/package.sh IMAGE      a system of that processor, with apt or dnf
 #
-# Another processor than this machine's takes qemu-user 9 or later, registered with binfmt_misc.
+# Another processor than this machine's takes qemu-user (tested: 10), registered with binfmt_misc.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=scripts/arch.sh
