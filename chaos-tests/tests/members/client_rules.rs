@@ -1,6 +1,5 @@
 //! Rules for logins judge the clients of every port as a plain server judges them.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -22,7 +21,12 @@ const PASSWORD: &str = "the same";
 /// Each has its own rules; `PGHA_ROUNDS` asks for more.
 const ROUNDS: usize = 4;
 const RULES: usize = 12;
-const CLIENTS: usize = 12;
+const CLIENTS: usize = 14;
+/// Two of the clients have rules of their own: drawn rules may admit all others, or none.
+const SURE: [(Ipv4Addr, &str); 2] = [
+    (Ipv4Addr::new(127, 4, 0, 1), "reject"),
+    (Ipv4Addr::new(127, 4, 0, 2), "scram-sha-256"),
+];
 /// Without them the test itself would be shut out.
 const FIRST: &str = "host all postgres 127.0.0.1/32 scram-sha-256";
 const LAST: &str = "host all all all scram-sha-256";
@@ -130,7 +134,6 @@ async fn they_are_those_of_a_plain_server() -> anyhow::Result<()> {
         ports.push(cluster.read_write(&name)?.address);
         ports.push(cluster.read_only(&name)?.address);
     }
-    let mut entered = BTreeSet::new();
     for round in 0..rounds {
         // Refuses one user, by whom a port shows that it has these rules.
         let marked = format!("mark_{round}");
@@ -138,6 +141,7 @@ async fn they_are_those_of_a_plain_server() -> anyhow::Result<()> {
         // A drawn rule must not refuse the next one too early.
         let next = format!("host all mark_{} all scram-sha-256", round + 1);
         let mut rules = vec![FIRST.to_owned(), mark, next];
+        rules.extend(SURE.map(|(from, method)| format!("host all all {from}/32 {method}")));
         rules.extend((0..RULES).map(|_| draw_rule(&mut random)));
         rules.push(LAST.to_owned());
         fs::write(directory.join("pg_hba.conf"), rules.join("\n") + "\n")?;
@@ -161,10 +165,13 @@ async fn they_are_those_of_a_plain_server() -> anyhow::Result<()> {
             })
             .await?;
         }
-        for _ in 0..CLIENTS {
-            let client = Client::draw(&mut random);
+        let mut clients: Vec<_> = (0..CLIENTS).map(|_| Client::draw(&mut random)).collect();
+        for (client, (from, method)) in clients.iter_mut().zip(SURE) {
+            client.from = from;
+            ensure!(client.enters(plain.target().address).await? == (method != "reject"));
+        }
+        for client in clients {
             let expected = client.enters(plain.target().address).await?;
-            entered.insert(expected);
             for port in &ports {
                 let found = client.enters(*port).await;
                 let found = found.with_context(|| port.to_string())?;
@@ -179,7 +186,6 @@ async fn they_are_those_of_a_plain_server() -> anyhow::Result<()> {
             }
         }
     }
-    ensure!(entered.len() == 2, "some enter, and some do not");
     plain.kill();
     cluster.finish();
     Ok(())
