@@ -86,7 +86,7 @@ async fn connect(mut config: Config, tls: Tls) -> Result<Client, tokio_postgres:
             .ssl_mode(SslMode::Require)
             .channel_binding(ChannelBinding::Require),
     };
-    let libpq = tls::Libpq::new(tls == Tls::Required).expect("OpenSSL has TLS 1.2");
+    let libpq = tls::Libpq::new(tls == Tls::Required);
     let (client, connection) = config.connect(libpq).await?;
     tokio::spawn(connection);
     Ok(client)
@@ -105,7 +105,7 @@ impl Dsn {
 async fn connect_to(dsn: &Dsn) -> Result<Client, SessionError> {
     let libpq = match &dsn.verifies {
         Some((root, checks_name)) => tls::Libpq::verifying(root, *checks_name),
-        None => tls::Libpq::new(false),
+        None => Ok(tls::Libpq::new(false)),
     };
     let libpq = libpq
         .map_err(|error| SessionError::Refused(format!("sslrootcert cannot be used: {error}")))?;

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::{fs, io};
 
-use openssl::sha::sha256;
+use sha2::{Digest as _, Sha256};
 
 use crate::files::{At as _, FileError, sibling, write_atomically};
 
@@ -128,7 +128,7 @@ pub fn has_unread_rules(data_dir: &Path) -> bool {
 }
 
 fn sum(text: &[u8]) -> String {
-    let digest = sha256(text);
+    let digest = Sha256::digest(text);
     digest
         .iter()
         .take(8)

@@ -33,7 +33,7 @@ pub async fn turns_members_away(certificate: &Path, key: &Path) -> Option<String
     server.set_private_key(&key).ok()?;
     let (here, there) = duplex(64 << 10);
     let mut server = SslStream::new(Ssl::new(&server.build()).ok()?, there).ok()?;
-    let client = Libpq::new(true).ok()?.handshake("").ok()?;
+    let client = Libpq::new(true).handshake("");
     let shaken = async { tokio::join!(client.connect(here), Pin::new(&mut server).accept()) };
     let (client, _) = tokio::time::timeout(SHAKEN_WITHIN, shaken).await.ok()?;
     client.err().map(|_| NO_AGREEMENT.to_owned())

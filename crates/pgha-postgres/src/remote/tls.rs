@@ -1,5 +1,6 @@
 //! TLS as libpq speaks it: by OpenSSL, so with every key, curve and version that PostgreSQL may serve with.
 
+use std::convert::Infallible;
 use std::error::Error;
 use std::io;
 use std::net::IpAddr;
@@ -11,7 +12,9 @@ use openssl::asn1::Asn1Object;
 use openssl::error::ErrorStack;
 use openssl::hash::MessageDigest;
 use openssl::nid::Nid;
-use openssl::ssl::{Ssl, SslContext, SslMethod, SslMode, SslVerifyMode, SslVersion};
+use openssl::ssl::{
+    Ssl, SslContext, SslContextBuilder, SslMethod, SslMode, SslVerifyMode, SslVersion,
+};
 use openssl::x509::{X509Ref, X509VerifyResult};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_openssl::SslStream;
@@ -24,62 +27,77 @@ use x509_cert::spki::AlgorithmIdentifierOwned;
 /// connection (`channel_binding`).
 #[derive(Clone)]
 pub(super) struct Libpq {
-    context: SslContext,
+    /// Only for a client that checks the certificate. Any other makes it once a server offers TLS: OpenSSL's first use takes
+    /// 2 MiB of memory.
+    verifier: Option<SslContext>,
     binds: bool,
     checks_name: bool,
 }
 
 impl Libpq {
     /// With `binds`, a server whose certificate leaves no way to prove that is refused by name.
-    pub(super) fn new(binds: bool) -> Result<Self, ErrorStack> {
-        let mut context = SslContext::builder(SslMethod::tls_client())?;
-        context.set_min_proto_version(Some(SslVersion::TLS1_2))?;
-        context.set_mode(SslMode::ACCEPT_MOVING_WRITE_BUFFER);
-        let context = context.build();
-        Ok(Self {
-            context,
+    pub(super) const fn new(binds: bool) -> Self {
+        Self {
+            verifier: None,
             binds,
             checks_name: false,
-        })
+        }
     }
 
     /// Takes only a certificate that an authority in this file has signed, as `sslmode=verify-ca` and `verify-full` do.
     pub(super) fn verifying(root: &Path, checks_name: bool) -> Result<Self, ErrorStack> {
-        let mut context = SslContext::builder(SslMethod::tls_client())?;
-        context.set_min_proto_version(Some(SslVersion::TLS1_2))?;
-        context.set_mode(SslMode::ACCEPT_MOVING_WRITE_BUFFER);
+        let mut context = context()?;
         context.set_verify(SslVerifyMode::PEER);
         match root == Path::new("system") {
             true => context.set_default_verify_paths()?,
             false => context.set_ca_file(root)?,
         }
         Ok(Self {
-            context: context.build(),
+            verifier: Some(context.build()),
             binds: false,
             checks_name,
         })
     }
 
-    pub(super) fn handshake(&self, host: &str) -> Result<Handshake, ErrorStack> {
-        let mut ssl = Ssl::new(&self.context)?;
+    pub(super) fn handshake(&self, host: &str) -> Handshake {
+        Handshake {
+            client: self.clone(),
+            host: host.to_owned(),
+        }
+    }
+}
+
+fn context() -> Result<SslContextBuilder, ErrorStack> {
+    let mut context = SslContext::builder(SslMethod::tls_client())?;
+    context.set_min_proto_version(Some(SslVersion::TLS1_2))?;
+    context.set_mode(SslMode::ACCEPT_MOVING_WRITE_BUFFER);
+    Ok(context)
+}
+
+/// A connection that is about to be encrypted.
+pub(super) struct Handshake {
+    client: Libpq,
+    host: String,
+}
+
+impl Handshake {
+    fn ssl(&self) -> Result<Ssl, ErrorStack> {
+        let mut ssl = match &self.client.verifier {
+            Some(verifier) => Ssl::new(verifier)?,
+            None => Ssl::new(&context()?.build())?,
+        };
+        let host = &self.host;
         // An address is no name that a server could be asked for (RFC 6066, 3).
         if !host.is_empty() && host.parse::<IpAddr>().is_err() {
             ssl.set_hostname(host)?;
         }
         match host.parse::<IpAddr>() {
-            _ if !self.checks_name => {}
+            _ if !self.client.checks_name => {}
             Ok(address) => ssl.param_mut().set_ip(address)?,
             Err(_) => ssl.param_mut().set_host(host)?,
         }
-        let binds = self.binds;
-        Ok(Handshake { ssl, binds })
+        Ok(ssl)
     }
-}
-
-/// A connection that is about to be encrypted.
-pub(super) struct Handshake {
-    ssl: Ssl,
-    binds: bool,
 }
 
 impl<S> MakeTlsConnect<S> for Libpq
@@ -88,10 +106,10 @@ where
 {
     type Stream = Stream<S>;
     type TlsConnect = Handshake;
-    type Error = ErrorStack;
+    type Error = Infallible;
 
-    fn make_tls_connect(&mut self, host: &str) -> Result<Handshake, ErrorStack> {
-        self.handshake(host)
+    fn make_tls_connect(&mut self, host: &str) -> Result<Handshake, Infallible> {
+        Ok(self.handshake(host))
     }
 }
 
@@ -105,7 +123,7 @@ where
 
     fn connect(self, stream: S) -> Self::Future {
         Box::pin(async move {
-            let mut stream = SslStream::new(self.ssl, stream)?;
+            let mut stream = SslStream::new(self.ssl()?, stream)?;
             if let Err(error) = Pin::new(&mut stream).connect().await {
                 // Only this result says why a certificate was refused.
                 let verified = stream.ssl().verify_result();
@@ -121,7 +139,7 @@ where
             let certificate = stream.ssl().peer_certificate();
             let hash = certificate.map(|certificate| hash(&certificate));
             match hash {
-                Some(Err(refusal)) if self.binds => Err(refusal.into()),
+                Some(Err(refusal)) if self.client.binds => Err(refusal.into()),
                 hash => Ok(Stream {
                     stream,
                     hash: hash.and_then(Result::ok),

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use pgha_proto::v1;
-use regex::Regex;
+use regex_lite::Regex;
 use serde_json::Value;
 
 const MASKED: &str = "<masked>";
