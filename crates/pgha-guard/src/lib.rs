@@ -29,7 +29,9 @@ pub use message::{
     PrimaryEpoch, Refusal, ReleaseNote, ReleaseOutcome, ReleaseRoute, RunningStandby, Secret,
     Start, StartRole,
 };
-pub use own_process::{forbid_core_dumps, ignore_replacement, restore_core_dumps, run_soon};
+pub use own_process::{
+    forbid_core_dumps, ignore_replacement, restore_core_dumps, return_large_blocks, run_soon,
+};
 pub use process::LivingProcess;
 pub use take_over::{CallError, Retire, SOCKET, TakeOver, TakenOver, take_over};
 pub use tree::{GuardLock, LockError, become_subreaper, lock_path_beside};

@@ -1,4 +1,4 @@
-//! What a process asks of the kernel for itself.
+//! What a process asks of the kernel and the C library for itself.
 
 use std::io;
 use std::sync::OnceLock;
@@ -57,6 +57,18 @@ fn attributes() -> io::Result<libc::sched_attr> {
     let got = unsafe { libc::syscall(call, THIS_THREAD, &raw mut found, size, NO_FLAGS) };
     Errno::result(got)?;
     Ok(found)
+}
+
+/// Makes `free` return each large block to the kernel. By default glibc keeps them once it has seen one, for each thread
+/// anew: after one pass over PostgreSQL's pages a sidecar held 5 MiB for nothing.
+#[allow(unsafe_code)]
+pub fn return_large_blocks() {
+    // glibc starts with this value, and stops raising it once it is set.
+    #[cfg(target_env = "gnu")]
+    // SAFETY: two numbers, and the allocator takes its own lock.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 128 << 10);
+    }
 }
 
 /// A sidecar leaves no core dump: the cluster's secret would be in it. `PR_SET_DUMPABLE` would do the same, and hide the

@@ -156,15 +156,15 @@ struct Reader {
 
 impl Reader {
     fn check(&self, first: u32, count: u32) -> io::Result<Checked> {
-        let mut suspects = self.suspects(first, count)?;
         let pages = self.source.metadata()?.len() / self.format.page_bytes as u64;
         let pages = pages.saturating_sub(first.into()).min(count.into()) as u32;
+        let mut suspects = self.suspects(first, pages)?;
         for _ in 0..REREADS {
             if suspects.is_empty() {
                 break;
             }
             std::thread::sleep(REREAD_PAUSE);
-            let again = self.suspects(first, count)?;
+            let again = self.suspects(first, pages)?;
             suspects.retain(|suspect| again.contains(suspect));
         }
         let damaged = suspects.into_iter().map(|(page, _)| page).collect();
