@@ -5,6 +5,7 @@
     reason = "the sidecar alone uses this, and most names say all there is to say"
 )]
 
+pub mod beat;
 pub mod config;
 pub mod environment;
 pub mod logging;

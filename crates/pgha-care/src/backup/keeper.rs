@@ -9,6 +9,7 @@ use pgha_core::ClusterState;
 use pgha_core::journal::Cause;
 use pgha_core::report::MemberReport;
 use pgha_node::context::{Context, Event, Joined};
+use pgha_process::beat;
 use tokio::time::Instant;
 
 use super::{Backups, copy, in_place, list, now, proof};
@@ -32,7 +33,7 @@ pub(super) async fn run(context: Arc<Context>, backups: Arc<Backups>) {
             }
         }
         tokio::select! {
-            () = tokio::time::sleep(LOOK) => {}
+            () = beat::next(LOOK) => {}
             () = backups.news.notified() => {}
         }
     }

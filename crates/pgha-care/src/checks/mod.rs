@@ -15,7 +15,8 @@ use pgha_core::report::OwnOrder;
 use pgha_node::context::{Context, wall_clock};
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::{Session, SessionError};
-use tokio::time::{Instant, sleep};
+use pgha_process::beat;
+use tokio::time::Instant;
 
 use crate::own_orders::note_order;
 
@@ -67,15 +68,15 @@ async fn look_on(
             vacuum_due = Instant::now() + VACUUM_LOOK;
         }
         if glance.in_recovery {
-            sleep(GLANCE).await;
+            beat::next(GLANCE).await;
             continue;
         }
         let max =
             Some(Duration::from_millis(settings.lock_queue_max_ms)).filter(|max| !max.is_zero());
-        let next_glance = Instant::now() + GLANCE;
+        let next_glance = Instant::now() + beat::until_next(GLANCE);
         while Instant::now() < next_glance {
             queues.look(context, session, max).await?;
-            sleep(max.map_or(GLANCE, |_| LOCKS_LOOK)).await;
+            beat::next(max.map_or(GLANCE, |_| LOCKS_LOOK)).await;
         }
     }
 }

@@ -16,6 +16,7 @@ use std::time::Duration;
 use pgha_core::report::{Disk, Facts};
 use pgha_core::room::{Keeper, Room};
 use pgha_node::context::{Context, Event};
+use pgha_process::beat;
 use tokio::sync::watch;
 
 use crate::tell;
@@ -61,7 +62,7 @@ async fn measure(context: Arc<Context>, measures: watch::Sender<Measured>) {
         let spare = measured.disks.iter().map(|disk| disk.spare_bytes).min();
         let until_full = Duration::from_secs_f64(spare.unwrap_or_default() as f64 / RATE_MAX);
         measures.send_replace(measured);
-        tokio::time::sleep(until_full.clamp(LOOK_MIN, LOOK_MAX)).await;
+        beat::next(until_full.clamp(LOOK_MIN, LOOK_MAX)).await;
     }
 }
 
@@ -74,7 +75,7 @@ fn watch_repository(context: &Context) -> watch::Receiver<Option<(u64, Disk)>> {
                 let directories = vec![repository.clone()];
                 let looked = tokio::task::spawn_blocking(|| places::disks(directories).pop());
                 tells.send_replace(looked.await.unwrap_or_default());
-                tokio::time::sleep(LOOK_MAX).await;
+                beat::next(LOOK_MAX).await;
             }
         });
     }

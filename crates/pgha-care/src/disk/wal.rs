@@ -38,7 +38,7 @@ pub(super) fn lowers_slots(context: &Context, limit: u64) -> bool {
     let usual = Settings::default().max_slot_wal;
     let is_usual = || {
         let state = context.joined()?.raft.state().borrow().state.clone();
-        let given = context.server.as_ref()?.parameters(&state);
+        let given = context.server.as_ref()?.given_parameters(&state);
         Some(state.settings.max_slot_wal == usual && given.get("max_slot_wal_keep_size").is_none())
     };
     limit < usual && is_usual() == Some(true)

@@ -9,8 +9,9 @@ use pgha_core::journal::JournalEntry;
 use pgha_core::notice::{About, Notice, Notices};
 use pgha_core::{ClusterState, Command, MemberName, StartKind};
 use pgha_node::context::{Context, Joined, PROPOSE_MAX};
+use pgha_process::beat;
 use pgha_process::troubles::PAGES;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::leading;
 use crate::describe;
@@ -31,7 +32,7 @@ pub(super) async fn run(context: Arc<Context>) {
     let mut seen = ProblemTimers::default();
     let mut examined: Option<(Instant, Found)> = None;
     loop {
-        sleep(LOOK).await;
+        beat::next(LOOK).await;
         let Some(joined) = context.joined() else {
             continue;
         };

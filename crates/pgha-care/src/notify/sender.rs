@@ -9,8 +9,9 @@ use pgha_core::notice::{NoticeKind, Notices};
 use pgha_core::{Command, Reason};
 use pgha_node::context::{Context, Joined, PROPOSE_MAX};
 use pgha_notify::{Message, SendError, Stage, Target};
+use pgha_process::beat;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{Targets, leading, note, send};
 
@@ -26,7 +27,7 @@ pub(super) async fn run(context: Arc<Context>, target: Target, changes: watch::R
     // How far the target had got when it last refused a message.
     let mut refused_at = None;
     while !changes.has_changed().unwrap_or(true) {
-        sleep(LOOK).await;
+        beat::next(LOOK).await;
         if Instant::now() < next {
             continue;
         }

@@ -15,12 +15,13 @@ use pgha_core::{ClusterState, Epoch, MemberName};
 use pgha_node::context::{Context, Joined};
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
 use pgha_postgres::Session;
+use pgha_process::beat;
 use pgha_proto::v1;
 use pgha_proto::v1::readiness_client::ReadinessClient;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -49,7 +50,7 @@ pub(crate) async fn keep(context: Arc<Context>) {
     let mut primary = Primary::default();
     let (mut since, mut took) = (Instant::now(), Duration::ZERO);
     loop {
-        sleep(LOOK).await;
+        beat::next(LOOK).await;
         let view = joined.raft.state().borrow().clone();
         let every = Duration::from_millis(view.state.settings.prewarm_every_ms);
         let Some(record) = view.state.primary().filter(|_| !every.is_zero()) else {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use pgha_core::report::{Disk, Facts, Trouble};
 use pgha_node::access::certificate_end;
 use pgha_node::context::{Context, Event};
+use pgha_process::beat;
 use tokio::sync::watch;
 
 use crate::tell;
@@ -18,7 +19,7 @@ const NEWS: u64 = 1000;
 pub(super) async fn watch(context: Arc<Context>, of_disks: watch::Receiver<Facts>) {
     let mut told = Facts::default();
     loop {
-        tokio::time::sleep(LOOK).await;
+        beat::next(LOOK).await;
         let of = Arc::clone(&context);
         // A disk that hangs keeps this task, and no other.
         let looked = tokio::task::spawn_blocking(move || look(&of));
@@ -47,7 +48,7 @@ fn certificates(context: &Context) -> impl Iterator<Item = (String, Trouble)> {
     let of_postgres = || {
         let (server, joined) = (context.server.as_ref()?, context.joined()?);
         let state = joined.raft.state().borrow().state.clone();
-        server.users_certificate(&server.parameters(&state))
+        server.users_certificate(&server.given_parameters(&state))
     };
     let of_http = context.config.http.certificate.as_ref();
     let of_http = of_http.map(|files| files.certificate.clone());

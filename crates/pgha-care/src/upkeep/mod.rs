@@ -11,6 +11,7 @@ use pgha_core::report::Trouble;
 use pgha_node::context::{Context, Event};
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::Session;
+use pgha_process::beat;
 use pgha_proxy::Visits;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -48,7 +49,7 @@ async fn keep_session(context: Arc<Context>) {
             let log = async {
                 while let Err(error) = tell_log(&session, visits).await {
                     tracing::debug!(%error, "PostgreSQL's log does not get the clients");
-                    sleep(LOOK).await;
+                    beat::next(LOOK).await;
                 }
             };
             tokio::select! {
@@ -73,7 +74,7 @@ async fn tell_log(session: &Session, visits: &Visits) -> anyhow::Result<()> {
             clients = is_wanted.then_some(receiver);
         }
         let Some(clients) = &mut clients else {
-            sleep(LOOK).await;
+            beat::next(LOOK).await;
             continue;
         };
         let mut together = Vec::new();

@@ -9,8 +9,11 @@ use pgha_core::ClusterState;
 use pgha_core::report::Trouble;
 use pgha_node::context::{Context, Event};
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX, SYNCS_SINCE};
-use pgha_postgres::config::{self, altered, fingerprint, lines_left_out, restore_include};
-use pgha_postgres::{Session, has_unread_rules};
+use pgha_postgres::config::{
+    self, UserParameters, altered, fingerprint, lines_left_out, restore_include,
+};
+use pgha_postgres::{FileError, Session, has_unread_rules};
+use pgha_process::beat;
 use tokio::time::Instant;
 
 use super::serves;
@@ -58,8 +61,58 @@ pub(super) async fn watch(context: Arc<Context>) {
         fitted: BTreeMap::new(),
     };
     loop {
-        tokio::time::sleep(LOOK).await;
+        beat::next(LOOK).await;
         watch.look().await;
+    }
+}
+
+/// What one look finds in files. A disk that hangs keeps the thread that reads them, and no other.
+struct Found {
+    has_moved: bool,
+    is_written_over: bool,
+    /// None while a job may replace the data.
+    data: Option<InData>,
+}
+
+struct InData {
+    /// Whether `postgresql.conf` had lost the line by which PostgreSQL reads pgha's settings.
+    lost_include: Result<bool, FileError>,
+    has_unread_rules: bool,
+    altered: BTreeMap<String, String>,
+    fitted: BTreeMap<String, String>,
+    parameters: UserParameters,
+    /// Of all that a start depends on.
+    fingerprint: u64,
+}
+
+impl Found {
+    fn read(server: &LocalPostgres, state: &ClusterState, serves: bool) -> Self {
+        let written = server.hash_of_written();
+        Self {
+            is_written_over: server.has_not_written(written),
+            has_moved: server.has_moved(),
+            data: serves.then(|| InData::read(server, state, written)),
+        }
+    }
+}
+
+impl InData {
+    fn read(server: &LocalPostgres, state: &ClusterState, written: u64) -> Self {
+        let data_dir = &server.layout.data_dir;
+        let lost_include = restore_include(data_dir);
+        let fitted = server.fitted(state);
+        let parameters = server.parameters_with(state, fitted.clone());
+        let mut hasher = DefaultHasher::new();
+        (fingerprint(data_dir), written).hash(&mut hasher);
+        parameters.iter().for_each(|pair| pair.hash(&mut hasher));
+        Self {
+            lost_include,
+            has_unread_rules: has_unread_rules(data_dir),
+            altered: altered(data_dir),
+            fitted,
+            parameters,
+            fingerprint: hasher.finish(),
+        }
     }
 }
 
@@ -68,65 +121,42 @@ impl Watch {
         let Some(joined) = self.context.joined() else {
             return;
         };
-        let serves = serves(&self.context);
+        let (server, serves) = (Arc::clone(&self.server), serves(&self.context));
         let state = joined.raft.state().borrow().state.clone();
-        self.restore_files(serves).await;
-        if !serves {
-            return;
+        let found = tokio::task::spawn_blocking(move || Found::read(&server, &state, serves));
+        let Ok(found) = found.await else { return };
+        if found.has_moved {
+            tracing::info!("this host has other addresses: the rules for logins are written again");
+            self.tell(Event::WriteAccess);
         }
+        if found.is_written_over {
+            tracing::warn!("somebody changed a file of pgha's: the sidecar writes it again");
+            self.tell(Event::WriteAccess);
+        }
+        let Some(data) = found.data else { return };
+        match data.lost_include {
+            Ok(true) => {
+                tracing::warn!("somebody wrote postgresql.conf anew: it has pgha's settings again");
+                self.tell(Event::ApplyParameters);
+            }
+            Ok(false) => {}
+            Err(error) => tracing::warn!(%error, "postgresql.conf lacks pgha's settings"),
+        }
+        self.note_by_hand(data.has_unread_rules, data.altered);
         // People set a size in PostgreSQL's files, or change the limit of a container, without a word to pgha.
-        let fitted = self.server.fitted(&state);
-        if std::mem::replace(&mut self.fitted, fitted) != self.fitted {
+        if std::mem::replace(&mut self.fitted, data.fitted) != self.fitted {
             self.tell(Event::ApplyParameters);
         }
         self.look_at_roles().await;
-        self.try_start(&state).await;
+        self.try_start(&data.parameters, data.fingerprint).await;
     }
 
     fn tell(&self, event: Event) {
         tell(&self.context, event);
     }
 
-    /// Brings back what pgha wrote, and, while no job replaces the data, the line by which PostgreSQL reads it.
-    async fn restore_files(&mut self, serves: bool) {
-        let server = Arc::clone(&self.server);
-        let looked = tokio::task::spawn_blocking(move || {
-            let include = match serves {
-                true => restore_include(&server.layout.data_dir),
-                false => Ok(false),
-            };
-            let data_dir = &server.layout.data_dir;
-            let by_hand = (has_unread_rules(data_dir), altered(data_dir));
-            (server.is_written_over(), include, by_hand)
-        });
-        let Ok((is_written_over, include, by_hand)) = looked.await else {
-            return;
-        };
-        if serves {
-            self.note_by_hand(by_hand);
-        }
-        if self.server.has_moved() {
-            tracing::info!("this host has other addresses: the rules for logins are written again");
-            self.tell(Event::WriteAccess);
-        }
-        if is_written_over {
-            tracing::warn!("somebody changed a file of pgha's: the sidecar writes it again");
-            self.tell(Event::WriteAccess);
-        }
-        match include {
-            Ok(true) => {
-                tracing::warn!("somebody wrote postgresql.conf anew: it has pgha's settings again");
-                self.tell(Event::ApplyParameters);
-            }
-            Ok(false) => {}
-            Err(error) => {
-                tracing::warn!(%error, "postgresql.conf lacks pgha's settings");
-            }
-        }
-    }
-
     /// What people changed in PostgreSQL's own files, and what does not go as far as they may think.
-    fn note_by_hand(&mut self, (has_unread_rules, altered): (bool, BTreeMap<String, String>)) {
+    fn note_by_hand(&mut self, has_unread_rules: bool, altered: BTreeMap<String, String>) {
         let unread = has_unread_rules.then(|| Trouble {
             text: "pg_hba.conf in the data directory was edited, and PostgreSQL does not read it".to_owned(),
             way_out: "`pgha-ctl settings set postgres.hba.NAME=LINE` for each rule, then put the file back as it was, or delete its first line".to_owned(),
@@ -176,23 +206,9 @@ impl Watch {
     }
 
     /// Tries a start where anything that it depends on has changed.
-    async fn try_start(&mut self, state: &ClusterState) {
-        let parameters = self.server.parameters(state);
-        let server = Arc::clone(&self.server);
-        let given = parameters.clone();
-        let known = self.tried.as_ref().map(|tried| tried.fingerprint);
-        let looked = tokio::task::spawn_blocking(move || {
-            let data_dir = &server.layout.data_dir;
-            let mut hasher = DefaultHasher::new();
-            (fingerprint(data_dir), server.hash_of_written()).hash(&mut hasher);
-            given.iter().for_each(|pair| pair.hash(&mut hasher));
-            let print = hasher.finish();
-            (print, (known != Some(print)).then(|| refused(&server)))
-        });
-        let Ok((fingerprint, refused)) = looked.await else {
-            return;
-        };
-        if let Some(refused) = refused {
+    async fn try_start(&mut self, parameters: &UserParameters, fingerprint: u64) {
+        if self.tried.as_ref().map(|tried| tried.fingerprint) != Some(fingerprint) {
+            let refused = refused_lines(&self.server).await;
             self.context.troubles.note("configuration", refused);
         }
         let holds = |tried: &Tried| {
@@ -205,7 +221,7 @@ impl Watch {
         if self.tried.as_ref().is_some_and(holds) {
             return;
         }
-        let obstacles = self.server.obstacles(&parameters).await;
+        let obstacles = self.server.obstacles(parameters).await;
         // A server that was stopped meanwhile refused the login for that.
         if !serves(&self.context) {
             return;

@@ -9,7 +9,8 @@ use std::path::Path;
 use super::conf::{entry, read_conf, whole_number};
 use crate::files::{At as _, FileError, write_atomically};
 
-pub(super) const FILE: &str = "postgresql.auto.conf";
+/// Where `ALTER SYSTEM` writes, in the data directory.
+pub const FILE: &str = "postgresql.auto.conf";
 
 /// Settings that pgha owns and changes by a reload. Those on the command line override this file anyway.
 const OWNED: [&str; 10] = [

@@ -2,15 +2,21 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 /// The limit in bytes, the lowest of the group and of those that it is in. `None`: there is none.
 pub(super) fn memory_limit() -> Option<u64> {
-    let read = |name| fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
-    limit(&read("cgroup"), &read("mountinfo"))
+    // Limits change while a process runs, and its group does not. A host may have thousands of mounts.
+    static FILES: LazyLock<Vec<PathBuf>> = LazyLock::new(|| {
+        let read = |name| fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
+        files(&read("cgroup"), &read("mountinfo"))
+    });
+    lowest(&FILES)
 }
 
-fn limit(groups: &str, mounts: &str) -> Option<u64> {
-    let limits = mounts.lines().filter_map(|mount| {
+/// Those with the limits of the group and of the groups above it.
+fn files(groups: &str, mounts: &str) -> Vec<PathBuf> {
+    let of_mounts = mounts.lines().filter_map(|mount| {
         let (place, kind) = mount.split_once(" - ")?;
         let mut place = place.split(' ').skip(3);
         let (root, directory) = (place.next()?, Path::new(place.next()?));
@@ -33,15 +39,16 @@ fn limit(groups: &str, mounts: &str) -> Option<u64> {
         let below = Path::new(own)
             .strip_prefix(root)
             .or_else(|_| Path::new(own).strip_prefix("/"));
-        lowest(directory, &directory.join(below.ok()?), file)
+        let own = directory.join(below.ok()?);
+        let groups = own.ancestors().take_while(|it| it.starts_with(directory));
+        Some(groups.map(|group| group.join(file)).collect::<Vec<_>>())
     });
-    limits.min()
+    of_mounts.flatten().collect()
 }
 
-fn lowest(top: &Path, own: &Path, file: &str) -> Option<u64> {
-    let groups = own.ancestors().take_while(|group| group.starts_with(top));
-    let read = |group: PathBuf| fs::read_to_string(group).ok()?.trim().parse::<u64>().ok();
-    groups.filter_map(|group| read(group.join(file))).min()
+fn lowest(files: &[PathBuf]) -> Option<u64> {
+    let read = |file| fs::read_to_string(file).ok()?.trim().parse::<u64>().ok();
+    files.iter().filter_map(read).min()
 }
 
 #[cfg(test)]
@@ -53,6 +60,7 @@ mod tests {
     fn the_lowest_limit_counts() {
         let top = tempfile::tempdir().expect("a directory");
         let at = top.path().display();
+        let limit = |groups, mounts| lowest(&files(groups, mounts));
         let write = |path: &str, text: &str| {
             let path = top.path().join(path);
             fs::create_dir_all(path.parent().expect("a parent")).expect("made");

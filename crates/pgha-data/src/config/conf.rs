@@ -70,6 +70,9 @@ pub fn entry(line: &str) -> Option<(String, String)> {
     let is_part = |c: char| c.is_alphanumeric() || matches!(c, '_' | '.' | '$');
     let end = line.find(|c| !is_part(c)).unwrap_or(line.len());
     let (name, rest) = line.split_at(end);
+    if name.is_empty() {
+        return None;
+    }
     let rest = rest.trim_start();
     let rest = rest.strip_prefix('=').unwrap_or(rest).trim_start();
     let value = match rest.strip_prefix('\'') {
@@ -79,7 +82,7 @@ pub fn entry(line: &str) -> Option<(String, String)> {
             rest.split(is_end).next().unwrap_or_default().to_owned()
         }
     };
-    (!name.is_empty()).then(|| (name.to_ascii_lowercase(), value))
+    Some((name.to_ascii_lowercase(), value))
 }
 
 /// The text up to the closing quote. A quote inside is doubled, or follows a backslash.

@@ -23,7 +23,7 @@ pub mod server_rules;
 pub mod sizes;
 mod trial;
 
-pub use auto_conf::altered;
+pub use auto_conf::{FILE as ALTERED_FILE, altered};
 pub use clients::{HbaAddress, HbaAddressError, OwnNetworks, means_some};
 pub use command_line::{
     PostgresCommand, StartError, StartOptions, changed_argument, is_started_by_pgha,

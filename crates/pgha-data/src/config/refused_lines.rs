@@ -83,8 +83,9 @@ pub fn leave_out_refused(postgres: &Path, data_dir: &Path) -> Result<bool, Refus
 /// What stands in the files that people may edit. It changes with them.
 pub fn fingerprint(data_dir: &Path) -> u64 {
     let mut hasher = DefaultHasher::new();
-    each_line(data_dir, &mut |file, _, text| {
-        (file, text).hash(&mut hasher);
+    each_line(data_dir, &mut |file, number, text| {
+        (number == 1).then_some(file).hash(&mut hasher);
+        text.hash(&mut hasher);
     });
     hasher.finish()
 }

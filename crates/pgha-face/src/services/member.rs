@@ -8,13 +8,14 @@ use futures_util::Stream;
 use pgha_care::doctor::examine;
 use pgha_core::lease::Release;
 use pgha_core::membership::may_leave;
-use pgha_core::{Epoch, MemberName, Mono, Nonce, StoreId};
+use pgha_core::{Epoch, MemberName, Nonce, StoreId};
 use pgha_guard::clock;
 use pgha_node::access::{SecretFile, Sender};
 use pgha_node::context::{Context, Joined};
 use pgha_node::membership::take_back;
 use pgha_node::release;
 use pgha_node::store_rollback;
+use pgha_process::beat;
 use pgha_proto::v1;
 use pgha_proto::v1::member_server::Member;
 use pgha_tls::{ProvenNames, SecretError, Secrets};
@@ -32,13 +33,6 @@ const BEAT_MAX: Duration = Duration::from_millis(500);
 const REPORTS_MAX: usize = 8;
 const CONFIRM_MAX: Duration = Duration::from_millis(400);
 const RELAY_MAX: Duration = Duration::from_secs(1);
-
-/// The time until the next beat. Beats are multiples of one clock, so that those of all streams fall together:
-/// an idle sidecar then wakes once for all of them.
-fn until_beat(now: Mono, beat: Duration) -> Duration {
-    let beat_nanos = u64::try_from(beat.as_nanos()).unwrap_or(u64::MAX).max(1);
-    Duration::from_nanos(beat_nanos - now.as_nanos() % beat_nanos)
-}
 
 /// Refuses to report while the agent stands still. An old report is no sign of life: other members would give
 /// this one the Raft leadership, or wait for its answer.
@@ -204,8 +198,7 @@ impl Member for MemberService {
                     return;
                 }
                 let lease = state.borrow().state.settings.lease().lease();
-                let beat = (lease / BEATS_PER_LEASE).min(BEAT_MAX);
-                let rest = until_beat(clock::now(), beat);
+                let rest = beat::until_next((lease / BEATS_PER_LEASE).min(BEAT_MAX));
                 let changed = tokio::time::timeout(rest, published.changed()).await;
                 if matches!(changed, Ok(Err(_))) {
                     return;
@@ -285,15 +278,5 @@ mod tests {
         assert!(stands_still(second, second * 3).is_none());
         let refusal = stands_still(second * 4, second * 3).expect("it is too old");
         assert_eq!(refusal.message(), "its agent has stood still for 4 s");
-    }
-
-    #[test]
-    fn beats_of_all_streams_fall_together() {
-        let beat = Duration::from_millis(200);
-        let at = |ms: u64| Mono::from_nanos(ms * 1_000_000);
-        assert_eq!(until_beat(at(1010), beat), Duration::from_millis(190));
-        assert_eq!(until_beat(at(1150), beat), Duration::from_millis(50));
-        // At a beat, the time is that until the next one, and never zero.
-        assert_eq!(until_beat(at(1200), beat), beat);
     }
 }

@@ -58,9 +58,14 @@ impl LocalPostgres {
     }
 
     /// Whether somebody changed, closed or removed a file of pgha's that PostgreSQL reads.
-    pub fn is_written_over(&self) -> bool {
+    pub(super) fn is_written_over(&self) -> bool {
+        self.has_not_written(self.hash_of_written())
+    }
+
+    /// The same, by a result of [`Self::hash_of_written`].
+    pub fn has_not_written(&self, hash: u64) -> bool {
         let written = self.known.written.load(Ordering::Acquire);
-        written != 0 && written != self.hash_of_written()
+        written != 0 && written != hash
     }
 
     pub fn hash_of_written(&self) -> u64 {

@@ -29,8 +29,22 @@ pub(super) fn with_scoped(
 impl LocalPostgres {
     /// What PostgreSQL here is given in a cluster of this state. What cannot be in force is left out.
     pub fn parameters(&self, state: &ClusterState) -> UserParameters {
+        self.parameters_with(state, self.fitted(state))
+    }
+
+    /// The same without the sizes that pgha fits to the host, for which it reads a dozen files.
+    pub fn given_parameters(&self, state: &ClusterState) -> UserParameters {
+        self.parameters_with(state, BTreeMap::new())
+    }
+
+    /// The same with sizes from [`Self::fitted`].
+    pub fn parameters_with(
+        &self,
+        state: &ClusterState,
+        fitted: BTreeMap<String, String>,
+    ) -> UserParameters {
         let mut cluster = state.settings.postgres_parameters.clone();
-        cluster.extend(self.fitted(state));
+        cluster.extend(fitted);
         let cluster = with_scoped(state, &self.config.name, cluster);
         let (cluster, _) = UserParameters::sift(&cluster, ParameterTrust::from(&state.settings));
         self.usable(&cluster.overridden_by(&self.own_parameters))

@@ -5,14 +5,13 @@ use std::net::IpAddr;
 
 use pgha_core::ClusterState;
 use pgha_core::settings::Sizes;
+use pgha_postgres::config::ALTERED_FILE;
 use pgha_postgres::config::sizes::{DEFAULTS, Memory, set_in_files};
 use pgha_postgres::files::on_disk;
 use pgha_proto::v1;
 
 use super::{LocalPostgres, host_and_port};
 use crate::lock;
-
-const ALTERED: &str = "postgresql.auto.conf";
 
 impl LocalPostgres {
     /// The parameters that pgha fits to this host in a cluster of this state.
@@ -36,7 +35,7 @@ impl LocalPostgres {
                 let file = given.file.as_ref()?;
                 Some((file.strip_prefix(data_dir).unwrap_or(file), &given.value))
             });
-            let altered = in_file.filter(|(file, _)| file.ends_with(ALTERED));
+            let altered = in_file.filter(|(file, _)| file.ends_with(ALTERED_FILE));
             let own = self.own_parameters.get(name);
             let places = [
                 altered.map(|(_, value)| ("ALTER SYSTEM".to_owned(), value.clone())),

@@ -17,6 +17,7 @@ use pgha_node::context::{Context, Event, Verifying};
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX, room};
 use pgha_postgres::FileError;
 use pgha_postgres::pages::{PageFormat, RelationFile};
+use pgha_process::beat;
 use pgha_process::troubles::PAGES;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -79,7 +80,7 @@ impl Pages {
             let pause = if self.slow.is_some() {
                 Duration::ZERO
             } else {
-                LOOK
+                beat::until_next(LOOK)
             };
             if let Ok(Some(listener)) = timeout(pause, orders.recv()).await {
                 let outcome = match (self.read_all(Some(&listener)).await, self.known.text()) {

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use pgha_core::Mono;
 use pgha_guard::clock;
+use pgha_process::beat;
 use pgha_proto::json::status::{Member, Status};
 use serde::Serialize;
 
 use super::Page;
 
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const LOOK_EVERY: Duration = Duration::from_secs(5);
 const STEP: Duration = Duration::from_secs(10);
 const STEPS_MAX: usize = 360;
 
@@ -27,12 +28,10 @@ pub(super) struct Steps {
 
 /// Looks at the members for as long as this process lives.
 pub(super) async fn follow(page: Arc<Page>) {
-    let mut looks = tokio::time::interval(LOOK_EVERY);
-    looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        looks.tick().await;
         let status = page.status().await;
         page.lag().note(clock::now(), &status);
+        beat::next(LOOK_EVERY).await;
     }
 }
 

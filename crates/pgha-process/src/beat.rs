@@ -1,0 +1,36 @@
+//! Pauses for work that repeats. They end at multiples of one clock, so an idle sidecar wakes once for all that is due:
+//! waking costs more than most of that work.
+
+use std::time::Duration;
+
+use pgha_core::Mono;
+use pgha_guard::clock;
+
+/// Sleeps until the next multiple of `period`.
+pub async fn next(period: Duration) {
+    tokio::time::sleep(until_next(period)).await;
+}
+
+/// The time until the next multiple of `period`; never zero.
+pub fn until_next(period: Duration) -> Duration {
+    rest(clock::now(), period)
+}
+
+fn rest(now: Mono, period: Duration) -> Duration {
+    let nanos = u64::try_from(period.as_nanos()).unwrap_or(u64::MAX).max(1);
+    Duration::from_nanos(nanos - now.as_nanos() % nanos)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_that_begin_apart_end_together() {
+        let period = Duration::from_millis(200);
+        let at = |ms: u64| Mono::from_nanos(ms * 1_000_000);
+        assert_eq!(rest(at(1010), period), Duration::from_millis(190));
+        assert_eq!(rest(at(1150), period), Duration::from_millis(50));
+        assert_eq!(rest(at(1200), period), period);
+    }
+}
