@@ -81,6 +81,41 @@ impl Drop for LoginProbe {
     }
 }
 
+/// A standby without a receiver. If its upstream lacks the WAL that comes next, receivers start and end between two probes, and
+/// without slots nothing else shows that lack.
+#[derive(Default)]
+pub(super) struct Detached {
+    since: Option<Mono>,
+    /// What ran since the last probe.
+    seen: Option<session::Receiver>,
+}
+
+impl Detached {
+    /// A failover is over by then, and must not wait for a session that is busy.
+    const LOOKS_AFTER: Duration = Duration::from_secs(2);
+
+    /// Gives a probe without a receiver the one that ran just before it.
+    pub(super) fn complete(&mut self, probe: &mut session::Probe, asked: Mono) {
+        let before = std::mem::take(self);
+        if probe.in_recovery && probe.receiver.is_none() {
+            self.since = before.since.or(Some(asked));
+            probe.receiver = before.seen;
+        }
+    }
+
+    /// Has PostgreSQL look for a receiver in the place of a pause. Returns whether it did.
+    pub(super) async fn looks_for(&mut self, span: Duration, session: &Session) -> bool {
+        if self
+            .since
+            .is_none_or(|since| clock::now() < since + Self::LOOKS_AFTER)
+        {
+            return false;
+        }
+        let seen = session.await_receiver(span, PROBE_MAX).await;
+        seen.map(|seen| self.seen = seen).is_ok()
+    }
+}
+
 /// The lag of replay. `None` if the receiver was silent for longer than the time between two probes: its
 /// primary may have written on.
 pub(super) fn lag(probe: &session::Probe) -> Option<u64> {

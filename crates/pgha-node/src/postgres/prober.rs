@@ -9,12 +9,14 @@ use pgha_core::{Lsn, Mono, TimelineId};
 use pgha_guard::clock;
 use pgha_postgres::control::ControlData;
 use pgha_postgres::{Session, SessionError, WalTail, left_recovery, removed};
+use pgha_process::beat;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::LocalPostgres;
 use super::answers::{
-    LoginProbe, PROBE_INTERVAL, PROBE_MAX, Shut, end_strangers, lag, translate, worth_telling,
+    Detached, LoginProbe, PROBE_INTERVAL, PROBE_MAX, Shut, end_strangers, lag, translate,
+    worth_telling,
 };
 use super::copies::SYNCS_SINCE;
 use crate::lease::HolderShared;
@@ -193,11 +195,15 @@ impl Run {
         let mut door = None;
         let catches_up_until = clock::now() + CATCHES_UP_WITHIN;
         let mut replayed = None;
+        let mut detached = Detached::default();
         loop {
             let mut interval = PROBE_INTERVAL;
             let asked = clock::now();
-            let primary = match session.probe(PROBE_MAX).await {
-                Ok(probe) => {
+            let probed = session.probe(PROBE_MAX).await;
+            let sees_all = probed.as_ref().is_ok_and(|probe| !probe.misses_processes);
+            let primary = match probed {
+                Ok(mut probe) => {
+                    detached.complete(&mut probe, asked);
                     self.silent_since = None;
                     self.refusal = None;
                     let primary = (!probe.in_recovery).then_some(probe.timeline);
@@ -242,18 +248,19 @@ impl Run {
                     primary
                 }
                 Err(error) => {
+                    detached = Detached::default();
                     self.fails(&error, asked, door.as_ref().and_then(LoginProbe::shut));
                     None
                 }
             };
             // Without its rights it would see no standby.
-            if session.is_closed() || session.has_lost_rights(PROBE_MAX).await {
+            if session.is_closed() || !sees_all && session.has_lost_rights(PROBE_MAX).await {
                 return;
             }
             if let Some(timeline) = primary {
                 self.follow_flush(&session, timeline).await;
-            } else {
-                self.pause(interval).await;
+            } else if !detached.looks_for(DETACHED_INTERVAL, &session).await {
+                self.pause(beat::until_next(interval)).await;
             }
         }
     }
@@ -276,11 +283,12 @@ impl Run {
     async fn follow_flush(&mut self, session: &Session, timeline: TimelineId) {
         let began = clock::now();
         loop {
-            let interval = self.shared.flush_interval.load(Ordering::Acquire);
+            let interval = Duration::from_nanos(self.shared.flush_interval.load(Ordering::Acquire));
             let until =
                 began + Duration::from_nanos(self.shared.probe_interval.load(Ordering::Acquire));
             let rest = until.since(clock::now());
-            if rest.is_zero() || self.pause(Duration::from_nanos(interval).min(rest)).await {
+            // The probe reads the position, too.
+            if self.pause(interval.min(rest)).await || rest <= interval {
                 return;
             }
             let asked = clock::now();

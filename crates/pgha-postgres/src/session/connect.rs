@@ -125,6 +125,7 @@ impl Session {
             timeline: TimelineMemory::default(),
             databases: DatabaseNames::default(),
             cancelling: Mutex::new(None),
+            prepared: Mutex::default(),
         };
         session.version = session.ask_version().await?;
         Ok(session)

@@ -26,7 +26,7 @@ impl Session {
             (SELECT sum(pg_stat_get_db_checksum_failures(oid)) FROM (SELECT oid FROM pg_database UNION ALL SELECT 0) AS d) AS failures,
             concat(hashtext({NOTE}), (SELECT string_agg(DISTINCT name, '') FROM ({OF_DATABASES}) AS d)) AS collations"
         );
-        let rows = self.rows(&sql, limit).await?;
+        let rows = self.repeated_rows(("pgha_glance", &sql), limit).await?;
         let row = rows.one()?;
         Ok(Glance {
             in_recovery: row.flag("in_recovery"),

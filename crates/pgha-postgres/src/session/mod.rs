@@ -29,6 +29,7 @@ pub mod sorting;
 mod statistics;
 mod survey;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -87,6 +88,8 @@ pub struct Session {
     timeline: probe::TimelineMemory,
     databases: probe::DatabaseNames,
     cancelling: Mutex<Option<JoinHandle<()>>>,
+    /// The names of the statements that PostgreSQL has prepared.
+    prepared: Mutex<BTreeSet<&'static str>>,
 }
 
 impl Session {
@@ -131,6 +134,39 @@ impl Session {
         }
     }
 
+    /// As [`Self::query`], for statements that repeat as long as the session lives, each with a name. PostgreSQL plans them
+    /// once: that takes longer than to run them.
+    async fn repeat(
+        &self,
+        statements: &[(&'static str, &str)],
+        limit: Duration,
+    ) -> Result<Vec<Rows>, SessionError> {
+        let prepared = || self.prepared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = String::new();
+        for (name, sql) in statements {
+            if !prepared().contains(name) {
+                match self.query(&format!("PREPARE {name} AS {sql}"), limit).await {
+                    Ok(_) => {}
+                    // The answer to an earlier try came too late.
+                    Err(error) if error.is_code(&SqlState::DUPLICATE_PSTATEMENT) => {}
+                    Err(error) => return Err(error),
+                }
+                prepared().insert(name);
+            }
+            all.extend(["EXECUTE ", name, ";"]);
+        }
+        self.query(&all, limit).await
+    }
+
+    /// One such statement, whose rows are returned.
+    async fn repeated_rows(
+        &self,
+        statement: (&'static str, &str),
+        limit: Duration,
+    ) -> Result<Rows, SessionError> {
+        last(self.repeat(&[statement], limit).await?)
+    }
+
     /// A cancel request hits whatever statement runs when it arrives, so this sends nothing new before then.
     /// If a request arrives later still, the statement that it cancelled had no effect and is sent once more.
     async fn send(&self, sql: &str) -> Result<Vec<SimpleQueryMessage>, tokio_postgres::Error> {
@@ -157,8 +193,7 @@ impl Session {
 
     /// One statement, whose rows are returned.
     pub(crate) async fn rows(&self, sql: &str, limit: Duration) -> Result<Rows, SessionError> {
-        let last = self.query(sql, limit).await?.pop();
-        last.ok_or_else(|| SessionError::unexpected("an answer without a result"))
+        last(self.query(sql, limit).await?)
     }
 
     /// One statement with one row and one column.
@@ -171,4 +206,9 @@ impl Session {
         let value = rows.first().and_then(|row| row.first_text());
         Ok(value.map(str::to_owned))
     }
+}
+
+fn last(mut results: Vec<Rows>) -> Result<Rows, SessionError> {
+    let last = results.pop();
+    last.ok_or_else(|| SessionError::unexpected("an answer without a result"))
 }

@@ -27,6 +27,8 @@ pub struct Probe {
     pub replay_paused: bool,
     /// Standby: the wait event of the startup process, if it waits.
     pub startup_wait: Option<String>,
+    /// PostgreSQL hides processes from the session, WAL senders among them: its role may have lost its rights.
+    pub misses_processes: bool,
     /// Standby: its WAL receiver.
     pub receiver: Option<Receiver>,
     /// All WAL senders of this server.
@@ -123,9 +125,18 @@ pub(super) struct TimelineMemory {
 }
 
 impl Session {
-    /// Observes everything. `limit` applies to each of the one to three queries.
+    /// Observes everything. `limit` applies to each query.
     pub async fn probe(&mut self, limit: Duration) -> Result<Probe, SessionError> {
-        let answer = self.query(&statements(), limit).await?;
+        let receiver = format!(
+            "SELECT {OF_RECEIVER} FROM pg_catalog.pg_stat_get_wal_receiver() WHERE pid IS NOT NULL"
+        );
+        let statements = [
+            ("pgha_role", BASE),
+            ("pgha_receiver", &receiver),
+            ("pgha_senders", SENDERS),
+            ("pgha_slots", SLOTS),
+        ];
+        let answer = self.repeat(&statements, limit).await?;
         let [base, receiver, senders, slots] = answer.as_slice() else {
             let what = format!("{} results of 4", answer.len());
             return Err(SessionError::unexpected(what));
@@ -146,10 +157,28 @@ impl Session {
         Ok(probe)
     }
 
+    /// Looks for a WAL receiver each millisecond of `span`, and returns the first one. A receiver that its upstream turns away
+    /// lives for about that long, so a probe meets it only by chance.
+    pub async fn await_receiver(
+        &self,
+        span: Duration,
+        limit: Duration,
+    ) -> Result<Option<Receiver>, SessionError> {
+        let looks = span.as_millis();
+        let sql = format!(
+            "SELECT {OF_RECEIVER} FROM (SELECT (seen).* FROM (
+              SELECT pg_catalog.pg_sleep(0.001), pg_catalog.pg_stat_get_wal_receiver() AS seen
+              FROM pg_catalog.generate_series(1, {looks}) OFFSET 0) AS looks) AS receivers
+            WHERE pid IS NOT NULL LIMIT 1"
+        );
+        let rows = self.rows(&sql, span + limit).await?;
+        rows.first().map(parse_receiver).transpose()
+    }
+
     /// The end of the WAL that is safe on this node's disk: cheap enough for every renewal.
     pub async fn flush_lsn(&self, limit: Duration) -> Result<Lsn, SessionError> {
-        let text = self.value(FLUSH_LSN, limit).await?;
-        let Some(text) = text else {
+        let rows = self.repeated_rows(("pgha_flush", FLUSH_LSN), limit).await?;
+        let Some(text) = rows.first().and_then(Row::first_text) else {
             return Ok(Lsn::ZERO);
         };
         text.parse()
@@ -218,6 +247,7 @@ fn parse_base(row: &Row) -> Result<Probe, SessionError> {
         replay: row.optional("replay_lsn")?,
         replay_paused: row.flag("replay_paused"),
         startup_wait: row.text("startup_wait").map(str::to_owned),
+        misses_processes: row.flag("misses_processes"),
         receiver: None,
         walsenders: Vec::new(),
         slots: Vec::new(),
@@ -286,30 +316,27 @@ SELECT r AS in_recovery,
  (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_identifier,
  (SELECT timeline_id FROM pg_catalog.pg_control_checkpoint()) AS control_timeline,
  (SELECT min_recovery_end_timeline FROM pg_catalog.pg_control_recovery()) AS recovery_timeline,
- (SELECT min(wait_event) FROM pg_catalog.pg_stat_get_activity(NULL) WHERE backend_type = 'startup')
-  AS startup_wait
-FROM (SELECT pg_catalog.pg_is_in_recovery() AS r OFFSET 0) AS recovery;\n";
+ startup_wait, misses_processes
+FROM (SELECT pg_catalog.pg_is_in_recovery() AS r OFFSET 0) AS recovery,
+ (SELECT min(wait_event) FILTER (WHERE backend_type = 'startup') AS startup_wait,
+   bool_or(backend_type IS NULL) AS misses_processes
+  FROM pg_catalog.pg_stat_get_activity(NULL)) AS activity";
 
-const RECEIVER: &str = "\
-SELECT pid, status, received_tli, latest_end_lsn, sender_port,
- (extract(epoch FROM pg_catalog.clock_timestamp() - last_msg_receipt_time) * 1000)::bigint AS silent_ms
-FROM pg_catalog.pg_stat_get_wal_receiver() WHERE pid IS NOT NULL;\n";
+const OF_RECEIVER: &str = "\
+pid, status, received_tli, latest_end_lsn, sender_port,
+ (extract(epoch FROM pg_catalog.clock_timestamp() - last_msg_receipt_time) * 1000)::bigint AS silent_ms";
 
 const SENDERS: &str = "\
 SELECT w.pid, a.application_name, w.state, w.flush_lsn, w.sync_priority,
  (extract(epoch FROM a.backend_start) * 1000000)::bigint AS started_at
 FROM pg_catalog.pg_stat_get_wal_senders() AS w
 JOIN pg_catalog.pg_stat_get_activity(NULL) AS a ON a.pid = w.pid
-ORDER BY w.pid;\n";
+ORDER BY w.pid";
 
 const SLOTS: &str = "\
 SELECT slot_name, slot_type, plugin, datoid, active_pid, restart_lsn, wal_status, temporary,
  pg_catalog.to_jsonb(s) ->> 'failover' AS failover, pg_catalog.to_jsonb(s) ->> 'synced' AS synced
-FROM pg_catalog.pg_get_replication_slots() AS s ORDER BY slot_name;\n";
-
-fn statements() -> String {
-    [BASE, RECEIVER, SENDERS, SLOTS].concat()
-}
+FROM pg_catalog.pg_get_replication_slots() AS s ORDER BY slot_name";
 
 /// The end of WAL that is safe on this node's disk, and nothing else.
 const FLUSH_LSN: &str = "\

@@ -149,6 +149,27 @@ fn a_changed_role_shows_and_the_session_opens() {
     });
 }
 
+/// The prober asks for its rights only after such a probe.
+#[test]
+fn a_probe_shows_that_its_role_lost_its_rights() {
+    common::run(async {
+        let (node, session) = Node::primary("a").await;
+        let client = node.client().await;
+        for change in ["ALTER ROLE {} NOSUPERUSER", "DROP ROLE {}"] {
+            makes_roles(&session).await;
+            let mut own = node.session().await;
+            assert!(!own.probe(LIMIT).await.unwrap().misses_processes);
+            execute(&client, &change.replace("{}", OWN_ROLE)).await;
+            let probe = own.probe(LIMIT).await;
+            assert!(
+                probe.ok().is_none_or(|probe| probe.misses_processes),
+                "{change}"
+            );
+            assert!(own.has_lost_rights(LIMIT).await, "{change}");
+        }
+    });
+}
+
 /// Each release of a library may sort in another way.
 #[test]
 fn text_that_another_system_has_sorted_is_named() {
