@@ -11,15 +11,15 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Figure, Unit};
 use pgha_chaos::cluster::Cluster;
-use pgha_chaos::member::Part;
+use pgha_chaos::member::{Member, Part};
 use pgha_chaos::options::ClusterOptions;
 use pgha_chaos::sql::{Session, Target};
 use pgha_chaos::status::Status;
 use pgha_chaos::{process, wait};
 
-/// Formation's own work is over by then.
-const SETTLE: Duration = Duration::from_secs(10);
-const MEASURE: Duration = Duration::from_secs(60);
+/// Formation is over by then, and so is the weekly pass over all pages, which begins a minute after it.
+const SETTLE: Duration = Duration::from_secs(75);
+const MEASURE: Duration = Duration::from_secs(120);
 const MEBIBYTE: f64 = 1024.0 * 1024.0;
 /// So many connect at a time: the port closes connections of one address that say nothing, if these are many.
 const AT_ONCE: usize = 200;
@@ -46,9 +46,13 @@ pub(super) async fn measure(cluster: &Cluster) -> anyhow::Result<Vec<Figure>> {
     for member in &cluster.members {
         before.push((used(member.sidecar_pid()?)?, used(member.guard_pid()?)?));
     }
-    let started = Instant::now();
+    let (started, all_before) = (Instant::now(), used_by_all(cluster));
     sleep(MEASURE).await;
-    let elapsed = started.elapsed();
+    let (elapsed, by_all) = (
+        started.elapsed(),
+        used_by_all(cluster).saturating_sub(all_before),
+    );
+    let by_all = 100.0 * by_all.as_secs_f64() / elapsed.as_secs_f64();
     let (mut leading, mut following, mut guards) = (Vec::new(), Vec::new(), Vec::new());
     let (mut resident, mut private, mut locked) = (Vec::new(), Vec::new(), Vec::new());
     for (member, (sidecar, guard)) in cluster.members.iter().zip(before) {
@@ -67,7 +71,15 @@ pub(super) async fn measure(cluster: &Cluster) -> anyhow::Result<Vec<Figure>> {
         private.push(memory.private as f64);
         locked.push(memory.locked as f64);
     }
+    let both = resident.iter().zip(&private).map(|(a, b)| a + b).collect();
     Ok(vec![
+        Figure::new(
+            "idle cluster with its PostgreSQL: CPU",
+            Unit::Percent,
+            vec![by_all],
+        ),
+        Figure::new("idle sidecar and guard: memory", Unit::Bytes, both)
+            .note("what is resident of the sidecar, and private of the guard"),
         Figure::new("idle sidecar: resident memory", Unit::Bytes, resident)
             .below(None, Some(20.0 * MEBIBYTE)),
         Figure::new(
@@ -87,6 +99,13 @@ pub(super) async fn measure(cluster: &Cluster) -> anyhow::Result<Vec<Figure>> {
         Figure::new("guard: locked memory", Unit::Bytes, locked),
         Figure::new("guard: CPU", Unit::Percent, guards),
     ])
+}
+
+/// By all processes of all members, also those that have ended.
+fn used_by_all(cluster: &Cluster) -> Duration {
+    let processes = cluster.members.iter().flat_map(Member::processes);
+    let used = |pid| Some(process::cpu_time(pid)? + process::cpu_time_of_ended(pid)?);
+    processes.filter_map(|process| used(process.pid)).sum()
 }
 
 /// The port of the only member that is left, which has no quorum.
