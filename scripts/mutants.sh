@@ -80,10 +80,6 @@ row() { printf '%s\t%s\t%s\t%s\t%s\n' "$@" >>"$table"; }
 run() {
     local to=$1 command=$2
     shift 2
-    case $command in
-        # The core is optimised for the simulator. Its own tests are over sooner without: building takes them longest.
-        *"-p pgha-core --lib"*) set -- --config profile.dev.package.pgha-core.opt-level=0 "$@" ;;
-    esac
     # shellcheck disable=SC2086 # words on purpose
     in_tree "$to" ${command/#cargo test/cargo test --locked $*}
 }
