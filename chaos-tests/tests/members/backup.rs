@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use pgha_chaos::member::Member;
 use pgha_chaos::sql::Target;
 use pgha_chaos::{Cluster, ClusterOptions, http, plain, wait};
 
@@ -11,6 +12,13 @@ use crate::steps::{WITHIN, lacks, lose, set, shown, third, told, until_logged, u
 use crate::synchronous::receive;
 
 pub(crate) const PROGRAM: &str = "/usr/bin/pgbackrest";
+
+/// Gives the member a repository, and no backup but the first: at 1:00 another would come between the orders of a test.
+pub(crate) fn backs_up(member: &mut Member, repository: &str) {
+    member.set_flag("--backup-repository", repository);
+    member.set_flag("--backup-full", "none");
+    member.set_flag("--backup-incremental", "none");
+}
 
 /// A cluster with a secret and a first backup, whose members share a repository: `keeper` is empty, or `NAME:` of the
 /// member that has it.
@@ -23,7 +31,7 @@ pub(crate) async fn backed_up(keeper: &str) -> anyhow::Result<Cluster> {
     let repository = format!("{keeper}{}", shown(&repository));
     for member in &mut cluster.members {
         member.set_flag(FLAG, &shown(&secret));
-        member.set_flag("--backup-repository", &repository);
+        backs_up(member, &repository);
         member.set_flag("--backup-clone-min", "0");
         member.start()?;
     }

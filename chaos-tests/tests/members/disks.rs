@@ -241,7 +241,7 @@ async fn an_archive_that_is_away_does_not_fill_a_disk() -> anyhow::Result<()> {
     };
     let repository = cluster.scratch.path().join("repository");
     cluster.account.directory(&repository, 0o700)?;
-    cluster.members[0].set_flag("--backup-repository", &shown(&repository));
+    crate::backup::backs_up(&mut cluster.members[0], &shown(&repository));
     let port = begin(&mut cluster).await?;
     until_told(&cluster.ctl(), &["doctor"], &["WAL and backups arrive"]).await?;
     fs::set_permissions(

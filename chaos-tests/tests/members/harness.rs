@@ -16,7 +16,7 @@ use pgha_chaos::registers::{self, Registers};
 use pgha_chaos::scratch::Scratch;
 use pgha_chaos::sql::{Target, Tls};
 use pgha_chaos::trial::Companion;
-use pgha_chaos::{checker, skip};
+use pgha_chaos::{checker, skip, wait};
 
 use crate::steps::{WITHIN, start_load};
 
@@ -50,6 +50,8 @@ async fn a_crash_makes_a_gap_and_loses_nothing() -> anyhow::Result<()> {
     bench.server.kill();
     // Killing takes as long as finding what to kill, on a machine with many processes.
     let killed = load.now();
+    // On a fast machine the server is back before the client tries again.
+    wait::until_true("a refusal", WITHIN, || load.has_met("connection refused")).await?;
     bench.server.start(Some(&bench.certificate)).await?;
     load.advance(30, WITHIN).await?;
     let record = load.stop().await?;
@@ -62,10 +64,6 @@ async fn a_crash_makes_a_gap_and_loses_nothing() -> anyhow::Result<()> {
         "{gap:?} begins after {killed:?}"
     );
     assert!(gap.length() > Duration::from_millis(20), "{gap:?}");
-    assert!(
-        record.failed_connections.contains_key("connection refused"),
-        "{record:?}"
-    );
     let last = record.acknowledged().last().expect("rows");
     assert!(last.before_commit < last.after_commit, "{last:?}");
     assert_eq!(last.timeline, Some(1));

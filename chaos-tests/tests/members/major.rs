@@ -309,7 +309,7 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
     let repository = cluster.scratch.path().join("repository");
     cluster.account.directory(&repository, 0o700)?;
     for member in &mut cluster.members {
-        member.set_flag("--backup-repository", &shown(&repository));
+        crate::backup::backs_up(member, &shown(&repository));
         member.set_flag(
             "--pg-parameters",
             "shared_preload_libraries=pg_stat_statements",

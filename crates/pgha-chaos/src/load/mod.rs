@@ -104,6 +104,15 @@ impl Load {
         self.witness.notes.lock().acknowledged().count()
     }
 
+    /// Whether a connection has failed in this way so far.
+    pub fn has_met(&self, failure: &str) -> bool {
+        self.witness
+            .notes
+            .lock()
+            .failed_connections
+            .contains_key(failure)
+    }
+
     /// Waits until so many more rows were acknowledged: writes work again.
     pub async fn advance(&self, rows: usize, within: Duration) -> anyhow::Result<()> {
         let target = self.acknowledged() + rows;
