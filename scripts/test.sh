@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
-# Runs every test. The simulator and the model check only compute, the tests with real members mostly wait:
-# they run side by side, and the first get what the others leave of the processors, so that no member misses
-# a deadline for them. What they say comes last.
+# Runs every test. Those with real members take longest and mostly wait, so they begin first. What they leave of the
+# processors builds the other tests, and runs the simulator and the model check: no member misses a deadline for those.
 set -euo pipefail
 
 cd "$(dirname "$(readlink -f "$0")")/.."
@@ -16,15 +15,22 @@ others=(--lib --bins)
 shopt -s nullglob
 for file in {crates/*,chaos-tests}/tests/{*.rs,*/main.rs}; do
     name=$(basename "${file%/main.rs}" .rs)
-    case " ${computing[*]} ${others[*]} " in
+    case " members ${computing[*]} ${others[*]} " in
     *" $name "*) ;;
     *) others+=(--test "$name") ;;
     esac
 done
 
-# The programs first, which the chaos tests start, and the tests with them: without the tests, what the programs are
-# made of has fewer features, and cargo would build it twice.
-"$cargo" build "${selection[@]}" --all-targets
+# The programs that the tests start, and a test with them: without one, what the programs are made of has fewer features,
+# and cargo would build it twice.
+"$cargo" build "${selection[@]}" --bins --test members
+
+in_spare_time() {
+    # Not before the first tests run: they would wait for cargo's lock.
+    until [ -s "$logs/tested" ]; do sleep 1; done
+    chrt --idle 0 "$cargo" build "${selection[@]}" --all-targets &&
+        chrt --idle 0 "$cargo" test "${selection[@]}" --no-fail-fast "${computing[@]}"
+}
 
 # One cluster on a newer PostgreSQL than the distribution's: `make test-versions` runs more.
 on_newer_postgresql() {
@@ -44,13 +50,22 @@ in_memory() {
     mountpoint -q "$memory" || mount --mkdir -t tmpfs -o size=8g,huge=within_size pgha-tests "$memory" 2>/dev/null
 }
 
+# Starts a function in a process group of its own. What it says is shown at the end.
+beside() {
+    echo "beside the others, and shown at the end: $2" >&2
+    set -m
+    "$1" </dev/null >"$logs/beside-$1" 2>&1 &
+    running+=($!)
+    set +m
+}
+
 end() {
-    cat "$said"
+    cat "$logs"/beside-*
     # Again at the very end: a long output is often cut in the middle.
-    grep -a -A2 -E '^Error: |panicked at' "$tested" | cut -c1-1500 | head -40 || true
-    rm "$said" "$tested"
-    # With its whole process group: cargo leaves the test program running.
-    [ -z "$beside" ] || kill -- "-$beside" 2>/dev/null || true
+    grep -ah -A2 -E '^Error: |panicked at' "$logs"/* | cut -c1-1500 | head -40 || true
+    rm -r "$logs"
+    # With their whole process groups: cargo leaves the test program running.
+    for group in "${running[@]}"; do kill -- "-$group" 2>/dev/null || true; done
     [ "${PGHA_TEST_DIR:-}" = "$memory" ] || return 0
     if compgen -G "$memory/*/kept" >/dev/null; then
         echo "the logs of failed tests are in $memory until \`umount $memory\`" >&2
@@ -59,23 +74,27 @@ end() {
     fi
 }
 
-said=$(mktemp)
-tested=$(mktemp)
-beside=
+logs=$(mktemp -d)
+running=()
 trap end EXIT
+# One cluster for each processor: with many more, members wait for a processor until their leases lapse. There is room
+# for one more where none of them waits for a disk.
+RUST_TEST_THREADS=$(nproc)
 if [ -z "${PGHA_TEST_DIR:-}" ] && in_memory; then
     export PGHA_TEST_DIR=$memory TMPDIR=$memory
+    RUST_TEST_THREADS=$((RUST_TEST_THREADS + 1))
 fi
-echo "beside the others: the simulator and the model check, which are shown at the end" >&2
-set -m
-chrt --idle 0 "$cargo" test "${selection[@]}" --no-fail-fast "${computing[@]}" </dev/null >"$said" 2>&1 &
-beside=$!
-set +m
+export RUST_TEST_THREADS
 
 failed=0
-# One cluster for each processor: with more, members wait for a processor until their leases lapse.
-RUST_TEST_THREADS=$(nproc) "$cargo" test "${selection[@]}" --no-fail-fast "${others[@]}" | tee "$tested" || failed=$?
-on_newer_postgresql || failed=$?
-wait "$beside" || failed=$?
-beside=
+beside in_spare_time "the build of the other tests, the simulator and the model check"
+"$cargo" test "${selection[@]}" --test members | tee "$logs/tested" || failed=$?
+# Also where no test began.
+echo >>"$logs/tested"
+beside on_newer_postgresql "PostgreSQL 17"
+"$cargo" test "${selection[@]}" --no-fail-fast "${others[@]}" | tee -a "$logs/tested" || failed=$?
+for group in "${running[@]}"; do
+    wait "$group" || failed=$?
+done
+running=()
 exit "$failed"
