@@ -148,7 +148,7 @@ async fn a_read_only_server_refuses_definitely() -> anyhow::Result<()> {
     let read_only = "ALTER SYSTEM SET default_transaction_read_only = on";
     session.run(read_only).await?;
     session.run("SELECT pg_reload_conf()").await?;
-    pgha_chaos::wait::until_true("a silent load", Duration::from_secs(20), || {
+    wait::until_true("a silent load", Duration::from_secs(20), || {
         let before = load.acknowledged();
         std::thread::sleep(Duration::from_millis(200));
         load.acknowledged() == before

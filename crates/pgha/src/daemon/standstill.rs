@@ -10,7 +10,6 @@ use std::time::Duration;
 use pgha_core::{MemberName, Mono, RaftId};
 use pgha_guard::clock;
 use pgha_node::context::Context;
-use pgha_process::beat;
 use pgha_raft::{RaftNode, RoleView};
 
 /// How often the Raft leader checks its agent.
@@ -24,7 +23,7 @@ pub(super) async fn watch(raft: Arc<RaftNode>, me: RaftId, context: Arc<Context>
     let stall = context.config.standstill();
     let mut role = raft.role();
     while role.wait_for(|role| role.is_leader).await.is_ok() {
-        beat::next(LOOK).await;
+        tokio::time::sleep(LOOK).await;
         let runs = context.joined();
         if runs.is_some() && context.holder.agent_age(clock::now()) <= stall {
             continue;
