@@ -113,7 +113,7 @@ async fn reads_find_what_was_written() -> anyhow::Result<()> {
         &["read.mode = sync", "sync.mode = async"],
     )
     .await?;
-    ensure!(port.value::<bool>(is_replica).await?, "the primary serves");
+    until_value(&port, is_replica, &true).await?;
     set(&cluster, &["read.mode=primary"]).await?;
     until_value(&port, is_replica, &false).await?;
     let all_have_it = ["sync.mode=sync", "sync.count=2", "read.mode=sync"];
@@ -126,7 +126,16 @@ async fn reads_find_what_was_written() -> anyhow::Result<()> {
     let function = function.and_then(|text| text.split("```").next());
     writes.run(function.context("the manual has it")?).await?;
     writes.run("CREATE TABLE notes (i int)").await?;
-    let reader = port.connect(WITHIN).await?;
+    // The primary stands in while the replicas connect anew for the synchronous mode, and would prove nothing.
+    let reader = wait::until("a session at a replica", WITHIN, || async {
+        let session = port.connect(WITHIN).await?;
+        ensure!(
+            session.value::<bool>(is_replica).await?,
+            "the primary serves"
+        );
+        Ok(session)
+    })
+    .await?;
     for note in 0..50 {
         let insert = format!("INSERT INTO notes VALUES ({note})");
         writes.run(&insert).await?;
