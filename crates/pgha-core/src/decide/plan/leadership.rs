@@ -4,7 +4,7 @@ use super::{Reports, TRANSFER_PAUSE};
 use crate::decide::{Action, Decision, Input};
 use crate::membership::votes_are_missing;
 use crate::state::PrimaryRecord;
-use crate::{Command, Level, MemberName, Mono, RaftId};
+use crate::{Command, Level, MemberName, RaftId};
 
 /// The length of a member's turn. Two attempts never fall into the same one.
 const TURN_NANOS: u64 = TRANSFER_PAUSE.as_secs() * 1_000_000_000;
@@ -16,15 +16,16 @@ pub(super) fn transfer_leadership(
     record: &PrimaryRecord,
     decision: &mut Decision,
 ) {
-    let settled = input.since.phase + TRANSFER_PAUSE;
-    let tried_lately = |at: Mono| input.now < at + TRANSFER_PAUSE;
     // A Raft leader that was removed cannot take its own vote away.
     let leaving = input.local.shutting_down || !input.state.members.contains_key(&input.me.name);
     if (record.node != input.me.name && !leaving) || input.state.handover.is_some() {
         return;
     }
-    if input.now < settled || input.raft.transfer_tried.is_some_and(tried_lately) {
-        return decision.wake(input.now, input.now + TRANSFER_PAUSE);
+    let tried = input.raft.transfer_tried.unwrap_or_default();
+    let due = input.since.phase.max(tried) + TRANSFER_PAUSE;
+    if input.now < due {
+        // No later: the next event in a quiet cluster may be the end of the primary, the worst moment to move the lead.
+        return decision.wake(input.now, due);
     }
     if !leaving && voters_change(input, reports) {
         return decision.wake(input.now, input.now + TRANSFER_PAUSE);
@@ -38,7 +39,6 @@ pub(super) fn transfer_leadership(
     };
     let others: Vec<&MemberName> = input.raft.voters.values().filter(may_lead).collect();
     // A member that was asked in vain may never be able to lead, so each one has its turn.
-    let tried = input.raft.transfer_tried.unwrap_or_default();
     let turn = tried.as_nanos() / TURN_NANOS;
     let count = others.len().max(1) as u64;
     let next = usize::try_from(turn % count).unwrap_or(0);

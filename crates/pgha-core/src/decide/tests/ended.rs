@@ -136,6 +136,19 @@ fn the_lead_is_moved_away_from_the_primary() {
     assert!(is_moved(&leading_primary()));
 }
 
+/// Nothing else wakes a quiet Raft leader, and a move that the end of the primary sets off delays the failover.
+#[test]
+fn the_lead_is_moved_as_soon_as_that_is_due() {
+    let mut scene = leading_primary();
+    let due = NOW + Duration::from_millis(10);
+    let begun = Mono::from_nanos(due.as_nanos() - 3_000_000_000);
+    for (phase, tried) in [(begun, None), (Mono::ZERO, Some(begun))] {
+        (scene.since.phase, scene.raft.transfer_tried) = (phase, tried);
+        assert!(!is_moved(&scene));
+        assert_eq!(scene.decide().wake_at, due);
+    }
+}
+
 /// The first voter may never be able to lead: its log's disk may stand still.
 #[test]
 fn after_a_vain_attempt_another_one_is_asked() {
