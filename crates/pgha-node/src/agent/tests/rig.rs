@@ -7,7 +7,7 @@ use pgha_core::{Epoch, Generation, Mono};
 use pgha_guard::{self as guard, GuardHandle, GuardOptions, Refusal, clock};
 use pgha_proxy::{Limits, Ports};
 use tempfile::TempDir;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, MutexGuard, watch};
 
 use crate::access::Access;
 use crate::agent::{Agent, Event};
@@ -20,16 +20,22 @@ use crate::store_rollback::OwnStore;
 /// The epoch that something is started for.
 pub(super) const EPOCH: Epoch = Epoch(3);
 
+/// Between its fork and its start, a stand-in has the files of all tests open. Another rig that empties its tree would
+/// find it by its own lock, and kill it.
+static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
+
 /// The agent, its guard, and what both lie on.
 pub(super) struct Rig {
     pub(super) agent: Agent,
     pub(super) guard: Arc<GuardHandle>,
     _dir: TempDir,
+    _turn: MutexGuard<'static, ()>,
 }
 
 impl Rig {
     /// Nothing runs yet; the guard takes orders and carries none out.
     pub(super) async fn new() -> Self {
+        let turn = ONE_AT_A_TIME.lock().await;
         let dir = tempfile::tempdir().expect("a directory");
         let mut agent = agent(&dir).await;
         let guard = Arc::new(stand_in(&dir));
@@ -38,6 +44,7 @@ impl Rig {
             agent,
             guard,
             _dir: dir,
+            _turn: turn,
         }
     }
 
