@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use pgha_chaos::member::{Member, Part};
+use pgha_chaos::member::Part;
 use pgha_chaos::{Cluster, http, wait};
 
 use crate::steps::{WITHIN, lose, read_write_ports, until_rows, until_value};
@@ -129,34 +129,31 @@ async fn two_clusters_change_places() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_place_comes_back_as_the_second_one() -> anyhow::Result<()> {
     let (mut here, _) = source(2).await?;
-    let there = Cluster::start(2).await?;
+    let mut there = Cluster::start(2).await?;
     follows(&there, &here).await?;
     until_rows(&there, "notes", 100).await?;
 
-    let each = |act: fn(&Member, Part) -> anyhow::Result<()>| {
-        let mut members = there.members.iter();
-        members.try_for_each(|member| act(member, Part::Postgres))
-    };
-    each(Member::freeze)?;
+    // Not only frozen: the buffers of a socket can hold all these rows.
+    for member in &mut there.members {
+        member.kill(Part::Node)?;
+    }
     writes(&here, 400_000).await?;
     for member in &mut here.members {
         member.kill(Part::Node)?;
     }
-    each(Member::thaw)?;
+    there.restart_fallen()?;
+    until_rows(&there, "notes", 100).await?;
     let refused = there.ctl().run(&["promote-cluster", "--yes"]).await?;
     refused.refused(1, &["is not known", "--source-is-down"])?;
     let order = ["promote-cluster", "--yes", "--source-is-down"];
     there.ctl().done(&order).await?;
     writes(&there, 7).await?;
-    let primary = there.primary().await?;
-    let session = there.direct(&primary)?.connect(WITHIN).await?;
-    let rows: i64 = session.value("SELECT count(*) FROM notes").await?;
-    ensure!(rows < 400_107, "nothing was lost");
+    until_rows(&there, "notes", 107).await?;
 
     here.restart_fallen()?;
     here.wait_healthy(WITHIN).await?;
     follows(&here, &there).await?;
-    until_rows(&here, "notes", rows).await?;
+    until_rows(&here, "notes", 107).await?;
     let mut members = here.members.iter();
     let copied = members.find(|member| member.log_text().contains("copied the data from 127"));
     let wrong = "all data was copied, and not only what had changed";

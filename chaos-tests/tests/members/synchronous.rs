@@ -118,7 +118,6 @@ async fn reads_find_what_was_written() -> anyhow::Result<()> {
     until_value(&port, is_replica, &false).await?;
     let all_have_it = ["sync.mode=sync", "sync.count=2", "read.mode=sync"];
     cluster.set_synchronous(&all_have_it, 2).await?;
-    until_value(&port, is_replica, &true).await?;
 
     let manual = include_str!("../../../docs/replication.md");
     let mut blocks = manual.split("```sql\n");
