@@ -83,7 +83,7 @@ impl Process {
 /// `pid (name) state parent ...`; the name may hold blanks and brackets, so the last bracket counts.
 fn parse_stat(stat: &str) -> Option<(char, i32, u64)> {
     let (_, rest) = stat.rsplit_once(") ")?;
-    let fields: Vec<&str> = rest.split_whitespace().collect();
+    let fields: Vec<&str> = rest.split(' ').take(20).collect();
     let state = fields.first()?.chars().next()?;
     // proc(5) counts from 1 and starts with pid and name: field 4 is the parent, 22 the start.
     Some((
@@ -95,12 +95,18 @@ fn parse_stat(stat: &str) -> Option<(char, i32, u64)> {
 
 /// Every process that is not a zombie.
 pub fn running() -> Vec<Process> {
+    running_among(|_| true)
+}
+
+/// Reads only the processes that `may_be` chooses by their id: there are hundreds, and tests look often.
+fn running_among(may_be: impl Fn(i32) -> bool) -> Vec<Process> {
     let Ok(entries) = std::fs::read_dir("/proc") else {
         return Vec::new();
     };
     entries
         .flatten()
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .filter(|pid| may_be(*pid))
         .filter_map(Process::of)
         .filter(|process| !process.is_zombie())
         .collect()
@@ -112,15 +118,9 @@ pub fn inside(directory: &Path) -> Vec<Process> {
         .canonicalize()
         .unwrap_or_else(|_| directory.to_owned());
     let deleted = PathBuf::from(format!("{} (deleted)", real.display()));
-    running()
-        .into_iter()
-        .filter(|process| {
-            process
-                .directory
-                .as_ref()
-                .is_some_and(|at| *at == real || *at == deleted)
-        })
-        .collect()
+    running_among(|pid| {
+        std::fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|at| at == real || at == deleted)
+    })
 }
 
 /// `roots` and everything below them.

@@ -8,10 +8,10 @@ use tokio::sync::watch;
 
 /// Pauses between two looks at a condition that sends no event, from first to last. Each look may start a process: a wait of
 /// seconds that looked all the time would take the processors from what it waits for.
-const LOOK_FIRST: Duration = Duration::from_millis(25);
+const LOOK_FIRST: Duration = Duration::from_millis(50);
 const LOOK_LAST: Duration = Duration::from_millis(250);
 /// A pause is this part of the time waited so far.
-const LOOKS: u32 = 16;
+const LOOKS: u32 = 8;
 
 /// Asks `probe` until it answers `Ok`; past `within` it fails with the last reason given.
 ///
