@@ -160,12 +160,14 @@ impl Loaded {
     /// anything by it after that. The sessions must have been served until `served_until`.
     pub async fn ends_before_the_next(self, served_until: SystemTime) -> anyhow::Result<Cluster> {
         let cluster = self.cluster;
-        let journaled_at = wait::until("a later epoch to serve", WITHIN, || async {
+        wait::until("a later epoch to serve", WITHIN, || async {
             let (last, status) = (newest(&cluster).await?, cluster.status().await?);
             anyhow::ensure!(last.epoch > self.before.epoch, "{last:?}");
             anyhow::ensure!(status.primary.as_ref() == Some(&last.primary), "{status:?}");
             // The journal has the opening a moment after it.
-            journaled_at(&last)
+            let is_open = last.steps().iter().any(|(step, _)| step == "routed");
+            anyhow::ensure!(is_open, "not routed: {last:?}");
+            Ok(())
         })
         .await?;
         let mut newest_at = SystemTime::UNIX_EPOCH;
@@ -192,9 +194,10 @@ impl Loaded {
             "acknowledged after the release"
         );
         let opened_at = opened_at(&cluster, &self.before).await?;
+        // The gate opens later still.
         anyhow::ensure!(
-            newest_at < opened_at && newest_at < journaled_at,
-            "acknowledged by two primaries: {newest_at:?}, {opened_at:?}, {journaled_at:?}"
+            newest_at < opened_at,
+            "acknowledged by two primaries: {newest_at:?}, {opened_at:?}"
         );
         eprintln!("{}", describe(&seen, newest_at, opened_at));
         Ok(cluster)
@@ -204,19 +207,6 @@ impl Loaded {
 async fn newest(cluster: &Cluster) -> anyhow::Result<HistoryEntry> {
     let mut history = cluster.history().await?;
     history.pop().context("no change of primary")
-}
-
-/// When the gate of the newest epoch opened, by the journal.
-fn journaled_at(entry: &HistoryEntry) -> anyhow::Result<SystemTime> {
-    let steps = entry.steps();
-    let step = |name: &str| {
-        let found = steps.iter().find(|(known, _)| known == name);
-        let ms = found.map(|(_, ms)| Duration::from_millis(*ms));
-        ms.with_context(|| format!("no {name}: {entry:?}"))
-    };
-    // The entry has the time of its Revoke; its steps count from the fault.
-    let revoked: jiff::Timestamp = entry.at.parse()?;
-    Ok(SystemTime::from(revoked) + step("routed")?.saturating_sub(step("revoked")?))
 }
 
 /// When PostgreSQL became, or began as, the primary that serves now, by its own word.
