@@ -136,7 +136,7 @@ fn the_lead_is_moved_away_from_the_primary() {
     assert!(is_moved(&leading_primary()));
 }
 
-/// Nothing else wakes a quiet Raft leader, and a move that the end of the primary sets off delays the failover.
+/// A quiet Raft leader sleeps for up to a second, and a move that the end of the primary sets off delays the failover.
 #[test]
 fn the_lead_is_moved_as_soon_as_that_is_due() {
     let mut scene = leading_primary();
