@@ -144,8 +144,6 @@ pub struct HistoryEntry {
     pub previous_primary: Option<String>,
     /// Why.
     pub cause: String,
-    /// RFC 3339.
-    pub at: String,
     /// Where the new timeline leaves the old one.
     #[serde(default, deserialize_with = "lsn")]
     pub fork_lsn: Option<Lsn>,
@@ -176,7 +174,6 @@ impl HistoryEntry {
             primary: "n2".to_owned(),
             previous_primary: Some("n1".to_owned()),
             cause: "released".to_owned(),
-            at: String::new(),
             fork_lsn: Some(Lsn(lost.map_or(100, |(from, _)| from))),
             lost_from_lsn: lost.map(|(from, _)| Lsn(from)),
             lost_to_lsn: lost.map(|(_, to)| Lsn(to)),

@@ -28,7 +28,7 @@ pub(super) fn transfer_leadership(
         return decision.wake(input.now, due);
     }
     if !leaving && voters_change(input, reports) {
-        return decision.wake(input.now, input.now + TRANSFER_PAUSE);
+        return;
     }
     let may_lead = |name: &&MemberName| {
         **name != input.me.name
