@@ -12,7 +12,7 @@ use crate::decide::{Action, Decision, Input, Upstream};
 use crate::lineage::{Position, Verdict};
 use crate::report::{Fetch, MemberState, Role};
 use crate::state::{Fitness, Revoked};
-use crate::{Lsn, MemberName, Reason, TimelineId};
+use crate::{Lsn, Reason, TimelineId};
 
 /// An election waits for the WAL no longer than this. Where it could not go on without, the next try follows after as
 /// long a pause.
@@ -81,8 +81,7 @@ fn source<'a, 'b>(
             && standing.running
             && !standing.former_primary
             && amount(position) > amount(own)
-            && is_on_line(input, &other.report.name, position)
-            && input.state.lineage.judge(own, position.timeline) == Verdict::OnLine
+            && may_stream(input, own, position)
     };
     if candidate.standing.former_primary || !candidate.standing.running {
         return None;
@@ -95,8 +94,12 @@ fn amount(position: &Position) -> (TimelineId, Lsn) {
     (position.timeline, position.end)
 }
 
-fn is_on_line(input: &Input<'_>, member: &MemberName, position: &Position) -> bool {
-    input.state.fitness(member, position) == Fitness::OnLine
+/// Whether data at `own` may stream up to `there`, and lead afterwards (P7). A timeline that lacks its fork id is no source:
+/// only the member that was promoted to it may lead with it.
+fn may_stream(input: &Input<'_>, own: &Position, there: &Position) -> bool {
+    let lineage = &input.state.lineage;
+    lineage.may_lead(there) == Verdict::OnLine
+        && lineage.judge(own, there.timeline) == Verdict::OnLine
 }
 
 /// What the Raft leader reports of the fetch that it ordered.
@@ -141,10 +144,8 @@ pub(in crate::decide) fn fetches(
                 return false;
             };
             let lacks = amount(own) < amount(there);
-            // Two lines are compared before one streams from the other (P7).
-            let may = is_on_line(input, &input.me.name, own)
-                && is_on_line(input, &fetch.from, there)
-                && input.state.lineage.judge(own, there.timeline) == Verdict::OnLine;
+            let may = input.state.fitness(&input.me.name, own) == Fitness::OnLine
+                && may_stream(input, own, there);
             let Some(address) = input
                 .state
                 .members

@@ -109,6 +109,31 @@ fn nothing_is_fetched_from_another_line() {
     assert_eq!(followed(&scene.decide()), None);
 }
 
+/// n3 ended between its promotion and the row with its fork id. With that WAL n1 could never lead.
+#[test]
+fn nothing_is_fetched_from_a_timeline_without_its_fork_id() {
+    let fetches = |rows: &[u32]| {
+        let mut scene = Scene::new();
+        scene.promote_n3(false);
+        let n3 = scene.state.members.get_mut(&name(3)).expect("there");
+        n3.priority = 0;
+        scene.revoke(expired());
+        scene.settled(at(1, 0x1000, &[]));
+        scene.stands(3, at(2, 0x1060, rows), false);
+        let heard = scene.peers.get_mut(&name(3)).expect("heard");
+        heard.report.standing.as_mut().expect("answered").running = true;
+        (ordered(&scene), scene)
+    };
+    let (order, _) = fetches(&[2]);
+    let order = order.expect("the row comes with the WAL");
+    let (none, mut scene) = fetches(&[]);
+    assert_eq!(none, None);
+    assert_eq!(scene.elects(), Some((name(1), StartKind::Promotion)));
+    // A Raft leader of an older version gives that order.
+    scene.local.orders_fetch(order, NOW);
+    assert_eq!(followed(&scene.decide()), None);
+}
+
 #[test]
 fn the_near_member_fetches_what_only_the_far_one_has_and_goes_first() {
     let mut scene = spared();
