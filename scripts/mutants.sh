@@ -23,7 +23,8 @@ limit_s=600
 
 # A mutant may leave code unused, which is no reason for it not to compile.
 unset RUSTFLAGS RUSTC_WORKSPACE_WRAPPER
-export CARGO_TARGET_DIR=$work/build CARGO_INCREMENTAL=0 CARGO_TERM_COLOR=never
+# Each mutant changes a few lines of a crate that was just built.
+export CARGO_TARGET_DIR=$work/build CARGO_INCREMENTAL=1 CARGO_TERM_COLOR=never
 
 say() { printf 'mutants: %s\n' "$*" >&2; }
 fail() {
