@@ -124,8 +124,11 @@ fn nothing_is_fetched_from_a_timeline_without_its_fork_id() {
         heard.report.standing.as_mut().expect("answered").running = true;
         (ordered(&scene), scene)
     };
-    let (order, _) = fetches(&[2]);
+    let (order, mut scene) = fetches(&[2]);
     let order = order.expect("the row comes with the WAL");
+    scene.local.orders_fetch(order.clone(), NOW);
+    assert!(followed(&scene.decide()).is_some());
+
     let (none, mut scene) = fetches(&[]);
     assert_eq!(none, None);
     assert_eq!(scene.elects(), Some((name(1), StartKind::Promotion)));
