@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, StorageIOError};
-use pgha_core::{Applied, ClusterState, RaftId};
+use pgha_core::{Applied, ClusterState, Epoch, RaftId};
 use pgha_proto::v1;
 use tokio::sync::watch;
 
@@ -28,6 +28,8 @@ pub struct StateView {
     pub membership: Option<v1::LogId>,
     /// Its voters: one set, or two while a change is joint.
     pub voters: Vec<BTreeSet<RaftId>>,
+    /// The newest epoch before that entry, or that of the snapshot which holds the entry.
+    pub epoch_before_membership: Epoch,
 }
 
 impl StateView {
@@ -45,6 +47,7 @@ pub(crate) struct Machine {
     state: ClusterState,
     applied: Option<LogId>,
     membership: StoredMembership,
+    epoch_before_membership: Epoch,
     view: watch::Sender<Arc<StateView>>,
 }
 
@@ -58,6 +61,7 @@ impl Machine {
             state: ClusterState::default(),
             applied: None,
             membership: StoredMembership::default(),
+            epoch_before_membership: Epoch::NONE,
             view,
             store,
         };
@@ -71,6 +75,7 @@ impl Machine {
         self.state = encoding::decode(state)?;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
+        self.epoch_before_membership = self.state.epoch;
         self.publish();
         Ok(())
     }
@@ -82,6 +87,7 @@ impl Machine {
             EntryPayload::Normal(command) => self.state.apply(entry.log_id.index, &command),
             EntryPayload::Membership(membership) => {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
+                self.epoch_before_membership = self.state.epoch;
                 Ok(())
             }
         }
@@ -93,6 +99,7 @@ impl Machine {
             applied: self.applied.as_ref().map(log_id_out),
             membership: self.membership.log_id().as_ref().map(log_id_out),
             voters: voter_sets(self.membership.membership()),
+            epoch_before_membership: self.epoch_before_membership,
         }));
     }
 }

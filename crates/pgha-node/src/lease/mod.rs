@@ -151,11 +151,12 @@ impl ElectorateWatch {
         as_new && !log.members.contains_key(&id)
     }
 
-    /// The newest applied epoch, if the effective membership is applied as well.
+    /// The newest epoch before the effective membership, once that is applied. Not the newest applied epoch: a voter
+    /// that catches up before this is first asked could not vouch that it never granted the epochs that it missed.
     pub(super) fn settled_epoch(&self) -> Option<Epoch> {
         let log = self.log.borrow().clone();
         let state = self.state.borrow();
-        is_settled(&state, &log).then_some(state.state.epoch)
+        is_settled(&state, &log).then_some(state.epoch_before_membership)
     }
 
     /// The members to ask now.

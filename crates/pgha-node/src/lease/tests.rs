@@ -5,10 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use pgha_core::command::Create;
 use pgha_core::gate::GateSetting;
 use pgha_core::lease::{LeaseTiming, Release, Renewal, RenewalRefusal, release_hash};
 use pgha_core::report::ReleaseNote;
-use pgha_core::{Epoch, Generation, Level, Lsn, Mono, Nonce, RaftId};
+use pgha_core::{
+    Addresses, Command, Epoch, Generation, Level, Lsn, MemberKind, Mono, Nonce, RaftId, Secret,
+    Settings,
+};
 use pgha_guard::clock;
 use pgha_process::wake::Wake;
 use pgha_proto::{Parties, v1};
@@ -34,12 +38,21 @@ struct Member {
 
 /// The only voter of its group, who has waited for all promises of an earlier process.
 async fn member() -> Member {
+    member_after(|_| Vec::new()).await
+}
+
+/// The same, whose grantor begins once these commands are applied.
+async fn member_after(commands: impl FnOnce(&Lone) -> Vec<Command>) -> Member {
     let dir = tempfile::tempdir().unwrap();
     let lone = Lone::bound(&dir).await;
     lone.initialize().await;
     let mut role = lone.raft.role();
     let leads = role.wait_for(|role| role.is_leader && role.is_caught_up());
     timeout(PATIENCE, leads).await.unwrap().unwrap();
+    for command in commands(&lone) {
+        let applied = lone.raft.propose(command, PATIENCE).await;
+        applied.unwrap().unwrap();
+    }
     let started = clock::now() - Duration::from_secs(3600);
     let own = (Arc::new(HolderShared::default()), Arc::new(Gate::new()));
     let grants = grants(&lone, started, Wake::default(), own);
@@ -262,6 +275,39 @@ async fn an_epoch_beyond_belief_is_not_adopted() {
     assert!(status.message().contains(&u64::MAX.to_string()), "{status}");
     assert_eq!(member.grants.adopted(), Epoch(0));
     assert_eq!(member.raft.store().adopted_epoch(), Epoch(0));
+}
+
+fn first_epoch(lone: &Lone) -> Vec<Command> {
+    let (store, addresses) = (lone.store.store_id(), Addresses::default());
+    let member = pgha_core::Member::new(MemberKind::Data, RaftId(1), store, addresses);
+    let create = Create {
+        cluster: "main".to_owned(),
+        cluster_id: "c".into(),
+        generation: Generation(1),
+        members: [("n1".into(), member)].into(),
+        settings: Settings::default(),
+        replication_secret: Secret::new("secret".to_owned()),
+        adopted: None,
+    };
+    let bootstrap = Command::Bootstrap {
+        expected: Epoch::NONE,
+        node: "n1".into(),
+    };
+    vec![Command::Create(create), bootstrap]
+}
+
+/// Without this voter no quorum may know how far the holder of such an epoch came, and then no replica takes over.
+#[tokio::test]
+async fn a_voter_knows_that_it_never_granted_an_epoch_that_it_missed() {
+    for (changes, remembers) in [(false, true), (true, false)] {
+        let member = member_after(first_epoch).await;
+        if changes {
+            member.changes_membership().await;
+        }
+        member.grants.adopt(Epoch(2)).await.unwrap();
+        let view = member.grants.view(Epoch(1), timing());
+        assert_eq!(view.remembers, remembers, "{changes}");
+    }
 }
 
 /// The next process of this member must refuse what is older, and it knows only what is on disk.

@@ -101,6 +101,8 @@ pub struct Disk {
     pub applied: usize,
     /// The state after the applied entries.
     pub state: ClusterState,
+    /// The newest epoch before the membership that was applied last.
+    pub epoch_before_membership: Epoch,
     /// PostgreSQL's directory.
     pub data: Option<DataDirectory>,
     /// `synchronous_standby_names` in it.

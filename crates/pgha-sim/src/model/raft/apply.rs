@@ -87,6 +87,8 @@ impl World {
         for (entry, index) in self.raft.log[..disk.applied].iter().zip(1..) {
             if let Entry::Command(command) = entry {
                 let _refused = disk.state.apply(index, command);
+            } else {
+                disk.epoch_before_membership = disk.state.epoch;
             }
         }
     }
@@ -98,6 +100,7 @@ impl World {
         let entry = &self.raft.log[n.disk.applied];
         n.disk.applied += 1;
         let Entry::Command(command) = entry else {
+            n.disk.epoch_before_membership = n.disk.state.epoch;
             return self.lease_learns_membership(node);
         };
         let index = n.disk.applied as u64;

@@ -134,7 +134,7 @@ impl World {
             }
         }
         if settled {
-            sidecar.grantor.set_settled(n.disk.state.epoch);
+            sidecar.grantor.set_settled(n.disk.epoch_before_membership);
         }
         self.move_deadlines(node);
         self.refresh_view(node);
