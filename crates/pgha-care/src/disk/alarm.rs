@@ -20,6 +20,8 @@ const GIB: u64 = 1 << 30;
 const HOUR: u64 = 3600;
 /// To find what takes most reads every directory, and each new text is a line in the log.
 const TEXT_LASTS: Duration = Duration::from_secs(300);
+/// People delete what the text of a full disk names, and something else may have filled it again meanwhile.
+const FULL_TEXT_LASTS: Duration = Duration::from_secs(10);
 /// Each checkpoint frees a little, and that is no all-clear.
 const FALLS_AFTER: Duration = Duration::from_secs(5);
 /// Time for the warning to reach people, and for a query's temporary files to go, before anything is deleted.
@@ -138,7 +140,11 @@ impl Watched {
         }
         let lingers = self.seen.is_some_and(|at| at.elapsed() < FALLS_AFTER);
         let level = level.max(before.filter(|_| lingers))?;
-        let told = told.filter(|(told, at, _)| *told == level && at.elapsed() < TEXT_LASTS);
+        let lasts = match level {
+            Level::Low | Level::Short => TEXT_LASTS,
+            Level::Full | Level::Exhausted => FULL_TEXT_LASTS,
+        };
+        let told = told.filter(|(told, at, _)| *told == level && at.elapsed() < lasts);
         let told = told.unwrap_or_else(|| (level, Instant::now(), describe(context, disk, level)));
         Some((level, self.told.insert(told).2.clone()))
     }
