@@ -8,7 +8,7 @@ use std::time::Duration;
 use pgha_core::report::{MemberState, Role, Trouble};
 use pgha_core::{Reason, StartKind};
 use pgha_node::context::{Context, Joined, Published};
-use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
+use pgha_node::postgres::{CLIENTS_FIRST, LocalPostgres, STATEMENT_MAX};
 use pgha_postgres::config::quote_identifier;
 use pgha_postgres::session::sorting::{Indexes, Occasion};
 use pgha_postgres::{Session, SessionError};
@@ -81,6 +81,9 @@ pub(super) async fn watch(context: Arc<Context>, server: Arc<LocalPostgres>) {
             () = sleep(pause) => {}
             _ = collations.changed() => {}
             Ok(_) = published.wait_for(|published| part(published) != now) => {}
+        }
+        if part(&published.borrow()) == Part::Primary(Occasion::Serves) {
+            sleep(CLIENTS_FIRST).await;
         }
     }
 }

@@ -40,6 +40,8 @@ pub use worker::{ExclusiveSession, Worker};
 
 /// Statements of the worker that change something may take this long.
 pub const STATEMENT_MAX: Duration = Duration::from_secs(10);
+/// How long a new primary puts off its own work. The held clients log in meanwhile, and need the processors.
+pub const CLIENTS_FIRST: Duration = Duration::from_millis(100);
 
 /// An address of a PostgreSQL in its parts, an IPv6 address without brackets.
 fn host_and_port(address: &str) -> anyhow::Result<(String, u16)> {

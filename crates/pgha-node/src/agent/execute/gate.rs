@@ -13,7 +13,7 @@ use pgha_postgres::session::OWN_ROLE;
 use pgha_proxy::Gate;
 
 use crate::agent::{Agent, Event};
-use crate::postgres::Worker;
+use crate::postgres::{CLIENTS_FIRST, Worker};
 
 const ROLE_PAUSE: Duration = Duration::from_millis(500);
 /// Time between two checks of the roles: if a role was changed, a replica that starts meanwhile waits for so
@@ -73,20 +73,21 @@ impl Agent {
     /// primary waits for the role: the other members copy its data as soon as the gate is open, and would be
     /// refused.
     fn may_be_copied(&mut self, epoch: Epoch) -> bool {
+        let view = Arc::clone(&self.state.borrow());
+        let is_first =
+            matches!(&view.state.phase, Phase::Primary(r) if r.kind == StartKind::Initial);
         let begun = self.busy.roles.filter(|(of, _)| *of == epoch);
         if begun.is_none() {
             self.busy.roles = Some((epoch, false));
-            self.ensure_roles(epoch);
+            self.ensure_roles(epoch, is_first);
         }
-        let phase = &self.state.borrow().state.phase;
-        let is_first = matches!(phase, Phase::Primary(r) if r.kind == StartKind::Initial);
         !is_first || begun.is_some_and(|(_, tried)| tried)
     }
 
     /// Makes pgha's roles on every new primary, as the job that made the data directory may have been
     /// interrupted before it made them. Restores them while the epoch lasts: an operator's policy for all roles
     /// may change them, and then no replica could come back.
-    fn ensure_roles(&self, epoch: Epoch) {
+    fn ensure_roles(&self, epoch: Epoch, is_first: bool) {
         let Some(worker) = self.worker.clone() else {
             return;
         };
@@ -100,6 +101,9 @@ impl Agent {
                 .is_some_and(|record| record.epoch == epoch)
         };
         tokio::spawn(async move {
+            if !is_first {
+                tokio::time::sleep(CLIENTS_FIRST).await;
+            }
             let mut made: Option<String> = None;
             let mut pause = ROLE_PAUSE;
             while serves() {

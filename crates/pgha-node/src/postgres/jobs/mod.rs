@@ -19,7 +19,7 @@ use pgha_process::config::InitdbConfig;
 use pgha_process::scripts::Occasion;
 use tokio_util::sync::CancellationToken;
 
-use super::Worker;
+use super::{CLIENTS_FIRST, Worker};
 
 pub use replace::{own_copy, reaches};
 
@@ -70,6 +70,8 @@ pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDo
                     let error = format!("{error:#}");
                     tracing::warn!(error, "the handover goes on without it");
                 }
+            } else {
+                tokio::time::sleep(CLIENTS_FIRST).await;
             }
             let mut exclusive = context.worker.exclusive().await;
             let session = exclusive.session().await?;
