@@ -11,7 +11,7 @@ use super::{Session, SessionError};
 use pgha_data::postmaster::end_archive_command;
 use pgha_data::timeline::{TimelineError, block_timelines, verify_promoted};
 
-const POLL: Duration = Duration::from_millis(5);
+const POLL: Duration = Duration::from_millis(2);
 /// If replay stands still for this time and sessions block it, pgha ends these sessions.
 const PATIENCE: Duration = Duration::from_millis(60);
 /// Replay waits for a buffer that a reader has pinned. Version 19 has the second name for it.

@@ -14,7 +14,7 @@ use pgha_data::config::{
     ManagedSettings, QuoteError, UserParameters, leave_out_refused, quote_literal,
 };
 
-const POLL: Duration = Duration::from_millis(3);
+const POLL: Duration = Duration::from_millis(1);
 /// PostgreSQL reads its files within a few milliseconds. After this time it is asked whether it refuses one.
 const TAKEN_WITHIN: Duration = Duration::from_millis(100);
 
