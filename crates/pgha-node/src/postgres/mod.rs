@@ -3,6 +3,7 @@
 
 mod access;
 mod answers;
+mod clients_first;
 mod comparing;
 mod copies;
 mod data;
@@ -26,6 +27,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 
 pub use access::{check_lines, idle_lines};
+pub use clients_first::CLIENTS_FIRST;
+pub(crate) use clients_first::after_promotion;
 pub use copies::SYNCS_SINCE;
 pub use data::{Ended, Found};
 pub use jobs::{CatchUp, JobContext, own_copy, reaches, run_job};
@@ -40,8 +43,6 @@ pub use worker::{ExclusiveSession, Worker};
 
 /// Statements of the worker that change something may take this long.
 pub const STATEMENT_MAX: Duration = Duration::from_secs(10);
-/// How long a new primary puts off its own work. The held clients log in meanwhile, and need the processors.
-pub const CLIENTS_FIRST: Duration = Duration::from_millis(100);
 
 /// An address of a PostgreSQL in its parts, an IPv6 address without brackets.
 fn host_and_port(address: &str) -> anyhow::Result<(String, u16)> {

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::order;
 use crate::agent::{Agent, Event};
-use crate::postgres::{Prober, Worker};
+use crate::postgres::{Prober, Worker, after_promotion};
 
 impl Agent {
     /// `upstream` is set for rewound data only, which is not consistent before it has this primary's WAL.
@@ -100,7 +100,13 @@ impl Agent {
         let (events, number) = (self.events.0.clone(), self.guard_number);
         let newest = self.state.clone();
         let context = Arc::clone(&self.context);
+        let set = newest.borrow().state.sync_set();
+        let can_wait =
+            matches!(role, StartRole::Standby { .. }) && !set.always_waits_for(self.own_name());
         tokio::spawn(async move {
+            if can_wait {
+                after_promotion(newest.clone()).await;
+            }
             // Write the newest parameters here. The task that brings changed ones may get the exclusive session
             // only after this start, and would then not reload them.
             let state = Arc::clone(&newest.borrow());
