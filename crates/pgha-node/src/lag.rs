@@ -95,12 +95,10 @@ impl Past {
 
 #[cfg(test)]
 mod tests {
-    use pgha_core::state::PrimaryRecord;
-    use pgha_core::{
-        Addresses, Epoch, Member, MemberKind, Nonce, Phase, RaftId, StartKind, TimelineId,
-    };
+    use pgha_core::{Addresses, Member, MemberKind, Nonce, RaftId};
 
     use super::*;
+    use crate::rig::promotion;
 
     fn primary(name: &str, end: u64) -> MemberReport {
         let member = Member::new(
@@ -123,18 +121,7 @@ mod tests {
         let mut state = ClusterState::default();
         let end = |state: &ClusterState| end_of_primary(state, [&gone, &new].into_iter());
         assert_eq!(end(&state), Some(Lsn(0x5000)), "nobody has opened");
-        state.phase = Phase::Primary(PrimaryRecord {
-            epoch: Epoch(2),
-            node: "n2".into(),
-            nonce: Nonce(2),
-            kind: StartKind::Promotion,
-            timeline: TimelineId(2),
-            parent: TimelineId(1),
-            lsn: Lsn(0x2000),
-            known_end: Lsn(0x2000),
-            opened: true,
-            index: 7,
-        });
+        state.phase = promotion(true);
         assert_eq!(end(&state), Some(Lsn(0x3000)));
     }
 

@@ -1,9 +1,10 @@
-//! For tests: what a member that is alone has beside its Raft group.
+//! For tests: what a member has beside its Raft group.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::{Generation, Mono, Nonce, RaftId};
+use pgha_core::state::PrimaryRecord;
+use pgha_core::{Epoch, Generation, Lsn, Mono, Nonce, Phase, RaftId, StartKind, TimelineId};
 use pgha_process::config::{Config, ConfigArgs, Surroundings};
 use pgha_process::wake::Wake;
 use pgha_proxy::Gate;
@@ -20,6 +21,22 @@ pub(crate) fn config() -> Config {
     let address = ("PGHA_ADVERTISE".into(), "127.0.0.1:1".into());
     let around = Surroundings::new([address], Some("n1".to_owned())).expect("text");
     Config::load(&ConfigArgs::default(), &around).expect("the defaults")
+}
+
+/// n2 is primary after the cluster's first promotion.
+pub(crate) fn promotion(opened: bool) -> Phase {
+    Phase::Primary(PrimaryRecord {
+        epoch: Epoch(2),
+        node: "n2".into(),
+        nonce: Nonce(2),
+        kind: StartKind::Promotion,
+        timeline: TimelineId(2),
+        parent: TimelineId(1),
+        lsn: Lsn(0x2000),
+        known_end: Lsn(0x2000),
+        opened,
+        index: 7,
+    })
 }
 
 /// Its promises, by a process that began then.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::StartKind;
+use pgha_core::{MemberName, StartKind};
 use pgha_raft::StateView;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -13,55 +13,76 @@ pub const CLIENTS_FIRST: Duration = Duration::from_millis(100);
 /// A promotion that takes longer may fail, and the next election needs the member that waits.
 const PROMOTION_MAX: Duration = Duration::from_millis(300);
 
-/// Waits for a promotion that is under way, and for its clients. Members may share a host or storage, and a start of
-/// PostgreSQL would slow both down.
-pub(crate) async fn after_promotion(mut state: watch::Receiver<Arc<StateView>>) {
-    let promotes = |view: &Arc<StateView>| {
+/// Holds the start of the standby `own` up for a promotion that is under way, and for its clients. Members may share a
+/// host or storage, and a start of PostgreSQL would slow both down. A standby that every commit needs starts at once.
+pub(crate) async fn after_promotion(mut state: watch::Receiver<Arc<StateView>>, own: &MemberName) {
+    let holds_up = |view: &Arc<StateView>| {
         let record = view.state.primary();
         record.is_some_and(|record| record.kind == StartKind::Promotion && !record.opened)
+            && !view.state.sync_set().always_waits_for(own)
     };
-    if promotes(&state.borrow()) {
-        let _ = timeout(PROMOTION_MAX, state.wait_for(|view| !promotes(view))).await;
+    if holds_up(&state.borrow()) {
+        let _ = timeout(PROMOTION_MAX, state.wait_for(|view| !holds_up(view))).await;
         sleep(CLIENTS_FIRST).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+
     use futures_util::FutureExt as _;
-    use pgha_core::state::PrimaryRecord;
-    use pgha_core::{Epoch, Lsn, Nonce, Phase, TimelineId};
+    use pgha_core::state::Synchronous;
+    use pgha_core::sync::{InForce, Method, SyncSet};
     use tokio::time::Instant;
 
     use super::*;
-    use crate::rig::PATIENCE;
+    use crate::rig::{PATIENCE, promotion};
 
-    fn promotion(opened: bool) -> Arc<StateView> {
+    fn view(opened: bool) -> Arc<StateView> {
         let mut view = StateView::default();
-        view.state.phase = Phase::Primary(PrimaryRecord {
-            epoch: Epoch(2),
-            node: "n2".into(),
-            nonce: Nonce(2),
-            kind: StartKind::Promotion,
-            timeline: TimelineId(2),
-            parent: TimelineId(1),
-            lsn: Lsn::ZERO,
-            known_end: Lsn::ZERO,
-            opened,
-            index: 7,
-        });
+        view.state.phase = promotion(opened);
         Arc::new(view)
+    }
+
+    async fn starts(state: watch::Receiver<Arc<StateView>>) {
+        after_promotion(state, &"n1".into()).await;
     }
 
     #[tokio::test]
     async fn only_a_promotion_holds_a_start_up_and_not_for_ever() {
-        for view in [Arc::default(), promotion(true)] {
+        for view in [Arc::default(), view(true)] {
             let (_state, watched) = watch::channel(view);
-            assert!(after_promotion(watched).now_or_never().is_some());
+            assert!(starts(watched).now_or_never().is_some());
         }
-        let (_state, watched) = watch::channel(promotion(false));
+        let (_state, watched) = watch::channel(view(false));
         let began = Instant::now();
-        timeout(PATIENCE, after_promotion(watched)).await.unwrap();
+        timeout(PATIENCE, starts(watched)).await.unwrap();
         assert!(began.elapsed() >= PROMOTION_MAX + CLIENTS_FIRST);
+    }
+
+    #[tokio::test]
+    async fn a_standby_that_every_commit_needs_starts_at_once() {
+        let set = SyncSet::new(vec!["n1".into()], 1, Method::Quorum).unwrap();
+        let mut view = Arc::unwrap_or_clone(view(false));
+        view.state.synchronous = Some(Synchronous {
+            index: 7,
+            in_force: InForce::settled(set),
+            is_promised: true,
+            since: String::new(),
+        });
+        let (_state, watched) = watch::channel(Arc::new(view));
+        assert!(starts(watched).now_or_never().is_some());
+    }
+
+    #[tokio::test]
+    async fn after_the_opening_a_start_waits_for_the_clients_only() {
+        let (state, watched) = watch::channel(view(false));
+        let mut start = pin!(starts(watched));
+        assert!(start.as_mut().now_or_never().is_none());
+        state.send_replace(view(true));
+        assert!(start.as_mut().now_or_never().is_none());
+        sleep(CLIENTS_FIRST).await;
+        assert!(start.now_or_never().is_some());
     }
 }

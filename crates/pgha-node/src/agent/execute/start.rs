@@ -100,12 +100,10 @@ impl Agent {
         let (events, number) = (self.events.0.clone(), self.guard_number);
         let newest = self.state.clone();
         let context = Arc::clone(&self.context);
-        let set = newest.borrow().state.sync_set();
-        let can_wait =
-            matches!(role, StartRole::Standby { .. }) && !set.always_waits_for(self.own_name());
+        let own = self.own_name().clone();
         tokio::spawn(async move {
-            if can_wait {
-                after_promotion(newest.clone()).await;
+            if matches!(role, StartRole::Standby { .. }) {
+                after_promotion(newest.clone(), &own).await;
             }
             // Write the newest parameters here. The task that brings changed ones may get the exclusive session
             // only after this start, and would then not reload them.
