@@ -82,7 +82,8 @@ pub(super) async fn watch(context: Arc<Context>, server: Arc<LocalPostgres>) {
             _ = collations.changed() => {}
             Ok(_) = published.wait_for(|published| part(published) != now) => {}
         }
-        if part(&published.borrow()) == Part::Primary(Occasion::Serves) {
+        let next = part(&published.borrow());
+        if next != now && next == Part::Primary(Occasion::Serves) {
             sleep(CLIENTS_FIRST).await;
         }
     }

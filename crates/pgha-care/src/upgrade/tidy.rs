@@ -4,7 +4,9 @@ use pgha_core::report::MemberState;
 use pgha_core::upgrade::{TwinReport, TwinState};
 use pgha_core::{ClusterState, Epoch};
 use pgha_node::context::Event;
+use pgha_node::postgres::CLIENTS_FIRST;
 use pgha_postgres::session::logical::is_own_slot;
+use tokio::time::sleep;
 
 use super::site::Site;
 use crate::tell;
@@ -67,6 +69,10 @@ impl Tidy {
         match report.map(|report| (report.gate_open, report.state)) {
             _ if self.done == now => {}
             Some((Some(epoch), _)) if epoch == state.epoch => {
+                sleep(CLIENTS_FIRST).await;
+                if site.state().upgrade != state.upgrade {
+                    return Ok(false);
+                }
                 let session = site.own_session().await?;
                 if ends.is_some() || session.is_fed().await? {
                     session.remove_feeds(say).await?;

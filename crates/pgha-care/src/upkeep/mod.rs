@@ -13,7 +13,7 @@ use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::Session;
 use pgha_process::beat;
 use pgha_proxy::Visits;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::{checks, disk, own_orders, prewarm, serves, tell};
@@ -24,14 +24,15 @@ pub use takeover::refused_lines;
 pub fn start(context: &Arc<Context>) {
     own_orders::begin(context);
     tokio::spawn(facts::watch(Arc::clone(context), disk::start(context)));
-    tokio::spawn(takeover::watch(Arc::clone(context)));
+    let (latest, session) = watch::channel(None);
+    tokio::spawn(takeover::watch(Arc::clone(context), session));
     tokio::spawn(watch_rules(Arc::clone(context)));
-    tokio::spawn(keep_session(Arc::clone(context)));
+    tokio::spawn(keep_session(Arc::clone(context), latest));
     tokio::spawn(prewarm::keep(Arc::clone(context)));
     checks::start(context);
 }
 
-/// How soon a change of `log_connections` is noticed.
+/// How soon a change of `log_connections`, or of pgha's own role, is noticed.
 const LOOK: Duration = Duration::from_secs(5);
 const RECONNECT: Duration = Duration::from_secs(1);
 /// Connections that wait to be told of. Those beyond are left out of the log.
@@ -39,13 +40,21 @@ const WAITING_MAX: usize = 10_000;
 /// Told of by one statement.
 const TOGETHER_MAX: usize = 500;
 
-/// Works until the process ends. One session does for all that looks at other sessions: users count their connections.
-async fn keep_session(context: Arc<Context>) {
+/// Works until the process ends. One session does for all lasting watches: users count their connections, and a failover
+/// waits for each process of the old primary to end. `latest` keeps a session open until another replaces it.
+async fn keep_session(context: Arc<Context>, latest: watch::Sender<Option<Arc<Session>>>) {
     let (Some(server), Some(visits)) = (context.server.clone(), context.visits.get()) else {
         return;
     };
     loop {
         if let Ok(session) = Session::connect(&server.session_options(), STATEMENT_MAX).await {
+            let session = Arc::new(session);
+            latest.send_replace(Some(Arc::clone(&session)));
+            let rights = async {
+                while !session.has_lost_rights(STATEMENT_MAX).await {
+                    beat::next(LOOK).await;
+                }
+            };
             let log = async {
                 while let Err(error) = tell_log(&session, visits).await {
                     tracing::debug!(%error, "PostgreSQL's log does not get the clients");
@@ -53,6 +62,7 @@ async fn keep_session(context: Arc<Context>) {
                 }
             };
             tokio::select! {
+                () = rights => {}
                 () = log => {}
                 () = checks::watch_sessions(&context, &session) => {}
             }

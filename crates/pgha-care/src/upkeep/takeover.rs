@@ -14,6 +14,7 @@ use pgha_postgres::config::{
 };
 use pgha_postgres::{FileError, Session, has_unread_rules};
 use pgha_process::beat;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::serves;
@@ -37,7 +38,7 @@ struct Watch {
     context: Arc<Context>,
     server: Arc<LocalPostgres>,
     /// Shows without a new login who may log in where.
-    session: Option<Session>,
+    session: watch::Receiver<Option<Arc<Session>>>,
     database: Option<String>,
     tried: Option<Tried>,
     /// What `ALTER SYSTEM` has set, as it was last told.
@@ -47,14 +48,14 @@ struct Watch {
 }
 
 /// Looks until the process ends.
-pub(super) async fn watch(context: Arc<Context>) {
+pub(super) async fn watch(context: Arc<Context>, session: watch::Receiver<Option<Arc<Session>>>) {
     let Some(server) = context.server.clone() else {
         return;
     };
     let mut watch = Watch {
         context,
         server,
-        session: None,
+        session,
         database: None,
         tried: None,
         altered: BTreeMap::new(),
@@ -176,15 +177,7 @@ impl Watch {
 
     /// Learns where sessions are taken, and who is a superuser, while a session is still open.
     async fn look_at_roles(&mut self) {
-        let serves = match &self.session {
-            Some(session) => !session.is_closed() && !session.has_lost_rights(STATEMENT_MAX).await,
-            None => false,
-        };
-        if !serves {
-            let options = self.server.session_options();
-            self.session = Session::connect(&options, STATEMENT_MAX).await.ok();
-        }
-        let Some(session) = &self.session else {
+        let Some(session) = self.session.borrow().clone() else {
             return;
         };
         // Only a primary can make it, and replicas get it from there.
