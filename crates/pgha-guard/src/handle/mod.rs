@@ -20,7 +20,7 @@ use pgha_core::Mono;
 use crate::board::LeaseBoard;
 use crate::clock::{self, Doubt, Health};
 use crate::frame::{self, FrameReader};
-use crate::handle::spawn::start;
+use crate::handle::spawn::{closed_first, start};
 use crate::message::{Event, GuardCommand};
 use crate::process::{self, PidFd};
 use crate::tree::{self, EmptyProof, Scope, TreeError};
@@ -103,7 +103,7 @@ impl GuardHandle {
         };
         let state = Arc::<Mutex<State>>::default();
         let listener = Listener {
-            control: control.try_clone()?,
+            control: closed_first(&control).or_else(|_| control.try_clone())?,
             frames,
             process,
             state: Arc::clone(&state),

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf, absolute};
@@ -46,6 +46,18 @@ pub(super) fn start(
     // SAFETY: `prepare` makes some system calls, all of them async-signal-safe, and allocates
     // nothing, as it must between fork and exec of a process with threads.
     unsafe { command.pre_exec(prepare) }.spawn()
+}
+
+/// Below the usual limit of 1,024 open files.
+const HIGH_DESCRIPTOR: RawFd = 1000;
+
+/// A copy of the connection to the guard that ends first when the sidecar dies, so that the guard fences at once. Linux
+/// releases a dead process's files from the highest number down, and takes 15 ms for an inotify watch.
+#[allow(unsafe_code)]
+pub(super) fn closed_first(control: &UnixStream) -> io::Result<UnixStream> {
+    let copy = fcntl(control, FcntlArg::F_DUPFD_CLOEXEC(HIGH_DESCRIPTOR))?;
+    // SAFETY: the descriptor is new, and has no other owner.
+    Ok(unsafe { UnixStream::from_raw_fd(copy) })
 }
 
 const ACK_WAIT_DEFAULT: Duration = Duration::from_millis(50);
@@ -133,6 +145,17 @@ impl GuardOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_copy_that_is_closed_first_is_above_later_files_and_not_inherited() {
+        let (control, _guards_end) = UnixStream::pair().unwrap();
+        let copy = closed_first(&control).unwrap();
+        let later = tempfile::tempfile().unwrap();
+        assert!(copy.as_raw_fd() > later.as_raw_fd());
+        // A child with the copy would hide the sidecar's death from the guard.
+        let flags = fcntl(&copy, FcntlArg::F_GETFD).unwrap();
+        assert_eq!(flags, FdFlag::FD_CLOEXEC.bits());
+    }
 
     #[test]
     fn a_program_that_was_replaced_is_run_all_the_same() {
