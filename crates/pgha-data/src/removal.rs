@@ -44,7 +44,16 @@ async fn gone(file: &Path, look_every: Duration) {
     }
 }
 
-struct Watch(EventStream<[u8; 256]>);
+/// Empty only while it is dropped.
+struct Watch(Option<EventStream<[u8; 256]>>);
+
+impl Drop for Watch {
+    /// Linux takes 15 ms to close a watch. Watches end during a failover, when the runtime's threads have other work.
+    fn drop(&mut self) {
+        let events = self.0.take();
+        let _ = std::thread::Builder::new().spawn(move || drop(events));
+    }
+}
 
 impl Watch {
     /// Watches the file's link count, which changes when a name of the file is removed, and moves.
@@ -52,12 +61,14 @@ impl Watch {
         let inotify = Inotify::init()?;
         let what = WatchMask::ATTRIB | WatchMask::MOVE_SELF;
         inotify.watches().add(file, what)?;
-        Ok(Self(inotify.into_event_stream([0; 256])?))
+        Ok(Self(Some(inotify.into_event_stream([0; 256])?)))
     }
 
     /// The kind of the event does not matter: the caller looks at the file.
     async fn changed(&mut self) {
-        if !matches!(self.0.next().await, Some(Ok(_))) {
+        if let Some(events) = &mut self.0
+            && !matches!(events.next().await, Some(Ok(_)))
+        {
             // No event will come any more: only the regular looks are left.
             std::future::pending::<()>().await;
         }
