@@ -47,6 +47,8 @@ pub struct Worker {
 pub struct ExclusiveSession {
     pub(super) server: Arc<LocalPostgres>,
     pub(super) session: Option<Session>,
+    /// This turn has checked the session's rights. Each check is a round trip that a failover waits for.
+    is_checked: bool,
     /// One that takes sessions and is no template.
     pub(super) database: String,
     pub settings: ManagedSettings,
@@ -69,6 +71,7 @@ impl Worker {
         let exclusive = ExclusiveSession {
             server: Arc::clone(&server),
             session: None,
+            is_checked: false,
             database: "postgres".to_owned(),
             settings: ManagedSettings::default(),
             of_cluster: UserParameters::default(),
@@ -93,7 +96,9 @@ impl Worker {
     }
 
     pub async fn exclusive(&self) -> MutexGuard<'_, ExclusiveSession> {
-        self.exclusive.lock().await
+        let mut turn = self.exclusive.lock().await;
+        turn.is_checked = false;
+        turn
     }
 
     /// Reserves the data directory: for a start of PostgreSQL until it is ordered, for a step that replaces the
@@ -150,9 +155,12 @@ impl ExclusiveSession {
     /// The session, opened again where it was lost, or where somebody dropped its role.
     pub async fn session(&mut self) -> Result<&mut Session, SessionError> {
         let serves = match &self.session {
-            Some(session) => !session.is_closed() && !session.has_lost_rights(RIGHTS_MAX).await,
-            None => false,
+            Some(session) if !session.is_closed() => {
+                self.is_checked || !session.has_lost_rights(RIGHTS_MAX).await
+            }
+            Some(_) | None => false,
         };
+        self.is_checked = true;
         if !serves {
             self.session = None;
             let opened = Session::connect(&self.server.session_options(), CONNECT_MAX).await?;
