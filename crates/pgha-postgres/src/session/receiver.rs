@@ -58,6 +58,8 @@ pub(super) struct Look {
     pub(super) replay: Option<Lsn>,
     /// The wait event of the startup process, none while it works.
     pub(super) wait: Option<String>,
+    /// The id of the startup process, while there is one.
+    pub(super) startup: Option<i32>,
     /// That of a primary: recovery is over.
     pub(super) timeline: Option<TimelineId>,
 }
@@ -136,12 +138,7 @@ impl Session {
     /// one process after the other. Until the startup process has it, that process may request
     /// a receiver from the old upstream, even after a while without any receiver.
     async fn reload_startup(&self, limit: Duration) -> Result<(), SessionError> {
-        let sql =
-            "SELECT pid FROM pg_catalog.pg_stat_get_activity(NULL) WHERE backend_type = 'startup'";
-        for pid in self.rows(sql, limit).await?.first_column() {
-            let pid = pid
-                .parse()
-                .map_err(|_| SessionError::unexpected("a process that is no number"))?;
+        if let Some(pid) = self.look(limit).await?.startup {
             signal(pid, Signal::SIGHUP)?;
         }
         Ok(())
@@ -168,9 +165,11 @@ impl Session {
                WHERE backend_type = 'walreceiver') AS receivers, \
              (SELECT pg_catalog.min(wait_event) FROM pg_catalog.pg_stat_get_activity(NULL) \
                WHERE backend_type = 'startup') AS wait, \
+             (SELECT pg_catalog.min(pid) FROM pg_catalog.pg_stat_get_activity(NULL) \
+               WHERE backend_type = 'startup') AS startup, \
              CASE WHEN NOT r THEN pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_flush_lsn()) END AS walfile \
              FROM (SELECT pg_catalog.pg_is_in_recovery() AS r OFFSET 0) AS recovery";
-        let rows = self.rows(sql, limit).await?;
+        let rows = self.repeated_rows(("pgha_look", sql), limit).await?;
         let row = rows.one()?;
         let receivers = row.text("receivers").unwrap_or_default();
         let receivers: Result<_, _> = receivers.split_whitespace().map(str::parse).collect();
@@ -180,6 +179,7 @@ impl Session {
             receive: row.optional("receive")?,
             replay: row.optional("replay")?,
             wait: row.text("wait").map(str::to_owned),
+            startup: row.optional("startup")?,
             timeline: row.text("walfile").map(timeline_of_walfile).transpose()?,
         })
     }
