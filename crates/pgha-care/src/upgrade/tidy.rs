@@ -16,6 +16,8 @@ use crate::tell;
 pub(super) struct Tidy {
     /// The epoch, and the change that was ending, for which that is done.
     done: Option<(Epoch, Option<u64>)>,
+    /// The epoch whose held clients had their time.
+    waited: Option<Epoch>,
     /// The last error, which the log gets once.
     said: String,
 }
@@ -69,8 +71,11 @@ impl Tidy {
         match report.map(|report| (report.gate_open, report.state)) {
             _ if self.done == now => {}
             Some((Some(epoch), _)) if epoch == state.epoch => {
-                sleep(CLIENTS_FIRST).await;
-                if site.state().upgrade != state.upgrade {
+                if self.waited.replace(epoch) != Some(epoch) {
+                    sleep(CLIENTS_FIRST).await;
+                }
+                let newest = site.state();
+                if newest.epoch != epoch || newest.upgrade != state.upgrade {
                     return Ok(false);
                 }
                 let session = site.own_session().await?;
