@@ -97,6 +97,17 @@ impl Watch {
     }
 }
 
+/// What the highest descriptor of a process refers to.
+pub(crate) fn highest_descriptor(pid: u32) -> (u32, String) {
+    let entries = fs::read_dir(format!("/proc/{pid}/fd")).expect("alive");
+    let files = entries.flatten().filter_map(|entry| {
+        let number = entry.file_name().to_str()?.parse().ok()?;
+        let target = fs::read_link(entry.path()).ok()?;
+        Some((number, target.display().to_string()))
+    });
+    files.max().expect("an open file")
+}
+
 /// What a process has for itself, in kilobytes.
 pub(crate) fn private_kb(pid: u32) -> u64 {
     let rollup = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).expect("alive");

@@ -99,6 +99,19 @@ fn release_program(guard: u32) -> Option<u32> {
         })
 }
 
+/// Linux releases the files of a killed sidecar from the highest number down, and the guard waits for this one.
+#[test]
+fn the_connection_to_the_guard_has_the_highest_descriptor_of_the_sidecar() {
+    let world = World::new();
+    let sidecar = world.sidecar();
+    let (number, target) = proc::highest_descriptor(sidecar.pid());
+    assert!(
+        number >= 1000 && target.starts_with("socket:"),
+        "{number}: {target}"
+    );
+    sidecar.quit();
+}
+
 #[test]
 fn the_sidecar_of_a_primary_is_killed() {
     let (world, mut sidecar, _, mut clients) = busy_primary(4);
