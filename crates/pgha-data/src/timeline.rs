@@ -6,17 +6,13 @@
 
 mod departures;
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-use nix::libc;
 use pgha_core::{Lsn, TimelineId};
 
-use crate::files::{
-    At, FileError, names_in, on_disk, read_if_present, sync_directory, write_atomically,
-};
+use crate::files::{At, FileError, names_in, read_if_present, sync_directory, write_atomically};
 
 pub use departures::departures;
 
@@ -138,18 +134,6 @@ pub fn block_timelines(
         create_empty(&history_path(data_dir, TimelineId(number)))?;
     }
     Ok(sync_directory(&data_dir.join("pg_wal"))?)
-}
-
-/// Lets the disk begin with the first segment of the new timeline while the process `startup` still writes it. PostgreSQL
-/// would write all of it to memory first. Its own flush follows as ever, and reports the errors.
-#[allow(unsafe_code)]
-pub fn hasten_first_segment(data_dir: &Path, startup: i32) {
-    on_disk(|| {
-        if let Ok(file) = File::open(data_dir.join(format!("pg_wal/xlogtemp.{startup}"))) {
-            // SAFETY: the call takes numbers only, and the descriptor is open.
-            unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
-        }
-    });
 }
 
 fn create_empty(path: &Path) -> Result<(), FileError> {

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::receiver::Look;
 use super::{Session, SessionError};
 use pgha_data::postmaster::end_archive_command;
-use pgha_data::timeline::{TimelineError, block_timelines, hasten_first_segment, verify_promoted};
+use pgha_data::timeline::{TimelineError, block_timelines, verify_promoted};
 
 const POLL: Duration = Duration::from_millis(2);
 /// If replay stands still for this time and sessions block it, pgha ends these sessions.
@@ -94,9 +94,6 @@ impl Session {
             let now = self.look(limit).await?;
             if let Some(timeline) = now.timeline {
                 return Ok(timeline);
-            }
-            if let Some(startup) = now.startup {
-                hasten_first_segment(data_dir, startup);
             }
             if now.replay != last.replay {
                 moved_at = Instant::now();
