@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
-use tokio::task::{JoinError, JoinHandle, JoinSet};
+use tokio::task::{AbortHandle, JoinError, JoinHandle, JoinSet};
 use tokio::time::{sleep_until, timeout_at};
 
 use super::{Desk, EVERY, Seen, Server, Via, Write};
@@ -29,6 +29,9 @@ const TWO_STARTS: &str = "SELECT format('epoch %s: %s', epoch, string_agg(DISTIN
 /// A port holds clients while there is no primary, and a server that hangs lets none in: a lane that waits
 /// for them for long does not look.
 const LOGIN_WITHIN: Duration = Duration::from_millis(500);
+/// One login of each lane waits this long. On a busy machine every login takes more than [`LOGIN_WITHIN`], and a
+/// lane that gave up each of them would keep the machine busy and never write.
+const PATIENT_LOGIN_WITHIN: Duration = Duration::from_secs(3);
 /// Between two logins that somebody listens to: a machine whose clients all log in again and again does
 /// nothing else. One that takes longer goes on beside the next.
 const LOGIN_EVERY: Duration = Duration::from_millis(200);
@@ -56,6 +59,8 @@ struct Looker {
     target: Target,
     /// Under way; the first that is through counts.
     logins: JoinSet<Result<Line, NoLogin>>,
+    /// The login among them that has [`PATIENT_LOGIN_WITHIN`].
+    patient: Option<AbortHandle>,
     /// Writes that were not waited for.
     late: Vec<JoinHandle<Option<Line>>>,
 }
@@ -74,6 +79,7 @@ pub(super) async fn look(desk: Desk, via: Via, target: Target) {
         via,
         target,
         logins: JoinSet::new(),
+        patient: None,
         late: Vec::new(),
     };
     let mut tick = ticks(EVERY);
@@ -101,8 +107,13 @@ impl Looker {
     async fn log_in(&mut self) -> Option<Line> {
         let next = tokio::time::Instant::now() + LOGIN_EVERY;
         self.begin();
-        let login = log_in(self.desk.clone(), self.via.clone(), self.target.clone());
-        self.logins.spawn(login);
+        let (desk, via, target) = (self.desk.clone(), self.via.clone(), self.target.clone());
+        if self.patient.as_ref().is_none_or(AbortHandle::is_finished) {
+            let login = log_in(desk, via, target, PATIENT_LOGIN_WITHIN);
+            self.patient = Some(self.logins.spawn(login));
+        } else {
+            self.logins.spawn(log_in(desk, via, target, LOGIN_WITHIN));
+        }
         while let Some(ended) = timeout_at(next, self.logins.join_next()).await.ok()? {
             match joined(ended) {
                 Some(Ok(line)) => {
@@ -132,9 +143,9 @@ impl Looker {
     }
 }
 
-async fn log_in(desk: Desk, via: Via, target: Target) -> Result<Line, NoLogin> {
+async fn log_in(desk: Desk, via: Via, target: Target, within: Duration) -> Result<Line, NoLogin> {
     let login = async {
-        let session = target.connect(LOGIN_WITHIN).await?;
+        let session = target.connect(within).await?;
         let answer = session.client().query_one(ADDRESS, &[]).await;
         let address: Option<String> = answer.ok().and_then(|row| row.try_get(0).ok());
         Ok(Line {
@@ -143,7 +154,7 @@ async fn log_in(desk: Desk, via: Via, target: Target) -> Result<Line, NoLogin> {
             opened: desk.seen.now(),
         })
     };
-    let failure = match tokio::time::timeout(LOGIN_WITHIN, login).await {
+    let failure = match tokio::time::timeout(within, login).await {
         Ok(Ok(line)) => return Ok(line),
         Ok(Err(failure)) => failure,
         Err(_) => return Err(NoLogin::Failed),
