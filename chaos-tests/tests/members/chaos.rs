@@ -9,6 +9,7 @@ use pgha_chaos::nemesis::{self, Dose, Entry, Kind, Place, Schedule};
 use pgha_chaos::round::{Outcome, Verdict};
 use pgha_chaos::skip::{TimeBudget, Turn};
 use pgha_chaos::{Cluster, netns, skip, wait};
+use tokio::sync::Mutex;
 
 /// Another one is another test: each schedule is drawn from it.
 const SEED: u64 = 1;
@@ -17,6 +18,9 @@ const WITHIN: Duration = Duration::from_secs(60);
 
 /// A test run has to stay one that people wait for.
 static PART: TimeBudget = TimeBudget::new("chaos", Duration::from_secs(4 * 60));
+/// The members and the clients of one round keep a processor busy. Beside two more rounds the sampler stands
+/// still, and the round proves nothing.
+static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 /// One round of each, on one cluster for as long as they leave it as it was. The first of a kind strikes
 /// the primary, where it may strike anybody.
@@ -55,6 +59,7 @@ async fn play(test: &str, schedules: &[Schedule]) -> anyhow::Result<Vec<Outcome>
     let (mut outcomes, mut stage) = (Vec::new(), Stage::default());
     let playable = playable(test, schedules);
     let turn = (!playable.is_empty()).then(|| PART.begin());
+    let _alone = ONE_AT_A_TIME.lock().await;
     for schedule in playable {
         turn.iter().try_for_each(Turn::plays)?;
         let kind = schedule.kind.name();
