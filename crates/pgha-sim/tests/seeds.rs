@@ -22,8 +22,22 @@ const EVENTFUL_MIN: u64 = 560;
 const CALM_RUNS: usize = 10;
 /// A broken rule has to be seen within so many seeds.
 const MUTANT_SEEDS_MAX: u64 = 1200;
-/// So many at a time.
-const MUTANT_STEP: usize = 24;
+/// Few seeds see these rules, and the search for them takes minutes. An entry that a change has outdated costs only that
+/// time: the test prints the seed to put here.
+const SEEN_BY: &[(Mutant, u64)] = &[
+    (Mutant::AloneForEver, 216),
+    (Mutant::BestPassedOver, 74),
+    (Mutant::ClocksRunAway, 78),
+    (Mutant::GateUncheckedAfterResume, 706),
+    (Mutant::GrantorForgets, 164),
+    (Mutant::GuardSleeps, 123),
+    (Mutant::HandPromotionUnseen, 494),
+    (Mutant::LagUnchecked, 184),
+    (Mutant::OldEpochGranted, 597),
+    (Mutant::OldGenerationVotes, 51),
+    (Mutant::OldIdVotes, 134),
+    (Mutant::RewoundAnswersEarly, 68),
+];
 
 fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, NonZeroUsize::get)
@@ -79,8 +93,7 @@ fn what_is_not_the_primarys_fate_changes_no_primary() {
 #[test]
 fn a_failing_seed_is_made_smaller_and_fails_again() {
     let mutant = Some(Mutant::GuardSleeps);
-    let summary = run_many(0, MUTANT_SEEDS_MAX, threads(), mutant, 1);
-    let seed = *summary.failures.keys().next().expect("it is seen");
+    let (seed, _) = mutant.and_then(seen_by).expect("it is seen");
     let shrunk = shrink(seed, mutant).expect("it fails");
     assert!(shrunk.faults.len() < shrunk.planned, "{shrunk:?}");
     let options = Options {
@@ -106,7 +119,7 @@ fn a_seed_determines_everything() {
 fn a_rule_broken_on_purpose_is_seen() {
     let mut unseen = Vec::new();
     for mutant in Mutant::ALL {
-        match first_seen(mutant) {
+        match seen_by(mutant) {
             Some((seed, failure)) => tell(&format!("{mutant:?}: seed {seed}: {failure}")),
             None => unseen.push(mutant),
         }
@@ -114,18 +127,16 @@ fn a_rule_broken_on_purpose_is_seen() {
     assert!(unseen.is_empty(), "not seen: {unseen:?}");
 }
 
-/// The first seed that sees it as what it is.
-fn first_seen(mutant: Mutant) -> Option<(u64, Failure)> {
+/// A seed that sees it as what it is.
+fn seen_by(mutant: Mutant) -> Option<(u64, Failure)> {
     let is_it = |failure: &Failure| {
         let text = failure.to_string();
         mutant.seen_as().iter().any(|part| text.contains(part))
     };
-    (0..MUTANT_SEEDS_MAX).step_by(MUTANT_STEP).find_map(|from| {
-        let step = u64::try_from(MUTANT_STEP).unwrap();
-        let failures = run_many(from, step, threads(), Some(mutant), usize::MAX).failures;
-        let all = failures
-            .into_iter()
-            .map(|(seed, (failure, _))| (seed, failure));
-        all.into_iter().find(|(_, failure)| is_it(failure))
+    let known = SEEN_BY.iter().filter(|(of, _)| *of == mutant);
+    let mut seeds = known.map(|(_, seed)| *seed).chain(0..MUTANT_SEEDS_MAX);
+    seeds.find_map(|seed| {
+        let (failure, _) = run(seed, Some(mutant), false).failure?;
+        is_it(&failure).then_some((seed, failure))
     })
 }
