@@ -42,12 +42,12 @@ async fn three_members_in_reverse_order_with_one_late() -> anyhow::Result<()> {
     // A client that came early waits for `initdb`, too, which takes seconds on a busy disk.
     let options = options.initial("proxy.hold_ms", ENDED_WITHIN.as_millis());
     let mut cluster = Cluster::prepare(options)?;
-    let processes = secrecy::watch(cluster.scratch.path());
     cluster.members[2].start()?;
     waits_for(&cluster, "n3", "peer_missing", &["n1"]).await?;
     // A client is held, and not for ever.
-    for port in [cluster.read_write("n3")?, cluster.read_only("n3")?] {
-        let refusal = port.connect(ENDED_WITHIN).await.err();
+    let (writes, reads) = (cluster.read_write("n3")?, cluster.read_only("n3")?);
+    let (writer, reader) = tokio::join!(writes.connect(ENDED_WITHIN), reads.connect(ENDED_WITHIN));
+    for refusal in [writer.err(), reader.err()] {
         let refusal = refusal.context("served by nobody")?;
         assert_eq!(refusal.code(), Some("57P03"), "{refusal}");
     }
@@ -58,6 +58,8 @@ async fn three_members_in_reverse_order_with_one_late() -> anyhow::Result<()> {
     for member in &mut cluster.members[1..] {
         member.formed_nothing()?;
     }
+    // The secret is drawn at the formation.
+    let processes = secrecy::watch(cluster.scratch.path());
     cluster.members[0].start()?;
     early.await?.context("held until there is a primary")?;
     cluster.wait_healthy(FORMED_WITHIN).await?;

@@ -7,6 +7,7 @@ use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
+use futures_util::future::try_join_all;
 use nix::sys::signal::Signal;
 
 use crate::busy::{self, Busy};
@@ -91,6 +92,12 @@ fn on_the_socket(cluster: &Cluster, primary: &str) -> anyhow::Result<Owned> {
     Ok(Owned(command.spawn().context("psql does not start")?))
 }
 
+/// Waits for all sessions at once: they take every processor for as long as they run.
+async fn all_advance(sessions: &[Busy], within: Duration) -> anyhow::Result<()> {
+    let waits = sessions.iter().map(|session| session.advance(WARM, within));
+    try_join_all(waits).await.map(drop)
+}
+
 /// Stops the backend of the first session, while all others go on; when that was.
 async fn stop_first(sessions: &[Busy]) -> anyhow::Result<SystemTime> {
     let (first, others) = sessions.split_first().context("sessions")?;
@@ -101,14 +108,12 @@ async fn stop_first(sessions: &[Busy]) -> anyhow::Result<SystemTime> {
         })
         .await?;
         let stopped_at = SystemTime::now();
-        for other in others {
-            // One stop in twenty meets a backend that flushes WAL for everybody: with it all others
-            // would stand still, and no client would be served until the fault.
-            if let Err(reason) = other.advance(WARM, ALONE_WITHIN).await {
-                process::signal(first.backend, Signal::SIGCONT);
-                first.advance(1, WITHIN).await?;
-                return Err(reason);
-            }
+        // One stop in twenty meets a backend that flushes WAL for everybody: with it all others
+        // would stand still, and no client would be served until the fault.
+        if let Err(reason) = all_advance(others, ALONE_WITHIN).await {
+            process::signal(first.backend, Signal::SIGCONT);
+            first.advance(1, WITHIN).await?;
+            return Err(reason);
         }
         Ok(stopped_at)
     })
@@ -122,10 +127,7 @@ impl Loaded {
         let primary = cluster.primary().await?;
         let direct = cluster.direct(&primary)?;
         direct.run(busy::TABLE).await?;
-        let mut sessions = Vec::new();
-        for _ in 0..SESSIONS {
-            sessions.push(Busy::start(&direct).await?);
-        }
+        let sessions = try_join_all((0..SESSIONS).map(|_| Busy::start(&direct))).await?;
         let procedure = on_the_socket(&cluster, &primary)?;
         wait::until("the procedure to commit", WITHIN, || async {
             let sql = "SELECT count(*) FROM pg_stat_activity \
@@ -135,9 +137,7 @@ impl Loaded {
             Ok(())
         })
         .await?;
-        for session in &sessions {
-            session.advance(WARM, WITHIN).await?;
-        }
+        all_advance(&sessions, WITHIN).await?;
         let stopped_at = stop_first(&sessions).await?;
         let before = newest(&cluster).await?;
         let signs = signs(&cluster, &primary, before.timeline)?;
