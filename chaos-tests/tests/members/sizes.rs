@@ -21,7 +21,7 @@ async fn quarter(cluster: &Cluster, members: i64) -> anyhow::Result<i64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_cluster_fits_what_is_set_nowhere() -> anyhow::Result<()> {
-    let cluster = Cluster::start_with(ClusterOptions::new(2).with_usual_sizes()).await?;
+    let cluster = Cluster::start_with(ClusterOptions::with_usual_sizes(2)).await?;
     let [primary, replica] = primary_first(&cluster).await?;
     let (first, second) = (cluster.direct(&primary)?, cluster.direct(&replica)?);
     let quarter = quarter(&cluster, 2).await?;

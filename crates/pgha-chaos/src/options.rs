@@ -16,10 +16,11 @@ const FIRST: u16 = 12_000;
 /// Ports of one reservation.
 const BLOCK: u16 = 40;
 const BLOCKS: u16 = 500;
-const SIZES: &str = "sizes";
+/// The least that pgha accepts. Where the clusters lie in memory, the kernel clears each page of a reserve.
+const RESERVE: &str = "128MiB";
 const REGISTRY: &str = "/tmp/pgha-test-ports";
 
-/// A cluster to start. The defaults are pgha's own, but for the sizes of memory: many clusters share this machine.
+/// A cluster to start. The defaults are pgha's own, but for the sizes of memory and of the reserve: many clusters share this machine.
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
     /// How many members.
@@ -39,23 +40,26 @@ pub struct ClusterOptions {
 impl ClusterOptions {
     /// `members` members on loopback.
     pub fn new(members: usize) -> Self {
-        // Programs from elsewhere may not know the setting.
-        let is_own = std::env::var_os(crate::binaries::BIN_DIR_VARIABLE).is_none();
-        let sizes = is_own.then(|| (SIZES.to_owned(), "postgres".to_owned()));
+        let usual = Self::with_usual_sizes(members);
+        // Programs from elsewhere may know neither.
+        if std::env::var_os(crate::binaries::BIN_DIR_VARIABLE).is_some() {
+            return usual;
+        }
+        usual
+            .initial("sizes", "postgres")
+            .flag("--disk-reserve", RESERVE)
+    }
+
+    /// The same with the sizes that a cluster has by default.
+    pub fn with_usual_sizes(members: usize) -> Self {
         Self {
             members,
             cluster: "chaos".to_owned(),
-            initial: Vec::from_iter(sizes),
+            initial: Vec::new(),
             namespaces: false,
             tls: false,
             flags: Vec::new(),
         }
-    }
-
-    /// With the sizes of memory that a cluster has by default.
-    pub fn with_usual_sizes(mut self) -> Self {
-        self.initial.retain(|(key, _)| key != SIZES);
-        self
     }
 
     /// Members in network namespaces.

@@ -67,7 +67,7 @@ impl Rollout {
     /// Three members that run the old programs, healthy.
     pub(super) async fn begin(old: &Binaries) -> anyhow::Result<Self> {
         let started = Instant::now();
-        let mut cluster = Cluster::prepare(ClusterOptions::new(MEMBERS).with_usual_sizes())?;
+        let mut cluster = Cluster::prepare(ClusterOptions::with_usual_sizes(MEMBERS))?;
         let versions = Versions::install_old(&mut cluster, old)?;
         cluster.restart_fallen()?;
         cluster.wait_healthy(FORMED_WITHIN).await?;
