@@ -11,13 +11,14 @@ use pgha_raft::StateView;
 
 use super::{Agent, Event};
 use crate::formation::join;
-use crate::postgres::{idle_lines, opened_here};
+use crate::postgres::{CLIENTS_FIRST, idle_lines, opened_here};
 
 /// Pause before the next try after PostgreSQL or the disk has refused something.
 const AGAIN: Duration = Duration::from_secs(1);
 
 impl Agent {
     pub(super) fn apply_settings(&mut self, view: &StateView) {
+        self.apply_opening(&view.state);
         let applied = view.applied_index();
         let again = self.seen.members == 0 || self.seen.parameters == 0;
         if !view.state.is_created() || (self.seen.applied == applied && !again) {
@@ -48,11 +49,7 @@ impl Agent {
         let delay = own.map(|member| member.tags.apply_delay_ms);
         // The role may change while the settings do not.
         let scoped = view.state.scoped_parameters(self.own_name());
-        let opened = opened_here(state, self.own_name());
-        let parameters = hash(&format!(
-            "{:?} {delay:?} {scoped:?} {opened:?}",
-            view.state.settings
-        ));
+        let parameters = hash(&format!("{:?} {delay:?} {scoped:?}", view.state.settings));
         if self.seen.parameters != parameters {
             self.seen.parameters = parameters;
             self.forget_left_out(&view.state);
@@ -64,6 +61,26 @@ impl Agent {
                 prober.renews_every(lease.renew_interval());
             }
             self.apply_parameters(&view.state);
+        }
+    }
+
+    /// A reload makes every process of PostgreSQL read its files, so PostgreSQL learns of its opening after the held clients'
+    /// logins. It learns of the end at once: only a late end could make it give a wrong answer.
+    fn apply_opening(&mut self, state: &ClusterState) {
+        let opened = opened_here(state, self.own_name());
+        if self.seen.opened != opened {
+            if self.seen.opened.is_some() {
+                self.seen.parameters = 0;
+            }
+            self.seen.opened = opened;
+            self.seen.owes_opening = opened.is_some();
+        }
+        if self.seen.owes_opening && self.local.gate_open.is_some() {
+            self.seen.owes_opening = false;
+            self.beside(async {
+                tokio::time::sleep(CLIENTS_FIRST).await;
+                Event::ApplyParameters
+            });
         }
     }
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use pgha_core::decide::{Data, Decision, JobKind, Local, Me, Noticed, Readers, Tree, Why, decide};
 use pgha_core::report::{LeftOut, WaitingValue};
-use pgha_core::{Epoch, Level, MemberKind, MemberName, Mono};
+use pgha_core::{Epoch, Level, MemberKind, MemberName, Mono, TimelineId};
 use pgha_guard::{GuardHandle, clock};
 use pgha_postgres::WAL_PAGE_BYTES;
 use pgha_postgres::job::RestoredCopy;
@@ -110,6 +110,9 @@ struct Handled {
     applied: u64,
     members: u64,
     parameters: u64,
+    /// The timeline on which this member has opened, and whether the reload for that is still to be ordered.
+    opened: Option<TimelineId>,
+    owes_opening: bool,
     why: Option<Why>,
     /// Why the slots that the users declared are not as they should be.
     declared: Option<String>,

@@ -9,11 +9,12 @@ use pgha_core::Mono;
 use pgha_core::decide::{Action, LeaseView, StopMode, Tree};
 use pgha_core::lease::{Hold, LeaseTiming};
 use pgha_guard::{self as guard, BoardDeadline, EmptyCause, EmptyReport, clock};
+use pgha_raft::StateView;
 
 use self::rig::{EPOCH, Rig};
 use super::Event;
-use crate::postgres::ProbeReport;
-use crate::rig::PATIENCE;
+use crate::postgres::{CLIENTS_FIRST, ProbeReport};
+use crate::rig::{PATIENCE, promotion};
 
 /// A deadline that does not pass by itself.
 const LATER: Mono = Mono::NEVER;
@@ -291,4 +292,26 @@ async fn silence_of_a_postgresql_that_has_ended_is_not_held_against_the_next() {
     assert_eq!(rig.hangs(), [false; 2], "told late");
     rig.starts_primary();
     assert_eq!(rig.hangs(), [false; 2]);
+}
+
+#[tokio::test]
+async fn an_opening_is_reloaded_after_the_held_clients_and_its_end_at_once() {
+    let mut rig = Rig::new().await;
+    rig.agent.me.name = "n2".into();
+    rig.agent.seen.parameters = 1;
+    let mut view = StateView::default();
+    view.state.phase = promotion(true);
+    rig.agent.apply_settings(&view);
+    tokio::time::sleep(CLIENTS_FIRST * 2).await;
+    assert!(rig.agent.events.1.is_empty(), "the gate is closed");
+
+    let began = Instant::now();
+    rig.agent.local.gate_open = Some(EPOCH);
+    rig.agent.apply_settings(&view);
+    assert_eq!(rig.agent.seen.parameters, 1);
+    assert!(matches!(rig.next_event().await, Event::ApplyParameters));
+    assert!(began.elapsed() >= CLIENTS_FIRST);
+
+    rig.agent.apply_settings(&StateView::default());
+    assert_eq!(rig.agent.seen.parameters, 0);
 }
