@@ -225,8 +225,11 @@ impl ExclusiveSession {
     /// Has PostgreSQL read another list. Returns when its postmaster had certainly read it, by PostgreSQL's clock.
     pub async fn synchronize(&mut self, set: &SyncSet<MemberName>) -> anyhow::Result<i64> {
         self.settings.synchronous_standby_names = standby_names(set);
-        self.reload().await?;
+        let (server, settings) = (Arc::clone(&self.server), self.settings.clone());
         let session = self.session().await?;
+        session
+            .apply_quickly(&server.layout.data_dir, &settings, STATEMENT_MAX)
+            .await?;
         Ok(session.clock_micros(STATEMENT_MAX).await?)
     }
 

@@ -12,6 +12,8 @@ use pgha_data::postmaster::end_archive_command;
 use pgha_data::timeline::{TimelineError, block_timelines, verify_promoted};
 
 const POLL: Duration = Duration::from_millis(2);
+/// Between two looks at replay. A look lists all sessions, and takes processor time from the promotion.
+const LOOK: Duration = Duration::from_millis(20);
 /// If replay stands still for this time and sessions block it, pgha ends these sessions.
 const PATIENCE: Duration = Duration::from_millis(60);
 /// Replay waits for a buffer that a reader has pinned. Version 19 has the second name for it.
@@ -115,8 +117,16 @@ impl Session {
                 });
             }
             last = now;
-            tokio::time::sleep(POLL).await;
+            let next_look = Instant::now() + LOOK;
+            while Instant::now() < next_look && self.recovers(limit).await? {
+                tokio::time::sleep(POLL).await;
+            }
         }
+    }
+
+    async fn recovers(&self, limit: Duration) -> Result<bool, SessionError> {
+        let sql = "SELECT pg_catalog.pg_is_in_recovery()";
+        Ok(self.value(sql, limit).await?.as_deref() == Some("t"))
     }
 
     /// Ends the sessions that replay waits for. If replay waits for a lock, these are the sessions that

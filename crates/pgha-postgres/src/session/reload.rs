@@ -81,7 +81,7 @@ impl Session {
     }
 
     /// Writes and reloads without checking which parameters wait for a restart: for urgent changes.
-    pub(super) async fn apply_quickly(
+    pub async fn apply_quickly(
         &self,
         data_dir: &Path,
         settings: &ManagedSettings,
