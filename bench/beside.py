@@ -111,11 +111,11 @@ class Cluster:
         return psycopg.connect(url, password=self.password, autocommit=True, gssencmode="disable")
 
     def insert(self, name, rows, stop):
-        """Notes when each row was acknowledged, and by which server."""
+        """Notes when each row was acknowledged, and by which run of PostgreSQL: a member may follow itself as primary."""
         while not stop.wait(0.01):
             with contextlib.suppress(psycopg.Error), self.connect(name) as session:
                 while not stop.is_set():
-                    server = session.execute("INSERT INTO beside VALUES (1) RETURNING inet_server_port()").fetchone()
+                    server = session.execute("INSERT INTO beside VALUES (1) RETURNING pg_postmaster_start_time()").fetchone()
                     rows.append((time.monotonic(), server))
                     time.sleep(0.01)
 
