@@ -184,8 +184,11 @@ mod tests {
 
     fn scripts(dir: &Path, text: &str, max: Duration) -> Scripts {
         let path = dir.join("a script");
-        fs::write(&path, format!("#!/bin/sh\n{text}\n")).unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+        // Another test's child may inherit a file that this process is writing, and Linux runs no such file.
+        let draft = dir.join("draft");
+        fs::write(&draft, format!("#!/bin/sh\n{text}\n")).unwrap();
+        let mut install = std::process::Command::new("install");
+        assert!(install.arg(draft).arg(&path).status().unwrap().success());
         check(&path).unwrap();
         Scripts {
             pre_promote: Some(path),
