@@ -302,8 +302,7 @@ async fn an_opening_is_reloaded_after_the_held_clients_and_its_end_at_once() {
     let mut view = StateView::default();
     view.state.phase = promotion(true);
     rig.agent.apply_settings(&view);
-    tokio::time::sleep(CLIENTS_FIRST * 2).await;
-    assert!(rig.agent.events.1.is_empty(), "the gate is closed");
+    assert!(rig.agent.seen.owes_opening, "the gate is closed");
 
     let began = Instant::now();
     rig.agent.local.gate_open = Some(EPOCH);
