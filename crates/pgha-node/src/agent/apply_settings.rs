@@ -7,6 +7,7 @@ use std::time::Duration;
 use pgha_core::decide::Tree;
 use pgha_core::report::LeftOut;
 use pgha_core::{ClusterState, Level};
+use pgha_postgres::SessionError;
 use pgha_raft::StateView;
 
 use super::{Agent, Event};
@@ -162,7 +163,14 @@ impl Agent {
                     let _ = events.send(Event::Reloaded(pending));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "PostgreSQL has not reloaded its settings and access rules");
+                    // Each start has such a moment, and the member's state shows a start that lasts.
+                    if let Some(SessionError::Refused(_) | SessionError::Starting(_)) =
+                        error.downcast_ref()
+                    {
+                        tracing::debug!(%error, "a reload waits for PostgreSQL");
+                    } else {
+                        tracing::warn!(%error, "PostgreSQL has not reloaded its settings and access rules");
+                    }
                     tokio::time::sleep(AGAIN).await;
                     let _ = events.send(Event::ApplyParameters);
                 }
