@@ -115,8 +115,6 @@ impl DataDirectory {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
-
     use super::*;
     use crate::Version;
 
@@ -124,8 +122,7 @@ mod tests {
     fn found(script: &str, control_file_bytes: usize) -> Result<DataDirectory, ControlError> {
         let dir = tempfile::tempdir().unwrap();
         let program = dir.path().join("pg_controldata");
-        fs::write(&program, format!("#!/bin/sh\n{script}\n")).unwrap();
-        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+        crate::files::write_program(&program, format!("#!/bin/sh\n{script}\n"));
         let data_dir = dir.path().join("data");
         fs::create_dir_all(data_dir.join("global")).unwrap();
         fs::write(data_dir.join("PG_VERSION"), "15\n").unwrap();

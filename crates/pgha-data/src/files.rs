@@ -120,6 +120,22 @@ pub fn sibling(path: &Path, suffix: &str) -> PathBuf {
     path.with_file_name(name)
 }
 
+/// Another test's child may inherit a file that this process is writing, and Linux runs no such file. So a child writes it.
+#[cfg(test)]
+pub(crate) fn write_program(path: &Path, content: impl AsRef<[u8]>) {
+    let draft = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&draft, content).unwrap();
+    let mut install = std::process::Command::new("install");
+    assert!(
+        install
+            .arg(draft.path())
+            .arg(path)
+            .status()
+            .unwrap()
+            .success()
+    );
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -296,10 +296,8 @@ mod tests {
     fn fake(dir: &Path, version: &str, programs: &[&str]) {
         fs::create_dir_all(dir).unwrap();
         for name in programs {
-            let path = dir.join(name);
             let script = format!("#!/bin/sh\necho \"{name} (PostgreSQL) {version}\"\n");
-            fs::write(&path, script).unwrap();
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+            crate::files::write_program(&dir.join(name), script);
         }
     }
 

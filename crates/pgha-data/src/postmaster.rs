@@ -158,9 +158,7 @@ mod tests {
 
         let sleep = fs::read("/bin/sleep").unwrap();
         let postgres = data_dir.join("postgres");
-        fs::write(&postgres, sleep).unwrap();
-        let mode = std::os::unix::fs::PermissionsExt::from_mode(0o700);
-        fs::set_permissions(&postgres, mode).unwrap();
+        crate::files::write_program(&postgres, sleep);
         let mut running = std::process::Command::new(&postgres)
             .arg("60")
             .current_dir(data_dir)

@@ -205,7 +205,6 @@ fn conninfo(options: &RewindOptions, database: &str) -> Result<String, JobError>
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::os::unix::fs::PermissionsExt;
     use std::path::Path;
     use std::time::{Duration, Instant};
 
@@ -217,8 +216,11 @@ mod tests {
     /// A `pg_rewind` that is this shell script.
     fn program(bin_dir: &Path, script: &str) -> Installation {
         let program = bin_dir.join("pg_rewind");
-        fs::write(&program, format!("#!/bin/sh\n{script}")).unwrap();
-        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+        // Another test's child may inherit a file that this process is writing, and Linux runs no such file.
+        let draft = bin_dir.join("draft");
+        fs::write(&draft, format!("#!/bin/sh\n{script}")).unwrap();
+        let mut install = std::process::Command::new("install");
+        assert!(install.arg(draft).arg(program).status().unwrap().success());
         Installation {
             bin_dir: bin_dir.to_owned(),
             version: Version {

@@ -1,7 +1,6 @@
 //! A PostgreSQL of a version that pgha does not know yet.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::fs;
 
 use pgha_postgres::{Installation, PROGRAMS, newer};
 
@@ -20,8 +19,11 @@ fn try_out(changed: &str, by: &str) -> Result<(), String> {
             _ => format!("exec {program} \"$@\""),
         };
         let path = directory.path().join(name);
-        fs::write(&path, format!("#!/bin/bash\nset -o pipefail\n{script}\n")).unwrap();
-        fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
+        // Another test's child may inherit a file that this process is writing, and Linux runs no such file.
+        let draft = directory.path().join("draft");
+        fs::write(&draft, format!("#!/bin/bash\nset -o pipefail\n{script}\n")).unwrap();
+        let mut install = std::process::Command::new("install");
+        assert!(install.arg(draft).arg(path).status().unwrap().success());
     }
     let found = Installation::find(Some(directory.path())).unwrap();
     newer::try_out(&found).map_err(|error| error.to_string())
