@@ -1,17 +1,30 @@
 //! After a change of primary the held clients go first. Work that can wait would take processors and disk from their logins.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use pgha_core::{MemberName, StartKind};
 use pgha_raft::StateView;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How long the held clients get to log in.
 pub const CLIENTS_FIRST: Duration = Duration::from_millis(100);
 /// A promotion that takes longer may fail, and the next election needs the member that waits.
 const PROMOTION_MAX: Duration = Duration::from_millis(300);
+/// A gate that stays closed for longer may wait for a standby that only a checkpoint lets rewind.
+const OPENING_MAX: Duration = Duration::from_millis(300);
+const POLL: Duration = Duration::from_millis(10);
+
+/// Holds a new primary's checkpoint up for its clients. With synchronous commits they log in only once a standby follows.
+pub(super) async fn after_opening(open_epoch: &AtomicU64) {
+    let until = Instant::now() + OPENING_MAX;
+    while open_epoch.load(Ordering::Acquire) == 0 && Instant::now() < until {
+        sleep(POLL).await;
+    }
+    sleep(CLIENTS_FIRST).await;
+}
 
 /// Holds the start of the standby `own` up for a promotion that is under way, and for its clients. Members may share a
 /// host or storage, and a start of PostgreSQL would slow both down. A standby that every commit needs starts at once.
@@ -34,7 +47,6 @@ mod tests {
     use futures_util::FutureExt as _;
     use pgha_core::state::Synchronous;
     use pgha_core::sync::{InForce, Method, SyncSet};
-    use tokio::time::Instant;
 
     use super::*;
     use crate::rig::{PATIENCE, promotion};
@@ -47,6 +59,19 @@ mod tests {
 
     async fn starts(state: watch::Receiver<Arc<StateView>>) {
         after_promotion(state, &"n1".into()).await;
+    }
+
+    #[tokio::test]
+    async fn a_closed_gate_holds_a_checkpoint_up_and_not_for_ever() {
+        let (closed, began) = (AtomicU64::new(0), Instant::now());
+        timeout(PATIENCE, after_opening(&closed)).await.unwrap();
+        assert!(began.elapsed() >= OPENING_MAX + CLIENTS_FIRST);
+
+        let open = AtomicU64::new(7);
+        let mut checkpoint = pin!(after_opening(&open));
+        assert!(checkpoint.as_mut().now_or_never().is_none());
+        sleep(CLIENTS_FIRST).await;
+        assert!(checkpoint.now_or_never().is_some());
     }
 
     #[tokio::test]

@@ -1,5 +1,7 @@
 //! Begins, cancels and ends the one job, and names it in the log.
 
+use std::sync::Arc;
+
 use pgha_core::decide::{JobDone, JobKind};
 use pgha_guard::clock;
 use pgha_postgres::job::JobError;
@@ -39,6 +41,7 @@ impl Agent {
         let context = JobContext {
             worker,
             state: self.state.borrow().state.clone(),
+            holder: Arc::clone(&self.context.holder),
             settled: self
                 .local
                 .settled

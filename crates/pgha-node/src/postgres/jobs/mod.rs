@@ -19,7 +19,9 @@ use pgha_process::config::InitdbConfig;
 use pgha_process::scripts::Occasion;
 use tokio_util::sync::CancellationToken;
 
-use super::{CLIENTS_FIRST, Worker};
+use super::Worker;
+use super::clients_first::after_opening;
+use crate::lease::HolderShared;
 
 pub use replace::{own_copy, reaches};
 
@@ -34,6 +36,8 @@ pub type CatchUp = Arc<dyn Fn(&JobContext) -> BoxFuture<'_, Result<(), String>> 
 pub struct JobContext {
     pub worker: Worker,
     pub state: ClusterState,
+    /// Says whether the gate is open.
+    pub holder: Arc<HolderShared>,
     /// What the data held before, where known.
     pub settled: Option<Position>,
     /// What is known of its copies of logical slots.
@@ -71,7 +75,7 @@ pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDo
                     tracing::warn!(error, "the handover goes on without it");
                 }
             } else {
-                tokio::time::sleep(CLIENTS_FIRST).await;
+                after_opening(&context.holder.open_epoch).await;
             }
             let mut exclusive = context.worker.exclusive().await;
             let session = exclusive.session().await?;
