@@ -24,6 +24,7 @@ mod receiver;
 mod relations;
 mod reload;
 mod roles;
+mod scram;
 mod slots;
 pub mod sorting;
 mod statistics;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use pgha_core::Secret;
-use postgres_protocol::password::scram_sha_256;
 
 use super::connect::DATABASES;
 use super::reload::literals;
+use super::scram::verifier_of_random;
 use super::{OWN_ROLE, Session, SessionError, within};
 use pgha_data::config::{quote_identifier, quote_literal};
 
@@ -84,7 +84,7 @@ impl Session {
     }
 
     /// Makes the replication role, or corrects it. It gets login, replication and
-    /// [`REWIND_FUNCTIONS`], and no more.
+    /// [`REWIND_FUNCTIONS`], and no more. `password` has to be random: its verifier does not slow guessing down.
     pub async fn ensure_replication_role(
         &self,
         name: &str,
@@ -93,7 +93,7 @@ impl Session {
     ) -> Result<(), SessionError> {
         let role = quote_identifier(name)?;
         let verb = self.verb_for(name, limit).await?;
-        let verifier = verifier(password)?;
+        let verifier = quote_literal(&verifier_of_random(password))?;
         let each = self.limits();
         let each = each.map(|limit| format!("ALTER ROLE {role} SET {limit} FROM CURRENT;\n"));
         let sql = format!(
@@ -189,9 +189,4 @@ impl Session {
         }
         done.map(|_| ())
     }
-}
-
-/// PostgreSQL receives only this, never the password.
-pub(super) fn verifier(password: &Secret) -> Result<String, SessionError> {
-    Ok(quote_literal(&scram_sha_256(password.expose().as_bytes()))?)
 }

@@ -49,6 +49,11 @@ fn logins_need_a_password_over_tcp() {
         let changed = session.ensure_replication_role(REPLICATION, &fresh, LIMIT);
         changed.await.unwrap();
         assert_eq!(tcp(&node, REPLICATION, another, "postgres").await, Ok(()));
+        let refused = tcp(&node, REPLICATION, PASSWORD, "postgres").await;
+        assert!(refused.unwrap_err().contains("authentication"));
+        let stored = format!("SELECT rolpassword FROM pg_authid WHERE rolname = '{REPLICATION}'");
+        let stored: String = value(&client, &stored).await;
+        assert!(stored.starts_with("SCRAM-SHA-256$1:"), "{stored}");
         let log = node.log_text();
         assert!(!log.contains("SCRAM-SHA-256$"), "{log}");
         assert!(!log.contains("another"), "{log}");

@@ -1,19 +1,11 @@
 //! How a role differs from what a file says.
 
-use openssl::base64::decode_block;
-use openssl::hash::MessageDigest;
-use openssl::pkey::PKey;
-use openssl::sign::Signer;
-use pgha_core::Secret;
 use pgha_data::config::{quote_identifier, quote_literal};
 
 use super::step::{LOOK_MAX, Step, Steps, parameters, step};
 use super::wanted::Role;
 use crate::Session;
-use crate::session::roles::verifier;
-
-/// A role may store a verifier with any number of rounds. One with more is replaced.
-const ROUNDS_MAX: usize = 100_000;
+use crate::session::scram::{is_verifier_of, verifier};
 
 /// What makes the role, or sets its attributes.
 pub(super) async fn attributes(session: &Session, name: &str, wanted: &Role) -> Steps {
@@ -49,7 +41,7 @@ pub(super) async fn attributes(session: &Session, name: &str, wanted: &Role) -> 
     if let Some(password) = &wanted.password
         && has("rolpassword").and_then(|stored| is_verifier_of(stored, password)) != Some(true)
     {
-        sql = format!("{sql} PASSWORD {}", verifier(password)?);
+        sql = format!("{sql} PASSWORD {}", quote_literal(&verifier(password))?);
         words.push("password".to_owned());
     }
     words.splice(..0, is_new.then(|| "create".to_owned()));
@@ -105,24 +97,4 @@ pub(super) async fn removal(session: &Session, name: &str) -> Steps {
     let drop = step("DROP", format!("DROP ROLE {}", quote_identifier(name)?));
     let found = session.value(&sql, LOOK_MAX).await?;
     Ok(found.map(|_| drop).into_iter().collect())
-}
-
-/// `SCRAM-SHA-256$ROUNDS:SALT$STORED:SERVER` (manual, "pg_authid"). None for any other text.
-fn is_verifier_of(stored: &str, password: &Secret) -> Option<bool> {
-    let parts: Vec<_> = stored
-        .strip_prefix("SCRAM-SHA-256$")?
-        .split([':', '$'])
-        .collect();
-    let [rounds, salt, _, server_key] = parts[..] else {
-        return None;
-    };
-    let rounds = rounds.parse().ok().filter(|it| *it <= ROUNDS_MAX)?;
-    let text = password.expose();
-    let text = stringprep::saslprep(text).unwrap_or_else(|_| text.into());
-    let (sha256, mut salted) = (MessageDigest::sha256(), [0; 32]);
-    let salt = decode_block(salt).ok()?;
-    openssl::pkcs5::pbkdf2_hmac(text.as_bytes(), &salt, rounds, sha256, &mut salted).ok()?;
-    let key = PKey::hmac(&salted).ok()?;
-    let own = Signer::new(sha256, &key).and_then(|mut it| it.sign_oneshot_to_vec(b"Server Key"));
-    Some(own.ok()? == decode_block(server_key).ok()?)
 }
