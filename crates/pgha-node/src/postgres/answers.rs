@@ -190,18 +190,28 @@ pub(super) fn translate(probe: session::Probe, settings_too_low: bool) -> Probe 
     }
 }
 
-/// Ends receivers that are no member's and call themselves by the name of one: commits would be confirmed by a copy that
-/// no failover can use. A member streams by the slot that only it has, and a receiver outside by a slot of its own name.
-pub(super) async fn end_strangers(session: &Session, probe: &session::Probe) {
-    let is_member = |sender: &session::WalSender| {
-        let mut slots = probe.slots.iter();
-        slots.any(|slot| {
-            let is_own = is_member_slot(&slot.name) || slot.name == sender.application_name;
-            slot.active_pid == Some(sender.pid) && is_own
-        })
-    };
-    let counts = |sender: &&session::WalSender| sender.sync_priority > 0 && !is_member(sender);
-    for sender in probe.walsenders.iter().filter(counts) {
+/// Whether a receiver is no member's and calls itself by the name of one. A member streams by the slot that only it has, and
+/// a receiver outside by a slot of its own name. Between two timelines a walsender is in `startup`: it has no slot then, and
+/// confirms nothing.
+fn is_stranger(sender: &session::WalSender, slots: &[session::Slot]) -> bool {
+    let has_own_slot = slots.iter().any(|slot| {
+        let is_own = is_member_slot(&slot.name) || slot.name == sender.application_name;
+        slot.active_pid == Some(sender.pid) && is_own
+    });
+    sender.sync_priority > 0 && sender.state != "startup" && !has_own_slot
+}
+
+/// Ends the receivers of strangers: a copy that no failover can use would confirm commits.
+pub(super) async fn end_strangers(session: &mut Session, probe: &session::Probe) {
+    let mut senders = probe.walsenders.iter();
+    if !senders.any(|sender| is_stranger(sender, &probe.slots)) {
+        return;
+    }
+    // A probe reads the slots after the walsenders, and a member may have reached the end of a timeline in between.
+    let again = session.probe(PROBE_MAX).await;
+    let probe = again.as_ref().unwrap_or(probe);
+    let senders = probe.walsenders.iter();
+    for sender in senders.filter(|sender| is_stranger(sender, &probe.slots)) {
         let name = &sender.application_name;
         tracing::warn!(
             name,
@@ -227,7 +237,22 @@ fn sender(sender: session::WalSender) -> Option<Sender> {
 
 #[cfg(test)]
 mod tests {
-    use super::worth_telling;
+    use super::*;
+
+    #[test]
+    fn a_walsender_without_a_slot_is_a_stranger_but_between_two_timelines() {
+        for state in ["startup", "catchup", "streaming", "stopping"] {
+            let sender = session::WalSender {
+                pid: 7,
+                application_name: "n2".to_owned(),
+                state: state.to_owned(),
+                flush: None,
+                sync_priority: 1,
+                started_at_micros: 0,
+            };
+            assert_eq!(is_stranger(&sender, &[]), state != "startup", "{state}");
+        }
+    }
 
     #[test]
     fn the_report_of_an_idle_replica_does_not_change() {

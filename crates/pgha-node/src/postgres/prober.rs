@@ -207,7 +207,7 @@ impl Run {
                     self.silent_since = None;
                     self.refusal = None;
                     let primary = (!probe.in_recovery).then_some(probe.timeline);
-                    end_strangers(&session, &probe).await;
+                    end_strangers(&mut session, &probe).await;
                     if let Some(flush) = probe.flush {
                         self.flushed(probe.timeline, flush, asked);
                     }
