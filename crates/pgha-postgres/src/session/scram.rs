@@ -4,10 +4,9 @@
 use std::num::NonZeroU32;
 
 use openssl::base64::{decode_block, encode_block};
-use openssl::sha::sha256;
 use pgha_core::Secret;
 use postgres_protocol::password::scram_sha_256;
-use ring::{hmac, pbkdf2};
+use ring::{digest, hmac, pbkdf2};
 
 /// A role may store a verifier with any number of rounds. One with more is replaced.
 const ROUNDS_MAX: u32 = 100_000;
@@ -47,7 +46,9 @@ fn keys(password: &Secret, salt: &[u8], rounds: NonZeroU32) -> [String; 2] {
     pbkdf2::derive(algorithm, rounds, salt, text.as_bytes(), &mut salted);
     let key = hmac::Key::new(hmac::HMAC_SHA256, &salted);
     let [client, server] = [b"Client Key", b"Server Key"].map(|name| hmac::sign(&key, name));
-    [&sha256(client.as_ref()), server.as_ref()].map(encode_block)
+    // A hash by OpenSSL would load its algorithms, which take 2 MiB of each primary's sidecar.
+    let stored = digest::digest(&digest::SHA256, client.as_ref());
+    [stored.as_ref(), server.as_ref()].map(encode_block)
 }
 
 #[cfg(test)]
