@@ -47,6 +47,11 @@ def tree(pid):
     return found
 
 
+def is_guard(pid):
+    with contextlib.suppress(OSError):
+        return Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")[1:2] == [b"guard"]
+
+
 def kill(pids):
     # All stop first: a guard that outlived its sidecar would release the epoch, which a lost host cannot do.
     for number in signal.SIGSTOP, signal.SIGKILL:
@@ -159,8 +164,14 @@ class Cluster:
         return ticks / os.sysconf("SC_CLK_TCK")
 
     def resident_mib(self):
-        pages = [int(Path(f"/proc/{it.pid}/statm").read_text().split()[1]) for it in self.sidecars.values()]
-        return statistics.mean(pages) * os.sysconf("SC_PAGESIZE") / 2**20
+        """Of a sidecar and its guard. They share the pages of program and libraries, which count once."""
+        def pages(pid):
+            resident, shared = map(int, Path(f"/proc/{pid}/statm").read_text().split()[1:3])
+            return resident, resident - shared
+
+        total = sum(pages(sidecar.pid)[0] for sidecar in self.sidecars.values())
+        total += sum(pages(pid)[1] for pid in self.processes() if is_guard(pid))
+        return total / len(NAMES) * os.sysconf("SC_PAGESIZE") / 2**20
 
 
 def measure(plan, home):
@@ -184,7 +195,7 @@ def measure(plan, home):
             time.sleep(60)
             for cluster, used in zip(clusters, before):
                 yield "idle cluster, % of a core", cluster.build, (cluster.processor_seconds() - used) * 100 / 60
-                yield "idle sidecar, MiB", cluster.build, cluster.resident_mib()
+                yield "idle sidecar and guard, MiB", cluster.build, cluster.resident_mib()
         for fault in filter(plan.only.__contains__, FAULTS):
             for number in range(plan.rounds // 2):
                 for cluster in clusters:
