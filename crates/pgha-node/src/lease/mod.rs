@@ -35,6 +35,8 @@ pub struct HolderShared {
     pub agent_stamp: AtomicU64,
     /// PostgreSQL was declared hung.
     pub hung: AtomicBool,
+    /// The guard may have suspended PostgreSQL, so its silence is no hang.
+    pub suspended: AtomicBool,
     /// The epoch for which the agent has opened the gate; 0 for none.
     pub open_epoch: AtomicU64,
     /// The guard's lease board; replaced together with the guard.
@@ -49,6 +51,7 @@ impl Default for HolderShared {
             flush_lsn: AtomicU64::new(0),
             agent_stamp: AtomicU64::new(clock::now().as_nanos()),
             hung: AtomicBool::new(false),
+            suspended: AtomicBool::new(false),
             open_epoch: AtomicU64::new(0),
             board: Mutex::new(None),
             renewal_times: renewal_times(),
