@@ -1,4 +1,4 @@
-//! What people read of a member and of its backups. No decision about the primary depends on it.
+//! What operators read of a member and of its backups. Of these, only the measured times affect decisions: timeouts follow them.
 
 use std::collections::BTreeMap;
 
@@ -49,6 +49,13 @@ pub struct Facts {
     pub disks: Vec<Disk>,
     /// What works today and will need people soon, by names that stay the same.
     pub warnings: BTreeMap<String, Trouble>,
+    /// Recent round-trip time to each other member that answers, by name, in microseconds.
+    pub round_trip_us: BTreeMap<String, u64>,
+    /// Recent duration of an fsync in the Raft store, in microseconds. While an fsync hangs, this is how long it has lasted so far.
+    /// One write to the store takes two fsyncs.
+    pub fsync_us: Option<u64>,
+    /// How the sidecar's code is kept in memory under memory pressure: `locked`, `copied` or `unlocked`.
+    pub memory: Option<String>,
 }
 
 /// A disk of a member.
