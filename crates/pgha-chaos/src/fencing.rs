@@ -1,7 +1,8 @@
-//! A primary under sessions that go straight to PostgreSQL, and the proof that all of it had ended before
-//! anybody took over: a watch by `/proc` sees when its last process ends, and whether anybody was told that it had
-//! ended, or took its place, before that.
+//! A primary under sessions that go straight to PostgreSQL, and the proof that it was fenced in time. A watch on
+//! `/proc` checks that all its processes are gone before the lease is released, and that they are gone or suspended,
+//! and write nothing more, once another member is promoted.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::{Duration, SystemTime};
@@ -41,6 +42,7 @@ pub struct Loaded {
     /// The stopped backend is that of the first session, since then.
     stopped_at: SystemTime,
     before: HistoryEntry,
+    tree: Vec<Process>,
     watch: Watch<Seen>,
 }
 
@@ -141,8 +143,9 @@ impl Loaded {
         let stopped_at = stop_first(&sessions).await?;
         let before = newest(&cluster).await?;
         let signs = signs(&cluster, &primary, before.timeline)?;
+        let tree = tree(&cluster, &primary)?;
         let watch = Watch::begin(LOOK_EVERY, {
-            let tree = tree(&cluster, &primary)?;
+            let tree = tree.clone();
             move |seen| look(&tree, &signs, seen)
         });
         Ok(Self {
@@ -152,11 +155,12 @@ impl Loaded {
             procedure,
             stopped_at,
             before,
+            tree,
             watch,
         })
     }
 
-    /// A later epoch serves: nothing of the old tree lived when that could begin, and no client heard
+    /// A later epoch serves: nothing of the old tree ran when that could begin, and no client heard
     /// anything by it after that. The sessions must have been served until `served_until`.
     pub async fn ends_before_the_next(self, served_until: SystemTime) -> anyhow::Result<Cluster> {
         let cluster = self.cluster;
@@ -180,12 +184,19 @@ impl Loaded {
             newest_at = newest_at.max(last);
         }
         anyhow::ensure!(newest_at >= served_until, "the sessions ended too early");
+        let is_gone = || !self.tree.iter().any(Process::has_memory);
+        wait::until_true("the old tree to exit", WITHIN, is_gone).await?;
         let seen = self.watch.end()?;
         drop(self.procedure);
         anyhow::ensure!(
             seen.alive_after_release.is_empty(),
             "alive after the release: {:?}",
             seen.alive_after_release
+        );
+        anyhow::ensure!(
+            seen.unfenced.is_empty(),
+            "ran or wrote after the promotion: {:?}",
+            seen.unfenced
         );
         seen.empty_at.context("the tree was never empty")?;
         let released_at = seen.released_at.context("no sign of a release")?;
@@ -239,8 +250,12 @@ pub struct Seen {
     pub empty_at: Option<SystemTime>,
     /// The first look that found a sign of the release or of the next primary.
     pub released_at: Option<SystemTime>,
-    /// Processes of the tree that lived after a look that had found such a sign.
+    /// Processes of the tree that lived after a look that had found a sign of the release.
     pub alive_after_release: Vec<Process>,
+    /// Processes of the tree that ran or wrote after a look that had found a promotion.
+    pub unfenced: Vec<Process>,
+    /// Bytes that each process had written when the promotion was found.
+    written: BTreeMap<i32, u64>,
 }
 
 /// What tells the world that a tree is empty, or that another took its place.
@@ -257,29 +272,40 @@ pub struct Signs {
 /// The signs first, the tree second: what is found alive then lived after the release for sure, however
 /// late the watch itself is.
 fn look(tree: &[Process], signs: &Signs, seen: &mut Seen) {
-    if seen.released_at.is_none() && signs.are_there() {
-        seen.released_at = Some(SystemTime::now());
+    if seen.released_at.is_some() && seen.empty_at.is_some() {
+        return;
+    }
+    let (is_released, is_promoted) = (signs.is_released(), signs.is_promoted());
+    if is_released || is_promoted {
+        seen.released_at.get_or_insert_with(SystemTime::now);
     }
     if seen.empty_at.is_some() {
         return;
     }
-    let alive: Vec<Process> = tree
-        .iter()
-        .filter(|process| process.has_memory())
-        .cloned()
-        .collect();
+    let mut alive = tree.to_vec();
+    alive.retain(Process::has_memory);
     if alive.is_empty() {
         seen.empty_at = Some(SystemTime::now());
-    } else if seen.released_at.is_some() {
+    } else if is_released {
         seen.alive_after_release = alive;
+    } else if is_promoted {
+        alive.retain(|process| {
+            let written = process.written_bytes();
+            written > *seen.written.entry(process.pid).or_insert(written) || process.can_run()
+        });
+        if !alive.is_empty() {
+            seen.unfenced = alive;
+        }
     }
 }
 
 impl Signs {
-    fn are_there(&self) -> bool {
-        sends_release(self.guard)
-            || self.promotions.iter().any(|file| file.exists())
-            || self.logs.iter().any(|(log, before)| heard(log, *before))
+    fn is_released(&self) -> bool {
+        sends_release(self.guard) || self.logs.iter().any(|(log, before)| heard(log, *before))
+    }
+
+    fn is_promoted(&self) -> bool {
+        self.promotions.iter().any(|file| file.exists())
     }
 }
 
@@ -301,4 +327,38 @@ fn sends_release(guard: i32) -> bool {
                 .split_whitespace()
                 .any(|word| word == "release")
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::Command;
+
+    #[test]
+    fn a_suspended_process_is_fenced_until_it_runs_again() -> anyhow::Result<()> {
+        let writer = Owned(Command::new("yes").stdout(Stdio::null()).spawn()?);
+        let pid = i32::try_from(writer.0.id())?;
+        let tree = [Process::of(pid).context("it was started")?];
+        let suspend = || {
+            process::signal(pid, Signal::SIGSTOP);
+            while !tree[0].is_stopped() {}
+        };
+        let signs = Signs {
+            guard: pid,
+            logs: Vec::new(),
+            promotions: vec!["/".into()],
+        };
+        let mut seen = Seen::default();
+        suspend();
+        look(&tree, &signs, &mut seen);
+        assert!(seen.unfenced.is_empty() && seen.alive_after_release.is_empty());
+        // It runs between two looks only.
+        let before = tree[0].written_bytes();
+        process::signal(pid, Signal::SIGCONT);
+        while tree[0].written_bytes() == before {}
+        suspend();
+        look(&tree, &signs, &mut seen);
+        assert_eq!(seen.unfenced, tree);
+        Ok(())
+    }
 }

@@ -81,6 +81,21 @@ impl Process {
         self.now().is_some_and(|now| matches!(now.state, 'T' | 't'))
     }
 
+    /// Returns true if the process can run its own code: it is neither stopped, nor killed, nor gone.
+    pub fn can_run(&self) -> bool {
+        // In this order, because SIGKILL wakes a stopped process.
+        !self.is_stopped() && !self.has_sigkill_pending() && self.has_memory()
+    }
+
+    fn has_sigkill_pending(&self) -> bool {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid));
+        status.unwrap_or_default().lines().any(|line| {
+            let mask = line.strip_prefix("ShdPnd:");
+            let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+            mask.is_some_and(|mask| mask & (1 << (Signal::SIGKILL as i32 - 1)) != 0)
+        })
+    }
+
     fn now(&self) -> Option<Self> {
         Self::of(self.pid).filter(|now| now.started == self.started)
     }
@@ -105,7 +120,7 @@ pub fn running() -> Vec<Process> {
 }
 
 /// Reads only the processes that `may_be` chooses by their id: there are hundreds, and tests look often.
-fn running_among(may_be: impl Fn(i32) -> bool) -> Vec<Process> {
+pub(crate) fn running_among(may_be: impl Fn(i32) -> bool) -> Vec<Process> {
     let Ok(entries) = std::fs::read_dir("/proc") else {
         return Vec::new();
     };

@@ -140,9 +140,13 @@ impl Member {
         anyhow::bail!("not all of {part:?} of {} stands still", self.name)
     }
 
-    /// SIGCONT of a part.
+    /// SIGCONT of a part. PostgreSQL comes first: the guard may suspend it as soon as it runs, and would kill it for
+    /// a later SIGCONT.
     pub fn thaw(&self, part: Part) -> anyhow::Result<()> {
-        process::signal_all(&self.part(part)?, Signal::SIGCONT);
+        let postgres = self.postgres_processes();
+        let mut processes = self.part(part)?;
+        processes.sort_by_key(|process| !postgres.iter().any(|own| own.pid == process.pid));
+        process::signal_all(&processes, Signal::SIGCONT);
         Ok(())
     }
 }

@@ -85,6 +85,8 @@ pub(super) fn excuses(blows: &Blows, origin: Instant) -> Vec<Excuse> {
         let promoted = match blow.entry.kind {
             Kind::GuardFrozen | Kind::NodeFrozen | Kind::AllFrozen => false,
             Kind::PromotedByHand => true,
+            // If another fault got PostgreSQL suspended, this SIGCONT lets it run until the guard kills it.
+            Kind::PostgresFrozen | Kind::PostmasterFrozen if blows.len() > 1 => false,
             // A kind that is forgotten here is held to every promise: that is found out.
             _ => continue,
         };
