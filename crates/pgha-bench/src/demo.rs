@@ -42,6 +42,7 @@ pub(crate) async fn show_failover(demo: &FailoverDemo) -> anyhow::Result<()> {
         program: demo.ctl.clone(),
         endpoints: demo.endpoints.clone(),
         namespace: None,
+        secret: None,
     };
     let status: Status = ctl.json(&["status"]).await?;
     let primary = status.primary.clone();

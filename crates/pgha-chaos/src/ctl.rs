@@ -34,6 +34,8 @@ pub struct Ctl {
     pub endpoints: Vec<String>,
     /// Where it runs.
     pub namespace: Option<Namespace>,
+    /// The file with the cluster's secret.
+    pub secret: Option<PathBuf>,
 }
 
 /// What it said.
@@ -63,7 +65,8 @@ impl Ctl {
             .arg(self.endpoints.join(","))
             .args(arguments)
             // For `psql`, which it starts.
-            .env("PGPASSWORD", PASSWORD);
+            .env("PGPASSWORD", PASSWORD)
+            .envs(self.secret.iter().map(|file| ("PGHA_SECRET_FILE", file)));
         command
     }
 

@@ -33,6 +33,10 @@ pub struct ClusterOptions {
     pub namespaces: bool,
     /// PostgreSQL offers TLS with a certificate made for this cluster.
     pub tls: bool,
+    /// The members share a secret, and so talk by TLS.
+    pub secret: bool,
+    /// Each member has its own disk, which can hang (needs root).
+    pub loop_disks: bool,
     /// More flags for every member.
     pub flags: Vec<String>,
 }
@@ -45,9 +49,19 @@ impl ClusterOptions {
         if std::env::var_os(crate::binaries::BIN_DIR_VARIABLE).is_some() {
             return usual;
         }
-        usual
-            .initial("sizes", "postgres")
+        usual.with_small_sizes()
+    }
+
+    /// With PostgreSQL's own memory settings and the smallest reserve.
+    pub fn with_small_sizes(self) -> Self {
+        self.initial("sizes", "postgres")
             .flag("--disk-reserve", RESERVE)
+    }
+
+    /// With a secret.
+    pub fn with_secret(mut self) -> Self {
+        self.secret = true;
+        self
     }
 
     /// The same with the sizes that a cluster has by default.
@@ -58,6 +72,8 @@ impl ClusterOptions {
             initial: Vec::new(),
             namespaces: false,
             tls: false,
+            secret: false,
+            loop_disks: false,
             flags: Vec::new(),
         }
     }

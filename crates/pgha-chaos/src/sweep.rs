@@ -20,6 +20,10 @@ const PREFIX: &str = "pgha";
 pub(crate) const NAMESPACES: &str = "/run/netns";
 /// `ip netns exec NAME` puts the files in this directory's `NAME` over those in `/etc`.
 pub(crate) const FILES: &str = "/etc/netns";
+/// Where cgroup v2 may be mounted.
+pub(crate) const UNIFIED_CGROUPS: [&str; 2] = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"];
+/// The `cpu` controller of cgroup v1.
+pub(crate) const CPU_CGROUPS: &str = "/sys/fs/cgroup/cpu";
 /// A file in a directory that was kept.
 pub(crate) const KEPT: &str = "kept";
 /// Whose data or directory may be named in a command line; an editor's may, too.
@@ -62,15 +66,20 @@ fn is_in_left(path: &str) -> bool {
     name.is_some_and(|name| is_left(name) && !home().join(name).join(KEPT).exists())
 }
 
-/// Best effort, as another harness may be sweeping at the same time.
-fn sweep() {
-    let namespaces: Vec<String> = std::fs::read_dir(NAMESPACES)
+/// The entries of a directory that belong to such a harness.
+fn left_in(directory: &str) -> Vec<String> {
+    std::fs::read_dir(directory)
         .into_iter()
         .flatten()
         .flatten()
         .filter_map(|entry| entry.file_name().into_string().ok())
         .filter(|name| is_left(name))
-        .collect();
+        .collect()
+}
+
+/// Best effort, as another harness may be sweeping at the same time.
+fn sweep() {
+    let namespaces = left_in(NAMESPACES);
     // All processes first: who still runs could start others, or keep a mount busy.
     for process in members().into_iter().chain(inside(&namespaces)) {
         eprintln!("left by a harness that was killed: {}", process.command);
@@ -81,7 +90,13 @@ fn sweep() {
         let _gone = std::fs::remove_dir_all(Path::new(FILES).join(name));
     }
     for path in mounts() {
+        let _not_frozen = Command::new("fsfreeze").args(["-u", &path]).output();
         let _gone = Command::new("umount").args(["--lazy", &path]).output();
+    }
+    for root in UNIFIED_CGROUPS.into_iter().chain([CPU_CGROUPS]) {
+        for name in left_in(root) {
+            let _still_in_use = std::fs::remove_dir(Path::new(root).join(name));
+        }
     }
 }
 

@@ -88,7 +88,7 @@ pub async fn run(plan: &Plan) -> anyhow::Result<Results> {
 }
 
 /// The cluster that is in use. One that a round has left broken is given up, and what members were made
-/// ready for (a relay, a clock, a small disk) does not follow them into rounds of other kinds.
+/// ready for (a setting, a clock, a small disk) does not follow them into rounds of other kinds.
 #[derive(Default)]
 pub struct Stage {
     settings: Vec<String>,
@@ -114,7 +114,7 @@ impl Stage {
         self.last = Some(schedule.kind);
         let mut cluster = match self.cluster.take() {
             Some(cluster) => cluster,
-            None => match self.cluster().await {
+            None => match self.cluster(schedule.kind).await {
                 Ok(cluster) => cluster,
                 Err(error) => return without_cluster(&error),
             },
@@ -136,8 +136,10 @@ impl Stage {
         outcome
     }
 
-    async fn cluster(&self) -> anyhow::Result<Cluster> {
-        let cluster = Cluster::start_with(round::cluster()).await?;
+    async fn cluster(&self, kind: Kind) -> anyhow::Result<Cluster> {
+        let mut options = round::cluster();
+        options.loop_disks = kind.needs_loop_disks();
+        let cluster = Cluster::start_with(options).await?;
         if !self.settings.is_empty() {
             let settings: Vec<&str> = self.settings.iter().map(String::as_str).collect();
             let set = ["settings", "set", "--yes"];
@@ -174,9 +176,9 @@ mod tests {
     #[test]
     fn what_members_were_made_ready_for_stays_behind() {
         assert!(is_fit(None, Kind::HostCut));
-        assert!(is_fit(Some(Kind::HostCut), Kind::Latency));
-        assert!(is_fit(Some(Kind::Latency), Kind::Latency));
-        assert!(!is_fit(Some(Kind::Latency), Kind::HostCut));
+        assert!(is_fit(Some(Kind::HostCut), Kind::ShortCut));
+        assert!(is_fit(Some(Kind::ShortCut), Kind::ShortCut));
+        assert!(!is_fit(Some(Kind::ShortCut), Kind::HostCut));
         assert!(!is_fit(Some(Kind::WallClockStep), Kind::NodeKilled));
         assert!(!is_fit(Some(Kind::ClockRate), Kind::ClockRate));
     }

@@ -125,6 +125,7 @@ impl Cluster {
                 .map(|m| m.addresses.raft.to_string())
                 .collect(),
             namespace: self.client().cloned(),
+            secret: self.secret.clone(),
         }
     }
 

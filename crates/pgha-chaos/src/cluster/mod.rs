@@ -4,15 +4,19 @@
 mod look;
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
 
 use crate::account::{Account, Certificate};
 use crate::binaries::Binaries;
+use crate::loop_disk::LoopDisk;
 use crate::member::{Member, Part};
-use crate::netns::{Namespace, Network, Relay};
+use crate::netns::{Namespace, Network};
 use crate::options::{Addresses, ClusterOptions, PASSWORD, Ports};
+use crate::process;
 use crate::scratch::{Scratch, SmallDisk};
 
 /// Empty directories to healthy, on a machine that is busy with other tests.
@@ -27,8 +31,8 @@ pub struct Cluster {
     pub account: Account,
     /// The programs, where the account can reach them.
     pub binaries: Binaries,
-    /// Relays that members were put behind.
-    pub relays: Vec<(String, Relay)>,
+    /// The file with the cluster's secret, where it has one.
+    pub secret: Option<PathBuf>,
     /// The network, where members have namespaces.
     pub network: Option<Network>,
     /// PostgreSQL's certificate, where it has one.
@@ -37,6 +41,8 @@ pub struct Cluster {
     pub ports: Ports,
     /// Small disks that members were moved to.
     pub disks: Vec<(String, SmallDisk)>,
+    /// The disk of each member, where they have their own.
+    pub loop_disks: Vec<LoopDisk>,
     /// Removed last.
     pub scratch: Scratch,
     finished: bool,
@@ -115,15 +121,21 @@ impl Cluster {
             .then(|| Certificate::make(scratch.path(), &account))
             .transpose()?;
         account.file(&scratch.path().join("password"), PASSWORD.as_bytes(), 0o600)?;
+        let secret = options.secret.then(|| scratch.path().join("secret"));
+        if let Some(file) = &secret {
+            let text = process::done(Command::new(&binaries.pgha).args(["secret", "new"]))?;
+            account.file(file, text.as_bytes(), 0o600)?;
+        }
         let mut cluster = Self {
             members: Vec::new(),
             account,
             binaries,
-            relays: Vec::new(),
+            secret,
             network,
             certificate,
             ports: Ports::reserve()?,
             disks: Vec::new(),
+            loop_disks: Vec::new(),
             scratch,
             finished: false,
         };
@@ -165,6 +177,10 @@ impl Cluster {
         let name = format!("n{}", self.members.len() + 1);
         let directory = self.scratch.path().join(&name);
         self.account.directory(&directory, 0o700)?;
+        if options.loop_disks {
+            let disk = LoopDisk::mount(&directory, &self.account)?;
+            self.loop_disks.push(disk);
+        }
         let mut flags = self.flags(&name, &directory, at, options);
         if let Some((flag, addresses)) = others {
             flags.extend([flag.to_owned(), addresses.to_owned()]);
@@ -204,6 +220,9 @@ impl Cluster {
         let settings = self.certificate.iter().flat_map(Certificate::settings);
         for (key, value) in settings.chain(options.initial.clone()) {
             flags.extend(["--initial".to_owned(), format!("{key}={value}")]);
+        }
+        if let Some(file) = &self.secret {
+            flags.extend(["--secret-file".to_owned(), file.display().to_string()]);
         }
         flags.extend(options.flags.clone());
         flags

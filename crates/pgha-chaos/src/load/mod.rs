@@ -38,6 +38,8 @@ pub struct LoadOptions {
     pub answer_within: Duration,
     /// Ask for the end of WAL after each row, for the judgement of losses.
     pub positions: bool,
+    /// Keep a session on a standby and try again, instead of reconnecting.
+    pub awaits_promotion: bool,
 }
 
 /// A running client.
@@ -56,6 +58,7 @@ impl LoadOptions {
             connect_within: PATIENCE,
             answer_within: PATIENCE,
             positions: true,
+            awaits_promotion: false,
         }
     }
 }
@@ -102,6 +105,17 @@ impl Load {
     /// Rows acknowledged so far.
     pub fn acknowledged(&self) -> usize {
         self.witness.notes.lock().acknowledged().count()
+    }
+
+    /// Rows that were not acknowledged so far.
+    pub fn failed(&self) -> usize {
+        let record = self.witness.notes.lock();
+        record.attempts.len() - record.acknowledged().count()
+    }
+
+    /// The acknowledged rows so far.
+    pub fn rows(&self) -> Vec<Attempt> {
+        self.witness.notes.lock().acknowledged().copied().collect()
     }
 
     /// Whether a connection has failed in this way so far.
@@ -219,7 +233,7 @@ impl Client {
             }
             Ok(Err(error)) => {
                 attempt.outcome = Outcome::of(&error);
-                good = false;
+                good = self.options.awaits_promotion && attempt.outcome == Outcome::Refused;
             }
             Err(_) => good = false,
         }

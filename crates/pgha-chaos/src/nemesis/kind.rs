@@ -6,8 +6,9 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde::Serialize;
 
-/// The lease of the members is 1.5 s; it takes a moment until a fault has struck all of a busy member.
-const OUTLASTS_LEASE: Option<Duration> = Some(Duration::from_secs(2));
+/// The lease of the members is 1.5 s; it takes a moment until a fault has struck all of a busy member, and
+/// the others may have to elect a Raft leader first.
+const OUTLASTS_LEASE: Option<Duration> = Some(Duration::from_secs(3));
 /// PostgreSQL hangs after 10 s without an answer (`primary_hang_ms`); it takes two seconds until the first
 /// question has failed, one more until the last has, and for two thirds of a lease from then on an answer
 /// still saves it. The rest is for a busy machine.
@@ -23,6 +24,8 @@ const A_WHILE: Lasts = Lasts::Between(1_000, 8_000);
 const HANGS: Lasts = Lasts::Between(2_000, 14_000);
 /// Long enough for what happens by and by.
 const BY_AND_BY: Lasts = Lasts::Between(4_000, 8_000);
+/// The outages of everything that pgha promises to ride out.
+const UP_TO_20_S: Lasts = Lasts::Between(300, 20_000);
 
 /// What holds for a kind of fault.
 pub(super) struct Rule {
@@ -73,6 +76,12 @@ pub enum Kind {
     NodeFrozen,
     /// SIGSTOP of everything everywhere, SIGCONT later.
     AllFrozen,
+    /// All hosts are paused, as virtual machines are, for up to 20 s.
+    AllPaused,
+    /// The whole network is down for up to 20 s.
+    NetworkBlip,
+    /// The primary is cut off from the other members for less than `failover_delay_ms`.
+    ShortCut,
     /// A member neither receives nor sends packets.
     HostCut,
     /// No packet of a member arrives.
@@ -91,8 +100,22 @@ pub enum Kind {
     FlappingCut,
     /// Some of a member's frames are lost.
     PacketLoss,
+    /// Up to 5 % of all frames are lost.
+    AllPacketLoss,
     /// Everything between a member and others comes late.
     Latency,
+    /// Round trips between all members take 150 to 300 ms.
+    AllLatency,
+    /// The primary's host is lost during `all-latency`.
+    DistantFailover,
+    /// Every fsync on every host takes 200 ms to 1 s.
+    AllFsyncSlow,
+    /// The primary's host is lost during `all-fsync-slow`.
+    SlowDiskFailover,
+    /// The primary's disk stalls for up to 5 s.
+    DiskStalled,
+    /// The primary's disk hangs for longer than `primary_hang_ms`.
+    DiskHung,
     /// Every flush of PostgreSQL fails.
     PostgresFsyncError,
     /// Every flush of PostgreSQL takes long.
@@ -153,8 +176,27 @@ impl Kind {
                 | Self::WallClockStep
                 | Self::WallClockRate
                 | Self::ClockRate
-                | Self::Latency
+                | Self::ShortCut
         )
+    }
+
+    /// Returns true if it must change no primary or timeline, restart no PostgreSQL and end no session.
+    pub const fn is_ridden_out(self) -> bool {
+        matches!(
+            self,
+            Self::AllPaused
+                | Self::NetworkBlip
+                | Self::ShortCut
+                | Self::AllPacketLoss
+                | Self::AllLatency
+                | Self::AllFsyncSlow
+                | Self::DiskStalled
+        )
+    }
+
+    /// Returns true if the members need disks that can hang.
+    pub const fn needs_loop_disks(self) -> bool {
+        matches!(self, Self::DiskStalled | Self::DiskHung)
     }
 
     /// Whether no primary is to change for it (P11; the wall clock decides nothing): it takes neither the
@@ -172,7 +214,7 @@ impl Kind {
 
     /// Whether no acknowledged row may be lost for it: only a member with all WAL serves.
     pub const fn loses_nothing(self) -> bool {
-        self.changes_no_primary() || matches!(self, Self::Switchover)
+        self.changes_no_primary() || self.is_ridden_out() || matches!(self, Self::Switchover)
     }
 
     /// Whether it stops processes that go on later, so that their answers come late.
@@ -202,13 +244,16 @@ impl Kind {
                 | Self::ClientCut
                 | Self::FlappingCut
                 | Self::PacketLoss
+                | Self::AllPacketLoss
+                | Self::NetworkBlip
+                | Self::ShortCut
         )
     }
 
     /// Whether it needs a cluster that has not had it before: a store that has grown once has room within
-    /// its own files, and a clock that got another rate would jump.
+    /// its own files, and a clock that got another rate would jump. Loop disks are mounted before a cluster starts.
     pub const fn is_once(self) -> bool {
-        matches!(self, Self::StoreDiskFull | Self::ClockRate)
+        matches!(self, Self::StoreDiskFull | Self::ClockRate) || self.needs_loop_disks()
     }
 
     /// What [`Kind::Mixed`] draws from: every kind that may overlap with any other on the same
@@ -264,7 +309,17 @@ impl Kind {
             Self::SidecarFrozen | Self::GuardFrozen | Self::NodeFrozen => {
                 (true, OUTLASTS_LEASE, SOON, Lasts::AroundLease)
             }
-            Self::AllFrozen => (false, OUTLASTS_LEASE, None, Lasts::AroundLease),
+            // No member can replace the primary meanwhile.
+            Self::AllFrozen => (false, None, None, Lasts::AroundLease),
+            Self::AllPaused | Self::NetworkBlip => (false, None, None, UP_TO_20_S),
+            Self::ShortCut | Self::DiskStalled => (false, None, None, Lasts::Between(500, 5_000)),
+            Self::AllPacketLoss | Self::AllLatency | Self::AllFsyncSlow => {
+                (false, None, None, Lasts::Between(8_000, 15_000))
+            }
+            Self::DiskHung => {
+                let lasts = Lasts::Between(28_000, 30_000);
+                (false, OUTLASTS_PATIENCE, SERVED_AFTER_HANGING, lasts)
+            }
             Self::HostCut | Self::SendingCut | Self::ReceivingCut | Self::RaftCut => {
                 (true, OUTLASTS_LEASE, SOON, A_WHILE)
             }
@@ -284,7 +339,9 @@ impl Kind {
             Self::PromotedByHand | Self::ClockRate => (false, None, None, NO_TIME),
             // Schedules, not faults.
             Self::FlappingCut => (true, None, None, NO_TIME),
-            Self::Mixed => (false, None, None, NO_TIME),
+            Self::DistantFailover | Self::SlowDiskFailover | Self::Mixed => {
+                (false, None, None, NO_TIME)
+            }
         };
         Rule {
             is_anywhere,
@@ -304,7 +361,7 @@ mod tests {
     fn what_changes_no_primary_ends_no_epoch() {
         let long = Duration::from_secs(3600);
         for kind in Kind::value_variants() {
-            let both = kind.changes_no_primary() && kind.ends_epoch(long);
+            let both = (kind.changes_no_primary() || kind.is_ridden_out()) && kind.ends_epoch(long);
             assert!(!both, "{kind:?}");
         }
     }

@@ -3,6 +3,7 @@
 
 use std::ffi::OsStr;
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
@@ -13,11 +14,11 @@ use nix::sched::{CloneFlags, setns};
 
 use crate::{process, skip, sweep};
 
+mod delay;
 mod network;
-mod relay;
 
+pub use delay::Delay;
 pub use network::{Cut, Network, Way};
-pub use relay::Relay;
 
 /// PostgreSQL's own port in every namespace.
 pub const POSTGRES: u16 = 5433;
@@ -80,6 +81,22 @@ impl Namespace {
     /// The file that names it for `setns`.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// The processes in this namespace.
+    pub fn processes(&self) -> Vec<process::Process> {
+        let inode = |path: &Path| path.metadata().ok().map(|metadata| metadata.ino());
+        let own = inode(&self.path);
+        let of = |pid| inode(Path::new(&format!("/proc/{pid}/ns/net")));
+        process::running_among(|pid| own.is_some() && of(pid) == own)
+    }
+
+    /// Kills all processes in this namespace.
+    pub fn kill_all(&self) {
+        // A scan misses what is being forked.
+        for _ in 0..3 {
+            process::signal_all(&self.processes(), nix::sys::signal::Signal::SIGKILL);
+        }
     }
 
     /// A program that runs in `namespace`, where there is one.

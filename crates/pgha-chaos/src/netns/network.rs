@@ -83,6 +83,15 @@ impl Network {
         &self.hosts[index]
     }
 
+    /// The number of hosts, without the one for clients.
+    pub const fn members(&self) -> usize {
+        self.hosts.len() - 1
+    }
+
+    pub(super) const fn bridge(&self) -> &Namespace {
+        &self.bridge
+    }
+
     /// The namespace of clients.
     pub fn client(&self) -> &Namespace {
         self.hosts.last().unwrap_or(&self.bridge)
@@ -133,19 +142,13 @@ impl Network {
             let name = counter(*cut);
             let dropped =
                 |rule| format!("add rule bridge cut frames {rule} counter name {name} drop");
-            commands.extend(cut.rules().into_iter().map(dropped));
+            commands.extend(cut.rules(self.members()).into_iter().map(dropped));
         }
         self.nft(&commands.join(" ; ")).map(drop)
     }
 
     fn cuts(&self) -> MutexGuard<'_, Vec<(Cut, u64)>> {
         self.cuts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Rules in the namespace of a host.
-    pub(super) fn nft_in(&self, host: usize, command: &str) -> anyhow::Result<()> {
-        let name = &self.host(host).name;
-        run(&format!("ip netns exec {name} nft {command}")).map(drop)
     }
 
     fn nft(&self, command: &str) -> anyhow::Result<String> {
@@ -227,6 +230,14 @@ pub enum Cut {
     Port(usize, u16),
     /// So many (1 to 99) of a hundred frames from and to the host, at random.
     Loss(usize, u8),
+    /// That percentage of all frames, at random.
+    Lossy(u8),
+    /// All frames, those of clients too.
+    Everything,
+    /// All between the host and other members; clients still reach it.
+    Isolated(usize),
+    /// TCP between the host, or any member, and other members. A [`super::Delay`] delivers these frames.
+    Delayed(Option<usize>),
 }
 
 /// Whose frames of a connection a rule is about.
@@ -253,8 +264,17 @@ impl Way {
 
 impl Cut {
     /// What the rules match; each is to be followed by what happens to the frames.
-    fn rules(self) -> Vec<String> {
+    fn rules(self, client: usize) -> Vec<String> {
+        let members = format!("iifname != p{client} oifname != p{client}");
+        let of_host = |host| Way::both(host).map(|way| format!("{members} {}", way.matcher()));
         match self {
+            Self::Everything => vec![String::new()],
+            Self::Lossy(percent) => vec![format!("numgen random mod 100 < {percent}")],
+            Self::Isolated(host) => of_host(host).to_vec(),
+            Self::Delayed(None) => vec![format!("{members} ip protocol tcp")],
+            Self::Delayed(Some(host)) => of_host(host)
+                .map(|rule| format!("{rule} ip protocol tcp"))
+                .to_vec(),
             Self::Host(host) => Way::both(host).map(Way::matcher).to_vec(),
             Self::From(host) => vec![Way::Sent(host).matcher()],
             Self::To(host) => vec![Way::Received(host).matcher()],

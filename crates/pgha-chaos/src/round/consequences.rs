@@ -1,7 +1,7 @@
 //! What had to follow from what was done: the end of an epoch, the order of a switchover, and how soon somebody
 //! serves again where a fault hits the primary alone.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
@@ -9,6 +9,9 @@ use super::Blows;
 use crate::nemesis::{Blow, Kind};
 use crate::sampler::{Via, Write};
 use crate::status::HistoryEntry;
+
+/// The extra time for a failover with latency or slow disks.
+const WHEN_SLOW: Duration = Duration::from_secs(30);
 
 /// The switchovers of a round.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
@@ -84,15 +87,19 @@ pub(super) fn switchovers(blows: &Blows) -> Switchovers {
 /// What was not served in time by a later epoch, in words. A change of primary that waits for the end of the
 /// fault is none: a lost host may never come back. The times of `writes` count from `origin`.
 pub(super) fn too_late(blows: &Blows, writes: &[Write], origin: Instant) -> Option<String> {
-    // What else happened may have been in the way, but for clocks as wrong as leases allow.
+    // Another fault may have been in the way. Clocks as wrong as leases allow, latency and slow disks must not be.
+    let slows = |blow: &Blow| matches!(blow.entry.kind, Kind::AllLatency | Kind::AllFsyncSlow);
     let mut others = blows
         .iter()
-        .filter(|blow| blow.entry.kind != Kind::ClockRate);
+        .filter(|blow| blow.entry.kind != Kind::ClockRate && !slows(blow));
     let (Some(blow), None) = (others.next(), others.next()) else {
         return None;
     };
     let (_, epoch) = fatal(blows).next()?;
-    let within = blow.entry.kind.served_again_within()?;
+    let mut within = blow.entry.kind.served_again_within()?;
+    if blows.iter().any(slows) {
+        within += WHEN_SLOW;
+    }
     let [victim] = blow.victims.as_slice() else {
         return None;
     };
@@ -117,7 +124,6 @@ pub(super) fn too_late(blows: &Blows, writes: &[Write], origin: Instant) -> Opti
 mod tests {
     use super::*;
     use crate::sampler::Server;
-    use std::time::Duration;
 
     fn entry(epoch: u64) -> HistoryEntry {
         HistoryEntry {
@@ -273,5 +279,9 @@ mod tests {
         assert!(too_late(&vec![cut(), cut()], &direct, origin).is_none());
         let clock = Blow::example(Kind::ClockRate, "n1", origin, 900, 900);
         assert!(too_late(&vec![clock, cut()], &direct, origin).is_some());
+        let slow = || Blow::example(Kind::AllLatency, "n1", origin, 900, 50_000);
+        let served = |ms| [write(Via::Port("n2".to_owned()), Some(5), ms)];
+        assert!(too_late(&vec![slow(), cut()], &served(30_000), origin).is_none());
+        assert!(too_late(&vec![slow(), cut()], &served(45_000), origin).is_some());
     }
 }

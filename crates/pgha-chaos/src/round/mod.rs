@@ -16,6 +16,7 @@ use pgha_core::Epoch;
 use pgha_core::invariant::{self, Violation};
 
 use crate::cluster::Cluster;
+use crate::continuity::Continuity;
 use crate::member::NothingThere;
 use crate::nemesis::{self, Blow, Kind, Lay, NoEffect, Schedule};
 use crate::options::ClusterOptions;
@@ -34,6 +35,8 @@ const ROWS: usize = 60;
 const LAG_MAX: u64 = 256 << 10;
 /// Who was struck may be silent for so long after the end of it: it is started again.
 const SILENT_AFTER: Duration = Duration::from_secs(5);
+/// Between two rows of a session that has to survive the round.
+const CONTINUITY_EVERY: Duration = Duration::from_millis(100);
 
 /// A cluster for rounds: three members in namespaces.
 pub fn cluster() -> ClusterOptions {
@@ -59,11 +62,20 @@ pub async fn run(
     let before = own_word::Before::look(cluster);
     let crew = Crew::begin(cluster, number, freezes).await?;
     crew.advance(ROWS, SERVICE_WITHIN).await?;
+    let continuity = match schedule.kind.is_ridden_out() {
+        true => Some(Continuity::begin(cluster, number, CONTINUITY_EVERY).await?),
+        false => None,
+    };
     let began = Instant::now();
     let played = play(cluster, schedule, &prepared).await;
     let healed = Instant::now();
     let mut ending = come_together(cluster, &crew).await;
     let told = crew.end().await?;
+    if let Some(continuity) = continuity
+        && let Err(error) = continuity.end(cluster).await
+    {
+        ending.wrong.push(format!("not ridden out: {error:#}"));
+    }
     if ending == Ending::default()
         && let Err(error) = cluster
             .ends_in_one_primary_and_all_streaming(CONVERGED_WITHIN)

@@ -1,5 +1,5 @@
-//! What the nemesis does with its hands: frames that the bridge drops, bytes that a relay holds back, and one file
-//! for each other sort of fault.
+//! What the nemesis does with its hands: frames that the bridge drops, hiccups, and one file for each other sort of
+//! fault.
 
 mod clock;
 mod disk;
@@ -8,20 +8,21 @@ mod processes;
 mod rate;
 mod store;
 
-use std::time::Duration;
-
 use anyhow::Context;
 
-use super::{Dose, Entry, Kind};
+use super::{Entry, Kind};
 use crate::cluster::Cluster;
 use crate::ctl::Answer;
+use crate::hiccup::{Active, Hiccup, Hosts};
 use crate::member::Part;
-use crate::netns::{Cut, Network, POSTGRES, RAFT, READ_ONLY, READ_WRITE, Relay};
+use crate::netns::{Cut, Network, POSTGRES, RAFT, READ_ONLY, READ_WRITE};
 use crate::scratch;
+use crate::tracer::{self, Tracer};
 
 pub(super) use processes::switch_to;
 
-const WITHIN: Duration = Duration::from_secs(60);
+/// Outlasts a [`Kind::ShortCut`] and the retransmissions after it.
+const PATIENT_FAILOVER: &str = "failover_delay_ms=20000";
 
 /// A fault that began and ended as it should, and met nothing: another one may have been in its way.
 #[derive(Debug)]
@@ -45,10 +46,10 @@ pub(super) enum Held {
     Frozen(Vec<(String, Part)>),
     /// Frames that are dropped.
     Cuts(Vec<Cut>),
-    /// Bytes that come late.
-    Late(Late),
-    /// Flushes that are traced.
-    Flushes(flush::Tracer),
+    /// A fault of the network, the hosts or their disks.
+    Hiccup(Active),
+    /// Flushes that are traced, and whose they are.
+    Flushes(Tracer, String),
     /// A file that leaves no room, and who needs room.
     Ballast(disk::Ballast),
     /// A store that was damaged without power, to be found out.
@@ -68,7 +69,11 @@ impl Kind {
             Self::PostgresFsyncError
             | Self::PostgresFsyncSlow
             | Self::StoreFsyncError
-            | Self::StoreFsyncSlow => flush::obstacle(),
+            | Self::StoreFsyncSlow
+            | Self::AllFsyncSlow
+            | Self::SlowDiskFailover => tracer::obstacle(),
+            Self::AllPaused => Hiccup::Pause.obstacle(),
+            Self::DiskStalled | Self::DiskHung => Hiccup::HungDisk(None).obstacle(),
             Self::WallClockStep | Self::WallClockRate => clock::obstacle(),
             Self::ClockRate => rate::obstacle(),
             Self::WalDiskFull | Self::DataDiskFull | Self::StoreDiskFull => scratch::obstacle(),
@@ -93,7 +98,10 @@ pub(super) async fn prepare(
         Kind::StoreDiskFull => disk::prepare(cluster, victim, disk::Volume::Store).await,
         Kind::WallClockStep | Kind::WallClockRate => clock::prepare(cluster, victim).await,
         Kind::ClockRate => rate::prepare(cluster, victims, entry.dose).await,
-        Kind::Latency => put_behind_relay(cluster, victim).await,
+        Kind::ShortCut => {
+            let set = ["settings", "set", "--yes", PATIENT_FAILOVER];
+            cluster.ctl().done(&set).await.map(drop)
+        }
         _ => Ok(()),
     }
 }
@@ -133,19 +141,23 @@ pub(super) async fn begin(
             let ports = [READ_WRITE, READ_ONLY].map(|port| Cut::Port(host, port));
             cut(cluster, ports.to_vec())
         }
-        Kind::PacketLoss => {
-            let Dose::Percent(percent) = entry.dose else {
-                anyhow::bail!("a loss without a measure");
-            };
-            cut(cluster, vec![Cut::Loss(host, percent)])
-        }
-        Kind::Latency => delay(cluster, victim, entry.dose),
-        Kind::PostgresFsyncError => flush::of_postgres(cluster, victim, flush::FAILS).await,
+        Kind::PacketLoss => cut(cluster, vec![Cut::Loss(host, entry.dose.percent()?)]),
+        Kind::Latency => hiccup(cluster, Hiccup::Latency(Some(host), entry.dose.delay()?)).await,
+        Kind::NetworkBlip => hiccup(cluster, Hiccup::Blip).await,
+        Kind::AllPaused => hiccup(cluster, Hiccup::Pause).await,
+        Kind::ShortCut => hiccup(cluster, Hiccup::Isolated(host)).await,
+        Kind::DiskStalled | Kind::DiskHung => hiccup(cluster, Hiccup::HungDisk(Some(host))).await,
+        Kind::AllFsyncSlow => hiccup(cluster, Hiccup::SlowFsync(entry.dose.delay()?)).await,
+        Kind::AllLatency => hiccup(cluster, Hiccup::Latency(None, entry.dose.delay()?)).await,
+        Kind::AllPacketLoss => hiccup(cluster, Hiccup::PacketLoss(entry.dose.percent()?)).await,
+        Kind::PostgresFsyncError => flush::of_postgres(cluster, victim, tracer::FAILS).await,
         Kind::PostgresFsyncSlow => {
-            flush::of_postgres(cluster, victim, &flush::takes(entry.dose)?).await
+            flush::of_postgres(cluster, victim, &tracer::delay(entry.dose.delay()?)).await
         }
-        Kind::StoreFsyncError => flush::of_store(cluster, victim, flush::FAILS).await,
-        Kind::StoreFsyncSlow => flush::of_store(cluster, victim, &flush::takes(entry.dose)?).await,
+        Kind::StoreFsyncError => flush::of_store(cluster, victim, tracer::FAILS).await,
+        Kind::StoreFsyncSlow => {
+            flush::of_store(cluster, victim, &tracer::delay(entry.dose.delay()?)).await
+        }
         Kind::WalDiskFull => disk::fill(cluster, victim, disk::Volume::Wal),
         Kind::DataDiskFull => disk::fill(cluster, victim, disk::Volume::Data),
         Kind::StoreDiskFull => disk::fill(cluster, victim, disk::Volume::Store),
@@ -160,7 +172,9 @@ pub(super) async fn begin(
         Kind::PromotedByHand => processes::promote(cluster, victim).await,
         Kind::StoppedByHand => processes::stop(cluster, victim),
         Kind::DataRemoved => processes::remove_data(cluster, victim),
-        Kind::FlappingCut | Kind::Mixed => anyhow::bail!("a schedule, not a fault"),
+        Kind::FlappingCut | Kind::DistantFailover | Kind::SlowDiskFailover | Kind::Mixed => {
+            anyhow::bail!("a schedule, not a fault")
+        }
     }
 }
 
@@ -171,8 +185,11 @@ pub(super) async fn end(cluster: &mut Cluster, held: Held, alone: bool) -> anyho
         Held::Down(names) => processes::start(cluster, &names),
         Held::Frozen(parts) => processes::thaw(cluster, &parts),
         Held::Cuts(cuts) => mend(cluster, &cuts),
-        Held::Late(late) => hurry(cluster, &late),
-        Held::Flushes(tracer) => tracer.end(cluster),
+        Held::Hiccup(active) => active.end(Hosts::of(cluster)?),
+        Held::Flushes(tracer, name) => {
+            let flushed = tracer.end();
+            processes::start(cluster, &[name]).and(flushed)
+        }
         Held::Ballast(ballast) => ballast.end(cluster).await,
         Held::Damage(damage) => damage.found_out(cluster).await,
         Held::OldStore(old) => old.put_back(cluster).await,
@@ -205,52 +222,6 @@ pub(super) fn mend(cluster: &Cluster, cuts: &[Cut]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Puts a member behind a relay, unless it is there already.
-pub(super) async fn put_behind_relay(cluster: &mut Cluster, name: &str) -> anyhow::Result<()> {
-    if cluster.relays.iter().any(|(known, _)| known == name) {
-        return Ok(());
-    }
-    processes::stop_member(cluster, name, WITHIN).await?;
-    let uid = cluster.account.uid();
-    let relay = Relay::begin(network(cluster)?, cluster.index(name)?, uid)?;
-    cluster.relays.push((name.to_owned(), relay));
-    cluster.member_mut(name)?.start()?;
-    cluster.wait_healthy(WITHIN).await.map(drop)
-}
-
-fn relay<'a>(cluster: &'a Cluster, name: &str) -> anyhow::Result<&'a Relay> {
-    let found = cluster.relays.iter().find(|(known, _)| known == name);
-    found
-        .map(|(_, relay)| relay)
-        .with_context(|| format!("no relay for {name}"))
-}
-
-/// What a relay had held back before.
-pub(in crate::nemesis) struct Late {
-    name: String,
-    held: u64,
-}
-
-/// Holds everything back.
-pub(super) fn delay(cluster: &Cluster, name: &str, dose: Dose) -> anyhow::Result<Held> {
-    let Dose::Delay(delay) = dose else {
-        anyhow::bail!("latency without a measure");
-    };
-    let relay = relay(cluster, name)?;
-    relay.set(delay);
-    Ok(Held::Late(Late {
-        name: name.to_owned(),
-        held: relay.held(),
-    }))
-}
-
-/// Ends it; an error where nothing came meanwhile.
-pub(super) fn hurry(cluster: &Cluster, late: &Late) -> anyhow::Result<()> {
-    let relay = relay(cluster, &late.name)?;
-    relay.set(Duration::ZERO);
-    anyhow::ensure!(
-        relay.held() > late.held,
-        "the relay had nothing to hold back"
-    );
-    Ok(())
+async fn hiccup(cluster: &Cluster, hiccup: Hiccup) -> anyhow::Result<Held> {
+    hiccup.begin(Hosts::of(cluster)?).await.map(Held::Hiccup)
 }

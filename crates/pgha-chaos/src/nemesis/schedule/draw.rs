@@ -39,7 +39,13 @@ fn place(kind: Kind, rng: &mut StdRng) -> Place {
     };
     match kind {
         _ if kind.rule().is_anywhere => any,
-        Kind::AllKilled | Kind::AllFrozen => Place::All,
+        Kind::AllKilled
+        | Kind::AllFrozen
+        | Kind::AllPaused
+        | Kind::NetworkBlip
+        | Kind::AllFsyncSlow
+        | Kind::AllLatency
+        | Kind::AllPacketLoss => Place::All,
         Kind::PairCut if rng.random_bool(0.7) => Place::PrimaryAndReplica(replica),
         Kind::PairCut => Place::Replicas,
         Kind::PromotedByHand | Kind::CloneInterrupted => Place::Replica(replica),
@@ -82,7 +88,10 @@ pub(super) fn first_length(kind: Kind, rng: &mut StdRng) -> Option<Duration> {
 fn dose(kind: Kind, rng: &mut StdRng) -> Dose {
     match kind {
         Kind::PacketLoss => Dose::Percent(rng.random_range(10..=30)),
-        Kind::Latency => Dose::Delay(ms(rng, 20, 1_000)),
+        Kind::AllPacketLoss => Dose::Percent(rng.random_range(1..=5)),
+        Kind::Latency => Dose::Delay(ms(rng, 40, 2_000)),
+        Kind::AllLatency => Dose::Delay(ms(rng, 150, 300)),
+        Kind::AllFsyncSlow => Dose::Delay(ms(rng, 200, 1_000)),
         Kind::StoreDamaged => Dose::Percent(rng.random_range(0..100)),
         Kind::PostgresFsyncSlow | Kind::StoreFsyncSlow => Dose::Delay(ms(rng, 200, 2_000)),
         Kind::WallClockStep => {
@@ -136,6 +145,22 @@ pub(super) fn clock_rates(rng: &mut StdRng) -> Vec<Entry> {
             dose: Dose::None,
         },
     ]
+}
+
+/// The primary's host is lost during `condition`, and both outlast the time allowed for the failover.
+pub(super) fn failover_during(condition: Kind, rng: &mut StdRng) -> Vec<Entry> {
+    let condition = Entry {
+        length: Duration::from_secs(47),
+        ..entry(condition, rng)
+    };
+    let lost = Entry {
+        at: condition.at + ms(rng, 3_000, 5_000),
+        kind: Kind::NodeKilled,
+        place: Place::Primary,
+        length: Duration::from_secs(41),
+        dose: Dose::None,
+    };
+    vec![condition, lost]
 }
 
 /// Off and on at the pace of leases and elections.

@@ -19,12 +19,28 @@ pub enum Dose {
     None,
     /// So many of a hundred: of all frames, or where in the store.
     Percent(u8),
-    /// Each takes so much longer.
+    /// Each flush or round trip takes so much longer.
     Delay(Duration),
     /// So many seconds ahead, or behind.
     Seconds(i64),
     /// So many millionths of the true rate.
     RatePpm(u32),
+}
+
+impl Dose {
+    pub(super) fn delay(self) -> anyhow::Result<Duration> {
+        match self {
+            Self::Delay(delay) => Ok(delay),
+            _ => anyhow::bail!("{self:?} is not a delay"),
+        }
+    }
+
+    pub(super) fn percent(self) -> anyhow::Result<u8> {
+        match self {
+            Self::Percent(percent) => Ok(percent),
+            _ => anyhow::bail!("{self:?} is not a percentage"),
+        }
+    }
 }
 
 /// One fault.
@@ -65,6 +81,8 @@ impl Schedule {
         let mut entries = match kind {
             Kind::ClockRate => draw::clock_rates(&mut rng),
             Kind::FlappingCut => draw::flapping(&mut rng),
+            Kind::DistantFailover => draw::failover_during(Kind::AllLatency, &mut rng),
+            Kind::SlowDiskFailover => draw::failover_during(Kind::AllFsyncSlow, &mut rng),
             Kind::Mixed => draw::mixed(&mut rng),
             _ => vec![draw::entry(kind, &mut rng)],
         };
