@@ -5,6 +5,8 @@ CARGO ?= cargo
 ONLY ?=
 SEED ?= 1
 SET ?=
+# A directory with pgha, pgha-ctl and pgha-bench, which `make bench` runs instead of building them.
+BIN ?=
 BUILT = $(or $(CARGO_TARGET_DIR),target)/debug
 # The major versions of PostgreSQL that `make test-versions` runs, beside that of `make test`.
 VERSIONS ?= 13 14 16 17 18 19
@@ -35,7 +37,7 @@ help:
 	@echo "make test               installs what is missing, then every test"
 	@echo "make demo               three members on this machine; Ctrl-C ends them"
 	@echo "make demo-failover      the same, kills the primary under load and prints the gap"
-	@echo "make bench ROUNDS=20    the table of figures; ONLY=a,b selects rows"
+	@echo "make bench ROUNDS=20    the table of figures; ONLY=a,b selects rows, ONLY=patroni the comparison with Patroni"
 	@echo "make chaos SEED=1       every fault on real members, ROUNDS=3 of each; ONLY=a,b selects faults, SET=sync.mode=sync a setting"
 	@echo "make upgrade-test       rolls this version out over FROM=$(FROM), a commit or tag, under load; ONLY=a,b selects plays"
 	@echo "make test-versions      the tests that drive PostgreSQL, with VERSIONS=\"$(VERSIONS)\""
@@ -105,11 +107,14 @@ demo-failover:
 	$(CARGO) build --workspace --bins --locked
 	@$(BUILT)/pgha demo -- sh -c '$(BUILT)/pgha-bench failover && $(BUILT)/pgha-ctl wait && $(BUILT)/pgha-ctl status'
 
+BUILD_RELEASE = $(if $(BIN),,$(CARGO) build --workspace --bins --release --locked)
+BENCH = $(if $(BIN),PGHA_BIN_DIR=$(abspath $(BIN)) $(abspath $(BIN)),$(or $(CARGO_TARGET_DIR),target)/release)/pgha-bench
+
 bench: ROUNDS ?= 20
 bench:
 	@scripts/install.sh bench
-	$(CARGO) build --workspace --bins --release --locked
-	target/release/pgha-bench run --rounds $(ROUNDS) $(if $(ONLY),--only $(ONLY))
+	$(BUILD_RELEASE)
+	$(BENCH) run --rounds $(ROUNDS) $(if $(ONLY),--only $(ONLY)) --results bench/results
 
 chaos: ROUNDS ?= 3
 chaos:

@@ -12,6 +12,7 @@ self=$(readlink -f "$0")
 
 purpose=${1:-test}
 rust_min=1.90.0
+patroni=${PGHA_PATRONI:-$(dirname "$self")/../target/patroni}
 policy=/usr/sbin/policy-rc.d
 policy_mark='# Written by pgha while it installs packages; may be removed.'
 drop_in=/etc/postgresql-common/createcluster.d/pgha-no-main-cluster.conf
@@ -91,6 +92,7 @@ missing() {
     have openssl || echo "openssl certificates of the tests"
     have nft || echo "nftables cuts links between network namespaces"
     have strace || echo "strace stalls the disk of one process"
+    have mkfs.ext4 || echo "e2fsprogs makes disks that can hang"
     have_faketime || echo "libfaketime sets the wall clock of one process"
     have haproxy || echo "haproxy what many put before Patroni (not started as a service)"
     have pgbouncer || echo "pgbouncer the pooler that members run (not started as a service)"
@@ -104,6 +106,18 @@ missing() {
     /usr/bin/python3 -c 'import psycopg_pool' 2>/dev/null || echo "python3-psycopg-pool its pool"
     /usr/bin/python3 -c 'import asyncpg' 2>/dev/null || echo "python3-asyncpg another such driver"
     missing_managers "$(postgresql_major)"
+    [ "$purpose" = bench ] || return 0
+    have etcd || echo "etcd-server Patroni's store (not started as a service)"
+    /usr/bin/python3 -c 'import ensurepip' 2>/dev/null || echo "python3-venv an environment for Patroni"
+}
+
+# The system's Python, because the account postgres has to run it.
+install_patroni() {
+    [ ! -x "$patroni/bin/patroni" ] || return 0
+    say "installing Patroni from PyPI into $(readlink -m "$patroni")"
+    /usr/bin/python3 -m venv "$patroni"
+    with_progress "pip install patroni" "$patroni/bin/pip" install 'patroni[etcd3,psycopg2-binary]' ||
+        fail "pip failed, its last lines are above"
 }
 
 # Without this Debian's package creates a cluster `main` and starts it on port 5432.
@@ -170,6 +184,19 @@ become_root_and_install() {
     fi
 }
 
+install_missing() {
+    local wanted packages
+    wanted=$(missing)
+    [ -n "$wanted" ] || return 0
+    mapfile -t packages < <(cut -d' ' -f1 <<<"$wanted")
+    say "these packages are missing:"
+    while read -r package reason; do
+        printf '  %s: %s\n' "$package" "$reason"
+    done <<<"$wanted"
+    have apt-get || fail "this is neither Debian nor Ubuntu: install the like of them, then run this again"
+    become_root_and_install "${packages[@]}"
+}
+
 main() {
     case "$purpose" in
     build | cross | rpm | demo | test | bench) ;;
@@ -184,16 +211,8 @@ main() {
         ;;
     esac
     require_rust
-    local wanted packages
-    wanted=$(missing)
-    [ -n "$wanted" ] || exit 0
-    mapfile -t packages < <(cut -d' ' -f1 <<<"$wanted")
-    say "these packages are missing:"
-    while read -r package reason; do
-        printf '  %s: %s\n' "$package" "$reason"
-    done <<<"$wanted"
-    have apt-get || fail "this is neither Debian nor Ubuntu: install the like of them, then run this again"
-    become_root_and_install "${packages[@]}"
+    install_missing
+    [ "$purpose" != bench ] || install_patroni
 }
 
 main "$@"

@@ -1,5 +1,6 @@
 //! Measures the figures of docs/performance.md on the real programs.
 
+mod compare;
 mod demo;
 mod failover;
 mod figures;
@@ -12,15 +13,21 @@ mod throughput;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use pgha_chaos::cgroup::CpuPriority;
 use pgha_chaos::cluster::Cluster;
 use pgha_chaos::options::ClusterOptions;
 use pgha_chaos::wait::unless_interrupted;
 
+use compare::Scenario;
 use demo::{FailoverDemo, show_failover};
 use figures::{Figure, Unit};
 use report::{Report, RowName};
+
+/// Selects all rows of the comparison with Patroni.
+const COMPARISON: &str = "patroni";
 
 /// Measures pgha, and shows what it does.
 #[derive(Parser)]
@@ -50,6 +57,13 @@ async fn main() -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(u8::from(!all_met)))
 }
 
+/// Keeps other work on this machine from starving the members, where cgroups allow.
+fn cpu_priority() -> Option<CpuPriority> {
+    let raised = CpuPriority::raise();
+    let report = |error: &anyhow::Error| eprintln!("running at normal priority: {error:#}");
+    raised.inspect_err(report).ok()
+}
+
 /// What to measure.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Plan {
@@ -57,14 +71,11 @@ pub(crate) struct Plan {
     #[arg(long, default_value_t = 20)]
     pub rounds: usize,
     /// Only these rows.
-    #[arg(
-        long = "only",
-        value_name = "ONLY",
-        value_delimiter = ',',
-        hide_default_value = true
-    )]
-    #[arg(value_enum, default_values_t = RowName::value_variants().to_vec())]
-    pub rows: Vec<RowName>,
+    #[arg(long, value_delimiter = ',', value_parser = row_names())]
+    pub only: Vec<String>,
+    /// The Python virtual environment that has Patroni.
+    #[arg(long, env = "PGHA_PATRONI", default_value = "target/patroni")]
+    pub patroni: PathBuf,
     /// `lease_ms` of the clusters.
     #[arg(long)]
     pub lease_ms: Option<u64>,
@@ -73,15 +84,47 @@ pub(crate) struct Plan {
     pub results: PathBuf,
 }
 
+fn row_names() -> PossibleValuesParser {
+    let rows = RowName::value_variants().iter();
+    let rows = rows.filter_map(ValueEnum::to_possible_value);
+    let all =
+        PossibleValue::new(COMPARISON).help("The comparison with Patroni: all of the following");
+    let scenarios = Scenario::value_variants().iter();
+    let scenarios = scenarios.filter_map(ValueEnum::to_possible_value);
+    PossibleValuesParser::new(rows.chain([all]).chain(scenarios))
+}
+
+impl Plan {
+    /// The variants that `--only` selects by their name, or by the name of their group.
+    fn selected<T: ValueEnum>(&self, group: Option<&str>) -> Vec<T> {
+        let is_selected = |row: &&T| {
+            let value = row.to_possible_value();
+            let names = [value.as_ref().map(PossibleValue::get_name), group];
+            self.only.is_empty() || self.only.iter().any(|name| names.contains(&Some(name)))
+        };
+        let all = T::value_variants().iter();
+        all.filter(is_selected).cloned().collect()
+    }
+}
+
 /// Measures every row of the plan, printing each when it is done; a row that fails is reported as
 /// such and does not keep the others from being measured.
 pub(crate) async fn run(plan: &Plan) -> anyhow::Result<Report> {
     let mut report = Report::begin(plan.rounds, plan.lease_ms)?;
-    for row in &plan.rows {
+    for row in plan.selected::<RowName>(None) {
         eprintln!("measuring {row:?} ...");
-        match report::measure(*row, plan).await {
+        match report::measure(row, plan).await {
             Ok(figures) => figures.into_iter().for_each(|figure| report.add(figure)),
-            Err(error) => report.fail(*row, &error),
+            Err(error) => report.fail(&format!("{row:?}"), &error),
+        }
+    }
+    let scenarios = plan.selected::<Scenario>(Some(COMPARISON));
+    if !scenarios.is_empty() {
+        eprintln!("comparing with Patroni ...");
+        let _priority = cpu_priority();
+        match compare::measure(plan, &scenarios) {
+            Ok(comparison) => report.comparison = Some(comparison),
+            Err(error) => report.fail(COMPARISON, &error),
         }
     }
     report.finish(&plan.results)?;

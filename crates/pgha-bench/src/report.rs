@@ -9,6 +9,7 @@ use pgha_chaos::netns;
 use pgha_chaos::results::{Machine, keep, table_of, timestamp};
 use serde::Serialize;
 
+use crate::compare::Comparison;
 use crate::figures::{Better, Figure, Unit};
 use crate::{Plan, failover, idle, modes, scale, three_members, throughput};
 
@@ -22,6 +23,7 @@ pub(crate) struct Report {
     load_before: f64,
     load_after: f64,
     figures: Vec<Figure>,
+    pub(super) comparison: Option<Comparison>,
     failed: Vec<(String, String)>,
 }
 
@@ -35,6 +37,7 @@ impl Report {
             load_before: load_of_a_minute(),
             load_after: f64::NAN,
             figures: Vec::new(),
+            comparison: None,
             failed: Vec::new(),
         })
     }
@@ -44,21 +47,26 @@ impl Report {
         self.figures.push(figure);
     }
 
-    pub(super) fn fail(&mut self, row: RowName, error: &anyhow::Error) {
-        eprintln!("  {row:?} was not measured: {error:#}");
-        self.failed.push((format!("{row:?}"), format!("{error:#}")));
+    pub(super) fn fail(&mut self, row: &str, error: &anyhow::Error) {
+        eprintln!("  {row} was not measured: {error:#}");
+        self.failed.push((row.to_owned(), format!("{error:#}")));
     }
 
     /// Prints the table and writes the file.
     pub(super) fn finish(&mut self, results: &Path) -> anyhow::Result<()> {
         self.load_after = load_of_a_minute();
-        println!("{}", self.table());
+        if !self.figures.is_empty() {
+            println!("{}", self.table());
+        }
         let figures = || self.figures.iter();
         for figure in figures().filter(|figure| !figure.steps_ms.is_empty()) {
             println!("{}: {}", figure.title, steps(figure));
         }
         for figure in figures().filter(|figure| !figure.notes.is_empty()) {
             println!("{}: {}", figure.title, figure.notes.join("; "));
+        }
+        if let Some(comparison) = &self.comparison {
+            comparison.print();
         }
         for (row, error) in &self.failed {
             println!("{row} was not measured: {error}");
@@ -84,6 +92,7 @@ impl Report {
     /// True where every row was measured and every target met.
     pub(crate) fn all_met(&self) -> bool {
         self.failed.is_empty()
+            && self.comparison.as_ref().is_none_or(Comparison::is_complete)
             && self
                 .figures
                 .iter()

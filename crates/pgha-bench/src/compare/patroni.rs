@@ -1,0 +1,241 @@
+//! Patroni and etcd on three hosts, with their default timers.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use anyhow::Context;
+use pgha_chaos::account::Account;
+use pgha_chaos::hiccup::Hosts;
+use pgha_chaos::loop_disk::LoopDisk;
+use pgha_chaos::netns::{Network, READ_WRITE};
+use pgha_chaos::process::{self, Owned};
+use pgha_chaos::scratch::Scratch;
+use pgha_chaos::sql::Target;
+use pgha_chaos::{http, member, plain};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::system::{HOSTS, System};
+use crate::Plan;
+
+const REST_API: u16 = 8008;
+/// etcd's defaults, spelled out so that they can be printed.
+const ETCD_TIMERS: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=1000"];
+const PRINT_TIMERS: &str = "from patroni.config import Config; c = Config.get_default_config(); \
+     print(', '.join(f'{k}={c[k]}' for k in ('ttl', 'loop_wait', 'retry_timeout')))";
+
+/// The fields are dropped in this order: processes before their disks and network.
+pub(super) struct Patroni {
+    services: Vec<Owned>,
+    disks: Vec<LoopDisk>,
+    network: Network,
+    scratch: Scratch,
+    account: Account,
+    /// The `bin` directory of the virtual environment.
+    programs: PathBuf,
+}
+
+/// The answer to `GET /cluster`.
+#[derive(Debug, Deserialize)]
+struct Topology {
+    members: Vec<Node>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Node {
+    name: String,
+    role: String,
+    state: String,
+}
+
+fn name(host: usize) -> String {
+    format!("n{}", host + 1)
+}
+
+fn at(host: usize, port: u16) -> SocketAddr {
+    SocketAddr::new(Network::address(host), port)
+}
+
+impl Patroni {
+    fn directory(&self, host: usize) -> PathBuf {
+        self.scratch.path().join(name(host))
+    }
+
+    fn config_file(&self, host: usize) -> PathBuf {
+        self.directory(host).with_extension("yml")
+    }
+
+    fn config(&self, host: usize) -> anyhow::Result<serde_json::Value> {
+        let directory = self.directory(host);
+        let etcd: Vec<SocketAddr> = (0..HOSTS).map(|host| at(host, 2379)).collect();
+        let login = |username| json!({"username": username, "password": plain::PASSWORD});
+        Ok(json!({
+            "scope": "bench",
+            "name": name(host),
+            "restapi": {"listen": at(host, REST_API), "connect_address": at(host, REST_API)},
+            "etcd3": {"hosts": etcd},
+            "bootstrap": {"dcs": {"postgresql": {"use_pg_rewind": true}}},
+            "postgresql": {
+                "listen": at(host, READ_WRITE),
+                "connect_address": at(host, READ_WRITE),
+                "data_dir": directory.join("postgres"),
+                "bin_dir": plain::binaries()?,
+                "pgpass": directory.join("pgpass"),
+                "authentication": {"superuser": login("postgres"), "replication": login("replicator")},
+                "pg_hba": ["host all all samenet scram-sha-256", "host replication all samenet scram-sha-256"],
+                // Standbys would log each insert that they refuse.
+                "parameters": {"unix_socket_directories": "", "log_min_messages": "log"},
+            },
+        }))
+    }
+
+    fn etcd(&self, host: usize) -> Command {
+        let url = |host, port| format!("http://{}", at(host, port));
+        let peers = (0..HOSTS).map(|peer| format!("{}={}", name(peer), url(peer, 2380)));
+        let mut etcd = self.account.command("etcd", Some(self.network.host(host)));
+        etcd.args(["--name", &name(host), "--data-dir"])
+            .arg(self.directory(host).join("etcd"))
+            .args(["--initial-cluster", &peers.collect::<Vec<_>>().join(",")])
+            .args(["--listen-peer-urls", &url(host, 2380)])
+            .args(["--initial-advertise-peer-urls", &url(host, 2380)])
+            .args(["--listen-client-urls", &url(host, 2379)])
+            .args(["--advertise-client-urls", &url(host, 2379)])
+            .args(ETCD_TIMERS);
+        etcd
+    }
+}
+
+impl System for Patroni {
+    const NAME: &str = "Patroni";
+    /// A round takes up to a minute.
+    const ROUNDS_MAX: usize = 3;
+    /// `loop_wait`.
+    const PERIOD: Duration = Duration::from_secs(10);
+
+    async fn start(plan: &Plan, loop_disks: bool) -> anyhow::Result<Self> {
+        let account = Account::detect()?;
+        let programs = std::path::absolute(plan.patroni.join("bin"))?;
+        let mut patroni = account.command(programs.join("patroni"), None);
+        process::done(patroni.arg("--version").current_dir("/")).context(
+            "the account postgres cannot run Patroni: run `scripts/install.sh bench`, \
+             with PGHA_PATRONI set to a directory that it may read",
+        )?;
+        let mut cluster = Self {
+            services: Vec::new(),
+            disks: Vec::new(),
+            network: Network::new(HOSTS)?,
+            scratch: Scratch::new(&account)?,
+            account,
+            programs,
+        };
+        for host in 0..HOSTS {
+            let (account, directory) = (&cluster.account, cluster.directory(host));
+            account.directory(&directory, 0o700)?;
+            if loop_disks {
+                cluster.disks.push(LoopDisk::mount(&directory, account)?);
+            }
+            // JSON is YAML.
+            let config = cluster.config(host)?.to_string();
+            account.file(&cluster.config_file(host), config.as_bytes(), 0o600)?;
+            cluster.boot(host)?;
+        }
+        Ok(cluster)
+    }
+
+    async fn describe(&self) -> anyhow::Result<String> {
+        let run = |program: PathBuf, arguments: &[&str]| {
+            let printed = process::done(Command::new(program).args(arguments))?;
+            anyhow::Ok(printed.lines().next().unwrap_or_default().to_owned())
+        };
+        Ok(format!(
+            "{}: {}; {}: {}",
+            run(self.programs.join("patroni"), &["--version"])?,
+            run(self.programs.join("python"), &["-c", PRINT_TIMERS])?,
+            run("etcd".into(), &["--version"])?.replace(" Version:", ""),
+            ETCD_TIMERS.join(" "),
+        ))
+    }
+
+    fn hosts(&self) -> anyhow::Result<Hosts<'_>> {
+        Ok(Hosts {
+            network: &self.network,
+            disks: &self.disks,
+            scratch: self.scratch.path(),
+        })
+    }
+
+    fn port(&self, host: usize) -> anyhow::Result<Target> {
+        Ok(Target {
+            address: at(host, READ_WRITE),
+            namespace: Some(self.network.client().clone()),
+            password: plain::PASSWORD.to_owned(),
+            tls: None,
+        })
+    }
+
+    async fn healthy_primary(&self) -> anyhow::Result<usize> {
+        let client = Some(self.network.client());
+        let answer = http::get_from(client, at(0, REST_API), "/cluster").await?;
+        let Topology { members } = serde_json::from_str(&answer.body)?;
+        let streaming = members.iter().filter(|node| node.state == "streaming");
+        anyhow::ensure!(streaming.count() == HOSTS - 1, "{members:?}");
+        let leads = |node: &&Node| node.role == "leader" && node.state == "running";
+        let leader = members.iter().find(leads).context("no leader runs")?;
+        let primary = (0..HOSTS).find(|host| name(*host) == leader.name);
+        let primary = primary.context("an unknown leader")?;
+        // etcd has what the members wrote up to `loop_wait` ago.
+        let sql = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
+        let streaming: i64 = self.port(primary)?.value(sql).await?;
+        anyhow::ensure!(streaming == 2, "{streaming} replicas stream");
+        Ok(primary)
+    }
+
+    fn postmaster_pid(&self, host: usize) -> anyhow::Result<i32> {
+        member::first_number(&self.directory(host).join("postgres/postmaster.pid"))
+    }
+
+    async fn switchover(&self, from: usize) -> anyhow::Result<()> {
+        let program = self.programs.join("patronictl");
+        let mut ctl = self.account.command(program, Some(self.network.client()));
+        ctl.arg("-c").arg(self.config_file(from)).current_dir("/");
+        ctl.args(["switchover", "--force", "--leader", &name(from)]);
+        let printed = process::done(ctl.args(["--candidate", &name((from + 1) % HOSTS)]))?;
+        anyhow::ensure!(printed.contains("Successfully"), "{printed}");
+        Ok(())
+    }
+
+    fn boot(&mut self, host: usize) -> anyhow::Result<()> {
+        let program = self.programs.join("patroni");
+        let mut patroni = self.account.command(program, Some(self.network.host(host)));
+        patroni.arg(self.config_file(host));
+        for (mut command, log) in [(self.etcd(host), "etcd.log"), (patroni, "log")] {
+            let log = self.directory(host).with_extension(log);
+            let log = std::fs::File::options()
+                .create(true)
+                .append(true)
+                .open(log)?;
+            command.current_dir("/").stdin(Stdio::null());
+            command.stdout(log.try_clone()?).stderr(log);
+            self.services.push(Owned(command.spawn()?));
+        }
+        Ok(())
+    }
+
+    fn stop(mut self, failed: bool) {
+        if failed {
+            eprintln!("  Patroni's logs: {}", self.scratch.path().display());
+            self.scratch.keep();
+        }
+    }
+}
+
+impl Drop for Patroni {
+    /// PostgreSQL would outlive Patroni.
+    fn drop(&mut self) {
+        for host in 0..HOSTS {
+            self.network.host(host).kill_all();
+        }
+    }
+}

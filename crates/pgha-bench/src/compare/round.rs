@@ -1,0 +1,248 @@
+//! One fault under load, measured in the same way for every system.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use nix::sys::signal::Signal;
+use pgha_chaos::load::{self, Attempt, Load, LoadOptions};
+use pgha_chaos::netns::Cut;
+use pgha_chaos::{checker, process, wait};
+use serde::Serialize;
+use tokio::time::sleep;
+
+use super::scenario::{Fault, Scenario};
+use super::system::{HOSTS, System};
+
+const WITHIN: Duration = Duration::from_secs(180);
+/// A permanent fault is ended after this if no failover comes.
+const LASTING_MAX: Duration = Duration::from_secs(60);
+/// For a restarted voter to vote again, and for late reactions to a fault.
+const SETTLE: Duration = Duration::from_secs(3);
+const ROWS: usize = 30;
+
+/// What a fault cost.
+#[derive(Debug, Clone, Serialize)]
+pub(super) struct Sample {
+    /// The longest time without an acknowledged row that was kept.
+    pub(super) gap_s: f64,
+    /// The long-lived session on the primary's host was ended.
+    pub(super) session_ended: bool,
+    /// Acknowledged rows that are missing afterwards.
+    pub(super) lost_rows: usize,
+    pub(super) primary: Primary,
+}
+
+/// What became of the primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Primary {
+    Kept,
+    Restarted,
+    Replaced,
+}
+
+/// The host of the primary, and its postmaster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Server {
+    host: usize,
+    pid: i32,
+}
+
+pub(super) async fn wait_healthy(system: &impl System) -> anyhow::Result<()> {
+    server(system, None).await.map(drop)
+}
+
+/// Waits for a healthy cluster whose primary is not `former`.
+async fn server(system: &impl System, former: Option<Server>) -> anyhow::Result<Server> {
+    wait::until("a healthy cluster", WITHIN, || async {
+        let host = system.healthy_primary().await?;
+        let pid = system.postmaster_pid(host)?;
+        let server = Server { host, pid };
+        anyhow::ensure!(Some(server) != former, "the primary is the same");
+        Ok(server)
+    })
+    .await
+}
+
+/// The clients. Each inserts a row every 10 ms at port 5432 of one host.
+struct Clients {
+    /// One for each host. It reconnects after a second without an answer, and keeps trying on a standby.
+    impatient: Vec<Load>,
+    /// At the primary's host. It never gives up a session.
+    patient: Load,
+    timeline: Option<u32>,
+}
+
+impl Clients {
+    async fn start(system: &impl System, primary: usize, round: i32) -> anyhow::Result<Self> {
+        let port = system.port(primary)?;
+        port.run(load::TABLE).await?;
+        port.run("TRUNCATE pgha_load").await?;
+        let options = |writer: usize, host| {
+            let writer = round * 10 + i32::try_from(writer)?;
+            anyhow::Ok(LoadOptions {
+                positions: false,
+                awaits_promotion: true,
+                ..LoadOptions::new(writer, vec![system.port(host)?])
+            })
+        };
+        let patient = Load::resume(LoadOptions {
+            answer_within: WITHIN,
+            ..options(HOSTS, primary)?
+        });
+        let impatient = (0..HOSTS).map(|host| options(host, host).map(Load::resume));
+        let impatient = impatient.collect::<anyhow::Result<_>>()?;
+        patient.advance(ROWS, WITHIN).await?;
+        Ok(Self {
+            timeline: patient.rows().first().and_then(|row| row.timeline),
+            impatient,
+            patient,
+        })
+    }
+
+    /// All acknowledged rows with their times.
+    fn rows(&self) -> Vec<(Instant, Attempt)> {
+        let all = self.impatient.iter().chain([&self.patient]);
+        all.flat_map(|load| {
+            let timed = |row: Attempt| (load.origin() + row.ended, row);
+            load.rows().into_iter().map(timed)
+        })
+        .collect()
+    }
+
+    /// Waits for a write on a later timeline. If none comes in time, the sample shows that.
+    async fn await_failover(&self) {
+        let promoted = || self.rows().iter().any(|row| row.1.timeline > self.timeline);
+        let _no_failover = wait::until_true("a failover", LASTING_MAX, promoted).await;
+    }
+
+    async fn await_writes(&self) -> anyhow::Result<()> {
+        let goal = self.rows().len() + ROWS;
+        wait::until_true("writes", WITHIN, || self.rows().len() >= goal).await
+    }
+
+    /// Waits until the patient session has written again or has ended; returns true if it has ended.
+    async fn session_ended(&self) -> anyhow::Result<bool> {
+        let (load, before) = (&self.patient, self.patient.acknowledged());
+        let is_known = || load.failed() > 0 || load.acknowledged() > before;
+        wait::until_true("the long-lived session", WITHIN, is_known).await?;
+        Ok(load.failed() > 0)
+    }
+}
+
+/// Plays one round; each on a cluster needs its own `number`.
+pub(super) async fn play<S: System>(
+    system: &mut S,
+    scenario: Scenario,
+    number: i32,
+) -> anyhow::Result<Sample> {
+    let before = server(system, None).await?;
+    let clients = Clients::start(system, before.host, number).await?;
+    sleep(S::PERIOD.mul_f64(rand::random())).await;
+    let (began, fault) = (Instant::now(), scenario.fault(before.host));
+    inject(system, fault, before, &clients).await?;
+    let must_change = matches!(fault, Fault::Crash | Fault::Switchover);
+    server(system, must_change.then_some(before)).await?;
+    sleep(SETTLE).await;
+    let after = server(system, None).await?;
+    clients.await_writes().await?;
+    let session_ended = after != before || clients.session_ended().await?;
+    let rows = clients.rows();
+    drop(clients);
+    let present = checker::read_rows(&system.port(after.host)?).await?;
+    let (gap, lost_rows) = gap_and_loss(&rows, &present, began)?;
+    Ok(Sample {
+        gap_s: gap.as_millis() as f64 / 1000.0,
+        session_ended,
+        lost_rows,
+        primary: match (after.host == before.host, after == before) {
+            (_, true) => Primary::Kept,
+            (true, false) => Primary::Restarted,
+            (false, false) => Primary::Replaced,
+        },
+    })
+}
+
+async fn inject(
+    system: &mut impl System,
+    fault: Fault,
+    primary: Server,
+    clients: &Clients,
+) -> anyhow::Result<()> {
+    let hosts = system.hosts()?;
+    match fault {
+        Fault::Crash => {
+            process::signal(primary.pid, Signal::SIGKILL);
+            // Polling the status would take processor time from the recovery.
+            sleep(Duration::from_secs(1)).await;
+            Ok(())
+        }
+        Fault::Switchover => system.switchover(primary.host).await,
+        Fault::For(hiccup, ms) => hiccup.run(hosts, Duration::from_millis(ms)).await,
+        Fault::Lasting(hiccup) => {
+            let active = hiccup.begin(hosts).await?;
+            clients.await_failover().await;
+            active.end(hosts)
+        }
+        Fault::HostLoss(condition) => {
+            let mut active = None;
+            if let Some(condition) = condition {
+                active = Some(condition.begin(hosts).await?);
+                sleep(SETTLE).await;
+            }
+            // The cut comes first, because a host without power closes no connection.
+            hosts.network.cut(Cut::Host(primary.host))?;
+            hosts.network.host(primary.host).kill_all();
+            clients.await_failover().await;
+            active.map_or(Ok(()), |active| active.end(hosts))?;
+            hosts.network.heal()?;
+            system.boot(primary.host)
+        }
+    }
+}
+
+/// Returns the longest gap that ends after `since`, and the number of lost rows. A lost row does not end a gap.
+fn gap_and_loss(
+    rows: &[(Instant, Attempt)],
+    present: &BTreeSet<(i32, i64)>,
+    since: Instant,
+) -> anyhow::Result<(Duration, usize)> {
+    let is_kept = |row: &Attempt| present.contains(&(row.writer, row.number));
+    let kept = rows.iter().filter(|(_, row)| is_kept(row));
+    let mut times: Vec<Instant> = kept.map(|(at, _)| *at).collect();
+    times.sort_unstable();
+    let later = times.windows(2).filter(|pair| pair[1] > since);
+    let gap = later.map(|pair| pair[1] - pair[0]).max();
+    Ok((gap.context("no row was kept")?, rows.len() - times.len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pgha_chaos::load::Outcome;
+
+    #[test]
+    fn a_lost_row_is_counted_and_does_not_end_the_gap() -> anyhow::Result<()> {
+        let origin = Instant::now();
+        let at = |seconds| origin + Duration::from_secs(seconds);
+        let row = |(seconds, number)| {
+            let row = Attempt {
+                writer: 1,
+                number,
+                sent: Duration::ZERO,
+                ended: Duration::ZERO,
+                outcome: Outcome::Acknowledged,
+                before_commit: None,
+                after_commit: None,
+                timeline: None,
+            };
+            (at(seconds), row)
+        };
+        let rows = [(0, 1), (9, 2), (11, 3), (12, 4), (13, 5)].map(row);
+        let present = [1, 2, 4, 5].map(|number| (1, number)).into();
+        let measured = gap_and_loss(&rows, &present, at(10))?;
+        assert_eq!(measured, (Duration::from_secs(3), 1));
+        Ok(())
+    }
+}

@@ -1,0 +1,99 @@
+//! The faults of the comparison.
+
+use std::time::Duration;
+
+use clap::ValueEnum;
+use pgha_chaos::hiccup::Hiccup;
+
+const SLOW_FSYNC: Hiccup = Hiccup::SlowFsync(Duration::from_millis(200));
+const LATENCY: Hiccup = Hiccup::Latency(None, Duration::from_millis(300));
+
+/// A row of the table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Scenario {
+    Crash,
+    HostLoss,
+    PlannedSwitchover,
+    #[value(name = "blip-1s")]
+    Blip1,
+    #[value(name = "blip-5s")]
+    Blip5,
+    #[value(name = "blip-20s")]
+    Blip20,
+    #[value(name = "pause-1s")]
+    Pause1,
+    #[value(name = "pause-5s")]
+    Pause5,
+    #[value(name = "pause-20s")]
+    Pause20,
+    ShortCut,
+    LastingCut,
+    SlowFsync,
+    SlowFsyncHostLoss,
+    Latency,
+    LatencyHostLoss,
+    HungDisk,
+}
+
+/// What is done to a cluster.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Fault {
+    /// `kill -9` of the primary's postmaster.
+    Crash,
+    /// The primary's host loses power, optionally under a condition that lasts until the failover.
+    HostLoss(Option<Hiccup>),
+    Switchover,
+    /// A hiccup of that many milliseconds.
+    For(Hiccup, u64),
+    /// A fault that lasts until another member accepts writes.
+    Lasting(Hiccup),
+}
+
+impl Scenario {
+    pub(super) const fn title(self) -> &'static str {
+        match self {
+            Self::Crash => "crash of PostgreSQL",
+            Self::HostLoss => "loss of the primary's host",
+            Self::PlannedSwitchover => "switchover",
+            Self::Blip1 => "network down for 1 s",
+            Self::Blip5 => "network down for 5 s",
+            Self::Blip20 => "network down for 20 s",
+            Self::Pause1 => "all hosts paused for 1 s",
+            Self::Pause5 => "all hosts paused for 5 s",
+            Self::Pause20 => "all hosts paused for 20 s",
+            Self::ShortCut => "primary cut off for 0.9 s",
+            Self::LastingCut => "primary cut off permanently",
+            Self::SlowFsync => "fsync takes 200 ms",
+            Self::SlowFsyncHostLoss => "host loss while fsync takes 200 ms",
+            Self::Latency => "round trips of 300 ms",
+            Self::LatencyHostLoss => "host loss with round trips of 300 ms",
+            Self::HungDisk => "primary's disk hangs",
+        }
+    }
+
+    pub(super) const fn fault(self, primary: usize) -> Fault {
+        match self {
+            Self::Crash => Fault::Crash,
+            Self::HostLoss => Fault::HostLoss(None),
+            Self::PlannedSwitchover => Fault::Switchover,
+            Self::Blip1 => Fault::For(Hiccup::Blip, 1_000),
+            Self::Blip5 => Fault::For(Hiccup::Blip, 5_000),
+            Self::Blip20 => Fault::For(Hiccup::Blip, 20_000),
+            Self::Pause1 => Fault::For(Hiccup::Pause, 1_000),
+            Self::Pause5 => Fault::For(Hiccup::Pause, 5_000),
+            Self::Pause20 => Fault::For(Hiccup::Pause, 20_000),
+            Self::ShortCut => Fault::For(Hiccup::Isolated(primary), 900),
+            Self::LastingCut => Fault::Lasting(Hiccup::Isolated(primary)),
+            Self::SlowFsync => Fault::For(SLOW_FSYNC, 10_000),
+            Self::SlowFsyncHostLoss => Fault::HostLoss(Some(SLOW_FSYNC)),
+            Self::Latency => Fault::For(LATENCY, 10_000),
+            Self::LatencyHostLoss => Fault::HostLoss(Some(LATENCY)),
+            Self::HungDisk => Fault::Lasting(Hiccup::HungDisk(Some(primary))),
+        }
+    }
+
+    /// Returns true for the rows that get several rounds. The others mostly wait, and get one.
+    pub(super) const fn is_repeated(self) -> bool {
+        matches!(self, Self::Crash | Self::HostLoss | Self::PlannedSwitchover)
+    }
+}
