@@ -5,7 +5,7 @@ CARGO ?= cargo
 ONLY ?=
 SEED ?= 1
 SET ?=
-# A directory with pgha, pgha-ctl and pgha-bench, which `make bench` runs instead of building them.
+# A directory with pgha, pgha-ctl and pgha-bench, which `make bench` and `make soak` run instead of building them.
 BIN ?=
 BUILT = $(or $(CARGO_TARGET_DIR),target)/debug
 # The major versions of PostgreSQL that `make test-versions` runs, beside that of `make test`.
@@ -20,7 +20,7 @@ MAJORS ?= 15
 ON ?= debian:bookworm-slim
 
 .DEFAULT_GOAL := help
-.PHONY: help build check fix test demo demo-failover bench chaos upgrade-test test-versions mutants proof members-long model-long deny test-deploy
+.PHONY: help build check fix test demo demo-failover bench soak chaos upgrade-test test-versions mutants proof members-long model-long deny test-deploy
 .PHONY: release programs deb rpm static images chart recipes components checksums push test-package check-workflow
 .NOTPARALLEL:
 
@@ -38,6 +38,8 @@ help:
 	@echo "make demo               three members on this machine; Ctrl-C ends them"
 	@echo "make demo-failover      the same, kills the primary under load and prints the gap"
 	@echo "make bench ROUNDS=20    the table of figures; ONLY=a,b selects rows, ONLY=patroni the comparison with Patroni"
+	@echo "make soak MINUTES=60    pgbench under random hiccups that pgha must ride out; SEED=1, SET=sync.mode=sync"
+	@echo "                        for both, BIN=DIRECTORY runs prebuilt binaries"
 	@echo "make chaos SEED=1       every fault on real members, ROUNDS=3 of each; ONLY=a,b selects faults, SET=sync.mode=sync a setting"
 	@echo "make upgrade-test       rolls this version out over FROM=$(FROM), a commit or tag, under load; ONLY=a,b selects plays"
 	@echo "make test-versions      the tests that drive PostgreSQL, with VERSIONS=\"$(VERSIONS)\""
@@ -115,6 +117,12 @@ bench:
 	@scripts/install.sh bench
 	$(BUILD_RELEASE)
 	$(BENCH) run --rounds $(ROUNDS) $(if $(ONLY),--only $(ONLY)) --results bench/results
+
+soak: MINUTES ?= 60
+soak:
+	@scripts/install.sh test
+	$(BUILD_RELEASE)
+	$(BENCH) soak --minutes $(MINUTES) --seed $(SEED) $(SET:%=--set %)
 
 chaos: ROUNDS ?= 3
 chaos:

@@ -8,6 +8,7 @@ mod idle;
 mod modes;
 mod report;
 mod scale;
+mod soak;
 mod throughput;
 
 use std::path::PathBuf;
@@ -43,6 +44,8 @@ enum Command {
     Run(Plan),
     /// Kill the primary under an insert load: `pgha demo -- pgha-bench failover`.
     Failover,
+    /// Run pgbench under random hiccups; fails unless pgha rides out all of them.
+    Soak(soak::Soak),
 }
 
 #[tokio::main]
@@ -51,6 +54,11 @@ async fn main() -> anyhow::Result<ExitCode> {
         Command::Run(plan) => unless_interrupted(run(&plan)).await?.all_met(),
         Command::Failover => {
             show_failover(&FailoverDemo::around()?).await?;
+            true
+        }
+        Command::Soak(soak) => {
+            let _priority = cpu_priority();
+            unless_interrupted(soak::run(&soak)).await?;
             true
         }
     };
