@@ -56,6 +56,15 @@ impl Conninfo {
             .with("tcp_user_timeout", "5000")
     }
 
+    /// Adds limits that outlast a network outage of 20 s, for work that would have to start over.
+    pub fn with_patient_limits(self) -> Result<Self, QuoteError> {
+        self.with("connect_timeout", "10")?
+            .with("keepalives_idle", "2")?
+            .with("keepalives_interval", "1")?
+            .with("keepalives_count", "40")?
+            .with("tcp_user_timeout", "40000")
+    }
+
     /// Demands TLS to a server that knows the password as well. It proves that within the same connection, so no other host
     /// can be in between, whatever certificate the server has.
     pub fn with_tls(self, required: bool) -> Result<Self, QuoteError> {

@@ -119,9 +119,10 @@ pub(super) const DEFAULTS: [(&str, &str); 11] = [
     // The fallback if the standby misses a change of its upstream; the default of 5 s would be
     // longer than a failover.
     ("wal_retrieve_retry_interval", "100ms"),
+    // Direct sessions outlast a network outage of 20 s.
     ("tcp_keepalives_idle", "5"),
     ("tcp_keepalives_interval", "1"),
-    ("tcp_keepalives_count", "4"),
+    ("tcp_keepalives_count", "30"),
     // The slot of a member that has left must not fill the disk of the primary.
     ("max_slot_wal_keep_size", "16GB"),
     ("wal_keep_size", "128MB"),
@@ -234,10 +235,12 @@ impl ManagedSettings {
         let revision = format!("{:016x}", rand::random::<u64>());
         let path = data_dir.join(INCLUDE_FILE);
         let text = self.render(&revision).at("write", &path)?;
-        write_atomically(&path, text.as_bytes())?;
-        super::auto_conf::strip_owned(data_dir)?;
-        keep_include(data_dir)?;
-        Ok(revision)
+        crate::files::on_disk(|| {
+            write_atomically(&path, text.as_bytes())?;
+            super::auto_conf::strip_owned(data_dir)?;
+            keep_include(data_dir)?;
+            Ok(revision)
+        })
     }
 }
 

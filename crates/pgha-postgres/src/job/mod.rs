@@ -148,6 +148,6 @@ impl JobOptions {
             .with("passfile", &self.passfile.to_string_lossy())?
             .with("application_name", &format!("pgha_{kind}_{}", self.member))?
             .with_tls(self.require_tls)?
-            .with_dead_peer_limits()
+            .with_patient_limits()
     }
 }
