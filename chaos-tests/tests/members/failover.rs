@@ -161,6 +161,23 @@ async fn a_postmaster_that_stands_still() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Open sessions go on, and each new one fails to read a catalog file. The orderly stop loses nothing.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_that_lets_no_client_log_in() -> anyhow::Result<()> {
+    let options = ClusterOptions::new(3).flag("--primary-hang-ms", "3000");
+    let cluster = Cluster::start_with(options).await?;
+    let primary = cluster.primary().await?;
+    let session = cluster.read_write(&primary)?.connect(WITHIN).await?;
+    let directory = cluster.member(&primary)?.postgres_directory();
+    std::fs::remove_file(directory.join("global/pg_filenode.map"))?;
+    session.run("CREATE TABLE kept AS SELECT 42 AS n").await?;
+
+    cluster.wait_primary_other_than(&primary, WITHIN).await?;
+    until_value(&cluster.read_write(&primary)?, "SELECT n FROM kept", &42).await?;
+    cluster.finish();
+    Ok(())
+}
+
 /// More than a frozen replica still gets from the buffers of its connection, and than may be lost.
 const ROWS: &str =
     "INSERT INTO rows SELECT i, repeat('x', 1000) FROM generate_series(1, 40000) AS i";

@@ -6,6 +6,7 @@ pub mod decide;
 pub mod flaws;
 pub mod formation;
 pub mod gate;
+pub mod health;
 mod ids;
 pub mod invariant;
 pub mod journal;

@@ -126,8 +126,8 @@ reasons! {
     JobFailed => "job_failed", "the last step failed and will be tried again: see detail";
     /// PostgreSQL could not be started.
     StartFailed => "start_failed", "PostgreSQL does not start: see its log, run/postgres.log under data_dir";
-    /// PostgreSQL does not answer.
-    Hung => "hung", "PostgreSQL does not answer for primary_hang_ms: a primary is killed, and this or another member takes over; a replica serves no reads until it answers, so look at its disk and at its log";
+    /// PostgreSQL does not answer, its disk hangs, or logins fail with a system error.
+    Hung => "hung", "PostgreSQL has not answered, flushed to disk or let clients log in for primary_hang_ms: pgha restarts or replaces a primary if that can help; check the member's disks and run/postgres.log";
     /// Handover in progress.
     Handover => "handover", "a switchover is under way: new connections are held";
     /// The member cannot be reached.

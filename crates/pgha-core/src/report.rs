@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::command::Opened;
 use crate::flaws::Flaws;
+use crate::health::{DiskState, HealthReport};
 use crate::journal::{LostRange, Step};
 use crate::lineage::Position;
 use crate::order::SlotMade;
@@ -263,6 +264,9 @@ pub struct MemberReport {
     /// What is wrong with its data.
     #[serde(default, skip_serializing_if = "Flaws::is_empty")]
     pub flaws: Flaws,
+    /// Whether its disks and logins work.
+    #[serde(default, skip_serializing_if = "is_unmeasured")]
+    pub health: HealthReport,
     /// Its data under another major version of PostgreSQL.
     #[serde(default, deserialize_with = "known_word")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -278,9 +282,13 @@ pub struct MemberReport {
     pub facts: Facts,
 }
 
+fn is_unmeasured(health: &HealthReport) -> bool {
+    *health == HealthReport::default()
+}
+
 /// A word of a newer program that this one does not know counts as none. Otherwise the whole report would be refused,
 /// and the member would pass for dead.
-fn known_word<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+pub(crate) fn known_word<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
     T: Default + Deserialize<'de>,
@@ -312,8 +320,16 @@ impl MemberReport {
         self.wants_clone || self.reason == Some(Reason::DataMissing)
     }
 
+    /// Returns true if a disk of its PostgreSQL hangs. It answers no election then, so none should wait for it.
+    pub fn disk_hangs(&self) -> bool {
+        self.health.disk == DiskState::Hung
+    }
+
     /// Why it cannot take writes, whatever WAL it has.
     pub fn unable_to_lead(&self) -> Option<String> {
+        if self.disk_hangs() {
+            return Some("its disk hangs".to_owned());
+        }
         if self.flaws.bars_writes() {
             return Some(format!(
                 "it sorts text in another order than the indexes have: `pgha-ctl accept-sorting {}` lets it lead, \
@@ -328,8 +344,14 @@ impl MemberReport {
 
     /// Why it would be a poor primary.
     pub fn impairment(&self) -> Option<&'static str> {
-        let damaged = self.flaws.damage.map(|_| "it has damaged pages");
-        damaged.or_else(|| (!self.room.is_enough()).then_some("its disk is full"))
+        let stalled = matches!(self.health.disk, DiskState::Unsteady | DiskState::Hung);
+        let all = [
+            (self.flaws.damage.is_some(), "it has damaged pages"),
+            (!self.room.is_enough(), "its disk is full"),
+            (stalled, "its disk has stalled"),
+            (self.health.logins_fail, "new clients cannot log in there"),
+        ];
+        all.into_iter().find_map(|(is, why)| is.then_some(why))
     }
 
     /// Whether neither its disk nor its data speak against it as the primary.
@@ -395,6 +417,7 @@ impl MemberReport {
             troubles: BTreeMap::new(),
             room: Room::Enough,
             flaws: Flaws::default(),
+            health: HealthReport::default(),
             twin: None,
             is_busy: false,
             own_orders: Vec::new(),

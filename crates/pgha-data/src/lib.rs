@@ -7,6 +7,7 @@ pub mod data_directory;
 pub mod existing;
 pub mod files;
 pub mod floor;
+pub mod flush_test;
 pub mod installation;
 pub mod layout;
 pub mod marker;
@@ -36,7 +37,9 @@ pub use installation::{Installation, InstallationError, PROGRAMS, ParseVersionEr
 pub use layout::{Layout, effective_user_name, is_mount_point, mount_points};
 pub use marker::{JobKind, LeftoverError, Marker, MarkerError, MarkerGuard};
 pub use old_wal::remove_old_wal;
-pub use postmaster::{IGNORED_PID, dead_postmaster, end_consumers, replayed_segment};
+pub use postmaster::{
+    IGNORED_PID, dead_postmaster, end_consumers, recovery_activity, replayed_segment,
+};
 pub use removal::{left_recovery, removed};
 pub use restored::{end_wal_at, put_former_back, put_restored_in_place, restored_dir};
 pub use segment::{WAL_PAGE_BYTES, commits_between, segment_name, wal_before, wal_between};

@@ -125,6 +125,35 @@ pub fn replayed_segment(data_dir: &Path) -> Option<u64> {
     processes.iter().find_map(|(_, title)| of_title(title))
 }
 
+/// A number that changes while the startup process or the checkpointer of `data_dir` works. It shows progress where no WAL
+/// position moves: while PostgreSQL flushes the data directory, or writes the checkpoint that ends a crash recovery. It also
+/// changes while a standby polls for WAL.
+pub fn recovery_activity(data_dir: &Path) -> Option<u64> {
+    let processes = processes(running_postmaster(data_dir)?);
+    let recovers = |title: &str| title.contains(" startup ") || title.contains(" checkpointer ");
+    let recovering = processes.iter().filter(|(_, title)| recovers(title));
+    Some(recovering.map(|(pid, _)| activity(*pid)).sum())
+}
+
+/// The bytes that a process has read and written, plus how often it has waited, as it does for each flush (proc(5)).
+pub fn activity(pid: i32) -> u64 {
+    let read = |name| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
+    let text = read("io") + &read("status");
+    let fields = text.lines().filter_map(|line| line.split_once(':'));
+    let counted =
+        fields.filter(|(name, _)| ["rchar", "wchar", "voluntary_ctxt_switches"].contains(name));
+    counted
+        .filter_map(|(_, value)| value.trim().parse::<u64>().ok())
+        .sum()
+}
+
+/// Returns true if the process is stopped, or waits uninterruptibly in the kernel: it handles no signal then (proc(5), `stat`).
+pub fn is_stuck(pid: i32) -> bool {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let state = stat.rsplit_once(") ").map(|(_, rest)| rest);
+    state.is_some_and(|state| state.starts_with(['T', 't', 'D']))
+}
+
 /// The name of a WAL file consists of its timeline, 8 digits, and its position, 16 digits
 /// (manual, 30.6 "WAL Internals").
 fn of_title(title: &str) -> Option<u64> {

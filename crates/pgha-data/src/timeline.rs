@@ -171,6 +171,15 @@ pub fn newest_history(data_dir: &Path) -> Result<Option<TimelineId>, TimelineErr
     Ok(real.map(|(timeline, _)| timeline).max())
 }
 
+/// The highest timeline above `own` whose history file PostgreSQL finds: it tries one number after the other. Unlike
+/// [`newest_history`] this does not list `pg_wal`.
+pub fn history_ahead(data_dir: &Path, own: TimelineId) -> Option<TimelineId> {
+    let later = std::iter::successors(Some(own.next()), |timeline| Some(timeline.next()));
+    later
+        .take_while(|timeline| history_path(data_dir, *timeline).exists())
+        .last()
+}
+
 /// All history files with their sizes, the oldest timeline first.
 fn histories(data_dir: &Path) -> Result<Vec<(TimelineId, u64)>, FileError> {
     let names = names_in(&data_dir.join("pg_wal"))?;

@@ -33,7 +33,7 @@ macro_rules! kinds {
 kinds! {
     Action {
         Adopt HoldLease DropLease OpenGate DrainGate CloseGate StartStandby StartAttached StartPrimary Assume
-        Stop Follow Begin CancelJob KeepSlots AdvanceSlots KeepDeclared CompareCopies GiveTurn Repair OrderFetch PausePools
+        Stop Follow Begin CancelJob Abandon KeepSlots AdvanceSlots KeepDeclared CompareCopies GiveTurn Repair OrderFetch PausePools
         Release Propose TransferLeadership Synchronize ReconnectStandbys
     }
     JobKind { Initialize DetachAndReadEnd Promote Clone Rewind Exchange Checkpoint }

@@ -48,7 +48,16 @@ pub(super) fn look(joined: &Joined, findings: &mut Findings) {
     let has_primary = state.source.is_some() || seen.primary(&view).is_some();
     let way_out = "see the reason in `pgha-ctl status`";
     let absent = || (PROBLEM, "no member serves writes".to_owned(), way_out);
-    let absent = (!has_primary).then(absent);
+    let primary = seen.primary(&view).and_then(|name| seen.report(&name));
+    let hung = primary.filter(|report| report.reason == Some(Reason::Hung));
+    let hung = hung.map(|report| {
+        let detail = report.detail.as_deref().unwrap_or("PostgreSQL hangs");
+        let text = format!("{} cannot serve writes: {detail}", report.name);
+        let hint =
+            "repair its host; pgha fails over once a replica is known to work and to have the data";
+        (PROBLEM, text, hint)
+    });
+    let absent = (!has_primary).then(absent).or(hung);
     let good = match &state.source {
         Some(source) => format!("the cluster takes no writes, it follows {}", source.name()),
         None => "one primary serves writes".to_owned(),

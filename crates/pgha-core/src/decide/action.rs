@@ -43,6 +43,8 @@ pub enum Action {
     Begin(JobKind),
     /// End the running job, however far it is.
     CancelJob,
+    /// Declare the primary's PostgreSQL hung because its disk hangs: the lease is not renewed, and it is killed.
+    Abandon,
     /// Keep exactly these of pgha's slots on the PostgreSQL of this member.
     KeepSlots(Vec<String>),
     /// Let go of the WAL before these points: the members of these slots stream from another member.

@@ -11,6 +11,7 @@ mod elect;
 mod fence;
 mod follow;
 mod handover;
+mod health;
 mod input;
 mod local;
 mod maintenance;
@@ -78,6 +79,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
             decision.is(Role::None, MemberState::Failed, Reason::Hung);
         }
     }
+    health::describe(input, &mut decision);
     plan::plan(input, &mut decision);
     decision
 }
@@ -87,6 +89,7 @@ fn reconcile(input: &Input<'_>, decision: &mut Decision) {
         return;
     }
     if replacing(input, decision)
+        || health::awaits_disk(input, decision)
         || twins::exchanges(input, decision)
         || maintenance::stays_stopped(input, decision)
     {
@@ -216,7 +219,10 @@ fn stop(input: &Input<'_>, mode: StopMode, decision: &mut Decision) {
     let mut mode = mode;
     if let Some((ordered, at)) = input.local.stopping {
         let (harder, patience) = match ordered {
-            StopMode::Fast => (StopMode::Immediate, FAST_STOP_MAX),
+            StopMode::Fast => (
+                StopMode::Immediate,
+                input.local.health.with_flushes(FAST_STOP_MAX),
+            ),
             StopMode::Immediate => (StopMode::Kill, IMMEDIATE_STOP_MAX),
             StopMode::Kill => (StopMode::Kill, IMMEDIATE_STOP_MAX),
         };

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::local::{DataCluster, JobKind, StopMode};
 use super::revoked::{former_life, settle};
 use super::{
-    Action, Data, Decision, Input, Tree, begin, clones, declared, handover, refuse_data, slots,
-    start_pause, start_standby, stop, synchronous,
+    Action, Data, Decision, Input, Tree, begin, clones, declared, handover, health, refuse_data,
+    slots, start_pause, start_standby, stop, synchronous,
 };
 use crate::command::Adopted;
 use crate::lease::Hold;
@@ -157,6 +157,9 @@ fn standby(input: &Input<'_>, record: &PrimaryRecord, pinned: bool, decision: &m
 
 fn running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     let local = input.local;
+    if health::steps_down(input, record, decision) {
+        return;
+    }
     if let Some(failure) = &local.failed
         && failure.kind
             == (JobKind::Promote {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::input::step;
 use super::standing::{lost, standing};
 use super::{
-    Data, Input, Job, JobKind, Tree, Why, clones, declared, elect, is_mine, reading,
+    Data, Input, Job, JobKind, Tree, Why, clones, declared, elect, health, is_mine, reading,
     standby_cluster, synchronous,
 };
 use crate::Addresses;
@@ -40,6 +40,7 @@ pub fn report(input: &Input<'_>, why: &Why) -> Option<MemberReport> {
         facts: Facts::default(),
         room: local.room,
         flaws: local.flaws.clone(),
+        health: health::report(input),
         twin: local.twin.clone(),
         role: why.role,
         state: why.state,

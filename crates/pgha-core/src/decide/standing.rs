@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::twins::is_outdated;
 use super::{Data, Input, JobKind, Tree, is_mine};
+use crate::health::DiskState;
 use crate::journal::LostRange;
 use crate::lineage::Position;
 use crate::report::Standing;
@@ -73,6 +74,8 @@ pub fn standing(input: &Input<'_>) -> Option<Standing> {
     let local = input.local;
     let member = input.state.members.get(&input.me.name)?;
     let unable = local.shutting_down || local.replacing().is_some() || member.tags.stopped;
+    // WAL that is read from the cache of a hung disk may never reach that disk.
+    let unable = unable || local.health.disk() == DiskState::Hung;
     if local.adopted < input.state.epoch || unable || is_outdated(input) {
         return None;
     }

@@ -9,6 +9,7 @@ use pgha_core::report::LeftOut;
 use pgha_core::{ClusterState, Level};
 use pgha_postgres::SessionError;
 use pgha_raft::StateView;
+use tokio::runtime::Handle;
 
 use super::{Agent, Event};
 use crate::formation::join;
@@ -118,25 +119,32 @@ impl Agent {
         let Some(worker) = &self.worker else {
             return;
         };
-        let troubles = &self.context.troubles;
-        troubles.note("rules for logins", idle_lines(state));
-        troubles.note("postgres.hba", worker.server().refused_own(state));
-        // Once all members have this version, the choice is that of people, and `doctor` speaks of it.
-        let is_mixed = state.level < Level::THIRD;
-        let hidden = is_mixed.then(|| worker.server().hidden_clients(state));
-        troubles.note("addresses of clients", hidden.flatten());
-        match worker.server().write_access(state) {
-            // The reload reads the access rules as well.
-            Ok(true) => self.apply_parameters(state),
-            Ok(false) => {}
-            Err(error) => {
-                tracing::error!(%error, "pg_hba.conf cannot be written");
-                self.beside(async {
-                    tokio::time::sleep(AGAIN).await;
-                    Event::WriteAccess
-                });
+        let (context, events, state) = (Arc::clone(&self.context), self.events(), state.clone());
+        let (reloading, runtime) = (Arc::clone(&self.reloading), Handle::current());
+        // Not in the loop: the lease is not renewed while that waits for a slow disk.
+        worker.write_in_turn(move |server| {
+            let troubles = &context.troubles;
+            troubles.note("rules for logins", idle_lines(&state));
+            troubles.note("postgres.hba", server.refused_own(&state));
+            // Once all members have this version, the choice is that of people, and `doctor` speaks of it.
+            let is_mixed = state.level < Level::THIRD;
+            let hidden = is_mixed.then(|| server.hidden_clients(&state));
+            troubles.note("addresses of clients", hidden.flatten());
+            match server.write_access(&state) {
+                // The reload reads the access rules as well.
+                Ok(true) => drop(events.send(Event::ApplyParameters)),
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::error!(%error, "pg_hba.conf cannot be written");
+                    runtime.spawn(async move {
+                        tokio::time::sleep(AGAIN).await;
+                        let _ = events.send(Event::WriteAccess);
+                    });
+                }
             }
-        }
+            drop(reloading);
+            context.wake.wake();
+        });
     }
 
     fn apply_parameters(&self, state: &ClusterState) {
@@ -148,6 +156,7 @@ impl Agent {
         let (events, context) = (self.events.0.clone(), Arc::clone(&self.context));
         let reloading = running.then(|| Arc::clone(&self.reloading));
         tokio::spawn(async move {
+            worker.access_written().await;
             let mut exclusive = worker.exclusive().await;
             let idle = exclusive.set_parameters(&state).await;
             context.troubles.note("settings", idle);

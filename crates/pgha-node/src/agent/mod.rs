@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use pgha_core::decide::{Data, Decision, JobKind, Local, Me, Noticed, Readers, Tree, Why, decide};
+use pgha_core::health::Health;
 use pgha_core::report::{LeftOut, WaitingValue};
 use pgha_core::{Epoch, Level, MemberKind, MemberName, Mono, TimelineId};
 use pgha_guard::{GuardHandle, clock};
@@ -30,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 use crate::context::{Context, Event, Joined, Published};
 use crate::lag::Past;
 use crate::lease::HolderHandle;
-use crate::postgres::{CatchUp, Ended, Prober, SourceWatch, Worker};
+use crate::postgres::{CatchUp, DiskMonitor, Ended, Prober, SourceWatch, Worker};
 
 use execute::{Order, RunningJob, Secrets};
 use routes::Shares;
@@ -60,6 +61,8 @@ pub struct Agent {
     /// When to check the guard again.
     guard_look: Mono,
     prober: Option<Prober>,
+    /// None on a witness.
+    disks: Option<DiskMonitor>,
     job: Option<RunningJob>,
     /// Cancelled when the newest order to follow an upstream is superseded. The task that carries the order out
     /// checks it first.
@@ -176,8 +179,12 @@ impl Agent {
             data: Data::Unknown,
             wal_page_bytes: WAL_PAGE_BYTES,
             own_parameters: config.postgres.parameters.shown(),
+            health: Health::new(config.primary_hang),
             ..Local::default()
         };
+        let interval = Health::interval(config.primary_hang);
+        let disks = context.server.as_ref();
+        let disks = disks.map(|it| DiskMonitor::start(it.layout.data_dir.clone(), interval));
         Self {
             me,
             lease,
@@ -194,6 +201,7 @@ impl Agent {
             guard_number: 0,
             guard_look: Mono::NEVER,
             prober: None,
+            disks,
             job: None,
             following: CancellationToken::new(),
             synchronizing: CancellationToken::new(),

@@ -23,6 +23,7 @@ const KILLED_MAX: Duration = Duration::from_secs(5);
 
 impl Agent {
     pub(super) fn observe(&mut self, state: &StateView) {
+        self.tick_health();
         self.notice_changes(state);
         self.apply_settings(state);
         self.watch_source(&state.state);
@@ -90,7 +91,9 @@ impl Agent {
             && self.local.starting
         {
             let late = format!("the guard has not answered to a start within {STARTED_MAX:?}");
-            self.expect_guard_by(since + STARTED_MAX, &late);
+            let health = &self.local.health;
+            let until = health.awake(since) + health.with_flushes(STARTED_MAX);
+            self.expect_guard_by(until, &late);
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use pgha_core::decide::{Arrives, Heard};
 use pgha_core::report::{MemberReport, MemberState, Reading, Role};
 use pgha_core::settings::ReadMode;
-use pgha_core::{ClusterState, Member, MemberKind, MemberName, Mono, Phase, Reason};
+use pgha_core::{ClusterState, Epoch, Member, MemberKind, MemberName, Mono, Phase, Reason};
 use pgha_guard::clock;
 use pgha_process::net::reachable;
 use pgha_process::troubles::PAUSED;
@@ -40,9 +40,11 @@ impl Agent {
         self.note_end(view, peers, own);
         let (read_only, unfit_to_read) = self.replicas(view, peers, own);
         let origins = self.origins(&view.state);
+        let (epoch, read_write) = primary_ahead(&view.state, peers)
+            .unwrap_or_else(|| (view.state.epoch, self.read_write(view, peers)));
         let routes = Routes {
-            epoch: view.state.epoch,
-            read_write: self.read_write(view, peers),
+            epoch,
+            read_write,
             read_only,
             unfit_to_read,
             hold_timeout: Duration::from_millis(view.state.hold_ms()),
@@ -182,7 +184,13 @@ impl Agent {
             let is_ready = !is_own || self.knows_clients(&view.state);
             let good = |report: &MemberReport| {
                 let is_paused = report.troubles.contains_key(PAUSED);
-                readable(report) && near(report) && is_new(report) && !is_paused && is_ready
+                let works = !report.disk_hangs() && !report.health.logins_fail;
+                readable(report)
+                    && near(report)
+                    && is_new(report)
+                    && !is_paused
+                    && is_ready
+                    && works
             };
             if !left_out && report.is_some_and(good) {
                 lags.push(
@@ -227,6 +235,26 @@ impl Agent {
     fn dial(&self) -> SocketAddr {
         reachable(self.context.config.postgres.listen)
     }
+}
+
+/// The route to a member that reports an open gate for an epoch whose primary is not in the state yet. The state stands
+/// still while the disk of the Raft store hangs.
+fn primary_ahead(
+    state: &ClusterState,
+    peers: &BTreeMap<MemberName, Heard>,
+) -> Option<(Epoch, Route)> {
+    let living = peers.values().filter(|heard| heard.lives(clock::now()));
+    let report = &living.max_by_key(|heard| heard.report.gate_open)?.report;
+    let is_ahead =
+        |epoch: &Epoch| *epoch > state.epoch || *epoch == state.epoch && state.primary().is_none();
+    let epoch = report.gate_open.filter(is_ahead)?;
+    let route = Route::Remote {
+        member: report.name.clone(),
+        address: report.addresses.proxy_read_write.clone(),
+        epoch,
+        silent: false,
+    };
+    Some((epoch, route))
 }
 
 /// Whether `read.mode` lets the read-only port lead to this replica.

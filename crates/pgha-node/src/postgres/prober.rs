@@ -8,17 +8,19 @@ use pgha_core::decide::{CATCHES_UP_WITHIN, Probe};
 use pgha_core::{Lsn, Mono, TimelineId};
 use pgha_guard::clock;
 use pgha_postgres::control::ControlData;
-use pgha_postgres::{Session, SessionError, WalTail, left_recovery, removed};
+use pgha_postgres::files::on_disk;
+use pgha_postgres::{Session, SessionError, WalTail, left_recovery, removed, timeline};
 use pgha_process::beat;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::LocalPostgres;
 use super::answers::{
-    Detached, LoginProbe, PROBE_INTERVAL, PROBE_MAX, Shut, end_strangers, lag, translate,
-    worth_telling,
+    Detached, PROBE_INTERVAL, PROBE_MAX, end_strangers, lag, translate, worth_telling,
 };
 use super::copies::SYNCS_SINCE;
+use super::logins::{LoginProbe, Shut};
+use super::recovery::Recovery;
 use crate::lease::HolderShared;
 
 /// While a standby streams: only its WAL position may change, and an election reads that anew.
@@ -27,6 +29,9 @@ const STREAMING_INTERVAL: Duration = Duration::from_secs(1);
 const DETACHED_INTERVAL: Duration = Duration::from_millis(50);
 /// Between tries to connect to a PostgreSQL that is starting.
 const CONNECT_PAUSE: Duration = Duration::from_millis(10);
+const CONNECT_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// A login or a probe is given up after this time, and tried again.
+const SLOW_MAX: Duration = Duration::from_secs(10);
 
 /// What the prober saw.
 #[derive(Clone, Debug)]
@@ -37,6 +42,10 @@ pub enum ProbeReport {
     Refusal(String),
     /// PostgreSQL runs and has not answered since then.
     Silent { since: Mono, error: String },
+    /// A test login failed with this system error, or logins work again.
+    Login(Option<String>),
+    /// PostgreSQL takes no sessions yet, and its recovery has advanced to this step.
+    Recovers(String),
     /// `standby.signal` is gone: PostgreSQL is being promoted, or was no standby.
     LeftRecovery,
     /// The data directory is gone.
@@ -87,7 +96,11 @@ impl Prober {
             removed(&there.layout.data_dir).await;
             tell(ProbeReport::Removed);
         });
+        let tell = Arc::clone(&reports);
         let run = Run {
+            logins: LoginProbe::start(Arc::clone(server), move |error| {
+                tell(ProbeReport::Login(error));
+            }),
             server: Arc::clone(server),
             shared: Arc::clone(&shared),
             reports,
@@ -140,6 +153,7 @@ struct Run {
     server: Arc<LocalPostgres>,
     shared: Arc<Shared>,
     reports: Reports,
+    logins: LoginProbe,
     /// The data has not been examined since it moved in.
     moves_in: bool,
     /// When the first query was sent that PostgreSQL has not answered, if it has answered none since.
@@ -154,21 +168,39 @@ struct Run {
 
 impl Run {
     async fn run(mut self) {
+        let (began, mut recovery) = (clock::now(), Recovery::new());
         loop {
-            let asked = clock::now();
-            let mut pause = CONNECT_PAUSE;
-            match Session::connect(&self.server.session_options(), PROBE_MAX).await {
+            let (asked, options) = (clock::now(), self.server.session_options());
+            // Each try is a process and a line in PostgreSQL's log, so a long recovery is asked less often.
+            let mut pause = (asked.since(began) / 100).clamp(CONNECT_PAUSE, CONNECT_PAUSE_MAX);
+            match self.answer(Session::connect(&options, SLOW_MAX)).await {
                 Ok(session) => self.watch(session).await,
                 Err(SessionError::Refused(_)) => {}
                 Err(error) => {
-                    if matches!(error, SessionError::Server { .. }) {
-                        // Each try is a line in PostgreSQL's log.
+                    if matches!(error, SessionError::Starting(_)) {
+                        if let Some(step) = recovery.advance(&self.server.layout.data_dir) {
+                            (self.reports)(ProbeReport::Recovers(step));
+                        }
+                    } else if matches!(error, SessionError::Server { .. }) {
                         pause = PROBE_INTERVAL;
                     }
                     self.fails(&error, asked, None);
                 }
             }
             tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Waits for an answer, and reports the silence each second. To give up and ask again would never succeed on a disk so
+    /// slow that each answer takes longer.
+    async fn answer<T>(&mut self, answer: impl Future<Output = T>) -> T {
+        let (asked, mut answer) = (clock::now(), std::pin::pin!(answer));
+        loop {
+            if let Ok(answer) = tokio::time::timeout(PROBE_MAX, &mut answer).await {
+                return answer;
+            }
+            let waited = clock::now().since(asked);
+            self.fails(&SessionError::Silent { waited }, asked, self.logins.shut());
         }
     }
 
@@ -192,14 +224,13 @@ impl Run {
             self.server.examine_sorting(&session).await;
         }
         self.server.follow_sorting(&session, true).await;
-        let mut door = None;
         let catches_up_until = clock::now() + CATCHES_UP_WITHIN;
         let mut replayed = None;
         let mut detached = Detached::default();
         loop {
             let mut interval = PROBE_INTERVAL;
             let asked = clock::now();
-            let probed = session.probe(PROBE_MAX).await;
+            let probed = self.answer(session.probe_within(SLOW_MAX, PROBE_MAX)).await;
             let sees_all = probed.as_ref().is_ok_and(|probe| !probe.misses_processes);
             let primary = match probed {
                 Ok(mut probe) => {
@@ -223,12 +254,8 @@ impl Run {
                         }
                         Some(_) => {}
                     }
-                    door = if primary.is_some() {
-                        door.or_else(|| Some(LoginProbe::watch(self.server.session_options())))
-                    } else {
-                        None
-                    };
-                    let shut = door.as_ref().and_then(LoginProbe::shut);
+                    self.logins.set_primary(primary.is_some());
+                    let shut = self.logins.shut();
                     let too_low = probe.replay_paused && self.settings_too_low(&session).await;
                     if probe.replay_paused && probe.receiver.is_none() && !too_low {
                         // While it is paused PostgreSQL connects to no primary.
@@ -243,13 +270,17 @@ impl Run {
                     replayed = probe.replay;
                     let mut answer = Box::new(translate(probe, too_low));
                     answer.syncs_slots = self.server.installation().version.major >= SYNCS_SINCE;
+                    if answer.in_recovery && answer.receiver.is_none() {
+                        let (data_dir, own) = (&self.server.layout.data_dir, answer.timeline);
+                        answer.history_ahead = on_disk(|| timeline::history_ahead(data_dir, own));
+                    }
                     answer.lag = worth_telling(answer.lag, rests);
                     (self.reports)(ProbeReport::Answer(answer, shut));
                     primary
                 }
                 Err(error) => {
                     detached = Detached::default();
-                    self.fails(&error, asked, door.as_ref().and_then(LoginProbe::shut));
+                    self.fails(&error, asked, self.logins.shut());
                     None
                 }
             };

@@ -8,6 +8,7 @@ use pgha_core::report::{LeftOut, Trouble, WaitingValue};
 use pgha_core::settings::{MEMBER_PREFIX, PARAMETER_PREFIX};
 use pgha_core::{ClusterState, MemberName, Source, TimelineId};
 use pgha_postgres::config::{self, CheckError, ParameterTrust, Trial, UserParameters};
+use pgha_postgres::files::on_disk;
 
 use super::copies::SYNCS_SINCE;
 use super::scoped::with_scoped;
@@ -43,7 +44,7 @@ impl ExclusiveSession {
         self.settings.max_slot_wal = Some(state.settings.max_slot_wal);
         self.settings.opened = opened_here(state, &self.server.config.name);
         self.settings.knows_syncfs = self.server.knows_syncfs();
-        self.settings.certificate = self.server.certificate();
+        self.settings.certificate = on_disk(|| self.server.certificate());
         self.settings.require_tls = self.server.requires_tls(state);
         let mut given = declared::parameters(state, self.server.installation().version.major);
         self.settings.wal_bounds = *lock(&self.server.known.wal_bounds);
@@ -150,7 +151,7 @@ impl ExclusiveSession {
         if taken.iter().next().is_none() {
             return Some(Startable::default());
         }
-        if !self.server.layout.data_dir.join("PG_VERSION").exists() {
+        if !on_disk(|| self.server.layout.data_dir.join("PG_VERSION").exists()) {
             return None;
         }
         if self.refuses(taken, trial).await.is_none() {

@@ -13,7 +13,7 @@ use pgha_postgres::config::{ManagedSettings, UserParameters, standby_names};
 use pgha_postgres::copies::SlotFile;
 use pgha_postgres::session::{OWN_ROLE, SessionFilter, SlotSpec};
 use pgha_postgres::{Session, SessionError};
-use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard};
+use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard, watch};
 
 use super::comparing::Comparing;
 use super::{LocalPostgres, STATEMENT_MAX};
@@ -36,6 +36,8 @@ pub struct Worker {
     server: Arc<LocalPostgres>,
     exclusive: Arc<Mutex<ExclusiveSession>>,
     directory: Arc<Mutex<()>>,
+    /// How many writes of the access rules were requested, and how many have finished.
+    access_writes: watch::Sender<(u64, u64)>,
     pub(super) comparing: Arc<Mutex<Comparing>>,
     /// The files of logical slots that wait for the next start of PostgreSQL.
     pub(super) loaded: Arc<std::sync::Mutex<Vec<SlotFile>>>,
@@ -85,6 +87,7 @@ impl Worker {
             server,
             exclusive: Arc::new(Mutex::new(exclusive)),
             directory: Arc::default(),
+            access_writes: watch::Sender::default(),
             comparing: Arc::default(),
             loaded: Arc::default(),
             patience: DIRECTORY_MAX,
@@ -114,6 +117,27 @@ impl Worker {
                 self.server.layout.data_dir.display()
             )
         })
+    }
+
+    /// Runs `write` on a thread that may block, after the writes of the access rules that were requested before.
+    pub fn write_in_turn(&self, write: impl FnOnce(&LocalPostgres) + Send + 'static) {
+        let (writes, server) = (self.access_writes.clone(), Arc::clone(&self.server));
+        let mut before = 0;
+        writes.send_modify(|(requested, _)| before = std::mem::replace(requested, *requested + 1));
+        tokio::spawn(async move {
+            let _ = writes
+                .subscribe()
+                .wait_for(|(_, done)| *done == before)
+                .await;
+            let _ = tokio::task::spawn_blocking(move || write(&server)).await;
+            writes.send_modify(|(_, done)| *done += 1);
+        });
+    }
+
+    /// Waits until no write of the access rules is pending.
+    pub async fn access_written(&self) {
+        let mut writes = self.access_writes.subscribe();
+        let _ = writes.wait_for(|(requested, done)| requested == done).await;
     }
 
     /// Opens the worker's session ahead of its first use: in a failover eleven milliseconds count.

@@ -113,6 +113,19 @@ impl SessionError {
         }
     }
 
+    /// Returns true if the operating system or PostgreSQL's files are the cause, and no rule, configured limit or full disk
+    /// (manual, appendix A). PostgreSQL reports a file without permissions in class 42, like a missing privilege.
+    pub fn is_system_error(&self) -> bool {
+        let Self::Server { code, message } = self else {
+            return false;
+        };
+        self.is_code(&SqlState::INSUFFICIENT_RESOURCES)
+            || self.is_code(&SqlState::OUT_OF_MEMORY)
+            || code.starts_with("58")
+            || code.starts_with("XX")
+            || code.starts_with("42") && message.starts_with("could not ")
+    }
+
     /// Whether PostgreSQL has met a page that it refuses, or cannot read.
     pub fn shows_damage(&self) -> bool {
         self.is_code(&SqlState::DATA_CORRUPTED) || self.is_code(&SqlState::IO_ERROR)

@@ -44,7 +44,7 @@ impl Session {
     async fn open_as(role: &str, options: &SessionOptions) -> Result<Self, SessionError> {
         let [first, second] = DATABASES;
         match Self::open_in(first, role, options).await {
-            Err(error) if is_closed_database(&error) => {}
+            Err(error) if is_closed_database(&error) || error.is_system_error() => {}
             opened => return opened,
         }
         let session = Self::open_in(second, role, options).await?;
@@ -155,13 +155,13 @@ impl Session {
 }
 
 /// The role is missing, may not log in, or may not change settings that only a superuser may.
-fn is_no_superuser(error: &SessionError) -> bool {
+pub(super) fn is_no_superuser(error: &SessionError) -> bool {
     error.is_code(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
-        || error.is_code(&SqlState::INSUFFICIENT_PRIVILEGE)
+        || error.is_code(&SqlState::INSUFFICIENT_PRIVILEGE) && !error.is_system_error()
 }
 
 /// The database was dropped or renamed, admits no sessions, has reached its connection limit, or has a damaged catalog.
-fn is_closed_database(error: &SessionError) -> bool {
+pub(super) fn is_closed_database(error: &SessionError) -> bool {
     let closed = [
         SqlState::DATA_CORRUPTED,
         SqlState::INVALID_CATALOG_NAME,
@@ -171,7 +171,7 @@ fn is_closed_database(error: &SessionError) -> bool {
     closed.iter().any(|state| error.is_code(state))
 }
 
-fn config(database: &str, role: &str, options: &SessionOptions) -> Config {
+pub(super) fn config(database: &str, role: &str, options: &SessionOptions) -> Config {
     let mut config = Config::new();
     config
         .host_path(&options.socket_dir)

@@ -8,18 +8,23 @@ use std::time::Duration;
 use bytes::BytesMut;
 use pgha_core::stand_in;
 use pgha_data::config::PROBE;
+use pgha_data::postmaster::is_stuck;
 use postgres_protocol::message::frontend;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, UnixStream};
+use tokio_postgres::NoTls;
 
-use super::SessionOptions;
+use super::connect::{DATABASES, config, is_closed_database, is_no_superuser};
+use super::{OWN_ROLE, SessionError, SessionOptions};
 
 /// The result of a connection attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LoginAnswer {
-    /// A backend answered.
+    /// A backend answered. It may have rejected the client by a rule or a limit.
     Answered,
-    /// No backend answered, or it closed the connection without an answer.
+    /// The postmaster runs, and a system error keeps clients out.
+    Failed(String),
+    /// The postmaster is stuck.
     Unanswered(String),
     /// The attempt itself was not possible, which says nothing about clients that connect by
     /// another way: the socket was removed, or this process has no file descriptor left.
@@ -30,31 +35,61 @@ pub enum LoginAnswer {
 /// checks the user and the number of connections (manual, "SSL Session Encryption" in "Message Flow"), so
 /// neither a full connection table nor a locked catalog delays it. PostgreSQL does not log such a disconnect.
 pub async fn try_login(options: &SessionOptions, limit: Duration) -> LoginAnswer {
-    match tokio::time::timeout(limit, try_login_now(options)).await {
-        Ok(outcome) => outcome,
-        Err(_) => LoginAnswer::Unanswered(format!("no answer within {limit:?}")),
-    }
-}
-
-async fn try_login_now(options: &SessionOptions) -> LoginAnswer {
     let mut stream = match UnixStream::connect(options.socket()).await {
         Ok(stream) => stream,
         // The kernel's queue is full of connections that the postmaster has not accepted (`unix(7)`).
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-            return LoginAnswer::Unanswered("the queue of those who wait is full".to_owned());
+            return LoginAnswer::Unanswered("the listen queue is full".to_owned());
         }
         Err(error) => return LoginAnswer::Undecided(error.to_string()),
     };
+    let postmaster = stream.peer_cred().ok().and_then(|peer| peer.pid());
     let mut request = BytesMut::new();
     frontend::ssl_request(&mut request);
     let asked = async {
-        stream.write_all(&request).await?;
+        // A postmaster that cannot fork may have answered and closed already.
+        let _closed = stream.write_all(&request).await;
         stream.read_u8().await
     };
-    match asked.await {
-        // `S`, `N`, or the `E` of a postmaster that cannot start another process.
-        Ok(_) => LoginAnswer::Answered,
-        Err(error) => LoginAnswer::Unanswered(error.to_string()),
+    let error = match tokio::time::timeout(limit, asked).await {
+        Ok(Ok(b'E')) => "PostgreSQL cannot start a new process".to_owned(),
+        Ok(Ok(_)) => return LoginAnswer::Answered,
+        Ok(Err(error)) => format!("the connection was closed without an answer: {error}"),
+        Err(_) => format!("no answer within {limit:?}"),
+    };
+    match postmaster.is_some_and(is_stuck) {
+        true => LoginAnswer::Unanswered(error),
+        false => LoginAnswer::Failed(error),
+    }
+}
+
+/// Logs in and out: most system errors show only when a backend attaches shared memory and reads the catalogs. This has no
+/// time limit, as a backend that waits for a catalog lock would keep its connection slot after a disconnect.
+pub async fn log_in(options: &SessionOptions) -> LoginAnswer {
+    let mut outcome = log_in_as(OWN_ROLE, options).await;
+    if outcome.as_ref().is_err_and(is_no_superuser) {
+        outcome = log_in_as(&options.superuser, options).await;
+    }
+    match outcome {
+        Err(SessionError::Refused(error)) => LoginAnswer::Undecided(error),
+        Err(error) if error.is_system_error() => LoginAnswer::Failed(error.to_string()),
+        Ok(()) | Err(_) => LoginAnswer::Answered,
+    }
+}
+
+async fn log_in_as(role: &str, options: &SessionOptions) -> Result<(), SessionError> {
+    let log_in_to = async |database| {
+        let connected = config(database, role, options).connect(NoTls).await;
+        let (client, connection) = connected.map_err(SessionError::of_connect)?;
+        drop(client);
+        // This sends the Terminate message.
+        let _closed = connection.await;
+        Ok(())
+    };
+    let [first, second] = DATABASES;
+    match log_in_to(first).await {
+        Err(error) if is_closed_database(&error) => log_in_to(second).await,
+        outcome => outcome,
     }
 }
 

@@ -47,7 +47,7 @@ pub use horizon::{Holder, Unfrozen};
 pub use identify::{Identified, Identity};
 pub use kept_wal::{KeepingSlot, KeptWal};
 pub use lock_queues::LockQueue;
-pub use login_probe::{LoginAnswer, asks_for_password, try_login};
+pub use login_probe::{LoginAnswer, asks_for_password, log_in, try_login};
 pub(crate) use probe::timeline_of_walfile;
 pub use probe::{Probe, Receiver, Slot, WalSender};
 pub use promote::PromoteError;

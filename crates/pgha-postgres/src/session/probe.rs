@@ -28,6 +28,9 @@ pub struct Probe {
     pub replay_paused: bool,
     /// Standby: the wait event of the startup process, if it waits.
     pub startup_wait: Option<String>,
+    /// Primary: a process waits for WAL to be written or flushed. Not while a new segment is filled, which takes long on a
+    /// slow disk.
+    pub awaits_flush: bool,
     /// PostgreSQL hides processes from the session, WAL senders among them: its role may have lost its rights.
     pub misses_processes: bool,
     /// Standby: its WAL receiver.
@@ -119,6 +122,16 @@ impl Probe {
 impl Session {
     /// Observes everything. `limit` applies to each query.
     pub async fn probe(&mut self, limit: Duration) -> Result<Probe, SessionError> {
+        self.probe_within(limit, limit).await
+    }
+
+    /// The same, with `main_limit` for the one query that must succeed. It reads the control file, and so waits while
+    /// another process flushes that.
+    pub async fn probe_within(
+        &mut self,
+        main_limit: Duration,
+        limit: Duration,
+    ) -> Result<Probe, SessionError> {
         let receiver = format!(
             "SELECT {OF_RECEIVER} FROM pg_catalog.pg_stat_get_wal_receiver() WHERE pid IS NOT NULL"
         );
@@ -128,7 +141,7 @@ impl Session {
             ("pgha_senders", SENDERS),
             ("pgha_slots", SLOTS),
         ];
-        let answer = self.repeat(&statements, limit).await?;
+        let answer = self.repeat(&statements, main_limit).await?;
         let [base, receiver, senders, slots] = answer.as_slice() else {
             let what = format!("{} results of 4", answer.len());
             return Err(SessionError::unexpected(what));
@@ -210,6 +223,7 @@ fn parse_base(row: &Row) -> Result<Probe, SessionError> {
         replay: row.optional("replay_lsn")?,
         replay_paused: row.flag("replay_paused"),
         startup_wait: row.text("startup_wait").map(str::to_owned),
+        awaits_flush: row.flag("awaits_flush"),
         misses_processes: row.flag("misses_processes"),
         receiver: None,
         walsenders: Vec::new(),
@@ -279,9 +293,11 @@ SELECT r AS in_recovery,
  (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_identifier,
  (SELECT timeline_id FROM pg_catalog.pg_control_checkpoint()) AS control_timeline,
  (SELECT min_recovery_end_timeline FROM pg_catalog.pg_control_recovery()) AS recovery_timeline,
- startup_wait, misses_processes
+ startup_wait, misses_processes, NOT r AND awaits_flush AS awaits_flush
 FROM (SELECT pg_catalog.pg_is_in_recovery() AS r OFFSET 0) AS recovery,
  (SELECT min(wait_event) FILTER (WHERE backend_type = 'startup') AS startup_wait,
+   bool_or(lower(wait_event) IN ('walwrite', 'walsync'))
+    AND NOT bool_or(lower(wait_event) IN ('walinitwrite', 'walinitsync')) AS awaits_flush,
    bool_or(backend_type IS NULL) AS misses_processes
   FROM pg_catalog.pg_stat_get_activity(NULL)) AS activity";
 

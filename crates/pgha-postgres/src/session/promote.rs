@@ -8,12 +8,15 @@ use tokio::time::Instant;
 
 use super::receiver::Look;
 use super::{Session, SessionError};
-use pgha_data::postmaster::end_archive_command;
+use pgha_data::files::on_disk;
+use pgha_data::postmaster::{activity, end_archive_command};
 use pgha_data::timeline::{TimelineError, block_timelines, verify_promoted};
 
 const POLL: Duration = Duration::from_millis(2);
 /// Between two looks at replay. A look lists all sessions, and takes processor time from the promotion.
 const LOOK: Duration = Duration::from_millis(20);
+/// A longer round was interrupted: the host was paused, or PostgreSQL suspended.
+const ROUND_MAX: Duration = Duration::from_secs(1);
 /// If replay stands still for this time and sessions block it, pgha ends these sessions.
 const PATIENCE: Duration = Duration::from_millis(60);
 /// Replay waits for a buffer that a reader has pinned. Version 19 has the second name for it.
@@ -34,10 +37,10 @@ pub enum PromoteError {
         /// Its timeline.
         timeline: TimelineId,
     },
-    /// PostgreSQL was not promoted within the limit. That may still happen: stop PostgreSQL
+    /// The promotion made no progress within the limit. It may still happen: stop PostgreSQL
     /// before trying anything else.
     #[error(
-        "PostgreSQL was not promoted within {waited:?}: replay is at {replay}, startup waits for {waits_for:?}"
+        "PostgreSQL was not promoted, and made no progress for {waited:?}: replay is at {replay}, startup waits for {waits_for:?}"
     )]
     Late {
         /// How long pgha waited.
@@ -59,40 +62,43 @@ pub enum PromoteError {
 
 impl Session {
     /// Promotes to exactly `assigned` and verifies the result. `own` is the present timeline of
-    /// this standby. Ends sessions that block replay. Returns where the new timeline begins.
+    /// this standby. Ends sessions that block replay. Returns where the new timeline begins. `limit` counts
+    /// from the last progress, and `advances` is called at each.
     pub async fn promote(
         &self,
         data_dir: &Path,
         own: TimelineId,
         assigned: TimelineId,
         limit: Duration,
+        advances: impl Fn(),
     ) -> Result<Lsn, PromoteError> {
-        let deadline = Instant::now() + limit;
         let before = self.look(limit).await?;
         if let Some(timeline) = before.timeline {
             return Err(PromoteError::NotInRecovery { timeline });
         }
-        block_timelines(data_dir, own, assigned)?;
+        on_disk(|| block_timelines(data_dir, own, assigned))?;
         self.value("SELECT pg_catalog.pg_promote(false)", limit)
             .await?;
         let found = self
-            .await_primary(data_dir, before, deadline, limit)
+            .await_primary(data_dir, before, limit, advances)
             .await?;
         if found != assigned {
             return Err(PromoteError::OtherTimeline { found, assigned });
         }
-        Ok(verify_promoted(data_dir, own, assigned)?)
+        Ok(on_disk(|| verify_promoted(data_dir, own, assigned))?)
     }
 
     async fn await_primary(
         &self,
         data_dir: &Path,
         mut last: Look,
-        deadline: Instant,
         limit: Duration,
+        advances: impl Fn(),
     ) -> Result<TimelineId, PromoteError> {
         let mut moved_at = Instant::now();
+        let (mut stalled, mut worked) = (Duration::ZERO, None);
         loop {
+            let began = Instant::now();
             let now = self.look(limit).await?;
             if let Some(timeline) = now.timeline {
                 return Ok(timeline);
@@ -109,7 +115,13 @@ impl Session {
                     .await?;
                 moved_at = Instant::now();
             }
-            if Instant::now() >= deadline {
+            // After the last record, and within a large one, only the I/O of the startup process shows progress.
+            let work = now.startup.filter(|_| now.does_io).map(activity);
+            if now.replay != last.replay || work > worked {
+                (stalled, worked) = (Duration::ZERO, work.max(worked));
+                advances();
+            }
+            if stalled >= limit {
                 return Err(PromoteError::Late {
                     waited: limit,
                     replay: now.replay.unwrap_or_default(),
@@ -121,6 +133,7 @@ impl Session {
             while Instant::now() < next_look && self.recovers(limit).await? {
                 tokio::time::sleep(POLL).await;
             }
+            stalled += began.elapsed().min(ROUND_MAX);
         }
     }
 

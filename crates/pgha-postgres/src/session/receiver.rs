@@ -46,7 +46,7 @@ pub enum EndOfWal {
     Replaying {
         /// How far replay is.
         at: Lsn,
-        /// The wait event of the startup process, none while it works.
+        /// The wait event of the startup process, none while it does_io.
         waits_for: Option<String>,
     },
 }
@@ -56,8 +56,10 @@ pub(super) struct Look {
     receivers: Vec<i32>,
     receive: Option<Lsn>,
     pub(super) replay: Option<Lsn>,
-    /// The wait event of the startup process, none while it works.
+    /// The wait event of the startup process, none while it does_io.
     pub(super) wait: Option<String>,
+    /// The startup process reads, writes or flushes a file.
+    pub(super) does_io: bool,
     /// The id of the startup process, while there is one.
     pub(super) startup: Option<i32>,
     /// That of a primary: recovery is over.
@@ -100,8 +102,8 @@ impl Session {
         settings: &mut ManagedSettings,
         limit: Duration,
     ) -> Result<(), CutError> {
-        let deadline = Instant::now() + limit;
         self.set_upstream(data_dir, settings, None, limit).await?;
+        let deadline = Instant::now() + limit;
         self.reload_startup(limit).await?;
         let mut calm = 0;
         loop {
@@ -165,6 +167,8 @@ impl Session {
                WHERE backend_type = 'walreceiver') AS receivers, \
              (SELECT pg_catalog.min(wait_event) FROM pg_catalog.pg_stat_get_activity(NULL) \
                WHERE backend_type = 'startup') AS wait, \
+             (SELECT pg_catalog.bool_or(wait_event_type = 'IO') \
+               FROM pg_catalog.pg_stat_get_activity(NULL) WHERE backend_type = 'startup') AS does_io, \
              (SELECT pg_catalog.min(pid) FROM pg_catalog.pg_stat_get_activity(NULL) \
                WHERE backend_type = 'startup') AS startup, \
              CASE WHEN NOT r THEN pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_flush_lsn()) END AS walfile \
@@ -179,6 +183,7 @@ impl Session {
             receive: row.optional("receive")?,
             replay: row.optional("replay")?,
             wait: row.text("wait").map(str::to_owned),
+            does_io: row.flag("does_io"),
             startup: row.optional("startup")?,
             timeline: row.text("walfile").map(timeline_of_walfile).transpose()?,
         })

@@ -87,8 +87,8 @@ impl Session {
         settings: &ManagedSettings,
         limit: Duration,
     ) -> Result<(), ReloadError> {
-        let mut deadline = Instant::now() + limit;
         let revision = settings.write(data_dir)?;
+        let mut deadline = Instant::now() + limit;
         self.reload(limit).await?;
         // The postmaster reads the file first and then signals its processes, this session's
         // among them. So once this session shows the new revision, the signals are on their way.

@@ -91,7 +91,7 @@ fn a_whole_failover() {
             let path = timeline::history_path(&b.layout.data_dir, TimelineId(number));
             assert_eq!(std::fs::metadata(path).unwrap().len(), 0);
         }
-        let again = on_b.promote(&b.layout.data_dir, four, TimelineId(5), LIMIT);
+        let again = on_b.promote(&b.layout.data_dir, four, TimelineId(5), LIMIT, || ());
         let again = again.await.unwrap_err();
         let is_refused =
             matches!(again, PromoteError::NotInRecovery { timeline } if timeline == four);

@@ -68,6 +68,8 @@ pub enum Fault {
     DataDiskStalls,
     /// The primary's PostgreSQL dies, and its disk stands still for longer than crash recovery may take.
     RecoveryStalls,
+    /// The primary's data disk stalls for longer than `primary_hang_ms`.
+    DataDiskHangs,
     /// A reader holds up the replay of a standby, which receives on.
     ReplayHeld,
     /// The primary's PostgreSQL serves clients, and does not answer its own sidecar.
@@ -92,7 +94,8 @@ impl Fault {
         Self::Settings,
     ];
     /// Faults of few runs, which are planned separately.
-    pub const RARE: [Self; 5] = [
+    pub const RARE: [Self; 6] = [
+        Self::DataDiskHangs,
         Self::QuorumLost,
         Self::RecoveryStalls,
         Self::ReplicaLost,
@@ -101,7 +104,7 @@ impl Fault {
     ];
 
     /// All of them.
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 35] = [
         Self::SidecarDies,
         Self::SidecarDiesDeciding,
         Self::NodeDiesDeciding,
@@ -131,6 +134,7 @@ impl Fault {
         Self::LeaderDies,
         Self::DataDiskStalls,
         Self::RecoveryStalls,
+        Self::DataDiskHangs,
         Self::ReplayHeld,
         Self::ProberDeaf,
         Self::ReplicaLost,

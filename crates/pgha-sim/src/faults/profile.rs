@@ -161,10 +161,14 @@ impl Profile {
 
     fn with_endless_recovery(rng: &mut StdRng) -> Self {
         let at = rng.random_range(4..10) * SECOND;
+        let (fault, seconds) = match at < 8 * SECOND {
+            true => (Fault::RecoveryStalls, 140),
+            false => (Fault::DataDiskHangs, 60),
+        };
         Self {
-            chaos: at + 140 * SECOND,
+            chaos: at + seconds * SECOND,
             pause_ms: 5000,
-            once: Some((Fault::RecoveryStalls, at)),
+            once: Some((fault, at)),
             ..Self::calm_but(Fault::SPARE_PRIMARIES.to_vec())
         }
     }

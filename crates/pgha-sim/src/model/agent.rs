@@ -120,6 +120,7 @@ impl World {
         let believes = self.is(Mutant::LeaseBelieved);
         let forgetful = self.is(Mutant::ToldForgotten);
         self.find_flaws(node);
+        self.tick_health(node);
         let room = self.room(node);
         let now = self.nodes[node].now(self.now);
         let n = &mut self.nodes[node];

@@ -268,6 +268,7 @@ fn node(index: usize, witness: bool, rho_times: i64, rng: &mut StdRng) -> Node {
         apply_slow: false,
         disk_stalls: false,
         data_disk_stalls: false,
+        health: super::health::HealthFaults::default(),
         room: pgha_core::room::Room::Enough,
         flaws: super::flaws::TrueFlaws::default(),
         waiting_for_disk: Vec::new(),

@@ -61,6 +61,7 @@ impl World {
             Action::Follow(upstream) => self.follow(node, upstream),
             Action::Begin(kind) => self.begin_job(node, kind),
             Action::CancelJob => self.cancel_job(node),
+            Action::Abandon => self.abandon(node),
             Action::KeepSlots(names) => self.keep_slots(node, &names),
             Action::AdvanceSlots(slots) => self.advance_slots(node, &slots),
             Action::KeepDeclared { keep, drop } => self.keep_declared(node, &keep, &drop),

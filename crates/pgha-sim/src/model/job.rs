@@ -120,10 +120,12 @@ impl World {
             self.count("promotion failed");
             return self.job_failed(node, "the promotion failed");
         }
-        let after = self.span(40, 450);
+        let backlog = self.nodes[node].health.backlog;
+        self.nodes[node].health.replays_until = self.now + backlog;
+        let after = backlog + self.span(40, 450);
         self.tree_in(node, after, NodeEvent::PostgresPromotes(id, job));
         // The job waits for `pg_promote`, but not for ever.
-        self.again(node, job, 8, 30 * SECOND);
+        self.again(node, job, 8, backlog + 30 * SECOND);
     }
 
     fn store_fork_id(&mut self, node: usize, epoch: Epoch) {

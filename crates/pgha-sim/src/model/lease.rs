@@ -133,6 +133,7 @@ impl World {
         let hung = sidecar
             .silent_since
             .is_some_and(|since| now.since(since) >= HANG);
+        let hung = hung || sidecar.local.abandoned.is_some();
         let Some(holder) = sidecar.holder.as_mut().filter(|h| h.epoch() == epoch) else {
             return;
         };

@@ -11,6 +11,7 @@ pub mod executor;
 pub mod flaws;
 pub mod grants;
 pub mod guard;
+pub mod health;
 pub mod job;
 pub mod lease;
 pub mod line;

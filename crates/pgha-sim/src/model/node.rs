@@ -68,6 +68,8 @@ pub struct Node {
     pub disk_stalls: bool,
     /// Nothing reaches the disk of its PostgreSQL's data.
     pub data_disk_stalls: bool,
+    /// What its sidecar's health checks meet.
+    pub health: super::health::HealthFaults,
     /// The room that a script has left on that disk.
     pub room: Room,
     /// What is wrong with its data.

@@ -209,6 +209,9 @@ impl World {
             syncs_slots: false,
             restart_pending: Vec::new(),
             settings_too_low: false,
+            awaits_flush: false,
+            history_ahead: Some(data.newest_history)
+                .filter(|newest| receiver.is_none() && *newest > data.timeline()),
             paused: false,
         };
         let local = &mut sidecar.local;

@@ -38,6 +38,7 @@ impl World {
             id,
             epoch,
             pinned,
+            target: data.newest_history,
             ready: false,
             recovering: false,
             writable,
@@ -251,21 +252,31 @@ impl World {
     pub(crate) fn data_disk_goes_on(&mut self, node: usize) {
         let n = &mut self.nodes[node];
         n.data_disk_stalls = false;
+        n.health.test_pending_since = None;
         for event in std::mem::take(&mut n.waiting_for_disk) {
             self.queue.push(self.now, event);
         }
     }
     /// The disk accepts no writes for a random time in this range.
     pub(crate) fn data_disk_stalls(&mut self, node: usize, from_ms: u64, to_ms: u64) {
-        self.nodes[node].data_disk_stalls = true;
+        self.stall_data_disk(node);
         self.mend_in(from_ms, to_ms, Mend::DataDisk(node));
     }
 
-    /// A primary that is started in place replays its WAL on a stalled disk.
+    /// The primary's disk stalls for longer than it may.
+    pub(crate) fn data_disk_hangs(&mut self) {
+        let primary = self.truth.primary().map(|record| record.node.clone());
+        if let Some(primary) = primary.and_then(|name| self.index_of(&name)) {
+            self.data_disk_stalls(primary, 12_000, 60_000);
+        }
+    }
+
+    /// A primary that is started in place replays its WAL, and hangs in I/O that the sidecar's test does not meet.
     pub(crate) fn recovery_stalls(&mut self) {
         let primary = self.truth.primary().map(|record| record.node.clone());
         if let Some(primary) = primary.and_then(|name| self.index_of(&name)) {
             self.data_disk_stalls(primary, 130_000, 190_000);
+            self.nodes[primary].health.test_pending_since = None;
             self.signal(primary, StopMode::Kill, "killed by somebody");
         }
     }

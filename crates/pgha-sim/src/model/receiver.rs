@@ -106,6 +106,9 @@ impl World {
         if receiver.attached.is_none() && (!asked_for || !self.attach(node, from, &receiver.slot)) {
             return;
         }
+        if self.nodes[from].health.sends_no_wal {
+            return;
+        }
         let most = self.rng.random_range(1..60);
         self.copy_wal(node, from, most);
         let data = self.nodes[node].disk.data.as_ref();
@@ -171,6 +174,17 @@ impl World {
         let id = self.nodes[from].postgres.as_ref().map(|p| p.id);
         if let Some(data) = &mut self.nodes[node].disk.data {
             data.newest_history = data.newest_history.max(newest);
+        }
+        if self.targets_dead_timeline(node, from) {
+            self.count("not attached: dead timeline");
+            return false;
+        }
+        if let Some(postgres) = self.nodes[node]
+            .postgres
+            .as_mut()
+            .filter(|_| attached.is_ok())
+        {
+            postgres.target = newest;
         }
         if let Err(why) = attached {
             if why == Unattached::Removed {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use pgha_core::decide::StopMode;
-use pgha_core::{Epoch, Lsn, Mono};
+use pgha_core::{Epoch, Lsn, Mono, TimelineId};
 
 use crate::model::event::{NodeEvent, ReleaseSecret};
 use crate::model::synchronous::{Told, WalSender};
@@ -18,6 +18,8 @@ pub struct Postgres {
     pub epoch: Option<Epoch>,
     /// Kept on its timeline.
     pub pinned: bool,
+    /// The timeline that its recovery heads for.
+    pub target: TimelineId,
     /// It accepts connections.
     pub ready: bool,
     /// It replays, and is not consistent yet.

@@ -116,7 +116,15 @@ impl Stage {
             }
             Order::StallDataDisk(who) => {
                 let node = self.who(&who)?;
-                self.trial.world.nodes[node].data_disk_stalls = true;
+                self.trial.world.stall_data_disk(node);
+            }
+            Order::Backlog(who, span) => {
+                let node = self.who(&who)?;
+                self.trial.world.nodes[node].health.backlog = span;
+            }
+            Order::WithholdWal(who) => {
+                let node = self.who(&who)?;
+                self.trial.world.nodes[node].health.sends_no_wal = true;
             }
             Order::MendDataDisk(who) => {
                 let node = self.who(&who)?;

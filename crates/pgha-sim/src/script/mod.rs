@@ -140,6 +140,10 @@ enum Order {
     MendDisk(Who),
     /// Nothing reaches the disk of PostgreSQL's data.
     StallDataDisk(Who),
+    /// A promotion of this member replays WAL for this long first.
+    Backlog(Who, Nanos),
+    /// This member sends its standbys history files, and no WAL.
+    WithholdWal(Who),
     MendDataDisk(Who),
     /// The disks of PostgreSQL have this room from now on.
     LeaveRoom(Who, Room),

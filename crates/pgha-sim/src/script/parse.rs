@@ -87,6 +87,8 @@ fn parse_order(words: &[&str]) -> Option<Order> {
         ["stall", "disk", "of", who] => Order::StallDisk(own(who)),
         ["mend", "disk", "of", who] => Order::MendDisk(own(who)),
         ["stall", "data", "disk", "of", who] => Order::StallDataDisk(own(who)),
+        ["backlog", "of", who, "takes", span] => Order::Backlog(own(who), duration(span)?),
+        ["withhold", "wal", "of", who] => Order::WithholdWal(own(who)),
         ["mend", "data", "disk", "of", who] => Order::MendDataDisk(own(who)),
         ["change", "sorting", "of", who] => Order::Sort(own(who), true),
         ["mend", "sorting", "of", who] => Order::Sort(own(who), false),

@@ -129,7 +129,9 @@ fn returns(
 /// Whether `name` lives and may still say how far its WAL goes. Data that is being copied has no end before there is a
 /// primary to copy it from.
 fn may_answer(reports: &Reports<'_>, name: &MemberName) -> bool {
-    let answers = |report: &MemberReport| !report.shutting_down && !report.says_it_has_no_data();
+    let answers = |report: &MemberReport| {
+        !report.shutting_down && !report.says_it_has_no_data() && !report.disk_hangs()
+    };
     reports.fresh(name).is_some_and(answers)
 }
 

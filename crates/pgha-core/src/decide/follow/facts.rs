@@ -7,7 +7,7 @@ use crate::decide::{Input, slot_name, standing};
 use crate::lineage::{Position, Verdict};
 use crate::report::{MemberReport, SlotReport};
 use crate::state::PrimaryRecord;
-use crate::{Lsn, MemberName, Reason};
+use crate::{Lsn, MemberName, Reason, TimelineId};
 
 /// If the primary's slot keeps less WAL than is needed, this member tries to follow for this long all the same. Longer
 /// than `DETACHED_MAX`, so that it has tried once.
@@ -92,6 +92,29 @@ fn own_slot<'a>(
         false => &input.peers.get(at)?.report,
     };
     report.slots.iter().find(|slot| slot.name == own)
+}
+
+/// Returns true if the standby needs a restart to follow the primary. PostgreSQL targets a timeline as soon as it has its
+/// history file, and moves on only to descendants. If that timeline was abandoned before its WAL arrived, the standby asks for it
+/// until it is started with the history file of the present one.
+pub(super) fn awaits_dead_timeline(input: &Input<'_>, record: &PrimaryRecord) -> bool {
+    let (local, lineage) = (input.local, &input.state.lineage);
+    let Some(probe) = &local.probe else {
+        return false;
+    };
+    let arrived_in_this_run =
+        local.history_at_start < record.timeline && record.timeline <= local.history_seen;
+    let is_stuck = local.detached_since.is_some() && probe.replayed >= probe.received;
+    let is_dead = |timeline: &TimelineId| {
+        let path = lineage.path_to(record.timeline).unwrap_or_default();
+        path.iter().all(|(on_path, _)| on_path != timeline)
+    };
+    let between =
+        |timeline: &&TimelineId| probe.timeline < **timeline && **timeline < record.timeline;
+    arrived_in_this_run
+        && (is_stuck || local.stopping.is_some())
+        && !input.state.paused
+        && lineage.forks.keys().filter(between).any(is_dead)
 }
 
 pub(super) fn never_gets_consistent(input: &Input<'_>) -> bool {

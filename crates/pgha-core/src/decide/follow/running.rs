@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::facts::{
-    is_cut_off, is_turned_away, journaled, judge, may_rewind, named, never_gets_consistent,
-    primary_report,
+    awaits_dead_timeline, is_cut_off, is_turned_away, journaled, judge, may_rewind, named,
+    never_gets_consistent, primary_report,
 };
 use super::replace::clone;
 use super::upstream::upstream;
@@ -15,7 +15,7 @@ use crate::decide::revoked::{
     leave_unfollowed, lets_go_by_a_start, settle, starts_with_higher_settings,
 };
 use crate::decide::{
-    Action, Decision, Input, begin, copies, declared, repair, slots, stop, synchronous,
+    Action, Decision, Input, begin, copies, declared, health, repair, slots, stop, synchronous,
 };
 use crate::lineage::Verdict;
 use crate::report::{MemberState, Role};
@@ -25,7 +25,7 @@ use crate::state::PrimaryRecord;
 const DETACHED_MAX: Duration = Duration::from_secs(15);
 
 pub(super) fn running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
-    if restarts(input, decision) {
+    if restarts(input, decision) || health::restarts_replica(input, record, decision) {
         return;
     }
     if input
@@ -102,6 +102,11 @@ fn attached(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) 
     if probed.is_some_and(|timeline| timeline > record.timeline) {
         // The replica that it streams from was promoted by hand.
         return settle(input, decision);
+    }
+    if awaits_dead_timeline(input, record) {
+        stop(input, StopMode::Fast, decision);
+        decision.why.detail = Some("it restarts to leave a timeline that was abandoned".to_owned());
+        return decision.is(Role::None, MemberState::Stopping, Reason::NotStreaming);
     }
     let Some(since) = input.local.detached_since else {
         slots::on_replica(input, record, decision);

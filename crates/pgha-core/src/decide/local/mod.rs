@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use crate::command::Opened;
 use crate::flaws::{Damage, Flaws};
+use crate::health::Health;
 use crate::journal::LostRange;
 use crate::lease::{Deadlines, Hold, LeaseHolder};
 use crate::lineage::Position;
@@ -71,6 +72,16 @@ pub struct Local {
     pub removed: bool,
     /// The running PostgreSQL has not answered for longer than it may.
     pub hung: bool,
+    /// What was measured of disks, logins and recovery.
+    pub health: Health,
+    /// The disk problem for which the running primary was declared hung.
+    pub abandoned: Option<String>,
+    /// When PostgreSQL was last stopped while logins failed, and whether the next one has yet to answer.
+    pub login_stop: Option<(Mono, bool)>,
+    /// The newest [`Probe::history_ahead`] so far.
+    pub history_seen: TimelineId,
+    /// The same when PostgreSQL was last started.
+    pub history_at_start: TimelineId,
     /// The room that PostgreSQL has.
     pub room: Room,
     /// Since when.

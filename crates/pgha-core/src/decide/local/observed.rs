@@ -41,6 +41,7 @@ impl Local {
         self.removed = false;
         self.hung = false;
         self.starting = true;
+        self.history_at_start = self.history_seen;
         self.probe = None;
         self.synchronous = Synchronized::default();
         self.compared = false;
@@ -85,6 +86,10 @@ impl Local {
         if self.stopping.is_some_and(|(ordered, _)| ordered >= mode) {
             return false;
         }
+        if self.stopping.is_none() {
+            let for_logins = self.health.login_problem().map(|_| (now, true));
+            self.login_stop = for_logins.or_else(|| Some((self.login_stop?.0, false)));
+        }
         self.stopping = Some((mode, now));
         self.had_time_to_answer = self.has_had_time_to_answer(now);
         true
@@ -127,6 +132,7 @@ impl Local {
         if self.upstream.is_some() {
             self.sees_receiver(&probe);
         }
+        self.sees_health(&probe);
         self.start_failures = Failures::default();
         // PostgreSQL answers only once its data is consistent.
         self.rewound = None;
@@ -140,6 +146,22 @@ impl Local {
             self.synchronous.sees(&probe);
         }
         self.probe = Some(probe);
+    }
+
+    fn sees_health(&mut self, probe: &Probe) {
+        if let (Some((_, is_down)), None) = (&mut self.login_stop, self.stopping) {
+            *is_down = false;
+        }
+        // On a full disk WAL writers wait for space on purpose.
+        let is_awaited = probe.awaits_flush && self.room.is_enough();
+        self.health.sees_wal(probe.received, is_awaited, probe.at);
+        let before = self.probe.as_ref().map(|before| before.replayed);
+        if probe.in_recovery && Some(probe.replayed) > before {
+            self.health.advances(None, probe.at);
+        }
+        self.history_seen = self
+            .history_seen
+            .max(probe.history_ahead.unwrap_or_default());
     }
 
     /// `standby.signal` of the running standby is gone. In a promotion PostgreSQL removes that file before it takes
@@ -186,6 +208,8 @@ impl Local {
         self.left_stopped = self.stopping.is_none() && self.tree != Tree::Unknown;
         self.slots_made.clear();
         self.tree = Tree::Empty;
+        self.health.forget_postgres();
+        self.abandoned = None;
         self.hung = false;
         self.starting = false;
         self.data = Data::Unknown;
@@ -260,6 +284,7 @@ impl Local {
 
     /// Whether the running PostgreSQL has not answered for longer than it may.
     pub fn hangs(&mut self, hung: bool) {
+        let hung = hung || self.abandoned.is_some();
         self.hung = hung && matches!(self.tree, Tree::Standby { .. } | Tree::Primary { .. });
     }
 

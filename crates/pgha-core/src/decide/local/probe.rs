@@ -37,6 +37,10 @@ pub struct Probe {
     /// Of a standby: one of its limits is below that of its primary, so it has paused its replay until it is restarted
     /// (manual, 27.4.3 "Administrator's Overview").
     pub settings_too_low: bool,
+    /// Of a primary: a process waits for WAL to be written or flushed.
+    pub awaits_flush: bool,
+    /// Of a standby without a receiver: the newest timeline beyond its own whose history file it has.
+    pub history_ahead: Option<TimelineId>,
     /// Of a standby: people have paused its replay.
     pub paused: bool,
 }

@@ -1,22 +1,15 @@
 //! Whether a primary's epoch has to end.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use super::Reports;
 use crate::decide::input::step;
-use crate::decide::{Decision, Input};
+use crate::decide::{Decision, Input, health};
 use crate::journal::{Cause, Step};
 use crate::report::{MemberReport, Role};
 use crate::settings::OnPrimaryCrash;
 use crate::state::PrimaryRecord;
-use crate::{Lsn, MemberName, Reason, StartKind};
-
-/// A replica that was named primary, is alive and holds its lease may take this long to open its gate.
-const OPENING_MAX: Duration = Duration::from_secs(60);
-/// The same for a restart in place, if a replica could take over instead. A restart loses nothing, but on a stalled
-/// disk crash recovery never ends.
-const RESTART_MAX: Duration = Duration::from_secs(120);
+use crate::{Lsn, MemberName, Mono, Reason, StartKind};
 
 /// Whether the epoch has to end, and why.
 pub(super) fn ended(
@@ -59,19 +52,41 @@ pub(super) fn ended(
     if let Some(reporters) = silence(input, reports, record, decision) {
         let ms = input.state.settings.lease().silent_after().as_millis();
         let seen = step("seen", u64::try_from(ms).unwrap_or(u64::MAX));
-        return Some((Cause::Expired { reporters }, vec![seen]));
+        // Processes that wait for a hung disk cannot be killed, so such a primary gives up without a release.
+        let gave_up = reports.fresh(&record.node).filter(|r| r.disk_hangs());
+        let cause = match gave_up.and_then(|report| report.detail.clone()) {
+            Some(why) => Cause::Released { why },
+            None => Cause::Expired { reporters },
+        };
+        return Some((cause, vec![seen]));
     }
-    let may_take = match record.kind {
-        _ if record.opened => None,
-        StartKind::Promotion => Some(OPENING_MAX),
-        StartKind::Restart => a_replica_may(input, reports, record).then_some(RESTART_MAX),
-        StartKind::Initial | StartKind::Reinstatement => None,
-    }?;
-    let overdue = input.since.phase + may_take;
+    let has_deadline = match record.kind {
+        _ if record.opened => false,
+        StartKind::Promotion => true,
+        StartKind::Restart => a_replica_may(input, reports, record),
+        StartKind::Initial | StartKind::Reinstatement => false,
+    };
+    let may_take = has_deadline.then(|| health::stall_max(record))?;
+    let since = input.since.phase.max(last_progress(input, reports, record));
+    let overdue = input.local.health.awake(since) + may_take;
     decision.wake(input.now, overdue);
-    let why = format!("{} did not open within {may_take:?}", record.node);
+    let why = format!(
+        "{} did not open, and made no progress for {may_take:?}",
+        record.node
+    );
     let cause = Cause::PromotionFailed { why };
     (input.now >= overdue).then(|| (cause, vec![step("seen", 0)]))
+}
+
+/// When the new primary last reported that its recovery advances, unless it has reported otherwise since. It keeps the
+/// time of its last progress itself, so a new Raft leader needs no memory.
+fn last_progress(input: &Input<'_>, reports: &Reports<'_>, record: &PrimaryRecord) -> Mono {
+    let last = match input.peers.get(&record.node) {
+        Some(heard) => Some((&heard.report, heard.at)),
+        None => reports.fresh(&record.node).map(|own| (own, input.now)),
+    };
+    let advancing = last.filter(|(report, _)| report.health.advances);
+    advancing.map_or(Mono::ZERO, |(_, at)| at)
 }
 
 /// Whether the primary's sidecar runs as another process by now.

@@ -46,8 +46,10 @@ pub(super) fn watch(
             decision.why.cluster = Some((Reason::SortsDifferently, text));
             return;
         }
+        let progress = holder.and_then(|report| report.detail.as_ref());
+        let progress = progress.map_or_else(String::new, |detail| format!(": {detail}"));
         let text = format!(
-            "{} is becoming primary of epoch {}",
+            "{} is becoming primary of epoch {}{progress}",
             record.node, record.epoch
         );
         decision.why.cluster = Some((Reason::Promoting, text));

@@ -12,6 +12,7 @@ mod fetch;
 mod flaws;
 mod follow;
 mod handover;
+mod health;
 mod lets_go;
 mod level;
 mod maintenance;

@@ -98,7 +98,8 @@ impl Agent {
         self.context.gate.server_ended(report.epoch);
         self.note_failed_start();
         if report.secret.is_some() {
-            let cause = self.describe_end(&report);
+            let cause = self.local.health_cause();
+            let cause = cause.unwrap_or_else(|| self.describe_end(&report));
             self.local.may_release(Releasable {
                 epoch: report.epoch,
                 cause,

@@ -24,6 +24,7 @@ impl Agent {
             Event::Progress(text) => {
                 if let Some(job) = &mut self.local.job {
                     job.progress = Some(text);
+                    self.local.health.advances(None, clock::now());
                 }
             }
             Event::Inspected(Found { data, end }) => {

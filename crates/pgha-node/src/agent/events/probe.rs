@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use pgha_core::Mono;
 use pgha_core::decide::Tree;
+use pgha_core::room::Room;
 use pgha_guard::clock;
 use pgha_postgres::forget_rewound;
 
@@ -15,7 +16,7 @@ impl Agent {
     pub(super) fn take_probe(&mut self, report: ProbeReport) {
         match report {
             ProbeReport::Answer(mut probe, shut) => {
-                if !matches!(self.local.tree, Tree::Standby { .. } | Tree::Primary { .. }) {
+                if !self.runs() {
                     return;
                 }
                 if self.local.probe.is_none()
@@ -43,6 +44,11 @@ impl Agent {
                 self.refusal = Some(text);
             }
             ProbeReport::Silent { since, error } => self.take_silence(since, &error),
+            ProbeReport::Login(_) | ProbeReport::Recovers(_) if !self.runs() => {}
+            ProbeReport::Login(error) => self.local.health.sees_login(error, clock::now()),
+            // On a full disk recovery polls for space.
+            ProbeReport::Recovers(_) if self.local.room == Room::Exhausted => {}
+            ProbeReport::Recovers(step) => self.local.health.advances(Some(step), clock::now()),
             ProbeReport::LeftRecovery => {
                 self.local.leaves_recovery(clock::now());
                 self.look_again();
@@ -71,20 +77,48 @@ impl Agent {
         });
     }
 
+    /// Returns true while PostgreSQL runs or is being started.
+    fn runs(&self) -> bool {
+        matches!(self.local.tree, Tree::Standby { .. } | Tree::Primary { .. })
+    }
+
+    pub(in crate::agent) fn tick_health(&mut self) {
+        let io = self.disks.as_ref().map(|disks| disks.poll(self.runs()));
+        let suspended = self.context.holder.suspended.load(Ordering::Acquire);
+        let health = &mut self.local.health;
+        health.tick(clock::now(), suspended, &io.unwrap_or_default());
+    }
+
+    pub(in crate::agent) fn abandon(&mut self) {
+        self.local.abandon();
+        let problem = self.local.abandoned.clone().unwrap_or_default();
+        self.share_hung(&problem);
+    }
+
     fn end_silence(&mut self) {
-        self.context.holder.hung.store(false, Ordering::Release);
         self.local.hangs(false);
+        self.share_hung("");
     }
 
     fn take_silence(&mut self, since: Mono, error: &str) {
-        let runs = matches!(self.local.tree, Tree::Standby { .. } | Tree::Primary { .. });
-        // Only an answer ends a silence. The silence of a PostgreSQL that has ended says nothing about the next
-        // one.
-        if !runs || clock::now().since(since) <= self.context.config.primary_hang {
-            return;
+        // This may be the first event after a pause.
+        self.tick_health();
+        let is_primary = matches!(self.local.tree, Tree::Primary { .. });
+        // Only an answer ends a silence.
+        if self
+            .local
+            .health
+            .is_silent_too_long(since, is_primary, clock::now())
+        {
+            self.local.hangs(true);
+            self.share_hung(error);
         }
-        self.local.hangs(true);
-        if !self.context.holder.hung.swap(true, Ordering::AcqRel) {
+    }
+
+    /// Tells the lease thread whether PostgreSQL hangs.
+    fn share_hung(&self, error: &str) {
+        let hung = self.local.hung;
+        if !self.context.holder.hung.swap(hung, Ordering::AcqRel) && hung {
             tracing::error!(error, "PostgreSQL hangs: its lease is not renewed any more");
         }
     }

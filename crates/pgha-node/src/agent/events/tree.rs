@@ -18,7 +18,8 @@ const UNUSABLE_LOOK: Duration = Duration::from_secs(5);
 impl Agent {
     /// Notes that PostgreSQL has ended. If that was a failed start, the next start waits.
     pub(super) fn note_failed_start(&mut self) {
-        if self.local.has_failed_to_start(clock::now()) {
+        // A stalled disk explains it, and reading the log would block the loop.
+        if self.local.has_failed_to_start(clock::now()) && !self.local.health.io_stalls() {
             let server = self.worker.as_ref().map(|worker| worker.server());
             let other = server.and_then(|server| started_by_others(server).ok().flatten());
             if let Some(other) = other {

@@ -49,6 +49,7 @@ impl Agent {
             Action::Follow(upstream) => self.follow(upstream),
             Action::Begin(kind) => self.begin(kind.clone()),
             Action::CancelJob => self.cancel_job(),
+            Action::Abandon => self.abandon(),
             Action::KeepSlots(names) => self.keep_slots(names),
             Action::AdvanceSlots(slots) => self.advance_slots(slots),
             Action::KeepDeclared { keep, drop } => self.keep_declared(keep, drop),

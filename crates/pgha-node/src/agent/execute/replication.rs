@@ -8,6 +8,7 @@ use pgha_core::decide::{Compared, Probe, Upstream};
 use pgha_core::sync::SyncSet;
 use pgha_core::{Lsn, MemberName};
 use pgha_guard::clock;
+use pgha_postgres::files::on_disk;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::{Agent, Event};
@@ -100,7 +101,7 @@ impl Agent {
                 let _ = events.send(Event::Reloaded(pending));
             }
             drop(exclusive);
-            worker.server().mark(&state.state);
+            on_disk(|| worker.server().mark(&state.state));
         });
         self.look_again();
     }

@@ -8,6 +8,7 @@ use pgha_core::sync::SyncSet;
 use pgha_core::{Epoch, Mono, TimelineId};
 use pgha_guard::{GuardCommand, GuardHandle, PostmasterSignal, PrimaryEpoch, StartRole, clock};
 use pgha_postgres::config::{NO_STANDBY, standby_names};
+use pgha_postgres::files::on_disk;
 use tokio_util::sync::CancellationToken;
 
 use super::order;
@@ -105,6 +106,7 @@ impl Agent {
             if matches!(role, StartRole::Standby { .. }) {
                 after_promotion(newest.clone(), &own).await;
             }
+            worker.access_written().await;
             // Write the newest parameters here. The task that brings changed ones may get the exclusive session
             // only after this start, and would then not reload them.
             let state = Arc::clone(&newest.borrow());
@@ -113,7 +115,7 @@ impl Agent {
             context.troubles.note("settings", idle);
             exclusive.settings.synchronous_standby_names = names;
             drop(exclusive);
-            worker.server().renew_access(&state.state);
+            on_disk(|| worker.server().renew_access(&state.state));
             let order = |start| Ok(guard.send(&GuardCommand::Start(start))?);
             if let Err(error) = worker.start(role, recovery, order).await {
                 let _ = events.send(Event::StartFailed(number, format!("{error:#}")));

@@ -55,7 +55,11 @@ pub struct JobContext {
 /// Does the job.
 pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDone> {
     let _directory = match kind.replaces_data() {
-        true => Some(context.worker.directory().await?),
+        true => {
+            // These jobs log in with the password file.
+            context.worker.access_written().await;
+            Some(context.worker.directory().await?)
+        }
         false => None,
     };
     // A job that was cancelled before it had the directory leaves the directory alone.

@@ -18,7 +18,8 @@ use crate::postgres::{LocalPostgres, host_and_port};
 
 /// Limit for counting the commits in WAL that is about to be given up.
 const COUNT_MAX: Duration = Duration::from_secs(5);
-const ASK_MAX: Duration = Duration::from_secs(5);
+/// A login with TLS and a query take about ten round trips.
+const ASK_MAX: Duration = Duration::from_secs(10);
 
 pub(super) async fn clone(
     context: &JobContext,
@@ -65,9 +66,9 @@ pub(super) async fn clone(
     if let JobOutcome::Cloned { aside: Some(aside) } = &outcome {
         tracing::info!(path = %aside.display(), "the data directory that was here is kept");
     }
-    server.mark(&context.state);
+    on_disk(|| server.mark(&context.state));
     // The copy has brought the rules that the cluster keeps from before.
-    server.write_access(&context.state)?;
+    on_disk(|| server.write_access(&context.state))?;
     Ok(JobDone::Replaced {
         lost,
         commits,

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -11,23 +12,27 @@ use pgha_core::decide::{JobDone, slot_name};
 use pgha_core::lineage::Position;
 use pgha_core::{Epoch, Mono, StartKind};
 use pgha_guard::clock;
+use pgha_postgres::files::on_disk;
 use pgha_postgres::session::EndOfWal;
 use pgha_postgres::{Session, SessionError, replayed_segment, timeline};
 use pgha_process::scripts::Occasion;
 
 use super::JobContext;
+use crate::lock;
 use crate::postgres::worker::slots;
 use crate::postgres::{ExclusiveSession, STATEMENT_MAX, declared};
 
 const CUT_MAX: Duration = Duration::from_secs(5);
-/// Replay of what is in `pg_wal` may take this long before the job is given up and begun again.
+/// Replay of what is in `pg_wal` may stand still for this long before the job is given up and begun again.
 const REPLAY_MAX: Duration = Duration::from_secs(60);
 /// How long to wait for the replay of received WAL. It is done by then, unless a reader is in the way.
 const CATCH_UP_MAX: Duration = Duration::from_millis(150);
 /// Limit for the replay of one WAL segment while PostgreSQL lets no session in.
 const SEGMENT_MAX: Duration = Duration::from_secs(5);
 const STARTING_POLL: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(2);
+/// Each step of a promotion may go this long without progress. Creating a slot alone takes ten flushes.
 const PROMOTE_MAX: Duration = Duration::from_secs(45);
 
 /// Ends the receiver for certain, then reads what is there.
@@ -51,7 +56,7 @@ pub(super) async fn settle(context: &JobContext) -> anyhow::Result<JobDone> {
     exclusive.settings = settings;
     Ok(JobDone::Settled {
         position,
-        newest_history: timeline::newest_history(&data_dir)?,
+        newest_history: on_disk(|| timeline::newest_history(&data_dir))?,
         unreplayed,
     })
 }
@@ -62,7 +67,7 @@ pub(super) async fn settle(context: &JobContext) -> anyhow::Result<JobDone> {
 async fn let_in(exclusive: &mut ExclusiveSession, data_dir: &Path) -> anyhow::Result<()> {
     let (mut furthest, mut since) = (None, clock::now());
     while let Err(error) = exclusive.session().await.map(drop) {
-        let segment = replayed_segment(data_dir);
+        let segment = on_disk(|| replayed_segment(data_dir));
         if segment > furthest {
             (furthest, since) = (segment, clock::now());
         }
@@ -80,13 +85,17 @@ async fn position(
     session: &mut Session,
     data_dir: &Path,
 ) -> anyhow::Result<(Position, Option<Mono>)> {
-    let deadline = clock::now() + REPLAY_MAX;
+    let (mut furthest, mut deadline) = (None, Mono::NEVER);
     let received = loop {
         match session.end_of_wal(STATEMENT_MAX).await? {
             EndOfWal::Known(end) => break end,
+            EndOfWal::Replaying { at, .. } if Some(at) > furthest => {
+                (furthest, deadline) = (Some(at), clock::now() + REPLAY_MAX);
+                tokio::time::sleep(POLL * 5).await;
+            }
             EndOfWal::Replaying { at, waits_for } if clock::now() >= deadline => {
                 bail!(
-                    "replay of pg_wal is at {at} after {REPLAY_MAX:?} and waits for {waits_for:?}"
+                    "replay of pg_wal has stood at {at} for {REPLAY_MAX:?} and waits for {waits_for:?}"
                 )
             }
             EndOfWal::Replaying { .. } => tokio::time::sleep(POLL * 5).await,
@@ -117,7 +126,7 @@ async fn position(
         timeline,
         end,
         fork_ids,
-        left: timeline::departures(data_dir, timeline),
+        left: on_disk(|| timeline::departures(data_dir, timeline)),
     };
     Ok((position, unreplayed))
 }
@@ -155,17 +164,30 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
     let names = context.state.data_members().map(|(name, _)| name);
     let others = names.filter(|name| **name != record.node);
     let wanted = slots(others.map(|name| slot_name(record.timeline, name)));
-    session
-        .ensure_slots_in_place(&wanted, STATEMENT_MAX)
-        .await?;
+    let told = Mutex::new(clock::now());
+    let advances = || {
+        let mut told = lock(&told);
+        if clock::now() >= *told + PROGRESS_INTERVAL {
+            *told = clock::now();
+            (context.progress)("the promotion advances".to_owned());
+        }
+    };
+    session.ensure_slots_in_place(&wanted, PROMOTE_MAX).await?;
+    advances();
     let fork_lsn = session
-        .promote(&server.layout.data_dir, own, record.timeline, PROMOTE_MAX)
+        .promote(
+            &server.layout.data_dir,
+            own,
+            record.timeline,
+            PROMOTE_MAX,
+            advances,
+        )
         .await?;
     let fork_row_lsn = session
-        .create_fork_row(record.timeline, &fork.fork_id, STATEMENT_MAX)
+        .create_fork_row(record.timeline, &fork.fork_id, PROMOTE_MAX)
         .await?;
     if let Some(to) = declared::begins_after(&context.state, record) {
-        session.skip_wal_to(to, STATEMENT_MAX).await?;
+        session.skip_wal_to(to, PROMOTE_MAX).await?;
     }
     let opened = Opened {
         epoch,

@@ -181,7 +181,7 @@ impl Node {
     /// Promotes from one timeline to another. Returns where it begins.
     pub(crate) async fn promote(&self, session: &Session, own: u32, assigned: u32) -> Lsn {
         let (own, assigned) = (TimelineId(own), TimelineId(assigned));
-        let promoted = session.promote(&self.layout.data_dir, own, assigned, LIMIT);
+        let promoted = session.promote(&self.layout.data_dir, own, assigned, LIMIT, || ());
         promoted.await.unwrap()
     }
 

@@ -137,6 +137,7 @@ impl World {
                 self.mend_in(200, 6000, Mend::Disk(node));
             }
             Fault::DataDiskStalls => self.data_disk_stalls(node, 200, 6000),
+            Fault::DataDiskHangs => self.data_disk_hangs(),
             Fault::RecoveryStalls => self.recovery_stalls(),
             Fault::StoreWiped => self.wipe_store(node),
             Fault::QuorumLost => self.lose_quorum(),

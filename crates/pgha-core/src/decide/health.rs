@@ -1,0 +1,223 @@
+//! What a member does when clients cannot commit or log in, and what it reports about that (decision 0048).
+
+use std::time::Duration;
+
+use super::local::StopMode;
+use super::{Action, Decision, Input, Local, Tree, is_mine, stop};
+use crate::health::{DiskState, HealthReport};
+use crate::journal::{Cause, JournalEntry};
+use crate::report::{MemberReport, MemberState, Role};
+use crate::state::PrimaryRecord;
+use crate::sync::{SyncReport, may_promote};
+use crate::text::human_bytes;
+use crate::{Epoch, Lsn, Reason, StartKind};
+
+/// A replica that was named primary may go this long without progress before it has opened.
+const OPENING_MAX: Duration = Duration::from_secs(60);
+/// The same for a restart in place, if a replica could take over instead. A restart loses nothing, so it gets more time.
+const RESTART_MAX: Duration = Duration::from_secs(120);
+
+/// The cause in the journal. The backoff finds earlier epochs by this text.
+const NO_LOGINS: &str = "new clients could not log in";
+/// How long a primary serves before it stops for failing logins, by the number of consecutive epochs that ended so. The
+/// cause may follow the clients from one primary to the next.
+const LOGIN_BACKOFF: [Duration; 4] = [
+    Duration::ZERO,
+    Duration::from_secs(30),
+    Duration::from_secs(600),
+    Duration::from_secs(3600),
+];
+/// The time between two restarts of a replica for failing logins.
+const REPLICA_BACKOFF: Duration = Duration::from_secs(600);
+
+/// How long the primary of `record` may go without progress before it has opened.
+pub(super) const fn stall_max(record: &PrimaryRecord) -> Duration {
+    match record.kind {
+        StartKind::Promotion => OPENING_MAX,
+        StartKind::Restart | StartKind::Initial | StartKind::Reinstatement => RESTART_MAX,
+    }
+}
+
+/// Ends the epoch of a primary that cannot serve clients, if that is likely to help. Returns true while PostgreSQL is being
+/// stopped.
+pub(super) fn steps_down(
+    input: &Input<'_>,
+    record: &PrimaryRecord,
+    decision: &mut Decision,
+) -> bool {
+    let (local, may) = (input.local, !input.state.paused);
+    if local.health.disk() == DiskState::Hung {
+        if may && local.abandoned.is_none() && has_successor(input, record) {
+            decision.act(Action::Abandon);
+        }
+        return false;
+    }
+    let is_due = may
+        && local.health.login_problem().is_some()
+        && {
+            let ended_so = |entry: &&JournalEntry| matches!(&entry.cause, Cause::Released { why } if why == NO_LOGINS);
+            let in_a_row = input.state.journal.iter().rev().take_while(ended_so);
+            let backoff = LOGIN_BACKOFF[in_a_row.count().min(LOGIN_BACKOFF.len() - 1)];
+            // A restart ends the sessions that still work, and does not repair what other members have too.
+            let is_shared = living(input).any(|report| report.health.logins_fail);
+            input.now >= input.since.phase + backoff && (has_successor(input, record) || !is_shared)
+        };
+    if !is_due && !local.stops_for_logins() {
+        return false;
+    }
+    // It can still flush and stream, so a fast shutdown loses nothing.
+    decision.act(Action::DrainGate(record.epoch));
+    stop(input, StopMode::Fast, decision);
+    decision.is(Role::Primary, MemberState::Stopping, Reason::Hung);
+    true
+}
+
+/// Returns true if a replica that was measured to work could be promoted without this member. It need not stream: a WAL
+/// sender may hang with the disk.
+fn has_successor(input: &Input<'_>, record: &PrimaryRecord) -> bool {
+    let on_line =
+        |timeline| timeline == record.timeline || !record.opened && timeline == record.parent;
+    let fresh = input.peers.keys().filter_map(|name| input.fresh(name));
+    let answering = fresh.filter(|report| {
+        report.role == Role::Replica
+            && report.health.disk == DiskState::Working
+            && report.timeline.is_some_and(on_line)
+            && !report.shutting_down
+    });
+    let answering: Vec<_> = answering.collect();
+    let end = input.local.probe.as_ref().map(|probe| probe.received);
+    let end = end.unwrap_or_default().max(record.lsn);
+    let has_enough = |report: &MemberReport| match input.state.promised() {
+        Some(in_force) => {
+            // Only the number of answers matters: the candidate can fetch WAL that another replica has.
+            let answer = |report: &&MemberReport| SyncReport {
+                member: report.name.clone(),
+                end: Lsn::ZERO,
+                former_primary: false,
+            };
+            let answers: Vec<_> = answering.iter().map(answer).collect();
+            may_promote(in_force, &answers, &report.name).is_ok()
+        }
+        None => {
+            let lag = report.received.unwrap_or_default().bytes_behind(end);
+            lag <= input.state.settings.max_lag_on_failover
+        }
+    };
+    answering.iter().any(|report| {
+        let member = input.state.members.get(&report.name);
+        member.is_some_and(|member| member.kept_from_leading().is_none())
+            && report.unable_to_lead().is_none()
+            && !report.health.logins_fail
+            && has_enough(report)
+    })
+}
+
+/// Leaves a stopped PostgreSQL alone while its disk stalls, and returns true then. Starts would time out, and count as a
+/// fault of the data.
+pub(super) fn awaits_disk(input: &Input<'_>, decision: &mut Decision) -> bool {
+    if input.local.tree != Tree::Empty || !input.local.health.io_stalls() {
+        return false;
+    }
+    if input.local.lease.epoch != Epoch::NONE {
+        decision.act(Action::DropLease);
+    }
+    decision.is(Role::None, MemberState::Stopped, Reason::Hung);
+    true
+}
+
+/// Restarts a replica whose logins fail. Replicas go one at a time, by name, and wait while another one is not streaming:
+/// if a restart does not help, it takes away only one. Returns true while PostgreSQL is being stopped.
+pub(super) fn restarts_replica(
+    input: &Input<'_>,
+    record: &PrimaryRecord,
+    decision: &mut Decision,
+) -> bool {
+    let local = input.local;
+    let lets_pass = |report: &MemberReport| match report.health.logins_fail {
+        _ if report.name == record.node || report.role == Role::Witness => true,
+        true => report.name > input.me.name && report.upstream.is_some(),
+        false => report.state == MemberState::Streaming,
+    };
+    let last = local.login_stop.map(|(at, _)| at);
+    let is_due = local.health.login_problem().is_some()
+        && input.raft.quorum
+        && !input.state.paused
+        && local.probe.is_some()
+        && last.is_none_or(|at| input.now >= at + REPLICA_BACKOFF)
+        && living(input).all(lets_pass);
+    if !is_due && !local.stops_for_logins() {
+        return false;
+    }
+    stop(input, StopMode::Fast, decision);
+    decision.is(Role::None, MemberState::Stopping, Reason::Hung);
+    true
+}
+
+fn living<'a>(input: &'a Input<'_>) -> impl Iterator<Item = &'a MemberReport> {
+    input.peers.keys().filter_map(|name| input.living(name))
+}
+
+/// Puts a health problem, or the progress of recovery, into the state that operators see.
+pub(super) fn describe(input: &Input<'_>, decision: &mut Decision) {
+    let (local, why) = (input.local, &mut decision.why);
+    let disk = local
+        .abandoned
+        .as_deref()
+        .or_else(|| local.health.disk_problem());
+    let logins = local.health.login_problem();
+    let logins = logins.map(|error| format!("new clients cannot log in: {error}"));
+    if let Some(problem) = disk.map(str::to_owned).or(logins) {
+        if why.reason != Some(Reason::Hung) {
+            (why.state, why.reason) = (MemberState::Failed, Some(Reason::Hung));
+        }
+        why.detail = Some(problem);
+    } else if why.detail.is_none() && local.gate_open.is_none() {
+        why.detail = progress(input);
+    }
+}
+
+/// How far recovery is, while PostgreSQL takes no sessions or is being promoted.
+fn progress(input: &Input<'_>) -> Option<String> {
+    let Some(probe) = &input.local.probe else {
+        return input.local.health.step().map(str::to_owned);
+    };
+    let record = becoming_primary(input).filter(|_| probe.in_recovery)?;
+    // Whole MiB, as each change of the report wakes every member.
+    let left = probe.replayed.bytes_behind(record.lsn) >> 20 << 20;
+    (left > 0).then(|| format!("replaying WAL, {} left", human_bytes(left)))
+}
+
+fn becoming_primary<'a>(input: &Input<'a>) -> Option<&'a PrimaryRecord> {
+    let record = input.state.primary();
+    record.filter(|record| !record.opened && is_mine(input, record))
+}
+
+pub(super) fn report(input: &Input<'_>) -> HealthReport {
+    let (local, health) = (input.local, &input.local.health);
+    let advances = |record| health.has_advanced_within(stall_max(record), input.now);
+    HealthReport {
+        disk: health.disk(),
+        logins_fail: health.logins_fail() || local.login_stop.is_some_and(|(_, is_down)| is_down),
+        advances: becoming_primary(input).is_some_and(advances),
+    }
+}
+
+impl Local {
+    /// Carries out [`Action::Abandon`]: PostgreSQL counts as hung until it has exited, even if its disk comes back.
+    pub fn abandon(&mut self) {
+        if matches!(self.tree, Tree::Primary { .. }) {
+            self.abandoned = self.health.disk_problem().map(str::to_owned);
+            self.hangs(self.hung);
+        }
+    }
+
+    /// Why the primary is being stopped, if its health is the cause.
+    pub fn health_cause(&self) -> Option<String> {
+        let logins = self.stops_for_logins().then(|| NO_LOGINS.to_owned());
+        self.abandoned.clone().or(logins)
+    }
+
+    fn stops_for_logins(&self) -> bool {
+        self.stopping.is_some() && self.login_stop.is_some_and(|(_, is_down)| is_down)
+    }
+}

@@ -1,0 +1,215 @@
+//! Hung disks, failing logins, long recoveries and abandoned timelines.
+
+use std::time::Duration;
+
+use super::primary::serving_with;
+use super::scene::{NOW, Scene};
+use super::views::{at, expired, name, opened, primary, report_of};
+use crate::command::{Command, SyncStep, Synchronize};
+use crate::decide::*;
+use crate::health::{DiskIo, DiskState, HealthReport};
+use crate::journal::Cause;
+use crate::report::MemberReport;
+use crate::sync::{Method, SyncSet};
+use crate::{Epoch, Level, Lsn, StartKind};
+
+fn ago(seconds: u64) -> Mono {
+    NOW - Duration::from_secs(seconds)
+}
+
+fn disk_hangs(scene: &mut Scene) {
+    let io = DiskIo {
+        flushed_in: None,
+        pending: Some((ago(10), "the disk hangs".to_owned())),
+    };
+    scene.local.health.tick(NOW, false, &io);
+}
+
+fn logins_fail(scene: &mut Scene) {
+    for at in [ago(10), NOW] {
+        scene.local.health.sees_login(Some("no memory".into()), at);
+    }
+}
+
+fn replica(id: u64, disk: DiskState, logins_fail: bool) -> MemberReport {
+    MemberReport {
+        role: Role::Replica,
+        state: MemberState::Streaming,
+        received: Some(Lsn::ZERO),
+        upstream: Some(name(2)),
+        health: HealthReport {
+            disk,
+            logins_fail,
+            advances: false,
+        },
+        ..report_of(id)
+    }
+}
+
+fn does(scene: &Scene, action: &Action) -> bool {
+    scene.decide().actions.contains(action)
+}
+
+fn stops(scene: &Scene) -> bool {
+    does(scene, &Action::Stop(StopMode::Fast))
+}
+
+#[test]
+fn a_hung_disk_ends_the_epoch_only_for_a_replica_that_was_measured_to_work() {
+    let mut scene = serving_with(Vec::new());
+    disk_hangs(&mut scene);
+    for disk in [DiskState::Unknown, DiskState::Unsteady, DiskState::Hung] {
+        scene.hears(replica(3, disk, false));
+        assert!(!does(&scene, &Action::Abandon), "{disk:?}");
+    }
+    let why = scene.decide().why;
+    assert_eq!((why.role, why.state), (Role::Primary, MemberState::Failed));
+    assert_eq!(why.detail.as_deref(), Some("the disk hangs"));
+    scene.hears(replica(3, DiskState::Working, false));
+    assert!(does(&scene, &Action::Abandon));
+    scene.state.paused = true;
+    assert!(!does(&scene, &Action::Abandon));
+    scene.state.paused = false;
+    scene.local.probe.as_mut().expect("answers").received = Lsn(1 << 40);
+    assert!(!does(&scene, &Action::Abandon), "the replica lags");
+
+    scene.local.abandon();
+    scene.local.hangs(false);
+    assert!(scene.local.hung, "an answer does not take it back");
+}
+
+#[test]
+fn a_hung_primary_stays_if_too_few_synchronous_standbys_could_answer() {
+    let mut scene = serving_with(Vec::new());
+    scene.state.level = Level::SECOND;
+    let set = SyncSet::new(vec![name(1), name(3)], 1, Method::Quorum).expect("valid");
+    for step in [SyncStep::To(set), SyncStep::Done] {
+        scene.apply(Command::Synchronize(Synchronize {
+            epoch: Epoch(1),
+            from: scene.state.synchronous.as_ref().map(|s| s.index),
+            step,
+            at: String::new(),
+        }));
+    }
+    disk_hangs(&mut scene);
+    scene.hears(replica(3, DiskState::Working, false));
+    assert!(!does(&scene, &Action::Abandon));
+    scene.hears(replica(1, DiskState::Working, false));
+    assert!(does(&scene, &Action::Abandon));
+}
+
+#[test]
+fn an_election_neither_awaits_nor_chooses_a_member_whose_disk_hangs() {
+    let mut scene = Scene::new();
+    scene.local.data = Data::Missing;
+    scene.revoke(expired());
+    scene.since.phase = NOW;
+    scene.was_told(1, 0x1000);
+    scene.stands(3, at(1, 0x1000, &[]), false);
+    scene.hears(replica(2, DiskState::Hung, false));
+    for heard in scene.peers.values_mut() {
+        heard.report.adopted = Epoch(2);
+        heard.report.grant.epoch = Epoch(1);
+        heard.report.grant.remembers = true;
+    }
+    assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
+    let chosen = scene.peers.get_mut(&name(3)).expect("heard");
+    chosen.report.health.disk = DiskState::Hung;
+    assert_eq!(scene.elects(), None);
+}
+
+#[test]
+fn nothing_starts_on_a_hung_disk() {
+    let mut scene = Scene::new();
+    scene.local.tree = Tree::Empty;
+    assert!(does(&scene, &Action::StartStandby { pinned: None }));
+    disk_hangs(&mut scene);
+    assert_eq!(scene.decide().actions, []);
+}
+
+#[test]
+fn failing_logins_stop_a_primary_unless_the_replicas_share_them() {
+    let mut scene = serving_with(Vec::new());
+    logins_fail(&mut scene);
+    assert!(stops(&scene), "a restart in place");
+    scene.hears(replica(1, DiskState::Working, true));
+    assert!(!stops(&scene));
+    assert_eq!(scene.decide().why.state, MemberState::Failed);
+    scene.hears(replica(3, DiskState::Working, false));
+    assert!(stops(&scene));
+}
+
+#[test]
+fn logins_that_fail_on_each_new_primary_cause_no_loop() {
+    let mut scene = serving_with(Vec::new());
+    logins_fail(&mut scene);
+    let mut stopped = scene.local.clone();
+    stopped.stops(StopMode::Fast, NOW);
+    let why = stopped.health_cause().expect("a cause");
+    for seconds in [30, 600, 3600, 3600] {
+        let mut entry = scene.state.journal.last().expect("an entry").clone();
+        entry.cause = Cause::Released { why: why.clone() };
+        scene.state.journal.push(entry);
+        scene.since.phase = ago(seconds.min(900) - 1);
+        assert!(!stops(&scene));
+        scene.since.phase = Mono::ZERO;
+        assert_eq!(stops(&scene), NOW.since(Mono::ZERO).as_secs() >= seconds);
+    }
+}
+
+#[test]
+fn replicas_restart_for_failing_logins_one_at_a_time() {
+    for (me, other, goes) in [(1, 3, true), (3, 1, false)] {
+        let mut scene = Scene::new();
+        scene.me.name = name(me);
+        scene.settled(at(1, 0x1000, &[]));
+        logins_fail(&mut scene);
+        scene.hears(replica(other, DiskState::Working, true));
+        assert_eq!(stops(&scene), goes);
+        scene.hears(report_of(other));
+        assert!(!stops(&scene), "the other one does not stream");
+        scene.hears(replica(other, DiskState::Working, false));
+        assert!(stops(&scene));
+        scene.local.login_stop = Some((ago(60), false));
+        assert!(!stops(&scene), "it has just done so");
+    }
+}
+
+#[test]
+fn a_promotion_has_no_deadline_while_replay_advances() {
+    let mut scene = Scene::new();
+    scene.revoke(expired());
+    scene.apply(primary(2, 3, StartKind::Promotion, 2, 1, 0x1000));
+    scene.since.phase = ago(900);
+    for (progress_ago, is_ended) in [(59, false), (60, true)] {
+        scene.me.name = name(3);
+        scene.me.nonce = crate::Nonce(3);
+        scene.local.health.advances(None, ago(progress_ago));
+        let report = scene.tells();
+        scene.me.name = name(1);
+        scene.hears(report);
+        let revokes =
+            |action: &Action| matches!(action, Action::Propose(c) if c.revoke().is_some());
+        assert_eq!(scene.decide().actions.iter().any(revokes), is_ended);
+    }
+}
+
+#[test]
+fn a_standby_that_awaits_an_abandoned_timeline_is_restarted_once() {
+    for (parent, restarts) in [(1, true), (2, false)] {
+        let mut scene = Scene::new();
+        scene.promote_n3(true);
+        scene.revoke(expired());
+        scene.apply(primary(3, 2, StartKind::Promotion, 3, parent, 0x2000));
+        scene.apply(opened(3, 3, Some(0x2000)));
+        scene.settled(at(1, 0x1000, &[]));
+        let upstream = super::views::followed(&scene.decide()).expect("it follows");
+        scene.local.follows(upstream, NOW);
+        scene.local.history_seen = TimelineId(2);
+        assert!(!stops(&scene), "it would target timeline 2 again");
+        scene.local.history_seen = TimelineId(3);
+        assert_eq!(stops(&scene), restarts);
+        scene.local.history_at_start = TimelineId(3);
+        assert!(!stops(&scene));
+    }
+}

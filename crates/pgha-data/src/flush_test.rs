@@ -1,0 +1,89 @@
+//! Test writes that show whether the disks of a data directory work.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+
+/// One whole block, so that the kernel need not read it first.
+const BLOCK: [u8; 4096] = [0; 4096];
+
+/// One file on each file system. The files have no name, so no backup or clone copies them and no crash leaves them behind.
+#[derive(Debug, Default)]
+pub struct FlushTest {
+    by_device: BTreeMap<u64, File>,
+}
+
+impl FlushTest {
+    /// Overwrites and flushes one block on each file system with data, WAL or a tablespace. Calls `begins` before each step
+    /// that may block, with the directory.
+    pub fn run(&mut self, data_dir: &Path, mut begins: impl FnMut(&Path)) -> io::Result<()> {
+        // After an error all files are opened again: the file system may have been mounted again.
+        let mut before = std::mem::take(&mut self.by_device);
+        let mut tested = BTreeMap::new();
+        begins(data_dir);
+        for directory in directories(data_dir) {
+            begins(&directory);
+            let device = match fs::metadata(&directory) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                found => found?.dev(),
+            };
+            if let Entry::Vacant(entry) = tested.entry(device) {
+                let file = before.remove(&device);
+                let file = file.map_or_else(|| tempfile::tempfile_in(&directory), Ok)?;
+                file.write_all_at(&BLOCK, 0)?;
+                file.sync_data()?;
+                entry.insert(file);
+            }
+        }
+        self.by_device = tested;
+        match self.by_device.is_empty() {
+            true => Err(io::ErrorKind::NotFound.into()),
+            false => Ok(()),
+        }
+    }
+}
+
+fn directories(data_dir: &Path) -> Vec<PathBuf> {
+    let tablespaces = fs::read_dir(data_dir.join("pg_tblspc"))
+        .into_iter()
+        .flatten();
+    let tablespaces = tablespaces.flatten().map(|entry| entry.path());
+    let own = [data_dir.to_owned(), data_dir.join("pg_wal")];
+    own.into_iter().chain(tablespaces).collect()
+}
+
+/// Returns true if the error shows a failed disk. A full disk, or a limit of this process, does not.
+pub fn is_disk_failure(error: &io::Error) -> bool {
+    let errno = error.raw_os_error().map(Errno::from_raw);
+    matches!(
+        errno,
+        Some(Errno::EIO | Errno::EROFS | Errno::ESTALE | Errno::ENOTCONN)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::files::names_in;
+
+    #[test]
+    fn it_follows_links_and_leaves_no_file() {
+        let (data, wal) = (tempfile::tempdir(), tempfile::tempdir_in("/dev/shm"));
+        let (data, wal) = (data.unwrap(), wal.unwrap());
+        std::os::unix::fs::symlink(wal.path(), data.path().join("pg_wal")).unwrap();
+        let mut test = FlushTest::default();
+        test.run(data.path(), |_| ()).unwrap();
+        let device = fs::metadata(wal.path()).unwrap().dev();
+        assert!(test.by_device.contains_key(&device));
+        assert_eq!(names_in(data.path()).unwrap(), ["pg_wal"]);
+        assert!(names_in(wal.path()).unwrap().is_empty());
+
+        let gone = test.run(&data.path().join("gone"), |_| ()).unwrap_err();
+        assert!(!is_disk_failure(&gone));
+    }
+}

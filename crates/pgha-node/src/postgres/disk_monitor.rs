@@ -1,0 +1,79 @@
+//! Tests the disks of PostgreSQL on a thread of its own, which may block for as long as a disk does.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use pgha_core::health::DiskIo;
+use pgha_guard::clock;
+use pgha_postgres::flush_test::{FlushTest, is_disk_failure};
+use pgha_process::beat;
+
+use crate::lock;
+
+/// The thread exits after this is dropped.
+pub struct DiskMonitor(Arc<Mutex<Shared>>);
+
+/// Never locked during I/O.
+#[derive(Default)]
+struct Shared {
+    postgres_runs: bool,
+    io: DiskIo,
+}
+
+impl DiskMonitor {
+    pub fn start(data_dir: PathBuf, interval: Duration) -> Self {
+        let shared = Arc::default();
+        let weak = Arc::downgrade(&shared);
+        let thread = std::thread::Builder::new().name("pgha-disks".to_owned());
+        if let Err(error) = thread.spawn(move || run(&weak, &data_dir, interval)) {
+            tracing::error!(%error, "the disks are not tested");
+        }
+        Self(shared)
+    }
+
+    /// The state of the tests. They begin only while PostgreSQL runs, as a job may otherwise replace the directory, and go on
+    /// until a failed disk works again.
+    pub fn poll(&self, postgres_runs: bool) -> DiskIo {
+        let mut shared = lock(&self.0);
+        shared.postgres_runs = postgres_runs;
+        shared.io.clone()
+    }
+}
+
+fn run(shared: &Weak<Mutex<Shared>>, data_dir: &Path, interval: Duration) {
+    let mut test = FlushTest::default();
+    while let Some(shared) = shared.upgrade() {
+        let (runs, has_failed) = {
+            let shared = lock(&shared);
+            (shared.postgres_runs, shared.io.pending.is_some())
+        };
+        if runs || has_failed {
+            round(&mut test, &shared, data_dir, has_failed);
+        } else {
+            test = FlushTest::default();
+            lock(&shared).io = DiskIo::default();
+        }
+        std::thread::sleep(beat::until_next(interval));
+    }
+}
+
+fn round(test: &mut FlushTest, shared: &Mutex<Shared>, data_dir: &Path, has_failed: bool) {
+    let (mut began, mut slowest, mut at) = (clock::now(), Duration::ZERO, PathBuf::new());
+    let outcome = test.run(data_dir, |directory| {
+        slowest = slowest.max(clock::now().since(began));
+        (began, at) = (clock::now(), directory.to_owned());
+        if !has_failed {
+            let problem = format!("I/O in {} does not return", at.display());
+            lock(shared).io.pending = Some((began, problem));
+        }
+    });
+    let io = &mut lock(shared).io;
+    let since = io.pending.take().map_or(began, |(since, _)| since);
+    io.flushed_in = outcome
+        .is_ok()
+        .then(|| slowest.max(clock::now().since(began)));
+    if let Some(error) = outcome.err().filter(is_disk_failure) {
+        io.pending = Some((since, format!("I/O in {} fails: {error}", at.display())));
+    }
+}

@@ -1,0 +1,126 @@
+//! Tests whether new clients can log in: open sessions show nothing of that.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use pgha_core::Mono;
+use pgha_core::health::Health;
+use pgha_guard::clock;
+use pgha_postgres::session::{LoginAnswer, log_in, try_login};
+use pgha_process::beat;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use super::LocalPostgres;
+
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// How many attempts in a row have to go unanswered. A single one proves nothing: this process may have been paused in
+/// the middle of it.
+const TRIES_MIN: u32 = 3;
+/// A full login reads the catalogs and takes a connection slot, so only every third round makes one while all is well.
+const FULL_EVERY: u64 = 3;
+
+/// Attempts in a row that a stuck postmaster has not answered.
+#[derive(Clone, Debug)]
+pub struct Shut {
+    /// How many there were.
+    tries: u32,
+    /// When the first of them began.
+    pub since: Mono,
+    /// How the last of them failed.
+    pub error: String,
+}
+
+/// Tests logins until it is dropped.
+pub(super) struct LoginProbe {
+    shut: watch::Receiver<Option<Shut>>,
+    is_primary: Arc<AtomicBool>,
+    task: JoinHandle<()>,
+}
+
+impl LoginProbe {
+    /// Calls `report` with each system error, and with `None` once they end.
+    pub(super) fn start(
+        server: Arc<LocalPostgres>,
+        report: impl Fn(Option<String>) + Send + 'static,
+    ) -> Self {
+        let (tell, shut) = watch::channel(None);
+        let is_primary = Arc::new(AtomicBool::new(false));
+        let each_round = Arc::clone(&is_primary);
+        let task = tokio::spawn(async move {
+            let (mut fails, mut full) = (false, None);
+            for round in 1_u64.. {
+                beat::next(Health::interval(server.config.primary_hang)).await;
+                let is_full = fails || round % FULL_EVERY == 0;
+                if !is_full && !each_round.load(Ordering::Relaxed) {
+                    continue;
+                }
+                let began = clock::now();
+                let (error, unanswered) = match attempt(&server, is_full, &mut full).await {
+                    LoginAnswer::Answered => (None, None),
+                    LoginAnswer::Failed(error) => (Some(error), None),
+                    LoginAnswer::Unanswered(error) => (None, Some(error)),
+                    LoginAnswer::Undecided(error) => {
+                        tracing::debug!(error, "a test login has no result");
+                        continue;
+                    }
+                };
+                if std::mem::replace(&mut fails, error.is_some()) || fails {
+                    report(error);
+                }
+                tell.send_modify(|known: &mut Option<Shut>| {
+                    let before = known.as_ref().map_or((0, began), |s| (s.tries, s.since));
+                    *known = unanswered.map(|error| Shut {
+                        tries: before.0 + 1,
+                        since: before.1,
+                        error: format!("no new client is let in: {error}"),
+                    });
+                });
+            }
+        });
+        Self {
+            shut,
+            is_primary,
+            task,
+        }
+    }
+
+    /// A primary is tested in each round.
+    pub(super) fn set_primary(&self, is_primary: bool) {
+        self.is_primary.store(is_primary, Ordering::Relaxed);
+    }
+
+    /// Set while the postmaster of a primary is stuck.
+    pub(super) fn shut(&self) -> Option<Shut> {
+        let shut = self.shut.borrow().clone();
+        shut.filter(|shut| shut.tries >= TRIES_MIN && self.is_primary.load(Ordering::Relaxed))
+    }
+}
+
+impl Drop for LoginProbe {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// A full login that waits, for a catalog lock perhaps, stays in `full`, and no second one begins.
+async fn attempt(
+    server: &LocalPostgres,
+    is_full: bool,
+    full: &mut Option<BoxFuture<'static, LoginAnswer>>,
+) -> LoginAnswer {
+    let options = server.session_options();
+    let answer = try_login(&options, ANSWER_MAX).await;
+    if answer != LoginAnswer::Answered || !is_full && full.is_none() {
+        return answer;
+    }
+    let login = full.get_or_insert_with(|| Box::pin(async move { log_in(&options).await }));
+    let Ok(answer) = timeout(ANSWER_MAX, login).await else {
+        return LoginAnswer::Answered;
+    };
+    *full = None;
+    answer
+}

@@ -1,0 +1,67 @@
+//! What a sidecar measures of its data disk and of a long replay, and a standby's recovery target.
+
+use std::time::Duration;
+
+use pgha_core::health::DiskIo;
+
+use crate::model::World;
+use crate::time::Nanos;
+
+/// Faults that only the health rules deal with.
+#[derive(Clone, Debug, Default)]
+pub struct HealthFaults {
+    /// Since when the sidecar's test write is pending. It may not see a stall: one file can hang alone.
+    pub test_pending_since: Option<Nanos>,
+    /// How long a promotion here replays WAL first.
+    pub backlog: Nanos,
+    /// Until when the present promotion does that.
+    pub replays_until: Nanos,
+    /// Its WAL senders send history files, and no WAL.
+    pub sends_no_wal: bool,
+}
+
+impl World {
+    /// Passes the measurements to the shipped rules.
+    pub(crate) fn tick_health(&mut self, node: usize) {
+        let n = &mut self.nodes[node];
+        let now = n.now(self.now);
+        let since = n.health.test_pending_since.map(|since| n.now(since));
+        let io = DiskIo {
+            flushed_in: n.postgres.as_ref().map(|_| Duration::ZERO),
+            pending: since.map(|since| (since, "its data disk hangs".to_owned())),
+        };
+        let Some(sidecar) = &mut n.sidecar else {
+            return;
+        };
+        sidecar.local.health.tick(now, false, &io);
+        if self.now < n.health.replays_until {
+            sidecar.local.health.advances(None, now);
+        }
+    }
+
+    pub(crate) fn abandon(&mut self, node: usize) {
+        if let Some(sidecar) = &mut self.nodes[node].sidecar {
+            sidecar.local.abandon();
+        }
+        self.dirty(node);
+    }
+
+    /// The data disk stalls, and the sidecar's test write with it.
+    pub(crate) fn stall_data_disk(&mut self, node: usize) {
+        let n = &mut self.nodes[node];
+        n.data_disk_stalls = true;
+        n.health.test_pending_since.get_or_insert(self.now);
+    }
+
+    /// Returns true if the standby targets a timeline that `from` does not have. It keeps that target until it is restarted.
+    pub(crate) fn targets_dead_timeline(&self, node: usize, from: usize) -> bool {
+        let n = &self.nodes[node];
+        let (Some(postgres), Some(own), Some(other)) =
+            (&n.postgres, &n.disk.data, &self.nodes[from].disk.data)
+        else {
+            return false;
+        };
+        let is_between = own.timeline() < postgres.target && postgres.target < other.timeline();
+        is_between && !other.has_timeline(postgres.target)
+    }
+}
