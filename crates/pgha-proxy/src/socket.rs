@@ -18,11 +18,12 @@ const BACKLOG: i32 = 4096;
 const CLIENT_IDLE: Duration = Duration::from_secs(60);
 const CLIENT_INTERVAL: Duration = Duration::from_secs(10);
 const CLIENT_PROBES: u32 = 6;
-/// Another member that vanished is noticed after about ten seconds, idle or not.
-const MEMBER_IDLE: Duration = Duration::from_secs(4);
+/// Another member that vanished is noticed after about 40 seconds, idle or not. Sessions have to outlast an outage of 20
+/// seconds, after which TCP may need almost as long again for its next retransmission.
+const MEMBER_IDLE: Duration = Duration::from_secs(10);
 const MEMBER_INTERVAL: Duration = Duration::from_secs(2);
-const MEMBER_PROBES: u32 = 3;
-const MEMBER_UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
+const MEMBER_PROBES: u32 = 15;
+const MEMBER_UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(40);
 
 /// A listening socket. On Linux the accepted sockets inherit its options, which saves a handful of
 /// system calls for each connection.
