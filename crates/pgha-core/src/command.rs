@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::journal::{Evidence, LostRange, Step};
+use crate::journal::{Cause, Evidence, LostRange, Step};
 use crate::notice::Notice;
 use crate::order::{Change, Order};
 use crate::settings::{SettingError, SettingsChange};
@@ -236,6 +236,9 @@ pub struct Primary {
     pub lost: Option<LostRange>,
     /// Times since the fault was seen.
     pub steps: Vec<Step>,
+    /// Of a reinstatement: the opening of the revoked epoch, if the Revoke was committed before it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub late_opening: Option<Box<Opened>>,
 }
 
 impl Primary {
@@ -262,6 +265,7 @@ impl Primary {
             evidence: Vec::new(),
             lost: None,
             steps: Vec::new(),
+            late_opening: None,
         }
     }
 }
@@ -318,6 +322,14 @@ impl Command {
             {
                 Level::THIRD
             }
+            Self::Revoke(Revoke {
+                cause: Cause::Expired { why: Some(_), .. },
+                ..
+            })
+            | Self::Primary(Primary {
+                late_opening: Some(_),
+                ..
+            }) => Level::FOURTH,
             Self::RaiseLevel { .. }
             | Self::ChangeSettings(_)
             | Self::LostCommits { .. }

@@ -17,7 +17,7 @@ pub use data::{
 pub use loss::{LossBound, MissingWrite, kept_in_place, loss_bounded, loss_reported};
 pub use order::{
     GateView, StartView, no_endless_wait, obeyed, one_gate, one_promise, order, quorum, role_kept,
-    start,
+    sessions_kept, start,
 };
 pub use version::{each_commit_once, given_up_unused, replica_kept, twin_spared};
 
@@ -98,6 +98,14 @@ pub enum Violation {
         ordered: Epoch,
         /// The epoch of the order by which it runs.
         runs_by: Epoch,
+    },
+    /// P15.
+    #[error("P15 hiccups: {member} {does}, although no other member could have taken over")]
+    SessionsEnded {
+        /// The primary.
+        member: MemberName,
+        /// What it does.
+        does: &'static str,
     },
     /// P7.
     #[error(

@@ -24,6 +24,9 @@ pub enum Cause {
     Expired {
         /// The voters that reported it.
         reporters: Vec<MemberName>,
+        /// Why the holder stopped renewing, if it said so itself. Written from [`crate::Level::FOURTH`] on.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        why: Option<String>,
     },
     /// The holder's sidecar is another process now.
     HolderRestarted,
@@ -119,9 +122,12 @@ impl fmt::Display for Cause {
         match self {
             Self::Formation => f.write_str("the cluster was formed"),
             Self::Released { why } => write!(f, "the holder released its lease: {why}"),
-            Self::Expired { reporters } => {
+            Self::Expired { why: Some(why), .. } => {
+                write!(f, "the primary stopped renewing its lease: {why}")
+            }
+            Self::Expired { reporters, .. } => {
                 let names: Vec<_> = reporters.iter().map(MemberName::as_str).collect();
-                write!(f, "no renewal reached {}", names.join(", "))
+                write!(f, "no lease renewal reached {}", names.join(", "))
             }
             Self::HolderRestarted => f.write_str("the holder's sidecar was restarted"),
             Self::Switchover => f.write_str("an operator asked for a switchover"),

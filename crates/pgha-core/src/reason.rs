@@ -80,6 +80,8 @@ reasons! {
     LeaseWait => "lease_wait", "waiting until a quorum grants the lease: promises to the old primary have to lapse first";
     /// The lease ran out.
     LeaseLost => "lease_lost", "the lease was not renewed by a quorum in time: PostgreSQL was stopped";
+    /// The lease has lapsed, and PostgreSQL may still be resumed.
+    Suspended => "suspended", "the primary has lost contact with a quorum: PostgreSQL is suspended, and resumes with its sessions unless another member is promoted";
     /// A newer epoch is known.
     Superseded => "superseded", "a newer epoch was decided: this member is no longer primary";
     /// PostgreSQL was promoted by hand.
@@ -176,6 +178,7 @@ impl Reason {
             | Self::StoppedByOperator
             | Self::Paused
             | Self::AwaitsStandbys
+            | Self::Suspended
             | Self::Unreachable => Severity::Notice,
             Self::PeerListsDiffer
             | Self::SystemIdentifiersDiffer
@@ -221,6 +224,7 @@ impl Reason {
             | Self::TakesSlots
             | Self::SortsDifferently
             | Self::DamagedPages
+            | Self::Suspended
             | Self::Paused => Level::SECOND,
             Self::VersionChanges => Level::THIRD,
             _ => Level::FIRST,

@@ -53,7 +53,7 @@ pub struct Standing {
 pub struct GrantReport {
     /// The epoch that this is about.
     pub epoch: Epoch,
-    /// The voter has not heard the holder for longer than the holder may serve.
+    /// The voter has not heard the holder for longer than the cluster waits for it.
     pub silent: bool,
     /// The holder proved that no process of its epoch is left.
     pub released: Option<ReleaseNote>,
@@ -174,6 +174,9 @@ pub struct MemberReport {
     pub standing: Option<Standing>,
     /// The epoch for which its gate is open.
     pub gate_open: Option<Epoch>,
+    /// The epoch that names it as primary, and whose lease it never renews again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resigned: Option<Epoch>,
     /// What it knows as a voter.
     pub grant: GrantReport,
     /// The result of its promotion.
@@ -385,6 +388,7 @@ impl MemberReport {
             system_identifier: None,
             standing: None,
             gate_open: None,
+            resigned: None,
             grant: GrantReport::default(),
             opened: None,
             checkpointed: None,

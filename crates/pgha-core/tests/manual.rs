@@ -14,7 +14,12 @@ const END: &str = "<!-- settings: end -->\n";
 const SECTIONS: [(&str, &[&str]); 6] = [
     (
         "Failover",
-        &["lease_ms", "max_lag_on_failover", "on_primary_crash"],
+        &[
+            "failover_delay_ms",
+            "lease_ms",
+            "max_lag_on_failover",
+            "on_primary_crash",
+        ],
     ),
     ("Commits that wait for replicas", &["sync."]),
     ("Reads", &["read."]),

@@ -15,9 +15,14 @@ use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::mman::{MapFlags, ProtFlags, mmap, munmap};
 use nix::sys::stat::fstat;
+use pgha_core::lease::TreeDeadlines;
 use pgha_core::{Epoch, Mono};
 
+use crate::clock;
+
 const BOARD_BYTES: usize = size_of::<Words>();
+/// The board of a sidecar that knows no suspension. The later words are in the same page, and begin as zero.
+const BOARD_BYTES_MIN: usize = std::mem::offset_of!(Words, suspend_at);
 /// A write takes nanoseconds. Only a writer that was stopped in the middle of it makes a reader wait
 /// longer.
 const READ_ATTEMPTS_MAX: u32 = 1000;
@@ -26,7 +31,7 @@ const LEASE_DEFAULT: Duration = Duration::from_millis(1500);
 /// What is in the shared memory. All times are `CLOCK_BOOTTIME` in nanoseconds.
 #[repr(C)]
 struct Words {
-    /// Odd while `epoch` and `kill_at` are being written.
+    /// Odd while `epoch` and its deadlines are being written.
     sequence: AtomicU64,
     epoch: AtomicU64,
     kill_at: AtomicU64,
@@ -34,6 +39,11 @@ struct Words {
     /// Nobody reads it any more; it keeps the next one in its place for guards of earlier versions.
     _sidecar_stamp: AtomicU64,
     guard_stamp: AtomicU64,
+    suspend_at: AtomicU64,
+    /// Zero: the tree is killed at `kill_at` instead of suspended.
+    expire_at: AtomicU64,
+    /// One more than the last epoch whose tree has ended. Zero from a guard that knows no suspension.
+    first_live_epoch: AtomicU64,
 }
 
 /// Says which step with the board failed.
@@ -45,13 +55,13 @@ fn failed<E: Into<io::Error>>(step: &str) -> impl Fn(E) -> io::Error {
     }
 }
 
-/// Until when the process tree of an epoch may live.
+/// Until when the process tree of an epoch may run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BoardDeadline {
-    /// The only epoch that the deadline is for.
+    /// The only epoch that the deadlines are for.
     pub epoch: Epoch,
-    /// When the guard kills the tree of that epoch: 0.8 L after the last good send.
-    pub kill_at: Mono,
+    /// When the guard suspends and kills the tree of that epoch.
+    pub tree: TreeDeadlines,
 }
 
 /// The shared memory of a sidecar and its guard. Clones are the same board.
@@ -95,7 +105,7 @@ impl LeaseBoard {
         let seals = fcntl(&fd, FcntlArg::F_GET_SEALS).map_err(failed("recognised"))?;
         let length = fstat(&fd).map_err(failed("measured"))?.st_size;
         let is_sealed = SealFlag::from_bits_truncate(seals).contains(SealFlag::F_SEAL_SHRINK);
-        if !is_sealed || usize::try_from(length).is_ok_and(|length| length < BOARD_BYTES) {
+        if !is_sealed || usize::try_from(length).is_ok_and(|length| length < BOARD_BYTES_MIN) {
             return Err(failed("recognised")(nix::Error::EINVAL));
         }
         Self::map(fd)
@@ -106,8 +116,8 @@ impl LeaseBoard {
     pub(crate) fn map(fd: OwnedFd) -> io::Result<Self> {
         const LENGTH: NonZeroUsize = NonZeroUsize::new(BOARD_BYTES).expect("the board has words");
         let protection = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
-        // SAFETY: a new mapping at an address of the kernel's choice touches no memory of ours. The
-        // file is at least as long: it was sized before it was sealed.
+        // SAFETY: a new mapping at an address of the kernel's choice touches no memory of ours. It
+        // lies in the first page of the file, which was sized before it was sealed.
         let address = unsafe { mmap(None, LENGTH, protection, MapFlags::MAP_SHARED, &fd, 0) }
             .map_err(failed("mapped"))?;
         let shared = Arc::new(Shared {
@@ -129,28 +139,61 @@ impl LeaseBoard {
         self.shared.fd.as_fd()
     }
 
-    /// Sets until when the tree of `epoch` may live. The guard sees an earlier deadline within L/10, at
+    /// Sets until when the tree of `epoch` may run. The guard sees an earlier deadline within L/10, at
     /// its next stamp; if that is too late, order [`crate::GuardCommand::Empty`] as well.
     ///
-    /// Returns false and changes nothing if the board has a higher epoch: a late writer of an old epoch
-    /// must not remove the deadline of the present one.
-    pub fn set_deadline(&self, epoch: Epoch, kill_at: Mono) -> bool {
+    /// Changes nothing if the board has a higher epoch: a late writer of an old epoch must not remove the
+    /// deadlines of the present one.
+    ///
+    /// Returns whether the guard releases the epoch no sooner than these deadlines. Only then may the gate stay open
+    /// until them (P1): a guard that has killed a suspended tree may be sending the release right now.
+    pub fn set_deadlines(&self, epoch: Epoch, tree: TreeDeadlines) -> bool {
         let _turn = self
             .shared
             .writing
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         let words = self.words();
-        if epoch.0 < words.epoch.load(Ordering::Relaxed) {
+        let before = (
+            words.epoch.load(Ordering::Relaxed),
+            words.kill_at.load(Ordering::Relaxed),
+        );
+        // A guard of an earlier version kills at the deadline, and does not say so here.
+        let old_guard_has_killed = || {
+            words.first_live_epoch.load(Ordering::Relaxed) == 0
+                && before.0 == epoch.0
+                && before.1 <= clock::now().as_nanos()
+        };
+        if epoch.0 < before.0 || old_guard_has_killed() {
             return false;
         }
         let sequence = words.sequence.load(Ordering::Relaxed);
         words.sequence.store(sequence + 1, Ordering::Relaxed);
         fence(Ordering::Release);
         words.epoch.store(epoch.0, Ordering::Relaxed);
-        words.kill_at.store(kill_at.as_nanos(), Ordering::Relaxed);
+        words
+            .suspend_at
+            .store(tree.suspend.as_nanos(), Ordering::Relaxed);
+        words.kill_at.store(tree.kill.as_nanos(), Ordering::Relaxed);
+        words
+            .expire_at
+            .store(tree.expire.as_nanos(), Ordering::Relaxed);
         words.sequence.store(sequence + 2, Ordering::Release);
-        true
+        // Pairs with the fence in `mark_ended`: either the guard sees these deadlines, or this sees its mark.
+        fence(Ordering::SeqCst);
+        !self.has_ended(epoch) && !old_guard_has_killed()
+    }
+
+    /// Whether the guard has seen the tree of `epoch` end.
+    pub fn has_ended(&self, epoch: Epoch) -> bool {
+        epoch.0 < self.words().first_live_epoch.load(Ordering::SeqCst)
+    }
+
+    /// Notes that the tree of `epoch` has ended. The guard reads the deadlines once more after this, before it releases.
+    pub(crate) fn mark_ended(&self, epoch: Epoch) {
+        let first_live_epoch = &self.words().first_live_epoch;
+        first_live_epoch.store(epoch.next().0, Ordering::Relaxed);
+        fence(Ordering::SeqCst);
     }
 
     /// The deadline; `None` if a writer was stopped in the middle of a write. The reader then keeps the
@@ -160,10 +203,19 @@ impl LeaseBoard {
         for _ in 0..READ_ATTEMPTS_MAX {
             let before = words.sequence.load(Ordering::Acquire);
             let epoch = Epoch(words.epoch.load(Ordering::Relaxed));
-            let kill_at = Mono::from_nanos(words.kill_at.load(Ordering::Relaxed));
+            let [suspend, kill, expire] = [&words.suspend_at, &words.kill_at, &words.expire_at]
+                .map(|word| Mono::from_nanos(word.load(Ordering::Relaxed)));
             fence(Ordering::Acquire);
             if before.is_multiple_of(2) && before == words.sequence.load(Ordering::Relaxed) {
-                return Some(BoardDeadline { epoch, kill_at });
+                let tree = match expire {
+                    Mono::ZERO => TreeDeadlines::kill_at(kill),
+                    _ => TreeDeadlines {
+                        suspend,
+                        kill,
+                        expire,
+                    },
+                };
+                return Some(BoardDeadline { epoch, tree });
             }
             std::hint::spin_loop();
         }
@@ -206,6 +258,9 @@ impl Drop for Shared {
 mod tests {
     use super::*;
 
+    const PAST: TreeDeadlines = TreeDeadlines::kill_at(Mono::from_millis(7));
+    const NEVER: TreeDeadlines = TreeDeadlines::kill_at(Mono::NEVER);
+
     fn second_mapping(board: &LeaseBoard) -> LeaseBoard {
         LeaseBoard::map(board.fd().try_clone_to_owned().expect("duplicated")).expect("mapped")
     }
@@ -214,10 +269,16 @@ mod tests {
     fn both_mappings_see_the_same() {
         let sidecar = LeaseBoard::create().expect("made");
         let guard = second_mapping(&sidecar);
-        assert!(sidecar.set_deadline(Epoch(3), Mono::from_millis(7)));
+        let [suspend, kill, expire] = [6, 7, 8].map(Mono::from_millis);
+        let tree = TreeDeadlines {
+            suspend,
+            kill,
+            expire,
+        };
+        assert!(sidecar.set_deadlines(Epoch(3), tree));
         let expected = BoardDeadline {
             epoch: Epoch(3),
-            kill_at: Mono::from_millis(7),
+            tree,
         };
         assert_eq!(guard.deadline(), Some(expected));
         guard.stamp_guard(Mono::from_millis(9));
@@ -239,12 +300,29 @@ mod tests {
     #[test]
     fn a_lower_epoch_changes_nothing() {
         let board = LeaseBoard::create().expect("made");
-        assert!(board.set_deadline(Epoch(3), Mono::from_millis(7)));
-        assert!(!board.set_deadline(Epoch(2), Mono::NEVER));
-        assert_eq!(
-            board.deadline().expect("whole").kill_at,
-            Mono::from_millis(7)
-        );
+        assert!(board.set_deadlines(Epoch(3), PAST));
+        assert!(!board.set_deadlines(Epoch(2), NEVER));
+        assert_eq!(board.deadline().expect("whole").tree, PAST);
+    }
+
+    #[test]
+    fn a_lapsed_lease_opens_no_gate_once_its_tree_has_ended() {
+        let board = LeaseBoard::create().expect("made");
+        board.mark_ended(Epoch(2));
+        assert!(board.set_deadlines(Epoch(3), PAST));
+        assert!(board.set_deadlines(Epoch(3), NEVER), "it is only suspended");
+        board.mark_ended(Epoch(3));
+        assert!(!board.set_deadlines(Epoch(3), NEVER));
+        assert!(board.set_deadlines(Epoch(4), NEVER));
+    }
+
+    #[test]
+    fn a_lapse_is_final_under_a_guard_that_knows_no_suspension() {
+        let board = LeaseBoard::create().expect("made");
+        assert!(board.set_deadlines(Epoch(3), NEVER));
+        assert!(board.set_deadlines(Epoch(3), PAST));
+        assert!(!board.set_deadlines(Epoch(3), NEVER));
+        assert!(!board.set_deadlines(Epoch(3), NEVER));
     }
 
     #[test]
@@ -261,7 +339,8 @@ mod tests {
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 for number in 0..200_000 {
-                    board.set_deadline(Epoch(number), Mono::from_nanos(number));
+                    let tree = TreeDeadlines::kill_at(Mono::from_nanos(number));
+                    board.set_deadlines(Epoch(number), tree);
                 }
             });
             while reader
@@ -269,7 +348,7 @@ mod tests {
                 .is_none_or(|seen| seen.epoch < Epoch(199_999))
             {
                 if let Some(seen) = reader.deadline() {
-                    assert_eq!(seen.epoch.0, seen.kill_at.as_nanos());
+                    assert_eq!(seen.epoch.0, seen.tree.expire.as_nanos());
                 }
             }
         });

@@ -1,5 +1,6 @@
-//! The guard: the small process that is the parent of the postmaster. At the end of the lease it kills
-//! the whole process tree without asking any other process, and proves that nothing of it is left.
+//! The guard: the small process that is the parent of the postmaster. When the lease lapses it suspends
+//! the whole process tree without asking any other process. If the lease is not renewed, it kills the tree and proves that
+//! nothing of it is left.
 //!
 //! This crate has both sides. [`guard_main`] is the guard itself: no async, one thread, no network.
 //! [`GuardHandle`], [`LeaseBoard`], [`tree`] and [`take_over`] are for the sidecar, which starts a
@@ -16,6 +17,7 @@ mod handle;
 mod message;
 mod own_process;
 mod process;
+mod stop;
 mod take_over;
 pub mod tree;
 mod watchdog;

@@ -27,12 +27,19 @@ pub(crate) struct Stat {
     pub(crate) session: u32,
     flags: u64,
     mapped_bytes: Option<u64>,
+    /// Those of the thread itself, a bit for each.
+    pub(crate) pending_signals: u64,
 }
 
 impl Stat {
     /// Whether the process has ended and only waits to be reaped.
     pub(crate) fn is_dead(&self) -> bool {
         matches!(self.state, 'Z' | 'X' | 'x')
+    }
+
+    /// Whether the thread has left its program for good.
+    pub(crate) const fn is_exiting(&self) -> bool {
+        self.flags & PF_EXITING != 0
     }
 }
 
@@ -64,7 +71,7 @@ pub(crate) fn stat(pid: u32) -> Option<Stat> {
     parse_stat(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
 }
 
-fn parse_stat(line: &str) -> Option<Stat> {
+pub(crate) fn parse_stat(line: &str) -> Option<Stat> {
     // The name may hold spaces and parentheses itself: it ends at the last one.
     let (start, rest) = line.rsplit_once(')')?;
     let (_, name) = start.split_once('(')?;
@@ -80,6 +87,10 @@ fn parse_stat(line: &str) -> Option<Stat> {
             .and_then(|flags| flags.parse().ok())
             .unwrap_or(0),
         mapped_bytes: fields.nth(13).and_then(|bytes| bytes.parse().ok()),
+        pending_signals: fields
+            .nth(7)
+            .and_then(|bits| bits.parse().ok())
+            .unwrap_or(0),
     })
 }
 
@@ -139,7 +150,7 @@ pub(crate) fn descendants_are_exiting() -> bool {
 /// Whether the process has left its program and its address space for good.
 fn is_exiting(pid: u32) -> bool {
     // `stat` describes the first thread, which may end before the others.
-    stat(pid).is_some_and(|stat| stat.flags & PF_EXITING != 0 && stat.mapped_bytes == Some(0))
+    stat(pid).is_some_and(|stat| stat.is_exiting() && stat.mapped_bytes == Some(0))
         && fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() == 1)
 }
 
@@ -149,7 +160,7 @@ fn kernel_lists_children() -> bool {
     *LISTS.get_or_init(|| Path::new("/proc/thread-self/children").exists())
 }
 
-fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub(crate) fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -1,7 +1,7 @@
 //! A watchdog device (`/dev/watchdog`): the host is reset once it has not been fed for a while.
 //!
-//! The guard arms it before PostgreSQL becomes the primary, and feeds it only while the lease is held. So a host that stands
-//! still, and processes that the kernel cannot end, are gone after [`TIMEOUT_SECONDS`], or the shortest time of the device.
+//! The guard arms it before PostgreSQL becomes the primary, and feeds it only while the lease is held or the tree is
+//! suspended. So a host that stands still, and processes that the kernel cannot end, are gone after [`TIMEOUT_SECONDS`], or the shortest time of the device.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};

@@ -33,6 +33,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let postgres = postgres.parse()?;
     let (_routes_writer, routes) = watch::channel(Arc::new(Routes {
         epoch: EPOCH,
+        session_epoch: EPOCH,
         read_write: Route::Local { postgres },
         read_only: vec![ReadOnlyTarget {
             member: MemberName::from("n1"),

@@ -12,6 +12,8 @@ use crate::preamble::Origins;
 pub struct Routes {
     /// The highest epoch this member knows.
     pub epoch: Epoch,
+    /// Forwarded sessions of earlier epochs than this one end. It is below `epoch` while the same primary may go on.
+    pub session_epoch: Epoch,
     /// Where the read-write port leads.
     pub read_write: Route,
     /// The replicas that may serve the read-only port: healthy, and within the lag limit.
@@ -32,6 +34,7 @@ impl Routes {
     pub fn hold(why: impl Into<String>) -> Self {
         Self {
             epoch: Epoch::NONE,
+            session_epoch: Epoch::NONE,
             read_write: Route::Hold { why: why.into() },
             read_only: Vec::new(),
             unfit_to_read: Vec::new(),

@@ -1,4 +1,4 @@
-//! What all connections of both ports share, and the one task that wakes them at a change and ends sessions at the gate's deadline.
+//! What all connections of both ports share, and the one task that wakes them at a change.
 //!
 //! That task is a convenience, not the safeguard: the check before each write keeps bytes from passing. The task makes silent
 //! sessions end at once as well.
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use pgha_core::{Epoch, Mono};
+use pgha_core::Epoch;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -108,7 +108,7 @@ impl Shared {
     /// A pass for a session forwarded to the primary of `epoch`.
     pub(crate) fn enter_remote(&self, epoch: Epoch) -> Option<Pass> {
         let cell = self.remote_cell();
-        (cell.epoch == epoch && !cell.is_over()).then(|| Pass::new(cell))
+        (cell.epoch() == epoch && !cell.is_over()).then(|| Pass::new(cell))
     }
 
     /// A pass for a session with another member's replica, whose own sidecar ends it.
@@ -120,7 +120,7 @@ impl Shared {
     /// holds connections, they go on: the primary's own gate decides about them.
     pub(crate) fn follow_routes(&self, routes: &Routes) {
         let mut remote = lock(&self.remote);
-        if remote.epoch < routes.epoch && !remote.is_over() {
+        if remote.epoch() < routes.session_epoch && !remote.is_over() {
             // Bytes from that primary have passed its own gate.
             remote.let_finish();
             remote.kill();
@@ -130,11 +130,12 @@ impl Shared {
             Route::Members { epoch, .. } => (epoch, false),
             Route::Hold { .. } | Route::Refuse { .. } | Route::Local { .. } => return,
         };
-        if epoch > remote.epoch {
-            remote.kill();
+        if epoch > remote.epoch() && remote.is_over() {
             *remote = Arc::new(Cell::unlimited(epoch, Arc::new(BootClock)));
+        } else if epoch > remote.epoch() {
+            remote.set_epoch(epoch);
         }
-        if epoch == remote.epoch {
+        if epoch == remote.epoch() {
             remote.set_silent(silent);
         }
     }
@@ -210,9 +211,6 @@ impl Drop for Room {
     }
 }
 
-/// How often the state is checked when no deadline is ahead.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
-
 /// Runs until `shutdown`.
 pub(crate) async fn supervise(
     shared: &Arc<Shared>,
@@ -226,50 +224,26 @@ pub(crate) async fn supervise(
         // Mark the routes as seen before acting on them: a change in between comes round again.
         let current = Arc::clone(&routes.borrow_and_update());
         shared.follow_routes(&current);
-        shared.gate.cell().lapse();
         shared.tick();
         // New lag figures in the routes are no reason to wake thousands of sessions.
         let orders = orders(shared);
         if seen.replace(orders) != Some(orders) {
             runtime.wake_sessions();
         }
-        loop {
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                () = shared.gate.changed() => break,
-                () = shared.admission.changed() => break,
-                changed = routes.changed(), if routes_live => {
-                    // The last routes stay in force when their sender is gone.
-                    routes_live = changed.is_ok();
-                    break;
-                }
-                () = tokio::time::sleep(until_deadline(shared)) => {
-                    if lapsed_just_now(shared) {
-                        break;
-                    }
-                }
-            }
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            () = shared.gate.changed() => {}
+            () = shared.admission.changed() => {}
+            // The last routes stay in force when their sender is gone.
+            changed = routes.changed(), if routes_live => routes_live = changed.is_ok(),
         }
     }
 }
 
-/// Everything that an established session obeys: epoch, over, draining, silent.
-fn orders(shared: &Shared) -> [(Epoch, [bool; 3]); 4] {
+/// Everything that an established session obeys: epoch, resumptions, over, draining, silent.
+fn orders(shared: &Shared) -> [(Epoch, u64, [bool; 3]); 4] {
     shared.cells().map(|cell| {
         let orders = [cell.is_over(), cell.is_draining(), cell.is_silent()];
-        (cell.epoch, orders)
+        (cell.epoch(), cell.resumptions(), orders)
     })
-}
-
-fn until_deadline(shared: &Shared) -> Duration {
-    let close_at = shared.gate.setting().close_at;
-    if close_at == Mono::ZERO {
-        return LOOK_INTERVAL;
-    }
-    close_at.since(shared.gate.now()).min(LOOK_INTERVAL)
-}
-
-fn lapsed_just_now(shared: &Shared) -> bool {
-    let cell = shared.gate.cell();
-    !cell.is_over() && cell.lapse()
 }

@@ -93,11 +93,17 @@ pub enum Mutant {
     CopyMovedAhead,
     /// Gate and guard of a member that was the only voter have no deadline after others came.
     AloneForEver,
+    /// The guard kills PostgreSQL when the lease lapses.
+    KilledAtTheLapse,
+    /// Silence counts although the voters did not hear each other either.
+    SilenceCountedOn,
+    /// A lapsed lease opens the gate again although the guard has seen the tree end, and releases the epoch.
+    ResumedAfterRelease,
 }
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Self; 43] = [
+    pub const ALL: [Self; 46] = [
         Self::GateNeverCloses,
         Self::GuardSleeps,
         Self::GrantorForgets,
@@ -141,6 +147,9 @@ impl Mutant {
         Self::OldTakenForNew,
         Self::CopyMovedAhead,
         Self::AloneForEver,
+        Self::KilledAtTheLapse,
+        Self::SilenceCountedOn,
+        Self::ResumedAfterRelease,
     ];
 
     /// The profile of runs that can expose it; `None` if any run can.
@@ -179,6 +188,15 @@ impl Mutant {
             Self::ReleasedUnanswered => only(&[Fault::SidecarFreezes, Fault::PostgresDies]),
             // A primary still writes while a replica reports whose sidecar has just restarted.
             Self::AdoptedBelieved => only(&[Fault::SidecarDies, Fault::OperatorFailover]),
+            Self::KilledAtTheLapse | Self::SilenceCountedOn => {
+                Some(Profile::with_hiccups(&Fault::SHARED_OUTAGES, false))
+            }
+            // PostgreSQL ends while its sidecar stands still, which then renews before the release arrives.
+            Self::ResumedAfterRelease => Some(Profile {
+                slow_percent: 30,
+                slow_ms: 400,
+                ..Profile::calm_but(vec![Fault::SidecarFreezes, Fault::PostgresDies])
+            }),
             Self::ReadUncompared => only(&[Fault::HandPromotion]),
             Self::OldTakenForNew => Some(Profile::with_lost_replica()),
             // A replica with such a copy becomes primary before its consumer has read more.
@@ -234,7 +252,8 @@ impl Mutant {
             | Self::PostmasterOnly
             | Self::OldEpochGranted
             | Self::GuardUnburied => &["P5 "],
-            Self::AloneForEver => &["P1 ", "P5 "],
+            Self::AloneForEver | Self::ResumedAfterRelease => &["P1 ", "P5 "],
+            Self::KilledAtTheLapse => &["P15 "],
             Self::ReleasedUnanswered => &["P5 ", "acknowledged a write of epoch"],
             Self::LeaseBelieved => &["P6 start"],
             Self::TimelineReused => &["P6 epochs and timelines"],
@@ -250,7 +269,7 @@ impl Mutant {
             Self::LevelRaisedEarly => &["is sent an entry of feature level"],
             Self::OldIdVotes | Self::AppendNotFlushed => &["committed entries"],
             Self::OldGenerationVotes => &["which is over"],
-            Self::SlowForSilent => &["P11 "],
+            Self::SlowForSilent | Self::SilenceCountedOn => &["P11 "],
             Self::LetGoByOne => &["that standbys had confirmed"],
             Self::RewoundAnswersEarly => &["that every data member had flushed"],
             Self::FailuresForgotten => &["beside one member that is broken"],

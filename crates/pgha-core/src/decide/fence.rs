@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use super::{Action, Data, Decision, Input, Tree, is_mine, stop};
+use super::{Action, Data, Decision, Input, Tree, is_mine, stop, synchronous};
 use crate::decide::local::StopMode;
+use crate::journal::Cause;
 use crate::lease::Hold;
 use crate::report::{MemberState, Role};
-use crate::{Epoch, Phase, Reason, StartKind};
+use crate::state::{PrimaryRecord, Revoked};
+use crate::{Epoch, Level, Phase, Reason, StartKind};
 
 /// The files of a stopped PostgreSQL have to be read within this time. Otherwise the release is sent without the end of
 /// WAL, as there is no primary meanwhile.
@@ -24,7 +26,7 @@ pub(super) fn fence(input: &Input<'_>, decision: &mut Decision) -> bool {
             without_data(input, decision)
         }
         Tree::Standby { .. } => by_hand(input, decision),
-        Tree::Primary { epoch, .. } => unentitled(input, *epoch, decision),
+        Tree::Primary { epoch, .. } => fence_without_lease(input, *epoch, decision),
     }
 }
 
@@ -86,31 +88,38 @@ fn by_hand(input: &Input<'_>, decision: &mut Decision) -> bool {
     true
 }
 
-fn unentitled(input: &Input<'_>, epoch: Epoch, decision: &mut Decision) -> bool {
+/// Fences the primary of `epoch` unless it holds its lease. The gate and the guard suspend it by their own clocks. This
+/// only decides whether it stays suspended or is stopped.
+fn fence_without_lease(input: &Input<'_>, epoch: Epoch, decision: &mut Decision) -> bool {
     let lease = &input.local.lease;
+    let deadlines = lease.deadlines.filter(|_| lease.epoch == epoch);
+    if let Some(deadlines) = deadlines {
+        decision.wake(input.now, deadlines.close);
+    }
     if lease.holds(epoch) {
-        if let Hold::Held(deadlines) = lease.hold {
-            decision.wake(input.now, deadlines.close);
-        }
         return false;
+    }
+    if may_resume(input, epoch) {
+        decision.is(Role::None, MemberState::Fenced, Reason::Suspended);
+        // A primary that is reinstated has to collect the lease of its new epoch.
+        let named = input.state.primary();
+        return named.is_none_or(|record| record.epoch == epoch);
     }
     close(input, decision);
-    if may_be_reinstated(input, epoch) {
-        // The guard has the old epoch's deadline and keeps it.
-        if let Some(deadlines) = lease.deadlines {
-            decision.wake(input.now, deadlines.kill);
-        }
-        return false;
+    if lease.epoch == epoch && lease.hold != Hold::Over {
+        decision.act(Action::DropLease);
     }
-    if input.local.hung {
-        // Only a kill ends a PostgreSQL that hangs.
-        stop(input, StopMode::Kill, decision);
-        decision.is(Role::None, MemberState::Fenced, Reason::Hung);
-        return true;
-    }
-    stop(input, StopMode::Immediate, decision);
-    let superseded = lease.epoch == epoch && input.local.adopted > epoch;
-    let reason = if superseded {
+    // A PostgreSQL that hangs or is suspended handles no signal.
+    let runs = !input.local.hung && deadlines.is_some_and(|at| input.now < at.close);
+    let mode = if runs {
+        StopMode::Immediate
+    } else {
+        StopMode::Kill
+    };
+    stop(input, mode, decision);
+    let reason = if input.local.hung {
+        Reason::Hung
+    } else if input.local.adopted > epoch {
         Reason::Superseded
     } else {
         Reason::LeaseLost
@@ -119,30 +128,39 @@ fn unentitled(input: &Input<'_>, epoch: Epoch, decision: &mut Decision) -> bool 
     true
 }
 
-/// Whether PostgreSQL may go on, as the next epoch may name the same process: this epoch was revoked while its lease
-/// was good. Not where PostgreSQL hangs: that ended the lease, and the next one would not be renewed either.
-fn may_be_reinstated(input: &Input<'_>, epoch: Epoch) -> bool {
-    if input.local.hung || input.state.source.is_some() {
+/// Whether the primary of `epoch` may serve again with its sessions: because a quorum renews its lease, or because the next
+/// epoch reinstates it.
+pub(super) fn may_resume(input: &Input<'_>, epoch: Epoch) -> bool {
+    let local = input.local;
+    let is_ending = local.hung || local.shutting_down || local.stopping.is_some();
+    if is_ending || input.state.source.is_some() {
         return false;
     }
-    let lease = &input.local.lease;
+    let pursues = |epoch| local.lease.epoch == epoch && local.lease.hold != Hold::Over;
     match &input.state.phase {
-        Phase::Revoked(revoked) => {
-            let mine = revoked.previous.as_ref().is_some_and(|previous| {
-                previous.epoch == epoch && previous.opened && is_mine(input, previous)
-            });
-            let in_time = lease
-                .deadlines
-                .is_some_and(|deadlines| input.now < deadlines.close);
-            mine && lease.epoch == epoch && in_time && input.state.epoch > epoch
-        }
+        Phase::Primary(record) if !is_mine(input, record) => false,
+        Phase::Primary(record) if record.epoch == epoch => pursues(epoch),
         Phase::Primary(record) => {
             record.kind == StartKind::Reinstatement
-                && is_mine(input, record)
-                && (lease.epoch == record.epoch || input.local.given_up < record.epoch)
+                && (pursues(record.epoch) || local.given_up < record.epoch)
         }
+        Phase::Revoked(revoked) => revoked.previous.as_ref().is_some_and(|previous| {
+            let has_served = previous.opened || opens_late(input, revoked);
+            previous.epoch == epoch && is_mine(input, previous) && has_served && pursues(epoch)
+        }),
         Phase::Empty | Phase::Bootstrap { .. } => false,
     }
+}
+
+/// Whether this member began to serve the revoked epoch while the Revoke was on its way into the log. Its reinstatement
+/// brings the opening along (P11).
+pub(super) fn opens_late(input: &Input<'_>, revoked: &Revoked) -> bool {
+    let serves = |previous: &PrimaryRecord| {
+        input.local.gate_open == Some(previous.epoch) || synchronous::awaits(input, previous)
+    };
+    input.state.level >= Level::FOURTH
+        && matches!(revoked.cause, Cause::Expired { .. })
+        && revoked.previous.as_ref().is_some_and(serves)
 }
 
 fn close(input: &Input<'_>, decision: &mut Decision) {

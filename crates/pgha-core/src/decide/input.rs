@@ -51,6 +51,13 @@ impl<'a> Input<'a> {
         heard.lives(self.now).then_some(&heard.report)
     }
 
+    /// When this voter reports the holder as silent, unless a renewal arrives.
+    pub(super) fn reports_silence_at(&self) -> Option<Mono> {
+        let timing = self.state.settings.lease();
+        let delay = timing.failover_after() - timing.silent_after();
+        self.local.grant.silent_at.map(|at| at + delay)
+    }
+
     /// Whether the member of `report` could take over from the primary of `record`, whose WAL ends at `end`, and would be
     /// a good primary.
     pub(super) fn is_successor(
@@ -135,7 +142,7 @@ pub struct Heard {
 
 impl Heard {
     /// A member that is heard again after a longer silence has come back.
-    const GAP: Duration = Duration::from_secs(1);
+    const GAP: Duration = Duration::from_millis(750);
 
     /// Whether the member lives: what members do for each other, and whom they speak for, depends on this.
     pub fn lives(&self, now: Mono) -> bool {

@@ -13,6 +13,7 @@ mod follow;
 mod handover;
 mod health;
 mod input;
+mod latency;
 mod local;
 mod maintenance;
 mod noticed;
@@ -38,6 +39,7 @@ pub use action::{Action, Decision, Why};
 pub use declared::troubled_slots;
 pub use handover::paused_for;
 pub use input::{Fresh, Heard, Input, Me, Since};
+pub use latency::latency;
 pub use local::{
     Compared, Copies, Data, DataCluster, Failures, Job, JobDone, JobFailure, JobKind, LeaseView,
     Local, LocalGrant, Maintenance, Probe, Receivers, Releasable, Sender, SourceSeen, StopMode,
@@ -56,7 +58,7 @@ use crate::{MemberKind, Mono, Phase, Reason, TimelineId};
 
 /// Without any event, look again after this long.
 const HOUSEKEEPING: Duration = Duration::from_secs(1);
-/// A fast stop that takes longer becomes an immediate one.
+/// A fast stop that takes longer becomes an immediate one. On slow disks its checkpoint gets more time.
 const FAST_STOP_MAX: Duration = Duration::from_secs(5);
 /// An immediate stop that takes longer becomes a kill.
 const IMMEDIATE_STOP_MAX: Duration = Duration::from_millis(500);
@@ -80,6 +82,9 @@ pub fn decide(input: &Input<'_>) -> Decision {
         }
     }
     health::describe(input, &mut decision);
+    if let Some(at) = input.reports_silence_at() {
+        decision.wake(input.now, at);
+    }
     plan::plan(input, &mut decision);
     decision
 }
@@ -221,7 +226,7 @@ fn stop(input: &Input<'_>, mode: StopMode, decision: &mut Decision) {
         let (harder, patience) = match ordered {
             StopMode::Fast => (
                 StopMode::Immediate,
-                input.local.health.with_flushes(FAST_STOP_MAX),
+                input.local.health.with_flushes(FAST_STOP_MAX) + input.local.latency,
             ),
             StopMode::Immediate => (StopMode::Kill, IMMEDIATE_STOP_MAX),
             StopMode::Kill => (StopMode::Kill, IMMEDIATE_STOP_MAX),

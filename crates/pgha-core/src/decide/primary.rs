@@ -56,8 +56,8 @@ pub(super) fn primary(input: &Input<'_>, record: &PrimaryRecord, decision: &mut 
 
 fn waits_for_lease(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     decision.is(Role::None, MemberState::Promoting, Reason::LeaseWait);
-    let over = input.local.lease.epoch == record.epoch && input.local.lease.hold == Hold::Over;
-    if over {
+    let lease = &input.local.lease;
+    if lease.epoch == record.epoch && matches!(lease.hold, Hold::Superseded | Hold::Over) {
         decision.is(Role::None, MemberState::Stopped, Reason::LeaseLost);
         decision.act(Action::DropLease);
     } else if record.kind == StartKind::Promotion {
@@ -240,12 +240,8 @@ fn leaves_nobody(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decis
     if !input.local.shutting_down {
         return false;
     }
-    // Renewals that no quorum has granted for a quarter of the lease are no hiccup. Counted by the lease that is held,
-    // as the settings may say another one by now.
-    let before_hold = deadlines.close.since(deadlines.hold) * 3 / 2;
-    let rest = deadlines.hold.since(input.now + before_hold);
-    if !rest.is_zero() && input.local.stopping.is_none() {
-        decision.wake(input.now, input.now + rest);
+    if input.now < deadlines.hold && input.local.stopping.is_none() {
+        decision.wake(input.now, deadlines.hold);
         return false;
     }
     decision.act(Action::DrainGate(record.epoch));

@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::fence::opens_late;
 use super::input::step;
 use super::standing::{lost, standing};
 use super::{
     Data, Input, Job, JobKind, Tree, Why, clones, declared, elect, health, is_mine, reading,
     standby_cluster, synchronous,
 };
-use crate::Addresses;
 use crate::command::Opened;
 use crate::journal::Step;
 use crate::report::{Facts, GrantReport, MemberReport};
+use crate::{Addresses, Epoch, Phase};
 
 /// From the start of a standby until it has caught up with its primary, where nothing is in the way.
 pub const CATCHES_UP_WITHIN: Duration = Duration::from_secs(2);
@@ -60,7 +61,8 @@ pub fn report(input: &Input<'_>, why: &Why) -> Option<MemberReport> {
             Data::Unknown | Data::Missing | Data::Unfinished | Data::Unusable(_) => None,
         },
         standing: standing(input),
-        gate_open: local.gate_open,
+        gate_open: local.gate_open.filter(|epoch| local.lease.holds(*epoch)),
+        resigned: resigned(input),
         grant: grant(input),
         opened: opened(input),
         checkpointed: probe
@@ -111,11 +113,17 @@ fn has_just_started(input: &Input<'_>) -> bool {
     matches!(input.local.tree, Tree::Standby { since, .. } if input.now < since + CATCHES_UP_WITHIN)
 }
 
+/// The epoch whose lease this process has given up while the cluster still names it.
+fn resigned(input: &Input<'_>) -> Option<Epoch> {
+    let record = input.state.primary().filter(|it| is_mine(input, it))?;
+    (record.epoch <= input.local.given_up).then_some(record.epoch)
+}
+
 fn grant(input: &Input<'_>) -> GrantReport {
     let grant = &input.local.grant;
     GrantReport {
         epoch: grant.epoch,
-        silent: grant.silent_at.is_some_and(|at| input.now >= at),
+        silent: input.reports_silence_at().is_some_and(|at| input.now >= at),
         released: grant.released.clone(),
         flush_lsn: grant.flush_lsn,
         remembers: grant.remembers,
@@ -124,10 +132,15 @@ fn grant(input: &Input<'_>) -> GrantReport {
 }
 
 fn opened(input: &Input<'_>) -> Option<Opened> {
-    let record = input
-        .state
-        .primary()
-        .filter(|record| is_mine(input, record))?;
+    let record = match &input.state.phase {
+        Phase::Primary(record) => Some(record),
+        Phase::Revoked(revoked) => revoked
+            .previous
+            .as_ref()
+            .filter(|_| opens_late(input, revoked)),
+        Phase::Empty | Phase::Bootstrap { .. } => None,
+    };
+    let record = record.filter(|record| is_mine(input, record))?;
     // The standbys follow a primary once the cluster knows where its timeline begins, and it may have to wait for them.
     let is_open = input.local.gate_open == Some(record.epoch);
     if record.opened || !(is_open || synchronous::awaits(input, record)) {

@@ -155,7 +155,7 @@ pub(super) fn drop_slots(input: &Input<'_>, decision: &mut Decision) {
 }
 
 fn awaits_restart(input: &Input<'_>, revoked: &Revoked, decision: &mut Decision) -> bool {
-    let until = input.since.phase + FORMER_PRIMARY_PATIENCE;
+    let until = input.since.phase + FORMER_PRIMARY_PATIENCE + input.local.latency * 2;
     // A member that cannot report as the fenced primary has to report as a standby, and the election waits for it
     // meanwhile.
     // The lead seals its twin by what its own standby shows.

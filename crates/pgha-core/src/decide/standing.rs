@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::fence::may_resume;
 use super::twins::is_outdated;
 use super::{Data, Input, JobKind, Tree, is_mine};
 use crate::health::DiskState;
@@ -97,8 +98,10 @@ pub fn standing(input: &Input<'_>) -> Option<Standing> {
     match &local.tree {
         Tree::Unknown => None,
         // As primary, a member whose PostgreSQL hangs would not get its lease, and the next election would choose it
-        // again. A primary that hangs is being killed, and reports what is left after that.
-        Tree::Standby { .. } | Tree::Primary { .. } if local.hung => None,
+        // again.
+        Tree::Standby { .. } if local.hung => None,
+        // It is being stopped, and reports what is left after that.
+        Tree::Primary { epoch, .. } if !may_resume(input, *epoch) => None,
         Tree::Standby { .. } if local.upstream.is_some() => None,
         Tree::Standby { .. } => {
             let position = input.settled()?.clone();
@@ -113,8 +116,8 @@ pub fn standing(input: &Input<'_>) -> Option<Standing> {
                 .unwrap_or(Lsn::ZERO);
             answer(line_until(input, previous.timeline, end), true, false)
         }),
-        Tree::Primary { epoch, .. } => {
-            let previous = former(input, revoked).filter(|previous| previous.epoch == *epoch)?;
+        Tree::Primary { .. } => {
+            let previous = revoked.previous.as_ref()?;
             let end = local
                 .probe
                 .as_ref()

@@ -45,8 +45,8 @@ pub(super) fn opens(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let local = &input.local.synchronous;
     let set = input.state.sync_set();
     let is_told = local.waits_for(&set);
-    if record.kind == StartKind::Reinstatement {
-        // It did not stop: what waited for a standby waits on, and shows to no client.
+    if record.kind == StartKind::Reinstatement && input.local.gate_open.is_some() {
+        // It has served and did not stop: what waited for a standby waits on, and shows to no client.
         return is_told;
     }
     let (Some(probe), Some(begun_at)) = (&input.local.probe, local.begun_at) else {
@@ -83,7 +83,7 @@ pub(super) fn standbys(input: &Input<'_>) -> Option<Standbys> {
         local.waits_for(in_force.newest()) && local.written.is_some_and(is_done)
     });
     // Until the gate opens, the number is still that of the epoch before, and would be journaled for this one.
-    let is_open = input.local.gate_open.is_some();
+    let is_open = input.local.gate_open == Some(input.state.epoch);
     Some(Standbys {
         done: done.map(|synchronous| synchronous.index),
         caught_up: local.caught_up.clone(),

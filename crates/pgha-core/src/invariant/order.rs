@@ -105,9 +105,9 @@ pub struct GateView<'a> {
 }
 
 impl GateView<'_> {
-    /// Whether a byte may pass.
+    /// Whether the gate is open, even if it holds traffic for the moment.
     pub fn is_open(&self) -> bool {
-        self.setting.epoch > Epoch::NONE && self.setting.may_pass(self.setting.epoch, self.now)
+        self.setting.epoch > Epoch::NONE && self.setting.is_open(self.now)
     }
 }
 
@@ -168,6 +168,16 @@ pub fn role_kept(begun: impl IntoIterator<Item = Epoch>) -> Result<(), Violation
         Some(epoch) => Err(Violation::RoleChanged { epoch }),
         None => Ok(()),
     }
+}
+
+/// P15: while all members share an outage, or a Revoke is committed late, the primary keeps its PostgreSQL and its
+/// sessions. `does` is what `member` does to them.
+pub fn sessions_kept(member: &MemberName, does: Option<&'static str>) -> Result<(), Violation> {
+    let ended = |does| Violation::SessionsEnded {
+        member: member.clone(),
+        does,
+    };
+    does.map(ended).map_or(Ok(()), Err)
 }
 
 #[cfg(test)]

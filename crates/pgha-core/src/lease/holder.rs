@@ -4,6 +4,7 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use crate::lease::{Deadlines, LeaseTiming, Quorums};
 use crate::{Epoch, Mono, Nonce, RaftId};
@@ -15,8 +16,22 @@ pub enum Hold {
     Collecting,
     /// The lease is held until these deadlines.
     Held(Deadlines),
-    /// The lease was held and has ended, or a newer epoch is known. This process never renews this epoch again.
+    /// The lease was held and was not renewed in time. It is held again once a quorum grants a renewal: a quorum that
+    /// still grants this epoch proves that no later one has had a lease.
+    Lapsed,
+    /// A later epoch is known, so this one is never renewed again. The later one may reinstate this process.
+    Superseded,
+    /// The holder has given up, and never renews this epoch again.
     Over,
+}
+
+/// A time without an answer of a quorum that was long enough for the gate to hold traffic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Gap {
+    /// When a quorum answered again.
+    pub ended: Mono,
+    /// The time since its answer before.
+    pub length: Duration,
 }
 
 /// The lease of one epoch, as its holder counts it. The holder counts from the *sending* of a renewal, a voter from its
@@ -43,9 +58,12 @@ pub struct LeaseHolder<M> {
     sends: VecDeque<(u64, Mono)>,
     /// When the newest renewal was sent that each voter granted, of those under this membership.
     newest: BTreeMap<RaftId, Mono>,
-    /// When the newest renewal was sent that a quorum had granted before [`Self::set_membership`].
-    reached_before: Option<Mono>,
-    held_until_close: Option<Mono>,
+    /// What a quorum had granted before the last change of the membership or of the lease time.
+    earned: Option<Deadlines>,
+    /// When an answer last extended the lease. `None` while it is collected.
+    extended_at: Option<Mono>,
+    last_gap: Option<Gap>,
+    superseded: bool,
     over: bool,
 }
 
@@ -71,8 +89,10 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
             next_send: (epoch.0 << 32) + 1,
             sends: VecDeque::new(),
             newest: BTreeMap::new(),
-            reached_before: None,
-            held_until_close: None,
+            earned: None,
+            extended_at: None,
+            last_gap: None,
+            superseded: false,
             over: false,
         }
     }
@@ -90,6 +110,40 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
     /// The lease time in force.
     pub const fn timing(&self) -> LeaseTiming {
         self.timing
+    }
+
+    /// Renews with `timing` from `now` on. What was granted keeps the lease time that the voters have promised, unless
+    /// the new one ends sooner.
+    pub fn set_timing(&mut self, timing: LeaseTiming, now: Mono) {
+        if self.timing != timing && !self.has_no_end() {
+            let from_now = timing.deadlines(now);
+            let shorter = |earned| std::cmp::min_by_key(earned, from_now, |at| at.close);
+            self.earned = self.granted_deadlines().map(shorter);
+            self.sends.clear();
+            self.newest.clear();
+        }
+        self.timing = timing;
+    }
+
+    /// The last time that renewals were overdue, if a quorum has answered since.
+    pub const fn last_gap(&self) -> Option<Gap> {
+        self.last_gap
+    }
+
+    /// For how long no quorum has answered, if renewals are overdue at `now`.
+    pub fn overdue_for(&self, now: Mono) -> Option<Duration> {
+        let extended_at = self.extended_at?;
+        let is_overdue = self.deadlines().is_none_or(|at| now >= at.hold);
+        is_overdue.then(|| now.since(extended_at))
+    }
+
+    /// The time until the next renewal. It is short while clients wait for the lease.
+    pub fn next_renewal_in(&self, now: Mono) -> Duration {
+        if self.extended_at.is_none() || self.overdue_for(now).is_some() {
+            self.timing.retry_interval()
+        } else {
+            self.timing.renew_interval()
+        }
     }
 
     /// The voters whose grants count.
@@ -128,7 +182,7 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
         if self.has_no_end() {
             self.end_from(now);
         } else {
-            self.reached_before = self.reached();
+            self.earned = self.granted_deadlines();
         }
         if self.membership != membership {
             self.membership = membership;
@@ -146,15 +200,13 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
     /// Lets a lease without an end last for one lease time from `now`.
     fn end_from(&mut self, now: Mono) {
         self.newest.clear();
-        self.reached_before = Some(now);
-        if let Some(close) = &mut self.held_until_close {
-            *close = self.timing.deadlines(now).close;
-        }
+        self.earned = Some(self.timing.deadlines(now));
+        self.extended_at = self.extended_at.map(|_| now);
     }
 
     /// Numbers a renewal that is about to be sent. `None` when this epoch must not be renewed.
     pub fn send(&mut self, now: Mono) -> Option<u64> {
-        if matches!(self.hold(now), Hold::Over) {
+        if matches!(self.hold(now), Hold::Superseded | Hold::Over) {
             return None;
         }
         let oldest_useful = now - self.timing.lease();
@@ -173,24 +225,27 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
 
     /// The voter `by` granted the renewal with the number `send`, however late its answer is.
     pub fn granted(&mut self, by: RaftId, send: u64, now: Mono) {
-        if matches!(self.hold(now), Hold::Over) {
+        if matches!(self.hold(now), Hold::Superseded | Hold::Over) {
             return;
         }
-        let Some((_, sent)) = self.sends.iter().find(|(number, _)| *number == send) else {
+        let Some(&(_, sent)) = self.sends.iter().find(|(number, _)| *number == send) else {
             return;
         };
-        let newest = self.newest.entry(by).or_insert(*sent);
-        *newest = (*newest).max(*sent);
-        if let Some(deadlines) = self.deadlines()
-            && now < deadlines.close
-        {
-            self.held_until_close = Some(deadlines.close);
+        let close = |holder: &Self| holder.deadlines().map_or(Mono::ZERO, |at| at.close);
+        let (before, overdue) = (close(self), self.overdue_for(now));
+        let newest = self.newest.entry(by).or_insert(sent);
+        *newest = (*newest).max(sent);
+        let after = close(self);
+        if now < after && (after > before || self.extended_at.is_none()) {
+            self.extended_at = Some(now);
+            let gap = overdue.map(|length| Gap { ended: now, length });
+            self.last_gap = gap.or(self.last_gap);
         }
     }
 
     /// A member has adopted the epoch `adopted`. If that is newer than the holder's, the lease ends at once.
     pub fn heard_epoch(&mut self, adopted: Epoch) {
-        self.over |= adopted > self.epoch;
+        self.superseded |= adopted > self.epoch;
     }
 
     /// Gives the epoch up.
@@ -198,31 +253,25 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
         self.over = true;
     }
 
-    /// What the holder may do at `now`. Once the gate had to close, the epoch is over for good.
+    /// What the holder may do at `now`.
     pub fn hold(&mut self, now: Mono) -> Hold {
-        let Some(close) = self.held_until_close else {
-            return if self.over {
-                Hold::Over
-            } else {
-                Hold::Collecting
-            };
-        };
-        self.over |= now >= close;
-        if self.over && self.has_no_end() {
+        if (self.superseded || self.over) && self.has_no_end() {
             self.end_from(now);
         }
-        match self.deadlines() {
-            Some(deadlines) if !self.over => Hold::Held(deadlines),
-            Some(_) | None => {
-                self.over = true;
-                Hold::Over
-            }
+        let deadlines = self.extended_at.and_then(|_| self.deadlines());
+        self.over |= deadlines.is_some_and(|at| now >= at.expire);
+        match deadlines {
+            _ if self.over => Hold::Over,
+            _ if self.superseded => Hold::Superseded,
+            Some(deadlines) if now < deadlines.close => Hold::Held(deadlines),
+            _ if self.extended_at.is_some() => Hold::Lapsed,
+            _ => Hold::Collecting,
         }
     }
 
     /// This holder with its clock moved from `now` to `to`, without the answers that are too old to count, and as if no
-    /// renewal were under way. It behaves like the original, so a model check that visits all states can treat the two
-    /// as one.
+    /// renewal were under way. It holds the lease exactly when the original would, but never gives up by time. So a model
+    /// check that visits all states can treat the two as one.
     pub fn rebased(&self, now: Mono, to: Mono) -> Self {
         let no_end = self.has_no_end();
         let counts = |sent: Mono| sent + self.timing.end_after() > now;
@@ -233,7 +282,7 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
                 counts(**sent)
             }
         });
-        let before = self.reached_before.filter(|sent| counts(*sent) && !no_end);
+        let earned = self.earned.filter(|earned| earned.end > now && !no_end);
         Self {
             membership: self.membership.clone(),
             quorums: self.quorums.clone(),
@@ -242,28 +291,34 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
             newest: newest
                 .map(|(by, sent)| (*by, if no_end { to } else { to - now.since(*sent) }))
                 .collect(),
-            reached_before: before.map(|sent| to - now.since(sent)),
-            held_until_close: self.held_until_close.map(|close| match close {
-                Mono::NEVER => Mono::NEVER,
-                close if close <= now => Mono::ZERO,
-                close => to + close.since(now),
-            }),
+            earned: earned.map(|earned| earned.rebased(now, to)),
+            extended_at: self.extended_at.map(|_| to),
+            last_gap: None,
             ..*self
         }
     }
 
     /// The deadlines that the answers so far give, whether passed or not.
     pub fn deadlines(&self) -> Option<Deadlines> {
-        let sent = self.reached()?;
+        let granted = self.granted_deadlines()?;
         if self.has_no_end() {
             return Some(Deadlines::NEVER);
         }
-        Some(self.timing.deadlines(sent))
+        // Counted from the answer, so that a long round trip alone holds no traffic.
+        let hold = self.extended_at.map(|at| at + self.timing.hold_after());
+        Some(Deadlines {
+            hold: hold.unwrap_or(granted.hold).min(granted.close),
+            ..granted
+        })
     }
 
-    /// When the newest renewal was sent that a quorum granted.
-    fn reached(&self) -> Option<Mono> {
-        let now = self.quorums.reached_at(|id| self.newest.get(&id).copied());
-        self.reached_before.max(now)
+    /// The deadlines of the newest renewal that a quorum granted.
+    fn granted_deadlines(&self) -> Option<Deadlines> {
+        let sent = self.quorums.reached_at(|id| self.newest.get(&id).copied());
+        let newest = sent.map(|sent| self.timing.deadlines(sent));
+        self.earned
+            .into_iter()
+            .chain(newest)
+            .max_by_key(|at| at.close)
     }
 }

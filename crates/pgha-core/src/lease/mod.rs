@@ -3,6 +3,7 @@
 mod grantor;
 mod holder;
 mod quorums;
+mod suspension;
 mod timing;
 
 #[cfg(test)]
@@ -12,8 +13,10 @@ pub use grantor::{
     Answer, EPOCH_JUMP_MAX, Grantor, Release, ReleaseHash, Renewal, RenewalRefusal, is_believable,
     release_hash,
 };
-pub use holder::{Hold, LeaseHolder};
+pub use holder::{Gap, Hold, LeaseHolder};
 pub use quorums::Quorums;
+pub use suspension::{Suspension, TreeDeadlines, TreeVerdict};
 pub use timing::{
-    CLOCK_RATE_ERROR_PPM, Deadlines, LEASE_MS_MAX, LEASE_MS_MIN, LeaseTiming, LeaseTimingError,
+    CLOCK_RATE_ERROR_PPM, Deadlines, FAILOVER_DELAY_MS_MAX, LEASE_MS_MAX, LEASE_MS_MIN,
+    LeaseTiming, LeaseTimingError,
 };

@@ -11,14 +11,20 @@ pub const LEASE_MS_MIN: u64 = 1010;
 /// The longest lease that is accepted.
 pub const LEASE_MS_MAX: u64 = 60_000;
 
+/// The longest `failover_delay_ms` that is accepted.
+pub const FAILOVER_DELAY_MS_MAX: u64 = 600_000;
+
+/// How long a suspended primary waits for a quorum, on top of `failover_delay_ms`.
+const SUSPENSION_MAX: Duration = Duration::from_secs(30);
 const STALL: Duration = Duration::from_millis(150);
-const STOP: Duration = Duration::from_millis(100);
+pub(super) const STOP: Duration = Duration::from_millis(100);
 const KILL_AND_WAKE: Duration = Duration::from_millis(200);
 
 /// A lease time, checked, and the deadlines that follow from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseTiming {
     lease_ms: u64,
+    failover_delay_ms: u64,
 }
 
 /// The lease time is out of range, or leaves no room for a stage of fencing.
@@ -39,16 +45,18 @@ impl LeaseTimingError {
 }
 
 /// The holder's deadlines, counted from when it sent the last renewal that a quorum granted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Deadlines {
-    /// New read-write connections are held.
+    /// Renewals are overdue: the gate holds new connections, and the bytes of sessions in both directions.
     pub hold: Mono,
-    /// The gate closes in both directions and PostgreSQL gets an immediate stop.
+    /// The lease lapses: the gate counts as closed, and the guard suspends PostgreSQL.
     pub close: Mono,
-    /// The guard kills all processes of PostgreSQL.
+    /// The guard kills PostgreSQL unless it has seen all its processes stopped.
     pub kill: Mono,
     /// The end of the lease: afterwards voters may support another holder.
     pub end: Mono,
+    /// The holder gives up, and the guard kills the suspended PostgreSQL.
+    pub expire: Mono,
 }
 
 impl Deadlines {
@@ -58,7 +66,24 @@ impl Deadlines {
         close: Mono::NEVER,
         kill: Mono::NEVER,
         end: Mono::NEVER,
+        expire: Mono::NEVER,
     };
+
+    /// These deadlines on a clock that shows `to` instead of `now`. Those that have passed become zero.
+    pub(super) fn rebased(self, now: Mono, to: Mono) -> Self {
+        let moved = |at: Mono| match at {
+            Mono::NEVER => Mono::NEVER,
+            at if at <= now => Mono::ZERO,
+            at => to + at.since(now),
+        };
+        Self {
+            hold: moved(self.hold),
+            close: moved(self.close),
+            kill: moved(self.kill),
+            end: moved(self.end),
+            expire: moved(self.expire),
+        }
+    }
 }
 
 impl LeaseTiming {
@@ -72,7 +97,10 @@ impl LeaseTiming {
         if lease_ms < LEASE_MS_MIN {
             return refused("the stages of fencing would not fit into it");
         }
-        let timing = Self { lease_ms };
+        let timing = Self {
+            lease_ms,
+            failover_delay_ms: 0,
+        };
         if timing.close_after() < timing.renew_interval() * 3 + STALL * 2 {
             return refused("three renewals and two stalls do not fit before the gate closes");
         }
@@ -83,6 +111,14 @@ impl LeaseTiming {
             return refused("the kill does not fit before the lease's end");
         }
         Ok(timing)
+    }
+
+    /// The same lease in a cluster whose members wait this long for a silent primary.
+    pub const fn with_failover_delay(self, failover_delay_ms: u64) -> Self {
+        Self {
+            failover_delay_ms,
+            ..self
+        }
     }
 
     /// The lease time itself, in milliseconds.
@@ -100,22 +136,27 @@ impl LeaseTiming {
         self.lease() / 10
     }
 
+    /// Between two renewals while the holder waits for a quorum. Clients wait as well, so this does not grow with L.
+    pub const fn retry_interval(self) -> Duration {
+        Duration::from_millis(50)
+    }
+
     /// The flush position that a renewal carries was read no longer ago than this (P3).
     pub fn figure_age(self) -> Duration {
         self.renew_interval() * 2
     }
 
-    /// From the last good send until new connections are held: L/2.
+    /// From the last answer of a quorum until the gate holds all traffic: three renewal intervals.
     pub fn hold_after(self) -> Duration {
-        self.lease() / 2
+        self.renew_interval() * 3
     }
 
-    /// From the last good send until the gate closes: 2/3 L.
+    /// From the last good send until the lease lapses: 2/3 L.
     pub fn close_after(self) -> Duration {
         self.lease() * 2 / 3
     }
 
-    /// From the last good send until the guard kills: 0.8 L.
+    /// From the last good send until PostgreSQL has to be seen stopped: 0.8 L.
     pub fn kill_after(self) -> Duration {
         self.lease() * 4 / 5
     }
@@ -130,11 +171,20 @@ impl LeaseTiming {
         self.lease() + self.clock_error()
     }
 
-    /// From the last receipt until a voter reports the holder as silent. A holder that has had no quorum for 2/3 L has
-    /// closed its gate for good, so a Revoke after that costs nothing that was not lost already. The Revoke alone does
-    /// not permit the next primary: only the end of the promises does (P5).
+    /// From the last receipt until a voter takes the holder for silent. The holder has stopped serving by then. The Revoke
+    /// that follows does not permit the next primary: only the end of the promises does (P5).
     pub fn silent_after(self) -> Duration {
         self.lease() * 3 / 4
+    }
+
+    /// From the last receipt until a voter reports that silence, and the holder is replaced.
+    pub fn failover_after(self) -> Duration {
+        Duration::from_millis(self.failover_delay_ms).max(self.silent_after())
+    }
+
+    /// For how long PostgreSQL stays suspended before it is killed.
+    pub fn suspension_max(self) -> Duration {
+        SUSPENSION_MAX + Duration::from_millis(self.failover_delay_ms)
     }
 
     /// The deadlines of a holder whose last good send was at `sent`.
@@ -144,6 +194,7 @@ impl LeaseTiming {
             close: sent + self.close_after(),
             kill: sent + self.kill_after(),
             end: sent + self.end_after(),
+            expire: sent + self.close_after() + self.suspension_max(),
         }
     }
 
@@ -161,11 +212,27 @@ mod tests {
     fn the_default_has_the_documented_stages() {
         let timing = LeaseTiming::from_millis(1500).expect("the default is valid");
         let at = timing.deadlines(Mono::ZERO);
-        assert_eq!(at.hold, Mono::from_millis(750));
+        assert_eq!(at.hold, Mono::from_millis(450));
         assert_eq!(at.close, Mono::from_millis(1000));
         assert_eq!(at.kill, Mono::from_millis(1200));
         assert_eq!(at.end, Mono::from_nanos(1_498_500_000));
+        assert_eq!(at.expire, Mono::from_millis(31_000));
         assert_eq!(timing.promise(), Duration::from_micros(1_501_500));
+    }
+
+    #[test]
+    fn a_failover_delay_lets_the_holder_serve_no_longer() {
+        let timing = LeaseTiming::from_millis(1500).expect("the default is valid");
+        let patient = timing.with_failover_delay(60_000);
+        let expire = Mono::from_millis(91_000);
+        let expected = Deadlines {
+            expire,
+            ..timing.deadlines(Mono::ZERO)
+        };
+        assert_eq!(patient.deadlines(Mono::ZERO), expected);
+        assert_eq!(patient.failover_after(), Duration::from_secs(60));
+        let short = timing.with_failover_delay(500);
+        assert_eq!(short.failover_after(), timing.silent_after());
     }
 
     #[test]
@@ -189,6 +256,7 @@ mod tests {
             let at = timing.deadlines(Mono::from_nanos(sent));
             let received = Mono::from_nanos(sent + transit_ns);
             prop_assert!(at.hold < at.close && at.close < at.kill && at.kill < at.end);
+            prop_assert!(at.end < at.expire);
             prop_assert!(at.end < received + timing.promise());
             prop_assert!(timing.silent_after() > timing.close_after());
         }

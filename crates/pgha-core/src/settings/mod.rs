@@ -223,6 +223,7 @@ impl Settings {
         LeaseTiming::from_millis(self.lease_ms)
             .or_else(|_| LeaseTiming::from_millis(LEASE_MS_MAX))
             .expect("the longest lease is valid")
+            .with_failover_delay(self.failover_delay_ms)
     }
 
     /// How long a voter grants to no new holder after a start or a change of membership: the longest promise that it

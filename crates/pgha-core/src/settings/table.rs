@@ -14,6 +14,7 @@ use super::{
     SyncSite, kind,
 };
 use crate::Level;
+use crate::lease::FAILOVER_DELAY_MS_MAX;
 use crate::member::{is_false, is_zero};
 use crate::sync::Method;
 
@@ -255,4 +256,8 @@ settings! {
     sizes: Sizes = Sizes::Postgres,
         "sizes", Word(Sizes::WORDS), Level::THIRD,
         "Where sizes of memory come from that are set nowhere: the defaults of `postgres`, or each member's `host`; `host` in new clusters";
+    #[serde(skip_serializing_if = "is_zero")]
+    failover_delay_ms: u64 = 0,
+        "failover_delay_ms", Milliseconds(FAILOVER_DELAY_MS_MAX), Level::FOURTH,
+        "How long the other members wait for a silent primary before they replace it; at least 3/4 of `lease_ms`. A longer wait loses no more writes";
 }

@@ -11,14 +11,12 @@ use crate::{Epoch, MemberName, StartKind};
 const TURNS_MAX: u32 = 2;
 
 impl ClusterState {
-    /// How often `name` was named primary by a restart or a promotion and did not come to serve, since a primary last
-    /// served.
+    /// How often `name` was named primary and did not come to serve, since a primary last served.
     pub fn futile_turns(&self, name: &MemberName) -> u32 {
         let turns = self.journal.iter().rev();
         let turns = turns.filter(|entry| entry.primary.is_some());
         let futile = turns.take_while(|entry| {
-            let begins = matches!(entry.kind, Some(StartKind::Restart | StartKind::Promotion));
-            begins && !entry.opened
+            entry.kind.is_some_and(|kind| kind != StartKind::Initial) && !entry.opened
         });
         let own = futile.filter(|entry| entry.primary.as_ref() == Some(name));
         u32::try_from(own.count()).unwrap_or(u32::MAX)
@@ -105,6 +103,9 @@ impl ClusterState {
                     .is_some_and(|p| p.node == primary.node) => {}
             _ => return Err(self.out_of_phase("this primary")),
         }
+        if let Some(opened) = &primary.late_opening {
+            self.open_revoked(primary, opened)?;
+        }
         self.assign_timeline(primary)?;
         if let (StartKind::Initial, Some(identifier)) = (primary.kind, primary.system_identifier) {
             self.system_identifier = Some(identifier);
@@ -185,6 +186,28 @@ impl ClusterState {
         }
         record.opened = true;
         let node = record.node.clone();
+        self.note_opening(node, opened);
+        Ok(())
+    }
+
+    /// Records the opening of the revoked epoch, as if it had been committed before the Revoke.
+    fn open_revoked(&mut self, primary: &Primary, opened: &Opened) -> Applied {
+        let fits = |previous: &PrimaryRecord| {
+            !previous.opened
+                && (previous.epoch, previous.timeline) == (opened.epoch, opened.timeline)
+        };
+        let previous = match &self.phase {
+            Phase::Revoked(revoked) => revoked.previous.as_ref(),
+            Phase::Empty | Phase::Bootstrap { .. } | Phase::Primary(_) => None,
+        };
+        if primary.kind != StartKind::Reinstatement || !previous.is_some_and(fits) {
+            return Err(self.out_of_phase("this opening"));
+        }
+        self.note_opening(primary.node.clone(), opened);
+        Ok(())
+    }
+
+    fn note_opening(&mut self, node: MemberName, opened: &Opened) {
         self.last_primary = Some(LastPrimary {
             node,
             epoch: opened.epoch,
@@ -201,7 +224,6 @@ impl ClusterState {
             entry.fork_lsn = opened.fork_lsn;
             entry.steps.clone_from(&opened.steps);
         }
-        Ok(())
     }
 
     pub(super) fn begin_handover(

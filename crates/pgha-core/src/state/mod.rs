@@ -241,6 +241,24 @@ impl ClusterState {
         }
     }
 
+    /// The first epoch whose sessions may still be open. Sessions outlive their epoch while the same PostgreSQL is
+    /// reinstated, or may be.
+    pub fn session_epoch(&self) -> Epoch {
+        let continues = |entry: &&JournalEntry| {
+            matches!(entry.cause, Cause::Expired { why: None, .. })
+                && entry
+                    .kind
+                    .is_none_or(|kind| kind == StartKind::Reinstatement)
+        };
+        let mut first = self.epoch;
+        for entry in self.journal.iter().rev().take_while(continues) {
+            if entry.epoch == first {
+                first = Epoch(first.0.saturating_sub(1));
+            }
+        }
+        first
+    }
+
     /// Whether the cluster exists.
     pub fn is_created(&self) -> bool {
         !self.cluster_id.as_str().is_empty()

@@ -12,6 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 use pgha_core::Epoch;
+use pgha_core::lease::TreeDeadlines;
 use pgha_guard::{Event, GuardCommand, GuardHandle, GuardOptions, Health, Retire, TakeOver, clock};
 use protocol::{Said, Wish};
 
@@ -139,8 +140,22 @@ impl Sidecar {
             Wish::AwaitStall => self.await_stall(),
             Wish::Deadline { epoch, in_ms } => {
                 let kill_at = clock::now() + Duration::from_millis(in_ms);
-                self.guard.board().set_deadline(epoch, kill_at);
+                self.guard
+                    .board()
+                    .set_deadlines(epoch, TreeDeadlines::kill_at(kill_at));
                 say(&Said::Set { kill_at });
+            }
+            Wish::Lapse {
+                epoch,
+                expires_in_ms,
+            } => {
+                let suspend = clock::now();
+                let deadlines = TreeDeadlines {
+                    suspend,
+                    kill: suspend + Duration::from_millis(200),
+                    expire: suspend + Duration::from_millis(expires_in_ms),
+                };
+                self.guard.board().set_deadlines(epoch, deadlines);
             }
             Wish::KillAndEmpty => {
                 let deadline = clock::now() + Duration::from_secs(10);
@@ -178,12 +193,12 @@ impl Sidecar {
     fn renew(&self, epoch: Epoch, span: Duration) {
         let board = self.guard.board().clone();
         let kill_at = clock::now() + span;
-        board.set_deadline(epoch, kill_at);
+        board.set_deadlines(epoch, TreeDeadlines::kill_at(kill_at));
         say(&Said::Set { kill_at });
         // Until the board is at another epoch.
         thread::spawn(move || {
             while board.deadline().is_some_and(|seen| seen.epoch == epoch) {
-                board.set_deadline(epoch, clock::now() + span);
+                board.set_deadlines(epoch, TreeDeadlines::kill_at(clock::now() + span));
                 thread::sleep(RENEW_INTERVAL);
             }
         });

@@ -13,6 +13,8 @@ pub(crate) enum Wish {
     Adopt { epoch: Epoch },
     /// Set the board's deadline this far from now, once.
     Deadline { epoch: Epoch, in_ms: u64 },
+    /// Let the lease lapse now: the tree is suspended, and killed this far from now.
+    Lapse { epoch: Epoch, expires_in_ms: u64 },
     /// Kill the guard, and empty what it leaves.
     KillAndEmpty,
     /// Send this order.

@@ -109,6 +109,7 @@ impl Guard {
             complain_at: seen_at + COMPLAIN_AFTER,
         };
         self.retiring = None;
+        self.suspended = None;
         let spared = self.releasing.as_ref().map(Releasing::pid);
         emptying.kill_round(self.postmaster, spared);
         self.phase = Phase::Emptying(emptying);
@@ -220,6 +221,7 @@ impl Guard {
             return None;
         };
         self.ended = primary.of.epoch;
+        self.board.mark_ended(self.ended);
         let note = ReleaseNote {
             route: primary.of.route,
             epoch: primary.of.epoch,
@@ -228,7 +230,7 @@ impl Guard {
             seen_to_empty_us: report.seen_to_empty_us,
             cause: report.cause,
         };
-        Some((note, primary.kill_at))
+        Some((note, primary.deadlines.kill))
     }
 }
 

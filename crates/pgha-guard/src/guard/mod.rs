@@ -11,6 +11,7 @@ mod orders;
 mod programs;
 mod setup;
 mod successor;
+mod suspension;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -19,6 +20,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use pgha_core::lease::{TreeDeadlines, TreeVerdict};
 use pgha_core::{Epoch, Mono};
 
 use crate::board::LeaseBoard;
@@ -28,6 +30,7 @@ use crate::guard::emptying::Emptying;
 use crate::guard::programs::Releasing;
 use crate::guard::setup::Options;
 use crate::guard::successor::{Retiring, SuccessorSocket};
+use crate::guard::suspension::SuspendedTree;
 use crate::message::{EmptyCause, Event, PrimaryEpoch, Refusal, ReleaseNote};
 use crate::tree::GuardLock;
 use crate::watchdog::Watchdog;
@@ -97,6 +100,8 @@ struct Guard {
     started: (PathBuf, Mono),
     role: Role,
     phase: Phase,
+    /// Set while the running tree is suspended.
+    suspended: Option<SuspendedTree>,
     releasing: Option<Releasing>,
     retiring: Option<Retiring>,
     /// The highest epoch that any order carried.
@@ -122,8 +127,8 @@ enum Role {
 /// The tree of a primary.
 struct Primary {
     of: PrimaryEpoch,
-    /// The last deadline that the board had for this very epoch.
-    kill_at: Mono,
+    /// The last deadlines that the board had for this very epoch.
+    deadlines: TreeDeadlines,
     /// Started as a standby, and perhaps still one.
     was_standby: bool,
 }
@@ -162,6 +167,7 @@ impl Guard {
             started: (PathBuf::new(), Mono::ZERO),
             role: Role::Standby(Epoch::NONE),
             phase: Phase::Idle,
+            suspended: None,
             releasing: None,
             retiring: None,
             seen: Epoch::NONE,
@@ -201,6 +207,8 @@ impl Guard {
     /// Sets the stamp that shows that the guard runs.
     fn stamp(&mut self) {
         self.stamped_at = clock::now();
+        // Each time, as a sidecar that adopts the guard brings a new board.
+        self.board.mark_ended(self.ended);
         self.board.stamp_guard(self.stamped_at);
     }
 
@@ -216,10 +224,12 @@ impl Guard {
     }
 
     fn next_look(&self) -> Mono {
-        let (stamp_interval, kill_at) = match &self.role {
+        let (stamp_interval, deadline) = match &self.role {
             Role::Primary(primary) if self.is_running() => {
                 let interval = self.board.lease() / STAMPS_PER_LEASE;
-                (interval.min(STAMP_INTERVAL_MAX), primary.kill_at)
+                let poll_at = self.suspended.as_ref().map(SuspendedTree::next_poll);
+                let deadline = poll_at.unwrap_or(primary.deadlines.suspend);
+                (interval.min(STAMP_INTERVAL_MAX), deadline)
             }
             Role::Primary(_) | Role::Standby(_) => (STAMP_INTERVAL_IDLE, Mono::NEVER),
         };
@@ -231,7 +241,7 @@ impl Guard {
         let releasing = self.releasing.as_ref().map(Releasing::next_look);
         let retiring = self.retiring.as_ref().map(Retiring::next_look);
         let others = [phase, releasing, retiring].into_iter().flatten();
-        others.fold(kill_at.min(self.stamped_at + stamp_interval), Mono::min)
+        others.fold(deadline.min(self.stamped_at + stamp_interval), Mono::min)
     }
 
     /// Removes the guard's files, unless they belong to another guard by now.
@@ -241,7 +251,7 @@ impl Guard {
         }
     }
 
-    /// Empties the tree of a primary whose deadline has passed.
+    /// Suspends, resumes or empties the tree of a primary by the deadlines of its lease.
     fn judge_deadline(&mut self) {
         if !self.is_running() {
             return;
@@ -254,30 +264,40 @@ impl Guard {
         if let Some(deadline) = self.board.deadline()
             && deadline.epoch == primary.of.epoch
         {
-            primary.kill_at = deadline.kill_at;
+            primary.deadlines = deadline.tree;
         }
-        let now = clock::now();
-        if now >= primary.kill_at {
-            self.begin_emptying(EmptyCause::Deadline, now);
+        let deadlines = primary.deadlines;
+        let judge = |guard: &Self| {
+            let suspension = guard.suspended.as_ref().map(SuspendedTree::state);
+            deadlines.judge(clock::now(), suspension)
+        };
+        if judge(self) == TreeVerdict::Suspend {
+            self.suspend();
+        }
+        match judge(self) {
+            TreeVerdict::Run => self.resume(),
+            TreeVerdict::Suspend => {}
+            TreeVerdict::Expired => self.begin_emptying(EmptyCause::Deadline, clock::now()),
+            TreeVerdict::Escaped => self.begin_emptying(EmptyCause::Escaped, clock::now()),
         }
     }
 
-    /// The deadline of the lease, if it is held for this epoch.
-    fn lease_of(&self, epoch: Epoch) -> Result<Mono, Refusal> {
-        let (board_epoch, board_kill_at) = match self.board.deadline() {
-            Some(deadline) => (deadline.epoch, deadline.kill_at),
-            None => (Epoch::NONE, Mono::ZERO),
+    /// The deadlines of the lease, if it is held for this epoch.
+    fn lease_of(&self, epoch: Epoch) -> Result<TreeDeadlines, Refusal> {
+        let (board_epoch, deadlines) = match self.board.deadline() {
+            Some(deadline) => (deadline.epoch, deadline.tree),
+            None => (Epoch::NONE, TreeDeadlines::kill_at(Mono::ZERO)),
         };
         let now = clock::now();
-        if board_epoch != epoch || now >= board_kill_at {
+        if board_epoch != epoch || now >= deadlines.suspend {
             return Err(Refusal::LeaseNotHeld {
                 epoch,
                 board_epoch,
-                board_kill_at,
+                board_kill_at: deadlines.suspend,
                 now,
             });
         }
-        Ok(board_kill_at)
+        Ok(deadlines)
     }
 
     /// Comes before PostgreSQL becomes the primary. A host that was to be watched, and is not, serves no writes.
@@ -294,7 +314,7 @@ impl Guard {
     }
 
     /// A tree that is being emptied gets no more time: if the kernel cannot end its processes, it has to be reset. The
-    /// deadline was judged before this, so a primary that runs here has its lease.
+    /// deadline was judged before this, so a primary here has its lease or is suspended.
     fn tend_watchdog(&mut self) {
         match (&self.phase, &self.role) {
             (Phase::Running, Role::Primary(_)) => {

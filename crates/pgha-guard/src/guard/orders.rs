@@ -1,6 +1,7 @@
 //! The orders of the sidecar. The guard either refuses an order and changes nothing, or carries it out.
 
-use pgha_core::{Epoch, Mono};
+use pgha_core::Epoch;
+use pgha_core::lease::TreeDeadlines;
 
 use super::successor::SuccessorSocket;
 use crate::clock;
@@ -78,8 +79,8 @@ impl Guard {
         self.is_running().then_some(()).ok_or(Refusal::NotRunning)
     }
 
-    /// The deadline under which a primary of `epoch` may run.
-    fn permit(&self, epoch: Epoch) -> Result<Mono, Refusal> {
+    /// The deadlines under which a primary of `epoch` may run.
+    fn permit(&self, epoch: Epoch) -> Result<TreeDeadlines, Refusal> {
         if epoch <= self.ended {
             return Err(Refusal::Used { epoch });
         }
@@ -92,16 +93,17 @@ impl Guard {
         self.running()?;
         self.permit(epoch)?;
         self.arm_watchdog()?;
-        let kill_at = self.permit(epoch)?;
+        let deadlines = self.permit(epoch)?;
         let was_standby = match &self.role {
             Role::Primary(primary) => primary.was_standby && primary.of.epoch == epoch,
             Role::Standby(_) => true,
         };
         self.role = Role::Primary(Primary {
             of,
-            kill_at,
+            deadlines,
             was_standby,
         });
+        self.judge_deadline();
         self.stamp();
         self.say(&Event::Assumed { epoch });
         Ok(())
@@ -116,6 +118,7 @@ impl Guard {
         }
         self.ended = epoch;
         self.role = Role::Standby(epoch);
+        self.resume();
         self.say(&Event::StoodDown { epoch });
         Ok(())
     }
@@ -196,7 +199,7 @@ impl Guard {
         match role {
             StartRole::Primary(of) => Ok(Role::Primary(Primary {
                 of: of.clone(),
-                kill_at: self.permit(of.epoch)?,
+                deadlines: self.permit(of.epoch)?,
                 was_standby: false,
             })),
             StartRole::Standby { epoch } => Ok(Role::Standby(*epoch)),

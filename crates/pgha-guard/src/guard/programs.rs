@@ -217,7 +217,7 @@ impl Guard {
             return;
         };
         if let Some(deadline) = deadline.filter(|deadline| deadline.epoch == note.epoch) {
-            *until = deadline.kill_at.max(*until);
+            *until = deadline.tree.kill.max(*until);
         }
         if now >= *until {
             self.release_unacknowledged();

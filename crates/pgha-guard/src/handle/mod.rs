@@ -294,7 +294,9 @@ impl Listener {
             | Event::Ready { .. }
             | Event::Refused { .. }
             | Event::ReleaseFinished { .. }
+            | Event::Resumed { .. }
             | Event::Stuck { .. }
+            | Event::Suspended { .. }
             | Event::Unread { .. } => {}
         }
     }

@@ -58,6 +58,13 @@ pub enum Event {
         /// What became of it.
         outcome: ReleaseOutcome,
     },
+    /// The lease is held again, and the suspended tree was continued.
+    Resumed {
+        /// The epoch under which it runs now.
+        epoch: Epoch,
+        /// For how long it was suspended.
+        suspended_ms: u64,
+    },
     /// A postmaster runs.
     Started {
         /// The postmaster.
@@ -79,6 +86,11 @@ pub enum Event {
         since_us: u64,
         /// The processes that are left.
         processes: Vec<LivingProcess>,
+    },
+    /// The lease has lapsed, and every process of the tree was sent SIGSTOP.
+    Suspended {
+        /// The epoch of the lease.
+        epoch: Epoch,
     },
     /// The guard sent a message that this version does not know. [`crate::GuardHandle`] reports this.
     Unread {
@@ -268,6 +280,8 @@ pub struct EmptyReport {
 pub enum EmptyCause {
     /// The board's deadline passed.
     Deadline,
+    /// A process of the suspended tree did not stop, or was continued from outside.
+    Escaped,
     /// The sidecar ordered it.
     Ordered,
     /// A cause that this version does not know: the tree is empty all the same.
@@ -290,6 +304,7 @@ impl EmptyCause {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Deadline => "deadline",
+            Self::Escaped => "escaped",
             Self::Ordered => "ordered",
             Self::Other => "other",
             Self::PostmasterExited => "postmaster_exited",

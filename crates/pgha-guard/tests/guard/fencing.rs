@@ -205,13 +205,13 @@ fn a_stalled_guard_is_seen_and_replaced_by_force() {
 }
 
 /// What the device was given since the last look.
-fn given(pipe: &mut File) -> String {
+pub(crate) fn given(pipe: &mut File) -> String {
     let mut bytes = [0; 64];
     let count = pipe.read(&mut bytes).unwrap_or_default();
     String::from_utf8_lossy(&bytes[..count]).into_owned()
 }
 
-fn watched() -> (World, File) {
+pub(crate) fn watched() -> (World, File) {
     let world = World::new();
     nix::unistd::mkfifo(&world.watchdog(), Mode::S_IRWXU).expect("a pipe");
     let mut options = OpenOptions::new();

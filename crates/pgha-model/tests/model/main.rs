@@ -99,6 +99,7 @@ fn three_epochs_and_two_restarts_of_three_voters() {
         Fact::Released,
         Fact::Waited,
         Fact::PromisedToAnother,
+        Fact::Resumed,
     ];
     holds(&model, &all);
 }
@@ -123,6 +124,25 @@ fn prompt_messages_show_all_that_late_ones_do() {
         "{} missing: {:?}",
         missing.len(),
         missing[0]
+    );
+}
+
+#[test]
+fn a_primary_is_suspended_and_resumed() {
+    let model = LeaseModel::without_restarts("3 voters, 2 epochs, suspension");
+    holds(
+        &model,
+        &[Fact::LastEpochHeld, Fact::Suspended, Fact::Resumed],
+    );
+}
+
+#[test]
+fn the_lease_is_made_longer_under_its_holder() {
+    let model =
+        LeaseModel::lease_grows("3 voters, 2 epochs, 1 restart, lease doubled under a holder");
+    holds(
+        &model,
+        &[Fact::LastEpochHeld, Fact::LeaseChanged, Fact::Resumed],
     );
 }
 

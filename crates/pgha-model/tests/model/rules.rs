@@ -33,6 +33,12 @@ pub(crate) enum Rules {
     ReleasedWhenNamedAgain,
     /// PostgreSQL is promoted when its member is named, whether it has the lease yet or not.
     PromotedUnheld,
+    /// A suspended PostgreSQL is resumed when the other voters answer again, even with a refusal.
+    ResumedWhenHeard,
+    /// The guard does not suspend PostgreSQL: only the gate holds its sessions.
+    NotSuspended,
+    /// A longer lease time applies to renewals that the voters have granted already.
+    LongerLeaseBackdated,
     /// A promotion takes the number after those that its data knows of.
     TimelineFound,
 }

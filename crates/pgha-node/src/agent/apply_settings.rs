@@ -56,6 +56,9 @@ impl Agent {
             self.seen.parameters = parameters;
             self.forget_left_out(&view.state);
             let lease = view.state.settings.lease();
+            if let Some(record) = view.state.primary() {
+                self.lease.set_timing(record.epoch, lease);
+            }
             if let Some(guard) = &self.guard {
                 guard.board().set_lease(lease.lease());
             }

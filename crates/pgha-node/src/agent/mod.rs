@@ -288,6 +288,7 @@ impl Agent {
         self.observe(&state);
         let raft = self.raft_view(&role);
         let peers = self.joined.peers.heard();
+        self.measure_latency(&peers);
         let fresh = observe::fresh();
         let input = pgha_core::decide::Input {
             me: &self.me,

@@ -1,13 +1,15 @@
 //! Gathers the input of a decision.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use pgha_core::decide::{Fresh, RaftFacts, RaftView, SourceSeen, StopMode, Tree};
+use pgha_core::decide::{Fresh, Heard, RaftFacts, RaftView, SourceSeen, StopMode, Tree, latency};
+use pgha_core::gate::GateSetting;
 use pgha_core::lease::Hold;
 use pgha_core::report::MemberState;
-use pgha_core::{ClusterState, ForkId, Mono, Phase};
+use pgha_core::{ClusterState, ForkId, MemberName, Mono, Phase};
 use pgha_guard::{Health, clock};
 use pgha_raft::{RoleView, StateView};
 
@@ -39,7 +41,7 @@ impl Agent {
             local.flaws.sorting_accepted = server.is_sorting_accepted();
         }
         local.adopted = self.joined.grants.adopted();
-        if local.gate_open.is_some() && !self.context.gate.is_open() {
+        if local.gate_open.is_some() && self.context.gate.setting() == GateSetting::CLOSED {
             local.gate_open = None;
             local.gate_opened_at = None;
             self.context.holder.open_epoch.store(0, Ordering::Release);
@@ -48,6 +50,13 @@ impl Agent {
         let unconfirmed = self.unconfirmed().saturating_sub(self.busy.unconfirmed);
         self.local.synchronous.unconfirmed = unconfirmed;
         self.look_at_guard();
+    }
+
+    pub(super) fn measure_latency(&mut self, peers: &BTreeMap<MemberName, Heard>) {
+        let (now, published) = (clock::now(), Arc::clone(&self.publish.borrow()));
+        let living = peers.values().filter(|heard| heard.lives(now));
+        let reports = living.map(|heard| &heard.report).chain(&published.report);
+        self.local.latency = latency(reports.map(|report| &report.facts));
     }
 
     /// How many commits the ports have seen whose wait for standbys was cancelled.

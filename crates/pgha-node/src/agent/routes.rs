@@ -20,8 +20,6 @@ use crate::lag::{end_of_primary, lag_of};
 
 /// A replica that this member has not heard for so long gets no new readers from it.
 const HEARD_MAX: Duration = Duration::from_secs(2);
-/// A primary that this member has not heard for so long may be lost with all that was sent to it.
-const SILENT_MAX: Duration = Duration::from_secs(10);
 /// The share of a replica that has served for a while and is up to date.
 const FULL: u32 = 12;
 /// A replica that has just come back reads from its disk what the others have in memory.
@@ -40,10 +38,17 @@ impl Agent {
         self.note_end(view, peers, own);
         let (read_only, unfit_to_read) = self.replicas(view, peers, own);
         let origins = self.origins(&view.state);
-        let (epoch, read_write) = primary_ahead(&view.state, peers)
-            .unwrap_or_else(|| (view.state.epoch, self.read_write(view, peers)));
+        let ahead = primary_ahead(&view.state, peers);
+        let last = view.state.last_primary.as_ref().map(|last| &last.node);
+        let session_epoch = match &ahead {
+            Some((epoch, Route::Remote { member, .. })) if Some(member) != last => *epoch,
+            Some(_) | None => view.state.session_epoch(),
+        };
+        let (epoch, read_write) =
+            ahead.unwrap_or_else(|| (view.state.epoch, self.read_write(view, peers)));
         let routes = Routes {
             epoch,
+            session_epoch,
             read_write,
             read_only,
             unfit_to_read,
@@ -124,11 +129,13 @@ impl Agent {
         let member = view.state.members.get(&record.node);
         match member {
             Some(member) if record.node != *self.own_name() && (record.opened || says_open) => {
+                // After this time the primary is lost with all that was sent to it, or only this member is cut off.
+                let silence_max = view.state.settings.lease().suspension_max();
                 Route::Remote {
                     member: record.node.clone(),
                     address: member.addresses.proxy_read_write.clone(),
                     epoch: record.epoch,
-                    silent: heard.is_some_and(|heard| now >= heard.at + SILENT_MAX),
+                    silent: heard.is_some_and(|heard| now >= heard.at + silence_max),
                 }
             }
             _ if !self.role.borrow().quorum_fresh => hold(Reason::NoQuorum.sentence()),

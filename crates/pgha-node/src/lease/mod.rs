@@ -68,11 +68,11 @@ impl HolderShared {
     /// Moves the deadlines of guard and gate.
     pub(super) fn set_deadlines(&self, gate: &Gate, epoch: Epoch, deadlines: Deadlines) {
         let board = lock(&self.board);
-        if let Some(board) = board.as_ref() {
-            board.set_deadline(epoch, deadlines.kill);
-        }
+        let is_kept = board
+            .as_ref()
+            .is_none_or(|board| board.set_deadlines(epoch, deadlines.into()));
         drop(board);
-        if self.open_epoch.load(Ordering::Acquire) == epoch.0 {
+        if is_kept && self.open_epoch.load(Ordering::Acquire) == epoch.0 {
             // Refused once the gate has closed for this epoch; the agent learns that from the lease.
             let _ = gate.extend(epoch, deadlines.hold, deadlines.close);
         }

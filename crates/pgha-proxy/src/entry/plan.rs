@@ -105,7 +105,7 @@ pub(super) fn forwarded(
                 // A forwarded connection is never forwarded again.
                 FirstPacket::Forward(_) => return None,
             };
-            (routes.epoch == said.epoch && pass.epoch == said.epoch)
+            (routes.epoch == said.epoch && pass.epoch() == said.epoch)
                 .then(|| local_primary(postgres, pass))
         }
         // A read breaks no promise, whatever epoch its sender knows: only admission decides.
@@ -188,7 +188,7 @@ fn primary(
     match &routes.read_write {
         Route::Hold { why } | Route::Refuse { why } => Err(why.clone()),
         Route::Local { postgres } => match enter(&shared.gate) {
-            Some(pass) if pass.epoch == routes.epoch => Ok(vec![local_primary(*postgres, pass)]),
+            Some(pass) if pass.epoch() == routes.epoch => Ok(vec![local_primary(*postgres, pass)]),
             Some(_) => Err("the primary's lease is of another epoch".to_owned()),
             None => Err("the gate of the primary is shut".to_owned()),
         },

@@ -1,4 +1,4 @@
-//! The deadline of one epoch and the sessions bound to it.
+//! The deadlines of one run of a primary, and the sessions bound to it.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -16,14 +16,22 @@ use crate::lock;
 /// Stands in place of a deadline once this epoch is over. Final.
 const OVER: u64 = Mono::ZERO.as_nanos();
 
+/// A deadline that has passed, and may be extended.
+pub(super) const PASSED: Mono = Mono::from_nanos(1);
+
 /// How long a server that ended in time may take for its last words. Few next primaries serve so early.
 const LAST_WORDS_MAX: Duration = Duration::from_millis(100);
 
-/// What all sessions of one epoch check before each write.
+/// What all sessions of one run check before each write.
 pub(crate) struct Cell {
-    pub(crate) epoch: Epoch,
+    /// Rises when the primary is reinstated with its sessions.
+    epoch: AtomicU64,
     hold_at: AtomicU64,
     close_at: AtomicU64,
+    /// Traffic was held since the last extension.
+    has_waiters: AtomicBool,
+    /// How often an extension has let held traffic go on.
+    resumptions: AtomicU64,
     holding: AtomicBool,
     draining: AtomicBool,
     silent: AtomicBool,
@@ -38,9 +46,11 @@ pub(crate) struct Cell {
 impl Cell {
     pub(crate) fn new(epoch: Epoch, hold_at: Mono, close_at: Mono, clock: Arc<dyn Clock>) -> Self {
         Self {
-            epoch,
-            hold_at: AtomicU64::new(hold_at.as_nanos()),
+            epoch: AtomicU64::new(epoch.0),
+            hold_at: AtomicU64::new(hold_at.min(close_at).as_nanos()),
             close_at: AtomicU64::new(close_at.as_nanos()),
+            has_waiters: AtomicBool::new(false),
+            resumptions: AtomicU64::new(0),
             holding: AtomicBool::new(false),
             draining: AtomicBool::new(false),
             silent: AtomicBool::new(false),
@@ -63,11 +73,35 @@ impl Cell {
         Self { file, ..self }
     }
 
-    /// Whether a byte may pass now. The deadline is loaded first: the rule reads the clock last.
+    pub(crate) fn epoch(&self) -> Epoch {
+        Epoch(self.epoch.load(Ordering::Acquire))
+    }
+
+    /// Lets the sessions go on under a later epoch of the same PostgreSQL.
+    pub(crate) fn set_epoch(&self, epoch: Epoch) {
+        self.epoch.store(epoch.0, Ordering::Release);
+    }
+
+    /// Whether a byte may pass now. The deadline is loaded first: the rule reads the clock last. After a refusal, the
+    /// next extension wakes the caller.
     #[inline]
     pub(crate) fn may_pass(&self) -> bool {
-        let close_at = Mono::from_nanos(self.close_at.load(Ordering::Acquire));
-        gate::may_pass(close_at, || self.clock.now())
+        let hold_at = Mono::from_nanos(self.hold_at.load(Ordering::Acquire));
+        let passes = !self.is_over() && gate::may_pass(hold_at, || self.clock.now());
+        if !passes {
+            self.has_waiters.store(true, Ordering::Release);
+        }
+        passes
+    }
+
+    /// Whether the lease lasts, even if traffic is held for the moment.
+    pub(crate) fn is_open(&self) -> bool {
+        self.setting().is_open(self.clock.now())
+    }
+
+    /// Whether sessions that may not pass now have to wait instead of ending.
+    pub(crate) fn keeps_sessions(&self) -> bool {
+        !self.is_over() && self.file.is_none()
     }
 
     /// Whether an answer of the server may reach its client now. What a client sends need not ask for the file.
@@ -77,11 +111,7 @@ impl Cell {
 
     /// Whether a new session may be bound to this epoch now.
     pub(crate) fn may_enter(&self) -> bool {
-        if self.holding.load(Ordering::Acquire) {
-            return false;
-        }
-        let setting = self.setting();
-        setting.may_enter(self.clock.now())
+        !self.holding.load(Ordering::Acquire) && self.may_pass()
     }
 
     pub(crate) fn setting(&self) -> GateSetting {
@@ -90,18 +120,16 @@ impl Cell {
             return GateSetting::CLOSED;
         }
         GateSetting {
-            epoch: self.epoch,
+            epoch: self.epoch(),
             hold_at: Mono::from_nanos(self.hold_at.load(Ordering::Acquire)),
             close_at: Mono::from_nanos(close_at),
         }
     }
 
-    /// Moves the deadlines, unless this epoch is over or its deadline has passed.
+    /// Moves the deadlines, unless this run is over.
     pub(crate) fn extend(&self, hold_at: Mono, close_at: Mono) -> bool {
-        if self.lapse() {
-            return false;
-        }
-        self.hold_at.store(hold_at.as_nanos(), Ordering::Release);
+        self.hold_at
+            .store(hold_at.min(close_at).as_nanos(), Ordering::Release);
         // Compare and swap: an extension must not undo a `kill` that comes between.
         self.close_at
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, |old| {
@@ -110,16 +138,16 @@ impl Cell {
             .is_ok()
     }
 
-    /// Makes a deadline that has passed final. Returns whether this epoch is over.
-    pub(crate) fn lapse(&self) -> bool {
-        let close_at = self.close_at.load(Ordering::Acquire);
-        if !gate::may_pass(Mono::from_nanos(close_at), || self.clock.now()) {
-            // Another value means that the cell was extended or killed meanwhile: either stands.
-            let _ =
-                self.close_at
-                    .compare_exchange(close_at, OVER, Ordering::AcqRel, Ordering::Acquire);
-        }
-        self.is_over()
+    /// Returns whether held traffic has to be woken after an extension.
+    pub(super) fn take_waiters(&self) -> bool {
+        let has_waiters = self.has_waiters.swap(false, Ordering::AcqRel);
+        self.resumptions
+            .fetch_add(has_waiters.into(), Ordering::AcqRel);
+        has_waiters
+    }
+
+    pub(crate) fn resumptions(&self) -> u64 {
+        self.resumptions.load(Ordering::Acquire)
     }
 
     pub(crate) fn kill(&self) {

@@ -1,8 +1,7 @@
 //! The gate: the check that decides whether a read-write byte may pass.
 //!
-//! Each epoch has a cell of its own with its own deadline, and a session is bound at its entry to the
-//! cell of one epoch. So a session never sees another epoch's deadline, and there is no pair of epoch
-//! and deadline that could be read half old and half new.
+//! Each run of a primary has a cell of its own with its own deadlines, and a session is bound to one cell at its entry.
+//! So a session never sees the deadline of another run. A deadline that passes holds the sessions; only an order ends them.
 
 mod cell;
 
@@ -68,39 +67,53 @@ impl Gate {
             return Ok(());
         }
         let current = self.cell();
-        if setting.epoch == current.epoch {
+        if setting.epoch == current.epoch() {
             return self.extend(setting.epoch, setting.hold_at, setting.close_at);
         }
-        if setting.epoch < current.epoch {
+        if setting.epoch < current.epoch() {
             return Err(GateRefused::OtherEpoch {
                 asked: setting.epoch,
-                current: current.epoch,
+                current: current.epoch(),
             });
         }
         self.install(setting)
     }
 
-    /// Moves the deadlines of `epoch`. Refused once the gate has closed for it, by order or by
-    /// time: a session that was cut must stay cut.
+    /// Like [`set`](Self::set) for a primary that was reinstated: the sessions that it has go on under the new epoch.
+    pub fn reinstate(&self, setting: GateSetting) -> Result<(), GateRefused> {
+        let cell = self.cell();
+        if cell.epoch() < setting.epoch && !cell.is_over() {
+            cell.set_epoch(setting.epoch);
+        }
+        self.set(setting)
+    }
+
+    /// Moves the deadlines of `epoch`, and lets held traffic go on. Refused once the gate was closed for that epoch: a
+    /// session that was cut must stay cut.
     #[must_use = "a refused extension means that the epoch is over"]
     pub fn extend(&self, epoch: Epoch, hold_at: Mono, close_at: Mono) -> Result<(), GateRefused> {
         let cell = self.cell();
-        if cell.epoch != epoch {
+        if cell.epoch() != epoch {
             return Err(GateRefused::OtherEpoch {
                 asked: epoch,
-                current: cell.epoch,
+                current: cell.epoch(),
             });
         }
-        let (entered, closed_at) = (cell.may_enter(), cell.setting().close_at);
         if !cell.extend(hold_at, close_at) {
-            self.changed.notify_one();
             return Err(GateRefused::Over { epoch });
         }
-        // Wake the connections that wait, and the supervisor if it sleeps for too long. A mere renewal wakes none.
-        if entered != cell.may_enter() || close_at < closed_at {
+        // A mere renewal wakes no task.
+        if cell.take_waiters() {
             self.changed.notify_one();
         }
         Ok(())
+    }
+
+    /// Holds all traffic of `epoch` from now on, as if its lease had lapsed. The sessions stay.
+    pub fn suspend(&self, epoch: Epoch) {
+        if let Some(cell) = self.of(epoch) {
+            cell.extend(cell::PASSED, cell::PASSED);
+        }
     }
 
     /// Shuts the gate now and for good for its present epoch.
@@ -148,19 +161,20 @@ impl Gate {
     }
 
     fn of(&self, epoch: Epoch) -> Option<Arc<Cell>> {
-        Some(self.cell()).filter(|cell| cell.epoch == epoch)
+        Some(self.cell()).filter(|cell| cell.epoch() == epoch)
     }
 
-    /// Whether bytes pass at this moment. This is what `/primary` answers.
+    /// Whether the lease lasts at this moment. This is what `/primary` answers.
     pub fn is_open(&self) -> bool {
-        self.cell().may_pass()
+        self.cell().is_open()
     }
 
-    /// The epoch for which bytes pass at this moment, if they do. One reading gives both, so that the
+    /// The epoch for which the gate is open at this moment, if it is. One reading gives both, so that the
     /// answer "open" always belongs to the epoch that it names.
     pub fn open_epoch(&self) -> Option<Epoch> {
         let cell = self.cell();
-        cell.may_pass().then_some(cell.epoch)
+        let setting = cell.setting();
+        setting.is_open(self.clock.now()).then_some(setting.epoch)
     }
 
     /// Whether a new connection would be let in at this moment.
@@ -175,7 +189,7 @@ impl Gate {
 
     /// The highest epoch that the gate was set to, closed or not.
     pub fn epoch(&self) -> Epoch {
-        self.cell().epoch
+        self.cell().epoch()
     }
 
     /// Binds a new session to the present epoch, if new sessions may enter.
@@ -194,10 +208,6 @@ impl Gate {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    pub(crate) fn now(&self) -> Mono {
-        self.clock.now()
-    }
-
     /// Waits for the next change that is not a mere renewal. Only one task may listen, the supervisor.
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;
@@ -205,10 +215,10 @@ impl Gate {
 
     fn install(&self, setting: GateSetting) -> Result<(), GateRefused> {
         let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
-        if setting.epoch <= current.epoch {
+        if setting.epoch <= current.epoch() {
             return Err(GateRefused::OtherEpoch {
                 asked: setting.epoch,
-                current: current.epoch,
+                current: current.epoch(),
             });
         }
         // End the old epoch before the new one begins, so that two are never open at once.
@@ -227,7 +237,7 @@ impl Gate {
 
     fn order(&self, epoch: Epoch, order: fn(&Cell)) -> bool {
         let cell = self.cell();
-        let open = cell.epoch == epoch && cell.may_pass();
+        let open = cell.epoch() == epoch && cell.is_open();
         if open {
             order(&cell);
             self.changed.notify_one();

@@ -55,7 +55,7 @@ fn starts_closed_and_follows_its_deadlines() {
     assert!(pass.may_pass());
     clock.set(200);
     assert!(gate.enter().is_none(), "held from hold_at on");
-    assert!(pass.may_pass(), "an established session goes on");
+    assert!(!pass.may_pass() && gate.is_open());
     clock.set(300);
     assert!(!pass.may_pass() && !gate.is_open());
 }
@@ -83,17 +83,36 @@ fn last_words_have_a_moment_and_none_after_the_deadline() {
 }
 
 #[test]
-fn an_epoch_that_lapsed_is_never_renewed() {
+fn sessions_go_on_after_a_lapse_and_never_after_a_close() {
     let clock = Hand::at(100);
     let gate = Gate::with_clock(clock.clone());
     gate.set(setting(1, 200, 300)).unwrap();
     let pass = gate.enter().unwrap();
     clock.set(300);
+    assert!(!pass.may_pass() && pass.keeps_sessions());
+    extend(&gate, 1, 400, 500).unwrap();
+    assert!(pass.may_pass());
+    assert_eq!(pass.resumptions(), 1);
+    gate.close();
     let over = Err(GateRefused::Over { epoch: Epoch(1) });
     assert_eq!(extend(&gate, 1, 400, 500), over);
     assert_eq!(gate.set(setting(1, 400, 500)), over);
     assert!(!pass.may_pass() && pass.is_over());
     assert_eq!(gate.setting(), GateSetting::CLOSED);
+}
+
+#[test]
+fn a_reinstated_primary_keeps_its_sessions_unless_they_were_cut() {
+    let gate = open();
+    let pass = gate.enter().unwrap();
+    gate.suspend(Epoch(1));
+    assert!(!pass.may_pass() && !gate.is_open());
+    gate.reinstate(setting(2, 200, 300)).unwrap();
+    assert!(pass.may_pass());
+    assert_eq!(gate.sessions(Epoch(2)), 1);
+    gate.close();
+    gate.reinstate(setting(3, 200, 300)).unwrap();
+    assert!(pass.is_over() && gate.is_open());
 }
 
 #[test]
@@ -159,11 +178,11 @@ fn no_epoch_passes_with_the_deadline_of_another() {
                     let last_look = stop.load(Ordering::SeqCst);
                     let cell = gate.cell();
                     if cell.may_pass() {
-                        assert_eq!(cell.epoch.0 % 2, 0, "epoch {} passed", cell.epoch);
+                        assert_eq!(cell.epoch().0 % 2, 0, "epoch {} passed", cell.epoch());
                         passed += 1;
                     }
                     if let Some(pass) = gate.enter() {
-                        assert_eq!(pass.epoch.0 % 2, 0, "epoch {} entered", pass.epoch);
+                        assert_eq!(pass.epoch().0 % 2, 0, "epoch {} entered", pass.epoch());
                     }
                     if last_look {
                         break;

@@ -89,7 +89,7 @@ impl Flow {
                 Written::All => {}
                 Written::Only(count) => self.pending = chunk[count..].to_vec(),
                 Written::Not(step) => {
-                    // Keep them: a server's last words may pass after all.
+                    // Keep them: the gate may be extended, and a server's last words may pass after all.
                     self.pending = chunk.to_vec();
                     return step;
                 }

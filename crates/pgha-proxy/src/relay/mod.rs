@@ -125,7 +125,9 @@ impl Relay {
         );
         let down = self.tell_client(cx, scratch, Cell::may_answer);
         match (up, down) {
-            (Step::Shut, _) | (_, Step::Shut) => Poll::Ready(End::Cut),
+            (Step::Shut, _) | (_, Step::Shut) if !self.pass.keeps_sessions() => {
+                Poll::Ready(End::Cut)
+            }
             (_, Step::Stopped { whole }) => Poll::Ready(self.doubt(cx, whole)),
             (_, Step::Finished) => {
                 // PostgreSQL never closes one direction only. Its last words may still be on their way,
@@ -137,6 +139,8 @@ impl Relay {
             (Step::Broken | Step::Stopped { .. }, _) | (_, Step::Broken) => {
                 Poll::Ready(End::Broken)
             }
+            // The bytes wait until the gate is extended or closed.
+            (Step::Shut, _) | (_, Step::Shut) => Poll::Pending,
             (Step::Waiting | Step::Finished, Step::Waiting) => {
                 if self.visibility.is_ready() && self.to_client.is_empty() {
                     self.login = None;

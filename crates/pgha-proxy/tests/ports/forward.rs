@@ -33,6 +33,8 @@ async fn a_client_of_another_member_reaches_the_primary_through_its_gate() {
     assert_eq!(other.count(|stats| &stats.forwarded_out_total), 1);
     primary.clock.jump_to(120_000);
     client.send(&message(b'Q', b"late")).await;
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    primary.gate.close();
     client.reset().await;
     assert_eq!(server.queries(), ["hello"]);
     primary.stop().await;
@@ -95,7 +97,7 @@ async fn a_primary_that_knows_a_higher_epoch_refuses_its_own() {
     let rig = Rig::start();
     let server = Server::start(Manners::Normal).await;
     rig.serve(5, server.address);
-    rig.route(|routes| routes.epoch = Epoch(6));
+    rig.route(|routes| (routes.epoch, routes.session_epoch) = (Epoch(6), Epoch(6)));
     introduced(&rig, preamble(5)).await.closed().await;
     rig.gate.close();
     rig.serve(7, server.address);
@@ -151,7 +153,7 @@ async fn a_new_epoch_resets_sessions_with_the_primary_of_the_old_one() {
         };
     });
     assert_eq!(client.query("still here").await, "still here");
-    other.route(|routes| routes.epoch = Epoch(2));
+    other.route(|routes| (routes.epoch, routes.session_epoch) = (Epoch(2), Epoch(2)));
     client.reset().await;
     assert_eq!(other.count(|stats| &stats.cut_total), 1);
     primary.stop().await;
@@ -185,6 +187,7 @@ async fn an_unreachable_primary_and_an_unknown_name_are_told_in_the_end() {
     client.told(&["primary other", &nobody.to_string()]).await;
     rig.route(|routes| {
         routes.epoch = Epoch(2);
+        routes.session_epoch = routes.epoch;
         routes.read_write = pgha_proxy::Route::Remote {
             member: "other".into(),
             address: "no-such-host.invalid:5432".to_owned(),

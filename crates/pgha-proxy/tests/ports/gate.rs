@@ -8,6 +8,9 @@ use pgha_core::Epoch;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
+/// Long enough for bytes to pass that are not held.
+const A_WHILE: Duration = Duration::from_millis(200);
+
 #[tokio::test]
 async fn closing_resets_silent_sessions_at_once() {
     let (rig, _server) = Rig::primary(Manners::Normal).await;
@@ -24,18 +27,6 @@ async fn closing_resets_silent_sessions_at_once() {
     rig.stop().await;
 }
 
-#[tokio::test]
-async fn the_deadline_resets_silent_sessions_without_an_order() {
-    let (rig, _server) = Rig::primary(Manners::Normal).await;
-    let mut client = Client::login(rig.read_write).await;
-    // A deadline 50 ms ahead, and a clock that has passed it when the timer fires.
-    rig.extend(1010, 1050).unwrap();
-    rig.gate.hold_new(Epoch(1));
-    rig.clock.jump_to(1050);
-    client.reset().await;
-    rig.stop().await;
-}
-
 /// As after a freeze: the clock has jumped and no timer has run yet. The renewal interval of this
 /// test is so long that only the check before the write can be what stops the bytes.
 #[tokio::test]
@@ -45,6 +36,8 @@ async fn after_a_jump_of_the_clock_no_request_reaches_the_server() {
     assert_eq!(client.query("before").await, "before");
     rig.clock.jump_to(120_000);
     client.send(&message(b'Q', b"after")).await;
+    tokio::time::sleep(A_WHILE).await;
+    rig.gate.close();
     client.reset().await;
     assert_eq!(server.queries(), ["before"]);
     assert_eq!(rig.count(|stats| &stats.cut_total), 1);
@@ -59,6 +52,8 @@ async fn after_a_jump_of_the_clock_no_reply_reaches_the_client() {
     until("the query", || server.queries() == ["wait"]).await;
     rig.clock.jump_to(120_000);
     server.answer.notify_one();
+    tokio::time::sleep(A_WHILE).await;
+    rig.gate.close();
     client.reset().await;
     rig.stop().await;
 }
@@ -86,8 +81,8 @@ async fn a_new_epoch_resets_the_sessions_of_the_old_one() {
 }
 
 #[tokio::test]
-async fn renewals_keep_sessions_and_a_late_one_does_not_revive_them() {
-    let (rig, _server) = Rig::primary(Manners::Normal).await;
+async fn a_late_renewal_lets_the_held_bytes_of_a_session_pass() {
+    let (rig, server) = Rig::primary(Manners::Normal).await;
     let mut client = Client::login(rig.read_write).await;
     for step in 1..50 {
         let now = 1000 + step * 1000;
@@ -96,19 +91,21 @@ async fn renewals_keep_sessions_and_a_late_one_does_not_revive_them() {
         assert_eq!(client.query("renewed").await, "renewed");
     }
     rig.clock.jump_to(60_000);
-    assert!(rig.extend(70_000, 80_000).is_err());
-    client.reset().await;
+    let renews = async {
+        tokio::time::sleep(A_WHILE).await;
+        assert_eq!(server.queries().len(), 49, "held");
+        rig.extend(70_000, 80_000).unwrap();
+    };
+    assert_eq!(tokio::join!(client.query("resumed"), renews).0, "resumed");
     rig.stop().await;
 }
 
 #[tokio::test]
 async fn new_connections_are_held_from_the_hold_time_until_a_renewal() {
     let (rig, _server) = Rig::primary(Manners::Normal).await;
-    let mut established = Client::login(rig.read_write).await;
     rig.clock.jump_to(60_000);
     let mut client = Client::starting(rig.read_write).await;
     rig.held(1).await;
-    assert_eq!(established.query("goes on").await, "goes on");
     rig.extend(90_000, 150_000).unwrap();
     client.logged_in().await;
     rig.stop().await;

@@ -70,6 +70,7 @@ async fn a_route_without_an_open_gate_of_its_epoch_holds() {
     let server = Server::start(Manners::Normal).await;
     rig.route(|routes| {
         routes.epoch = pgha_core::Epoch(2);
+        routes.session_epoch = routes.epoch;
         routes.read_write = Route::Local {
             postgres: server.address,
         };

@@ -14,6 +14,7 @@ fn lead(rig: &Rig, epoch: u64, ports: &[SocketAddr]) {
     };
     rig.route(|routes| {
         routes.epoch = Epoch(epoch);
+        routes.session_epoch = routes.epoch;
         routes.read_write = Route::Members {
             ports: ports.to_vec(),
             epoch: Epoch(epoch),

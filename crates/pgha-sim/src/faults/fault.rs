@@ -78,6 +78,12 @@ pub enum Fault {
     ReplicaLost,
     /// An operator stops members, pauses the cluster, plans a switchover, or works on one member.
     Order,
+    /// No message arrives anywhere, for up to 20 seconds.
+    NetworkDown,
+    /// All nodes are paused, for up to 20 seconds.
+    AllFreeze,
+    /// A Revoke that a Raft leader decided long ago is committed, although the primary renews its lease.
+    RevokeLate,
     /// An operator orders another major version of PostgreSQL, cancels that, goes back, or accepts it.
     Upgrade,
 }
@@ -93,6 +99,10 @@ impl Fault {
         Self::DataDiskStalls,
         Self::Settings,
     ];
+    /// Outages that all members share. They begin no epoch.
+    pub const SHARED_OUTAGES: [Self; 2] = [Self::NetworkDown, Self::AllFreeze];
+    /// Faults that end no session (P15).
+    pub const HICCUPS: [Self; 3] = [Self::NetworkDown, Self::AllFreeze, Self::RevokeLate];
     /// Faults of few runs, which are planned separately.
     pub const RARE: [Self; 6] = [
         Self::DataDiskHangs,
@@ -104,7 +114,7 @@ impl Fault {
     ];
 
     /// All of them.
-    pub const ALL: [Self; 35] = [
+    pub const ALL: [Self; 38] = [
         Self::SidecarDies,
         Self::SidecarDiesDeciding,
         Self::NodeDiesDeciding,
@@ -140,6 +150,9 @@ impl Fault {
         Self::ReplicaLost,
         Self::Order,
         Self::Upgrade,
+        Self::NetworkDown,
+        Self::AllFreeze,
+        Self::RevokeLate,
     ];
 
     /// Whether the plan only prepares the fault: it strikes at the next decision or promotion,
@@ -150,6 +163,7 @@ impl Fault {
             Self::SidecarDiesDeciding
                 | Self::NodeDiesDeciding
                 | Self::HandPromotionMeanwhile
+                | Self::RevokeLate
                 | Self::Switchover
                 | Self::OperatorFailover
                 | Self::Settings

@@ -105,7 +105,16 @@ impl Profile {
 
     /// Whether no fault of this run may take its role from a primary (P11).
     pub fn spares_primary(&self) -> bool {
-        let spares = |kind: &Fault| Fault::SPARE_PRIMARIES.contains(kind);
+        self.has_only(&Fault::SPARE_PRIMARIES) || self.has_only(&Fault::SHARED_OUTAGES)
+    }
+
+    /// Whether no fault of this run may end a session (P15).
+    pub fn keeps_sessions(&self) -> bool {
+        self.has_only(&Fault::HICCUPS)
+    }
+
+    /// Whether nothing goes wrong in this run but faults of these kinds.
+    fn has_only(&self, kinds: &[Fault]) -> bool {
         let percents = [
             self.drop_percent,
             self.slow_percent,
@@ -113,7 +122,7 @@ impl Profile {
             self.start_fails_percent,
         ];
         !self.kinds.is_empty()
-            && self.kinds.iter().all(spares)
+            && self.kinds.iter().all(|kind| kinds.contains(kind))
             && percents.iter().all(|percent| *percent == 0)
             && self.once.is_none()
             && !self.orders
@@ -130,7 +139,7 @@ impl Profile {
 
     /// The profile of a seed. In one of thirty runs nothing may cost a primary its role; in one of a hundred
     /// a crash recovery does not end in time; in one of a hundred there are failovers beside readers; in one of a hundred
-    /// a replica is cut off for long.
+    /// a replica is cut off for long; in one of twenty-five there are only hiccups.
     pub fn of(seed: u64) -> Self {
         let rng = &mut StdRng::seed_from_u64(seed ^ 0x000F_1E1D);
         match rng.random_range(0..300) {
@@ -141,6 +150,8 @@ impl Profile {
             10..13 => Self::with_endless_recovery(rng),
             13..16 => Self::calm_but(vec![Fault::ReplayHeld, Fault::NodeDies]),
             16..19 => Self::with_lost_replica(),
+            19..25 => Self::with_hiccups(&Fault::SHARED_OUTAGES, rng.random()),
+            25..31 => Self::with_hiccups(&Fault::HICCUPS, rng.random()),
             _ => {
                 let drawn = Self::draw(rng);
                 // Not drawn at random, so that the rest of the seed stays the same. These users allow any loss.
@@ -170,6 +181,15 @@ impl Profile {
             pause_ms: 5000,
             once: Some((fault, at)),
             ..Self::calm_but(Fault::SPARE_PRIMARIES.to_vec())
+        }
+    }
+
+    pub(crate) fn with_hiccups(kinds: &[Fault], synchronous: bool) -> Self {
+        Self {
+            chaos: 60 * SECOND,
+            pause_ms: 3000,
+            synchronous,
+            ..Self::calm_but(kinds.to_vec())
         }
     }
 

@@ -2,7 +2,7 @@
 //! sound state.
 
 use pgha_core::command::Primary;
-use pgha_core::journal::{Cause, JournalEntry};
+use pgha_core::journal::JournalEntry;
 use pgha_core::{ClusterState, Command, Epoch, Level, Phase, invariant};
 
 use crate::judges::Judges;
@@ -31,6 +31,9 @@ impl Judges {
         match command {
             Command::Primary(primary) => {
                 self.count(&format!("primary by {}", primary.kind.kind()));
+                if primary.late_opening.is_some() {
+                    self.count("opening overtaken by a Revoke");
+                }
                 self.check_election(world, primary, before);
                 self.check_pause(world, primary, before);
                 self.told.note_promotion(primary);
@@ -42,9 +45,6 @@ impl Judges {
         if let Some(revoke) = command.revoke() {
             self.count(&format!("revoke {}", revoke.cause.kind()));
             self.check_role_kept(world);
-            if let (Cause::Expired { .. }, Some(record)) = (&revoke.cause, before.primary()) {
-                self.check_expired(world, record);
-            }
         }
     }
 

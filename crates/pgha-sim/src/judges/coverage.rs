@@ -64,7 +64,12 @@ pub(crate) const HOPELESS: &str = "only data left that was promoted by hand";
 const RARELY: [(&str, u64); 3] = [(HELPED, 30), (HELPED_UNEXCUSED, 5), (HOPELESS, 0)];
 
 /// Outcomes, besides what the enums of pgha name.
-const MET: [&str; 74] = [
+const MET: [&str; 79] = [
+    "PostgreSQL resumed",
+    "PostgreSQL suspended",
+    "answer held at the gate",
+    "lease time changed under a holder",
+    "opening overtaken by a Revoke",
     "acknowledged write",
     "backends outlive their postmaster",
     "call that nobody answers yet",

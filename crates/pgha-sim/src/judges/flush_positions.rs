@@ -57,7 +57,7 @@ impl HeardPositions {
     /// A holder is about to send this renewal, with a position that it read at `read_at`.
     pub(super) fn note_renewal(&mut self, send: u64, read_at: Nanos, renewal: &Renewal<u64>) {
         let holding = self.holdings.entry(renewal.epoch).or_default();
-        holding.timing = Some(renewal.timing);
+        holding.timing = holding.timing.max(Some(renewal.timing));
         holding.sends.insert(send, (read_at, renewal.flush_lsn));
         holding.sent.insert(renewal.flush_lsn, read_at);
     }
@@ -143,7 +143,7 @@ impl HeardPositions {
         self.holdings.get(&epoch)?.quorum
     }
 
-    /// By what timing the holder of this epoch renewed its lease, if it ever did.
+    /// The longest timing by which the holder of this epoch renewed its lease, if it ever did.
     pub(super) fn timing_of(&self, epoch: Epoch) -> Option<LeaseTiming> {
         self.holdings.get(&epoch)?.timing
     }

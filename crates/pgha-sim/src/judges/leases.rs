@@ -2,7 +2,9 @@
 //! because other members are slow (P11).
 
 use pgha_core::Epoch;
+use pgha_core::decide::Action;
 use pgha_core::invariant::{self, GateView, Violation};
+use pgha_core::journal::Cause;
 use pgha_core::lease::{Deadlines, Hold};
 use pgha_core::state::PrimaryRecord;
 
@@ -44,7 +46,7 @@ pub(super) fn deadlines(world: &World, node: usize, epoch: Epoch) -> Option<Dead
     let mut holder = Some(holder).filter(|h| h.epoch() == epoch)?.clone();
     match holder.hold(n.now(world.now)) {
         Hold::Held(deadlines) => Some(deadlines),
-        Hold::Collecting | Hold::Over => None,
+        Hold::Collecting | Hold::Lapsed | Hold::Superseded | Hold::Over => None,
     }
 }
 
@@ -138,7 +140,7 @@ impl Judges {
             let epoch = n
                 .postgres
                 .as_ref()
-                .filter(|p| p.ready)
+                .filter(|p| p.ready && p.suspended.is_none())
                 .and_then(|p| p.epoch);
             let straggler = n
                 .straggler
@@ -174,9 +176,30 @@ impl Judges {
         }
     }
 
-    /// The epoch of `record` ends because the voters did not hear its holder. That is wrong if the node has
-    /// held its lease all that time, by the lease time that it began with, and a quorum has just renewed it.
-    pub(super) fn check_expired(&mut self, world: &World, record: &PrimaryRecord) {
+    /// Checks what a member has decided to do to a primary.
+    pub(super) fn check_fencing(&mut self, world: &World, node: usize, action: &Action) {
+        let n = &world.nodes[node];
+        match action {
+            Action::Propose(command) => {
+                let cause = command.revoke().map(|revoke| &revoke.cause);
+                if let (Some(Cause::Expired { .. }), Some(record)) = (cause, n.disk.state.primary())
+                {
+                    self.check_expired(world, record);
+                }
+            }
+            Action::CloseGate if world.profile.keeps_sessions() => {
+                self.check(
+                    world,
+                    invariant::sessions_kept(&n.name, Some("closes its gate")),
+                );
+            }
+            _ => {}
+        }
+    }
+
+    /// A Raft leader is to end the epoch of `record` because the voters did not hear its holder. That is wrong if the node
+    /// has held its lease all that time, and a quorum has just renewed it.
+    fn check_expired(&mut self, world: &World, record: &PrimaryRecord) {
         let Some(node) = world.index_of(&record.node) else {
             return;
         };
@@ -186,8 +209,12 @@ impl Judges {
         };
         let now = n.now(world.now);
         let renewed = deadlines(world, node, record.epoch).is_some_and(|d| now < d.hold);
-        let lease = sidecar.holder.as_ref().map(|h| h.timing().lease());
-        let held_since = sidecar.held_since.zip(lease);
+        let lease = self
+            .told
+            .timing_of(record.epoch)
+            .map(|timing| timing.lease());
+        let gap = sidecar.holder.as_ref().and_then(|holder| holder.last_gap());
+        let held_since = sidecar.held_since.max(gap.map(|gap| gap.ended)).zip(lease);
         let throughout = held_since.is_some_and(|(since, lease)| now > since + lease);
         if renewed && throughout && !world.profile.wild_clocks {
             self.check(world, invariant::role_kept([world.truth.epoch]));

@@ -97,6 +97,7 @@ impl Judges {
         };
         self.count(&format!("action {name}"));
         self.check_quiet(world, node, action);
+        self.check_fencing(world, node, action);
         self.check_flaws(world, node, action);
         let broken = world.minority.as_ref().is_some_and(|m| m.node == node);
         let copies = matches!(

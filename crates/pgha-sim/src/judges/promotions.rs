@@ -89,7 +89,7 @@ fn may_complete(world: &World, node: usize, epoch: Epoch) -> bool {
     let orphaned = n.sidecar.is_none() || n.claim.is_some();
     // It also holds for a PostgreSQL that is being stopped because its epoch ends: the
     // promise of its grantors continues.
-    let kill_at = n.postgres.as_ref().and_then(|p| p.kill_at);
+    let kill_at = n.postgres.as_ref().and_then(|p| Some(p.deadlines?.kill));
     let promised = kill_at.is_some_and(|kill| n.now(world.now) < kill);
     // And for one whose guard is frozen or dead, until its sidecar notices that.
     let missed = world.now >= n.guard.missed_at && !n.sidecar_frozen;

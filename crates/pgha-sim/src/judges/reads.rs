@@ -79,7 +79,7 @@ impl Judges {
     fn note_arrivals(&mut self, world: &World) {
         let mut open = gates(world).filter(|gate| {
             // That of an epoch that was revoked closes soon, and its writes are no news to the cluster.
-            gate.setting.may_pass(world.truth.epoch, gate.now)
+            gate.setting.epoch == world.truth.epoch && gate.is_open()
         });
         let is_written = open.next().is_some();
         for (node, n) in world.nodes.iter().enumerate() {

@@ -75,7 +75,7 @@ impl Trial {
 
     /// Whether no gate lets a write through.
     pub fn nobody_writes(&self) -> bool {
-        !gates(&self.world).any(|gate| gate.setting.may_pass(gate.setting.epoch, gate.now))
+        !gates(&self.world).any(|gate| gate.is_open())
     }
 
     fn judges(&self) -> RefMut<'_, Judges> {

@@ -62,7 +62,7 @@ pub(super) fn missing(world: &World) -> Option<String> {
         let good = match node.kind {
             MemberKind::Witness => true,
             MemberKind::Data if index == primary => {
-                sidecar.gate.may_pass(record.epoch, node.now(world.now))
+                sidecar.gate.epoch == record.epoch && sidecar.gate.is_open(node.now(world.now))
             }
             MemberKind::Data => {
                 sidecar.why.state == MemberState::Streaming

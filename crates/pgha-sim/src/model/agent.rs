@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pgha_core::decide::{Fresh, Heard, Input, LeaseView, LocalGrant, decide};
+use pgha_core::decide::{Fresh, Heard, Input, LeaseView, LocalGrant, decide, latency};
 use pgha_core::lease::Hold;
-use pgha_core::{ForkId, MemberKind, MemberName, Mono, Reason};
+use pgha_core::report::Facts;
+use pgha_core::{Epoch, ForkId, MemberKind, MemberName, Mono, Reason};
 use rand::Rng;
 
 use crate::model::World;
@@ -37,6 +38,7 @@ impl World {
             }
             return;
         }
+        self.apply_timing(node);
         self.gather(node);
         let now = self.nodes[node].now(self.now);
         let fresh = Fresh {
@@ -59,10 +61,17 @@ impl World {
         let ageless = self.is(Mutant::WaitsForEver);
         let impatient = self.is(Mutant::SlowForSilent);
         let early = self.is(Mutant::LevelRaisedEarly);
+        let unbroken = self.is(Mutant::SilenceCountedOn);
         let n = &mut self.nodes[node];
         let Some(sidecar) = &mut n.sidecar else {
             return;
         };
+        if unbroken {
+            sidecar
+                .peers
+                .values_mut()
+                .for_each(|heard| heard.since = Mono::ZERO);
+        }
         sidecar.decision_due = false;
         sidecar.noticed.look(&n.disk.state, now);
         let mut since = sidecar.noticed.since();
@@ -120,6 +129,7 @@ impl World {
         let believes = self.is(Mutant::LeaseBelieved);
         let forgetful = self.is(Mutant::ToldForgotten);
         self.find_flaws(node);
+        self.view_lease(node);
         self.tick_health(node);
         let room = self.room(node);
         let now = self.nodes[node].now(self.now);
@@ -130,18 +140,23 @@ impl World {
             return;
         };
         sidecar.local.adopted = n.disk.adopted;
+        // Only scripts slow links down for long enough to be measured.
+        let slowest = self.slowed.values().max().map(|one_way| Facts {
+            round_trip_us: [(String::new(), one_way * 2 / 1000)].into(),
+            ..Facts::default()
+        });
+        sidecar.local.latency = latency(&slowest);
         let absent_wal_max = (!room.is_enough()).then_some(0);
         sidecar.local.finds_room(room, absent_wal_max, now);
-        let held_since = sidecar.held_since;
-        let holder = sidecar.holder.as_mut();
-        let view = holder.map(|holder| LeaseView::of(holder, now, held_since));
-        sidecar.local.lease = view.unwrap_or_default();
         if believes && sidecar.holder.is_some() {
             let deadlines = timing.deadlines(now);
             sidecar.local.lease.hold = Hold::Held(deadlines);
         }
         let gate = sidecar.gate;
-        sidecar.local.gate_open = gate.may_pass(gate.epoch, now).then_some(gate.epoch);
+        sidecar.local.gate_open = Some(gate.epoch).filter(|epoch| *epoch > Epoch::NONE);
+        if sidecar.local.lease.hold == Hold::Over {
+            sidecar.local.given_up = sidecar.local.given_up.max(sidecar.local.lease.epoch);
+        }
         sidecar.local.grant = LocalGrant {
             epoch: about,
             silent_at: sidecar.grantor.silent_at(about, timing),
@@ -150,6 +165,17 @@ impl World {
             remembers: sidecar.grantor.remembers(about) || forgetful,
             promised: sidecar.grantor.promised(about),
         };
+    }
+
+    /// Fills in the lease as it is now.
+    pub(super) fn view_lease(&mut self, node: usize) {
+        let now = self.nodes[node].now(self.now);
+        if let Some(sidecar) = &mut self.nodes[node].sidecar {
+            let held_since = sidecar.held_since;
+            let holder = sidecar.holder.as_mut();
+            let view = holder.map(|holder| LeaseView::of(holder, now, held_since));
+            sidecar.local.lease = view.unwrap_or_default();
+        }
     }
 
     /// Asks PostgreSQL, and comes back.

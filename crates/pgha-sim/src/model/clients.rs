@@ -1,12 +1,12 @@
 //! Clients: single writes through any gate that admits them, and the records that PostgreSQL writes by itself.
 
-use pgha_core::MemberKind;
-use pgha_core::gate::GateSetting;
+use pgha_core::{Epoch, MemberKind};
 use rand::Rng;
 
 use crate::model::World;
 use crate::model::event::{Event, Session};
 use crate::model::observation::Observation;
+use crate::model::sidecar::Sidecar;
 use crate::model::wal::RecordKind;
 use crate::mutant::Mutant;
 use crate::time::MS;
@@ -43,7 +43,7 @@ impl World {
         let now = n.now(self.now);
         let (gate, nonce) = (sidecar.gate, sidecar.me.nonce);
         let postgres = n.postgres.as_ref().map_or(0, |p| p.id);
-        if !gate.may_enter(now) || !gate.may_pass(gate.epoch, now) {
+        if sidecar.draining || !gate.may_pass(now) {
             return;
         }
         self.write(node, RecordKind::Write);
@@ -117,9 +117,21 @@ impl World {
             return self.count("commit waits for a standby");
         }
         let n = &self.nodes[node];
-        let passes = |gate: GateSetting| gate.may_pass(epoch, n.now(self.now));
-        if resumed || n.sidecar.as_ref().is_some_and(|s| passes(s.gate)) {
-            self.observe(Observation::Acknowledged(&session));
+        let has_session = |s: &&Sidecar| s.gate.epoch > Epoch::NONE && s.session_epoch <= epoch;
+        let gate = n.sidecar.as_ref().filter(has_session).map(|s| s.gate);
+        match gate {
+            _ if resumed => self.observe(Observation::Acknowledged(&session)),
+            Some(gate) if gate.may_pass(n.now(self.now)) => {
+                let epoch = gate.epoch;
+                self.observe(Observation::Acknowledged(&Session { epoch, ..session }));
+            }
+            Some(_) => {
+                self.count("answer held at the gate");
+                let again = self.span(10, 100);
+                self.queue
+                    .push(self.now + again, Event::Acknowledge(session));
+            }
+            None => {}
         }
     }
 }

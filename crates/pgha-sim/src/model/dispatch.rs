@@ -42,7 +42,7 @@ impl World {
             let event = Event::Node { node, layer, what };
             return self.nodes[node].waiting_for_disk.push(event);
         }
-        if self.waits_for_agent(node, &what) {
+        if self.waits_for_agent(node, &what) || self.waits_for_resumption(node, &what) {
             return;
         }
         match what {

@@ -5,6 +5,7 @@ use pgha_core::Epoch;
 use pgha_core::decide::{Action, StopMode, Tree, Upstream};
 use pgha_core::gate::GateSetting;
 use pgha_core::journal::Step;
+use pgha_core::lease::Deadlines;
 use pgha_core::report::ReleaseNote;
 use rand::Rng;
 
@@ -119,12 +120,17 @@ impl World {
     fn open_gate(&mut self, node: usize, epoch: Epoch) {
         let stuck = self.is(Mutant::GateNeverCloses);
         let now = self.nodes[node].now(self.now);
+        let has_ended = self.nodes[node].guard.ended >= epoch;
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
         };
-        let Some(deadlines) = sidecar.deadlines(epoch, now) else {
+        let Some(deadlines) = sidecar.deadlines(epoch, now).filter(|_| !has_ended) else {
             return;
         };
+        let deadlines = if stuck { Deadlines::NEVER } else { deadlines };
+        if sidecar.gate == GateSetting::CLOSED {
+            sidecar.session_epoch = epoch;
+        }
         sidecar.draining = false;
         if sidecar.gate.epoch != epoch {
             sidecar.local.gate_opened_at = Some(now);
@@ -132,11 +138,7 @@ impl World {
         sidecar.gate = GateSetting {
             epoch,
             hold_at: deadlines.hold,
-            close_at: if stuck {
-                pgha_core::Mono::NEVER
-            } else {
-                deadlines.close
-            },
+            close_at: deadlines.close,
         };
         self.gate_opened(node, epoch);
         self.dirty(node);
@@ -147,7 +149,6 @@ impl World {
             && sidecar.gate.epoch == epoch
         {
             sidecar.draining = true;
-            sidecar.gate.hold_at = pgha_core::Mono::ZERO;
         }
     }
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use pgha_core::gate::GateSetting;
 use pgha_core::lease::{Deadlines, Hold, LeaseHolder, Renewal, release_hash};
 use pgha_core::report::ReleaseNote;
 use pgha_core::{Epoch, Mono, RaftId};
@@ -49,7 +48,29 @@ impl World {
         sidecar.held_since = None;
         sidecar.release_hash = release_hash(&secret);
         sidecar.secrets.insert(epoch, secret);
+        sidecar.renews_at = 0;
         self.sidecar_in(node, 0, NodeEvent::Renew(nonce, epoch));
+    }
+
+    /// Renews with the lease time that this node has applied, while its log still names the holder's epoch.
+    pub(super) fn apply_timing(&mut self, node: usize) {
+        let now = self.nodes[node].now(self.now);
+        let n = &mut self.nodes[node];
+        let (Some(sidecar), Some(record)) = (&mut n.sidecar, n.disk.state.primary()) else {
+            return;
+        };
+        let timing = n.disk.state.settings.lease();
+        let is_outdated =
+            |it: &&mut LeaseHolder<u64>| it.epoch() == record.epoch && it.timing() != timing;
+        let Some(holder) = sidecar.holder.as_mut().filter(is_outdated) else {
+            return;
+        };
+        holder.set_timing(timing, now);
+        sidecar.renews_at = 0;
+        let renew = NodeEvent::Renew(sidecar.me.nonce, record.epoch);
+        self.count("lease time changed under a holder");
+        self.move_deadlines(node);
+        self.sidecar_in(node, 0, renew);
     }
 
     /// Lets deadlines without an end pass one lease time from now: the lease that they belong to is given up.
@@ -67,7 +88,7 @@ impl World {
         if sidecar.gate.epoch == epoch {
             sidecar.gate.close_at = sidecar.gate.close_at.min(deadlines.close);
         }
-        self.guard_deadline(node, epoch, deadlines.kill);
+        self.guard_deadline(node, epoch, deadlines.into());
     }
 
     /// Moves the deadlines of gate and guard to those of the lease that is held. Returns whether one is.
@@ -94,13 +115,13 @@ impl World {
             // A later epoch is on its way to the holder.
             return true;
         }
-        if sidecar.gate.epoch == epoch && !stuck {
-            sidecar.gate.close_at = deadlines.close;
-            if !sidecar.draining {
-                sidecar.gate.hold_at = deadlines.hold;
-            }
+        if self.guard_deadline(node, epoch, deadlines.into())
+            && !stuck
+            && let Some(sidecar) = &mut self.nodes[node].sidecar
+            && sidecar.gate.epoch == epoch
+        {
+            (sidecar.gate.hold_at, sidecar.gate.close_at) = (deadlines.hold, deadlines.close);
         }
-        self.guard_deadline(node, epoch, deadlines.kill);
         true
     }
 
@@ -137,6 +158,10 @@ impl World {
         let Some(holder) = sidecar.holder.as_mut().filter(|h| h.epoch() == epoch) else {
             return;
         };
+        if self.now < sidecar.renews_at {
+            // A renewal that was due earlier has taken its place.
+            return;
+        }
         let timing = holder.timing();
         let nonce = sidecar.me.nonce;
         let release_hash = sidecar.release_hash;
@@ -146,7 +171,8 @@ impl World {
         let Some(send) = holder.send(now) else {
             return self.dirty(node);
         };
-        let every = n.clock.when(now + timing.renew_interval());
+        let every = n.clock.when(now + holder.next_renewal_in(now));
+        sidecar.renews_at = every;
         self.sidecar_in(
             node,
             every.saturating_sub(self.now),
@@ -206,7 +232,8 @@ impl World {
         };
         holder.heard_epoch(adopted);
         if adopted > holder.epoch() && sidecar.gate.epoch == holder.epoch() && !stuck {
-            sidecar.gate = GateSetting::CLOSED;
+            // Its sessions wait for a reinstatement.
+            sidecar.gate.close_at = Mono::from_nanos(1);
             self.dirty(node);
         }
     }
@@ -229,6 +256,7 @@ impl World {
         let Some(holder) = sidecar.holder.as_mut().filter(|h| h.epoch() == epoch) else {
             return;
         };
+        let was_held = holder.is_held(now);
         if granted {
             holder.granted(by, send, now);
         }
@@ -242,11 +270,11 @@ impl World {
         sidecar.held_since.get_or_insert(now);
         let long = sidecar.holder.as_ref();
         let long = long.is_some_and(|holder| holder.timing().lease_ms() >= 10_000);
-        if first {
+        if !was_held {
             self.dirty(node);
-            if long {
-                self.count("lease of ten seconds or more held");
-            }
+        }
+        if first && long {
+            self.count("lease of ten seconds or more held");
         }
     }
 

@@ -144,7 +144,12 @@ impl Node {
 
     /// Whether its PostgreSQL can do something right now.
     pub fn postgres_runs(&self) -> bool {
-        self.up && !self.frozen && self.postgres.as_ref().is_some_and(|p| p.ready && !p.hung)
+        self.up
+            && !self.frozen
+            && self
+                .postgres
+                .as_ref()
+                .is_some_and(|p| p.ready && !p.hung && p.suspended.is_none())
     }
 
     /// Whether its PostgreSQL could take a write.

@@ -158,6 +158,7 @@ impl World {
         let unseen = self.is(Mutant::HandPromotionUnseen);
         let now = self.nodes[node].now(self.now);
         let senders = self.senders_shown(node);
+        self.view_lease(node);
         let n = &mut self.nodes[node];
         let Some(sidecar) = &mut n.sidecar else {
             return;
@@ -165,6 +166,10 @@ impl World {
         let (Some(postgres), Some(data)) = (&mut n.postgres, &n.disk.data) else {
             return;
         };
+        if postgres.suspended.is_some() {
+            sidecar.silent_since = None;
+            return;
+        }
         let silent = postgres.hung || postgres.deaf;
         if !postgres.ready || silent {
             if silent {

@@ -56,7 +56,9 @@ impl World {
             senders: BTreeMap::new(),
             outside: Lsn::ZERO,
             ordered,
-            kill_at: None,
+            deadlines: None,
+            judged_at: 0,
+            suspended: None,
         });
         let broken = self.has(node, Trouble::Starts) || (primary && !self.can_lead(node));
         if broken || self.fault_chance(self.profile.start_fails_percent) {
@@ -143,7 +145,8 @@ impl World {
         let only_postmaster = self.is(Mutant::PostmasterOnly) && mode == StopMode::Kill;
         let n = &mut self.nodes[node];
         let ended = n.postgres.take();
-        let (epoch, kill_at) = ended.map_or((None, None), |p| (p.epoch, p.kill_at));
+        let (epoch, kill_at) =
+            ended.map_or((None, None), |p| (p.epoch, p.deadlines.map(|at| at.kill)));
         if let (Some(epoch), true) = (epoch, only_postmaster) {
             n.straggler = Some((epoch, self.now + 2 * SECOND));
         }

@@ -36,6 +36,8 @@ pub struct Sidecar {
     pub holder: Option<LeaseHolder<u64>>,
     /// When the lease was first held.
     pub held_since: Option<Mono>,
+    /// When the next renewal is due.
+    pub renews_at: Nanos,
     /// What the secret of the epoch that it collects or holds hashes to.
     pub release_hash: ReleaseHash,
     /// Secrets that no guard has: not yet, or not any more.
@@ -50,6 +52,8 @@ pub struct Sidecar {
     pub notes: BTreeMap<Epoch, ReleaseNote>,
     /// The gate.
     pub gate: GateSetting,
+    /// The first epoch whose sessions the gate still has.
+    pub session_epoch: Epoch,
     /// The reports that it received from other members.
     pub peers: BTreeMap<MemberName, Heard>,
     /// When these members sent them.
@@ -125,7 +129,7 @@ impl Sidecar {
         let holder = self.holder.as_mut().filter(|h| h.epoch() == epoch)?;
         match holder.hold(now) {
             Hold::Held(deadlines) => Some(deadlines),
-            Hold::Collecting | Hold::Over => None,
+            Hold::Collecting | Hold::Lapsed | Hold::Superseded | Hold::Over => None,
         }
     }
 }

@@ -70,6 +70,8 @@ impl World {
             welcomes_until: None,
             why: Why::default(),
             draining: false,
+            renews_at: 0,
+            session_epoch: pgha_core::Epoch::NONE,
             examining: false,
             reads_end: false,
         });

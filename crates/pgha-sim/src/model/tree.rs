@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use pgha_core::decide::StopMode;
-use pgha_core::{Epoch, Lsn, Mono, TimelineId};
+use pgha_core::lease::TreeDeadlines;
+use pgha_core::{Epoch, Lsn, TimelineId};
 
 use crate::model::event::{NodeEvent, ReleaseSecret};
 use crate::model::synchronous::{Told, WalSender};
@@ -54,8 +55,12 @@ pub struct Postgres {
     pub outside: Lsn,
     /// The epoch of the order that started it, or made it a primary's.
     pub ordered: Epoch,
-    /// When the guard empties the tree, by its node's clock: the last deadline for its epoch that the guard received.
-    pub kill_at: Option<Mono>,
+    /// When the guard suspends and empties the tree, by its node's clock: the last deadlines for its epoch that it received.
+    pub deadlines: Option<TreeDeadlines>,
+    /// When the guard looks at these next.
+    pub judged_at: Nanos,
+    /// Set while the guard keeps it suspended: what it does once it is resumed.
+    pub suspended: Option<Vec<NodeEvent>>,
 }
 
 /// A receiver.
@@ -84,8 +89,10 @@ pub struct Guard {
     pub waiting: Vec<NodeEvent>,
     /// When its sidecar will notice that it does not run any more.
     pub missed_at: Nanos,
-    /// The lease that its sidecar holds, and when its tree is to be emptied.
-    pub board: Option<(Epoch, Mono)>,
+    /// The lease that its sidecar holds, and the deadlines for its tree.
+    pub board: Option<(Epoch, TreeDeadlines)>,
+    /// The last epoch whose tree it has seen end.
+    pub ended: Epoch,
     /// The highest epoch that any order carried.
     pub seen: Epoch,
     /// The epoch that it can release once the tree is empty.

@@ -240,8 +240,9 @@ impl World {
     /// Whether a client of this node gets a session that may write.
     pub(crate) fn admits(&self, node: usize) -> bool {
         let n = &self.nodes[node];
-        let gate = n.sidecar.as_ref().map(|sidecar| sidecar.gate);
-        n.sidecar_runs() && n.writable() && gate.is_some_and(|gate| gate.may_enter(n.now(self.now)))
+        let sidecar = n.sidecar.as_ref().filter(|sidecar| !sidecar.draining);
+        let gate = sidecar.map(|sidecar| sidecar.gate);
+        n.sidecar_runs() && n.writable() && gate.is_some_and(|gate| gate.may_pass(n.now(self.now)))
     }
 
     /// The pooler of this node holds its clients for as long as a primary that hands over wants that.

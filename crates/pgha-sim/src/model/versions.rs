@@ -12,7 +12,13 @@ use crate::time::SECOND;
 /// The level of the next version of pgha: its members raise the cluster's level beyond today's.
 pub(crate) const NEWEST: Level = Level(Level::KNOWN.0 + 1);
 /// Those of the releases, and of the next one.
-const RELEASED: [Level; 4] = [Level::FIRST, Level::SECOND, Level::KNOWN, NEWEST];
+const RELEASED: [Level; 5] = [
+    Level::FIRST,
+    Level::SECOND,
+    Level::THIRD,
+    Level::KNOWN,
+    NEWEST,
+];
 
 /// The program of each node at first. Not drawn at random, so that the rest of the seed stays the same.
 pub(crate) fn drawn(seed: u64, count: usize) -> Vec<Level> {
@@ -21,7 +27,7 @@ pub(crate) fn drawn(seed: u64, count: usize) -> Vec<Level> {
         0 => Level::KNOWN,
         1 => Level::FIRST,
         2 => mixed(node, 2),
-        _ => mixed(node, 3),
+        _ => mixed(node, 4),
     };
     (0..count).map(knows).collect()
 }

@@ -166,6 +166,7 @@ enum Order {
     /// `quorum recover` on this member.
     RecoverQuorum(Who),
     /// Everything is mended.
+    RevokeLate,
     Heal,
     /// What became of the acknowledged writes.
     Writes,

@@ -113,6 +113,7 @@ fn parse_order(words: &[&str]) -> Option<Order> {
         },
         ["set", key, value] => Order::Set(own(key), own(value)),
         ["recover", "quorum", "on", who] => Order::RecoverQuorum(own(who)),
+        ["revoke", "late"] => Order::RevokeLate,
         ["heal"] => Order::Heal,
         ["writes"] => Order::Writes,
         ["slots"] => Order::Slots,

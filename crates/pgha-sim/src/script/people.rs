@@ -32,6 +32,7 @@ impl Stage {
                     .into_iter()
                     .collect());
             }
+            Order::RevokeLate => self.trial.world.revoke_late(),
             Order::Lead(who) => self.trial.world.raft.transfer = Some(self.who(&who)?),
             Order::StreamFrom(who, from) => {
                 let (node, from) = (self.who(&who)?, self.who(&from)?);

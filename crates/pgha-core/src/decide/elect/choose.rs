@@ -225,7 +225,8 @@ fn former_is_preferred(input: &Input<'_>, revoked: &Revoked, candidate: &Candida
         return false;
     }
     if candidate.standing.running {
-        return true;
+        // It may be heard, and still be too far away to get its lease.
+        return !input.state.keeps_failing(&candidate.report.name);
     }
     if candidate.report.shutting_down || restart_failed(input, revoked) {
         return false;
@@ -273,8 +274,9 @@ fn rank(
         .map_or(0, |member| member.priority);
     let replica_preferred = input.state.settings.on_primary_crash == OnPrimaryCrash::Failover
         && input.state.data_members().count() > 1;
-    let stays =
-        candidate.standing.former_primary && (replica_preferred || restart_failed(input, revoked));
+    let has_failed = restart_failed(input, revoked)
+        || (candidate.standing.running && input.state.keeps_failing(&name));
+    let stays = candidate.standing.former_primary && (replica_preferred || has_failed);
     // It may run as a replica again before the others have reported.
     let was_primary = revoked.previous.as_ref().is_some_and(|p| p.node == name);
     let comes_back = (replica_preferred || revoked.cause == Cause::Switchover) && was_primary;

@@ -36,6 +36,11 @@ pub(super) fn entry(
     };
     // A loss that an operator has accepted is not counted again in the next election.
     let accepted = revoked.cause.accepts_loss_for() == Some(&chosen.report.name);
+    let late_opening = chosen
+        .report
+        .opened
+        .clone()
+        .filter(|_| kind == StartKind::Reinstatement);
     Primary {
         epoch: input.state.epoch,
         node: chosen.report.name.clone(),
@@ -55,6 +60,7 @@ pub(super) fn entry(
         evidence: candidates.iter().map(evidence).collect(),
         lost: (promoted && lost.bytes() > 0).then_some(lost),
         steps: steps(input),
+        late_opening: late_opening.map(Box::new),
     }
 }
 

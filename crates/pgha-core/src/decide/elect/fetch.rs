@@ -35,7 +35,7 @@ pub(super) fn before(
     let ordered = ordered.filter(|(fetch, _)| fetch.index == revoked.index);
     let lasts = |fetch: &Fetch| reports.fresh(&fetch.member).is_some();
     if let Some((fetch, at)) = ordered.filter(|(fetch, _)| lasts(fetch)) {
-        let until = *at + FETCH_MAX;
+        let until = *at + FETCH_MAX + input.local.latency * 2;
         if input.now < until {
             let member = candidates.iter().find(|c| c.report.name == fetch.member);
             if member.is_none_or(|member| source(input, candidates, member).is_some()) {
@@ -44,7 +44,7 @@ pub(super) fn before(
             }
             return None;
         }
-        let again = until + FETCH_MAX;
+        let again = until + FETCH_MAX + input.local.latency * 2;
         decision.wake(input.now, again);
         if !is_stuck || input.now < again {
             return None;
@@ -105,7 +105,7 @@ fn may_stream(input: &Input<'_>, own: &Position, there: &Position) -> bool {
 /// What the Raft leader reports of the fetch that it ordered.
 pub(in crate::decide) fn told(input: &Input<'_>) -> Option<Fetch> {
     let (fetch, at) = input.local.fetch.as_ref()?;
-    let lasts = input.raft.leads && input.now < *at + FETCH_MAX;
+    let lasts = input.raft.leads && input.now < *at + FETCH_MAX + input.local.latency * 2;
     lasts.then(|| fetch.clone())
 }
 

@@ -58,7 +58,7 @@ pub(super) fn awaits(
     chosen: &Candidate<'_>,
     decision: &mut Decision,
 ) -> bool {
-    let until = input.since.phase + TARGET_MAX;
+    let until = input.since.phase + TARGET_MAX + input.local.latency;
     let is_ordered = revoked.ordered() == Some(&chosen.report.name);
     if chosen.report.is_sound() || is_ordered || goes_on(chosen) || input.now >= until {
         return false;

@@ -5,6 +5,7 @@ mod candidate;
 mod choose;
 mod entry;
 mod fetch;
+mod former;
 mod impaired;
 mod lag;
 
@@ -117,7 +118,9 @@ fn returns(
         .data_members()
         .filter(|(name, _)| candidates.iter().all(|c| c.report.name != **name))
         .filter(|(name, _)| may_answer(reports, name))
-        .filter_map(|(name, _)| Some(input.peers.get(name)?.since + RETURN_MAX))
+        .filter_map(|(name, _)| {
+            Some(input.peers.get(name)?.since + RETURN_MAX + input.local.latency)
+        })
         .max();
     let returning = until.filter(|until| input.now < *until);
     if let Some(until) = returning {
@@ -182,8 +185,10 @@ fn waits(
         let most = since + FORMER_MAX;
         until = until.max(silent_at.map_or(most, |silent_at| silent_at.min(most)));
     }
+    until = until + input.local.latency;
     decision.wake(input.now, until);
-    (missing || target_missing || untold || back_since.is_some()) && input.now < until
+    let expected = missing || target_missing || untold || back_since.is_some();
+    (expected && input.now < until) || former::awaits(input, reports, revoked, candidates, decision)
 }
 
 /// Since when the member that was primary of the epoch that ended is heard as another process.

@@ -2,6 +2,7 @@
 
 mod copies;
 mod job;
+mod lease;
 mod observed;
 mod probe;
 mod receiver;
@@ -10,21 +11,22 @@ mod synchronized;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::command::Opened;
 use crate::flaws::{Damage, Flaws};
 use crate::health::Health;
 use crate::journal::LostRange;
-use crate::lease::{Deadlines, Hold, LeaseHolder};
 use crate::lineage::Position;
 use crate::order::SlotMade;
-use crate::report::{BackupReport, Fetch, LeftOut, PoolReport, ReleaseNote};
+use crate::report::{BackupReport, Fetch, LeftOut, PoolReport};
 use crate::room::Room;
 use crate::upgrade::TwinReport;
 use crate::{Epoch, HeardSource, Lsn, MemberName, Mono, Reason, SystemIdentifier, TimelineId};
 
 pub use copies::{Compared, Copies};
 pub use job::{Job, JobDone, JobFailure, JobKind};
+pub use lease::{LeaseView, LocalGrant};
 pub use probe::{Probe, Sender, UserSlot};
 pub use receiver::Receivers;
 pub use synchronized::Synchronized;
@@ -101,7 +103,7 @@ pub struct Local {
     pub lease: LeaseView,
     /// The highest epoch that this member has on disk.
     pub adopted: Epoch,
-    /// The epoch that the gate is open for.
+    /// The epoch that the gate was opened for, until it is closed for good. Without the lease it holds its sessions.
     pub gate_open: Option<Epoch>,
     /// When it was opened.
     pub gate_opened_at: Option<Mono>,
@@ -115,6 +117,8 @@ pub struct Local {
     pub promoted: Option<(Opened, Mono)>,
     /// The handover (by its Raft index) for which the checkpoint was made.
     pub prepared: Option<u64>,
+    /// How much longer than on a fast network and disk the members need for one step that they take together.
+    pub latency: Duration,
     /// What this member knows as a voter about the newest epoch.
     pub grant: LocalGrant,
     /// The WAL that the last rewind or clone gave up, and the epoch that lacks it.
@@ -295,74 +299,6 @@ pub struct SourceSeen {
     pub slot: Option<String>,
     /// When.
     pub at: Mono,
-}
-
-/// The lease of this process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaseView {
-    /// The epoch it is for; none when nothing is collected.
-    pub epoch: Epoch,
-    /// What it allows now.
-    pub hold: Hold,
-    /// The last deadlines, also when it is over.
-    pub deadlines: Option<Deadlines>,
-    /// When it was first held.
-    pub held_since: Option<Mono>,
-}
-
-impl Default for LeaseView {
-    fn default() -> Self {
-        Self {
-            epoch: Epoch::NONE,
-            hold: Hold::Over,
-            deadlines: None,
-            held_since: None,
-        }
-    }
-}
-
-impl LeaseView {
-    /// What `holder` allows at `now`. Its deadlines always have an end here, counted from `now` where the lease has none:
-    /// an order that is carried out late must not open anything for longer than that, as another member may vote by then.
-    pub fn of<M: PartialEq + Clone>(
-        holder: &mut LeaseHolder<M>,
-        now: Mono,
-        held_since: Option<Mono>,
-    ) -> Self {
-        let hold = holder.hold(now);
-        let ends = holder.has_no_end().then(|| holder.timing().deadlines(now));
-        Self {
-            epoch: holder.epoch(),
-            hold: match (hold, ends) {
-                (Hold::Held(_), Some(ends)) => Hold::Held(ends),
-                (hold, _) => hold,
-            },
-            deadlines: ends.or_else(|| holder.deadlines()),
-            held_since,
-        }
-    }
-
-    /// Whether the lease of `epoch` is held.
-    pub fn holds(&self, epoch: Epoch) -> bool {
-        self.epoch == epoch && matches!(self.hold, Hold::Held(_))
-    }
-}
-
-/// What this member knows as a voter.
-#[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub struct LocalGrant {
-    /// The epoch that the other fields are about.
-    pub epoch: Epoch,
-    /// When its holder counts as silent.
-    pub silent_at: Option<Mono>,
-    /// The release of the epoch.
-    pub released: Option<ReleaseNote>,
-    /// The highest flush position that the holder reported.
-    pub flush_lsn: Option<Lsn>,
-    /// Whether that is all that the holder ever reported to this member.
-    pub remembers: bool,
-    /// Whether this member's newest promise is for the epoch.
-    pub promised: bool,
 }
 
 /// See [`Local::releasable`].

@@ -143,7 +143,8 @@ impl Local {
             self.settled = None;
         }
         if !probe.in_recovery {
-            self.synchronous.sees(&probe);
+            let is_interrupted = self.lease.is_interrupted(probe.at);
+            self.synchronous.sees(&probe, is_interrupted, self.latency);
         }
         self.probe = Some(probe);
     }

@@ -117,21 +117,25 @@ impl Synchronized {
         }
     }
 
-    /// A primary answered.
-    pub(super) fn sees(&mut self, probe: &Probe) {
+    /// A primary answered. While its own contact `is_interrupted`, no standby loses its place.
+    pub(super) fn sees(&mut self, probe: &Probe, is_interrupted: bool, latency: Duration) {
         self.begun_at.get_or_insert(probe.received);
         self.ends.push_back((probe.at, probe.received));
         while let Some((at, _)) = self.ends.get(1)
-            && probe.at.since(*at) >= BEHIND_MAX
+            && probe.at.since(*at) >= BEHIND_MAX + latency
         {
             self.ends.pop_front();
         }
         let least = self.ends.front().map_or(Lsn::ZERO, |(_, end)| *end);
         let keeps_up = |sender: &&Sender| sender.flushed >= least;
         let level = probe.senders.iter().filter(keeps_up);
-        self.caught_up = level.map(|sender| sender.standby.clone()).collect();
+        if !is_interrupted {
+            self.caught_up.clear();
+        }
+        self.caught_up
+            .extend(level.map(|sender| sender.standby.clone()));
         let (reconnecting, until) = &self.reconnecting;
-        if probe.at < *until {
+        if probe.at < *until + latency * 2 {
             let is_there = |name: &&MemberName| probe.senders.iter().any(|s| s.standby == **name);
             let away = reconnecting.iter().filter(|name| !is_there(name));
             self.caught_up.extend(away.cloned());

@@ -1,15 +1,13 @@
 //! Whether a primary's epoch has to end.
 
-use std::collections::BTreeMap;
-
-use super::Reports;
+use super::{Reports, silence};
 use crate::decide::input::step;
 use crate::decide::{Decision, Input, health};
 use crate::journal::{Cause, Step};
 use crate::report::{MemberReport, Role};
 use crate::settings::OnPrimaryCrash;
 use crate::state::PrimaryRecord;
-use crate::{Lsn, MemberName, Mono, Reason, StartKind};
+use crate::{Lsn, Mono, Reason, StartKind};
 
 /// Whether the epoch has to end, and why.
 pub(super) fn ended(
@@ -49,16 +47,8 @@ pub(super) fn ended(
     if has_restarted(reports, record) {
         return Some((Cause::HolderRestarted, vec![step("seen", 0)]));
     }
-    if let Some(reporters) = silence(input, reports, record, decision) {
-        let ms = input.state.settings.lease().silent_after().as_millis();
-        let seen = step("seen", u64::try_from(ms).unwrap_or(u64::MAX));
-        // Processes that wait for a hung disk cannot be killed, so such a primary gives up without a release.
-        let gave_up = reports.fresh(&record.node).filter(|r| r.disk_hangs());
-        let cause = match gave_up.and_then(|report| report.detail.clone()) {
-            Some(why) => Cause::Released { why },
-            None => Cause::Expired { reporters },
-        };
-        return Some((cause, vec![seen]));
+    if let Some(expired) = silence::expired(input, reports, record, decision) {
+        return Some(expired);
     }
     let has_deadline = match record.kind {
         _ if record.opened => false,
@@ -113,34 +103,4 @@ fn a_replica_may(input: &Input<'_>, reports: &Reports<'_>, record: &PrimaryRecor
             .data_members()
             .filter(|(name, member)| **name != record.node && member.kept_from_leading().is_none())
             .any(|(name, _)| reports.fresh(name).is_some_and(fit))
-}
-
-/// The voters that report the holder as silent, if they are a quorum. A voter that the Raft leader has not heard counts
-/// as unknown, never as silent (P11).
-fn silence(
-    input: &Input<'_>,
-    reports: &Reports<'_>,
-    record: &PrimaryRecord,
-    decision: &mut Decision,
-) -> Option<Vec<MemberName>> {
-    if let Some(at) = input.local.grant.silent_at
-        && input.now < at
-    {
-        decision.wake(input.now, at);
-    }
-    let says_so: BTreeMap<_, _> = input
-        .raft
-        .voters
-        .iter()
-        .filter(|(_, name)| {
-            reports
-                .fresh(name)
-                .is_some_and(|report| report.grant.epoch == record.epoch && report.grant.silent)
-        })
-        .collect();
-    input
-        .raft
-        .quorums
-        .reached(|id| says_so.contains_key(&id))
-        .then(|| says_so.into_values().cloned().collect())
 }

@@ -3,6 +3,7 @@
 mod ended;
 mod leadership;
 mod own_orders;
+mod silence;
 mod synchronous;
 mod upgrade;
 mod watch;

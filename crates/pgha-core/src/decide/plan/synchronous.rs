@@ -71,7 +71,7 @@ fn step(
             return None;
         }
         // A primary that has just begun has no standby yet.
-        let until = input.since.phase + ATTACH_MAX;
+        let until = input.since.phase + ATTACH_MAX + input.local.latency * 2;
         if input.now < until {
             decision.wake(input.now, until);
             return None;

@@ -68,11 +68,8 @@ fn the_old_primary_that_comes_back_is_waited_for_whatever_the_others_have() {
 }
 
 #[test]
-fn a_crashed_primary_that_is_to_be_restarted_is_waited_for() {
-    for (on_crash, elected) in [
-        (OnPrimaryCrash::Restart, None),
-        (OnPrimaryCrash::Auto, Some((name(3), StartKind::Promotion))),
-    ] {
+fn a_former_primary_that_is_heard_is_waited_for() {
+    for on_crash in [OnPrimaryCrash::Restart, OnPrimaryCrash::Auto] {
         let mut scene = Scene::new();
         scene.local.data = Data::Missing;
         scene.state.settings.on_primary_crash = on_crash;
@@ -80,7 +77,9 @@ fn a_crashed_primary_that_is_to_be_restarted_is_waited_for() {
         scene.since.phase = NOW - Duration::from_secs(2);
         n3_has_what_two_voters_were_told(&mut scene);
         scene.hears(report_of(2));
-        assert_eq!(scene.elects(), elected);
+        assert_eq!(scene.elects(), None);
+        scene.since.phase = NOW - Duration::from_secs(3);
+        assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
     }
 }
 
@@ -157,11 +156,7 @@ fn who_has_just_come_back_is_waited_for_by_those_who_lack_something() {
 /// A busy host takes its time to read how far the data goes.
 #[test]
 fn who_lacks_something_leaves_a_slow_member_time_to_report() {
-    for (end, seconds, expected) in [
-        (0x0FF8, 1, None),
-        (0x0FF8, 4, Some(3)),
-        (0x1000, 1, Some(3)),
-    ] {
+    for (end, seconds, expected) in [(0x0FF8, 1, None), (0x0FF8, 4, Some(3))] {
         let mut scene = Scene::new();
         scene.local.data = Data::Missing;
         scene.revoke(expired());

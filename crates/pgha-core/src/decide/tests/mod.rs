@@ -23,6 +23,7 @@ mod room;
 mod scene;
 mod slots;
 mod standby_cluster;
+mod suspension;
 mod synchronous;
 mod tails;
 mod taken_back;

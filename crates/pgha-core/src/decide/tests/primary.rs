@@ -68,9 +68,9 @@ fn whoever_is_asked_to_stop_and_is_renewed_by_nobody_stops_cleanly_in_time() {
     renewed(&mut scene, 600);
     assert_eq!(scene.decide().actions, [], "nobody asked for it");
     scene.local.shutting_down = true;
-    renewed(&mut scene, 374);
+    renewed(&mut scene, 449);
     assert_eq!(scene.decide().actions, [], "somebody may take over yet");
-    renewed(&mut scene, 375);
+    renewed(&mut scene, 450);
     let stops = [Action::DrainGate(Epoch(1)), Action::Stop(StopMode::Fast)];
     assert_eq!(scene.decide().actions, stops);
     // An order to stop cannot be taken back.

@@ -185,6 +185,9 @@ fn a_receiver_outside_is_waited_for_while_it_keeps_up() {
 #[test]
 fn standbys_that_had_to_connect_again_are_not_lost() {
     let mut scene = restarted();
+    let timing = scene.state.settings.lease();
+    scene.local.lease.hold =
+        crate::lease::Hold::Held(timing.deadlines(NOW + Duration::from_secs(1)));
     let probe = |after: u64, senders: Vec<Sender>| Probe {
         at: NOW + Duration::from_millis(after),
         timeline: TimelineId(2),

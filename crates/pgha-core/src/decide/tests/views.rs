@@ -51,6 +51,7 @@ pub(super) fn serving_primary() -> MemberReport {
 
 pub(super) fn expired() -> Cause {
     Cause::Expired {
+        why: None,
         reporters: Vec::new(),
     }
 }
@@ -62,6 +63,7 @@ pub(super) fn held(epoch: u64) -> LeaseView {
         hold: Hold::Held(timing.deadlines(NOW)),
         deadlines: Some(timing.deadlines(NOW)),
         held_since: Some(NOW),
+        last_gap: None,
     }
 }
 
@@ -128,6 +130,7 @@ pub(super) fn primary(
         at: String::new(),
         evidence: Vec::new(),
         lost: None,
+        late_opening: None,
         steps: Vec::new(),
     })
 }

@@ -20,10 +20,19 @@ struct Promise {
     epoch: Epoch,
     nonce: Nonce,
     until: Mono,
-    /// When the holder counts as silent, unless it renews again. Counted by the lease time in its renewal: the holder
-    /// keeps the one that it began with, whatever was set since.
+    /// When the holder counts as silent, unless it renews again. Counted by the lease time in its renewal, as the holder
+    /// may not have applied a new one yet.
     silent_at: Mono,
+    claim: Claim,
     release_hash: ReleaseHash,
+}
+
+/// What the holder's last renewal said about its lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Claim {
+    Collecting,
+    Held,
+    Lapsed,
 }
 
 /// One voter's promises. `M` names an effective membership (its log id).
@@ -143,7 +152,10 @@ impl<M: PartialEq + Clone> Grantor<M> {
         }
         self.hear(renewal);
         match self.refusal(now, renewal) {
-            Some(refusal) => Answer::Refused(refusal),
+            Some(refusal) => {
+                self.note_return(now, renewal);
+                Answer::Refused(refusal)
+            }
             None => {
                 self.promise(now, renewal);
                 Answer::Granted
@@ -197,6 +209,16 @@ impl<M: PartialEq + Clone> Grantor<M> {
         self.reported = self.reported.max(Some(heard));
     }
 
+    /// A holder whose epoch was revoked is back. It is not silent any more, so the election waits for its report.
+    fn note_return(&mut self, now: Mono, renewal: &Renewal<M>) {
+        if let Some(promise) = &mut self.promise
+            && (promise.epoch, promise.nonce) == (renewal.epoch, renewal.nonce)
+            && renewal.epoch < self.adopted
+        {
+            promise.silent_at = promise.silent_at.max(now + renewal.timing.silent_after());
+        }
+    }
+
     /// The holder of `epoch` runs beside this voter and is the only voter's: its lease has no end, and neither has this
     /// promise until [`Self::end_promise`]. False if this voter does not support that epoch any more.
     pub fn promise_without_end(&mut self, epoch: Epoch) -> bool {
@@ -222,6 +244,17 @@ impl<M: PartialEq + Clone> Grantor<M> {
     fn promise(&mut self, now: Mono, renewal: &Renewal<M>) {
         let mut until = now + renewal.timing.promise();
         let mut silent_at = now + renewal.timing.silent_after();
+        let same_epoch = self.promise.as_ref().filter(|it| it.epoch == renewal.epoch);
+        let same_holder = self.promise.as_ref().filter(|it| it.nonce == renewal.nonce);
+        let claim = match same_holder.map(|promise| promise.claim) {
+            _ if renewal.held => Claim::Held,
+            Some(Claim::Held | Claim::Lapsed) => Claim::Lapsed,
+            Some(Claim::Collecting) | None => Claim::Collecting,
+        };
+        // A holder that is heard and hears no answers stays suspended. Its renewals must not put off the failover.
+        if let Some(promise) = same_epoch.filter(|it| [it.claim, claim] == [Claim::Lapsed; 2]) {
+            silent_at = promise.silent_at;
+        }
         if let Some(promise) = &self.promise {
             // A shorter lease does not shorten an earlier promise.
             until = until.max(promise.until);
@@ -234,6 +267,7 @@ impl<M: PartialEq + Clone> Grantor<M> {
             nonce: renewal.nonce,
             until,
             silent_at,
+            claim,
             release_hash: renewal.release_hash,
         });
     }

@@ -264,6 +264,24 @@ fn silence_counts_from_the_receipt_or_from_knowing_the_epoch() {
     assert_eq!(grantor.flush_lsn(Epoch(2)), None);
 }
 
+/// Its renewals arrive, and the answers do not, or too late.
+#[test]
+fn a_holder_that_is_heard_and_does_not_get_its_lease_back_is_silent() {
+    let mut grantor = ready();
+    let mut held = renewal(1, 1);
+    held.held = true;
+    assert_eq!(grantor.renew(Mono::ZERO, &held), Answer::Granted);
+    for (epoch, first_ms) in [(1, 1000), (2, 5000)] {
+        grantor.adopt(Epoch(epoch));
+        for ms in [first_ms, first_ms + 900] {
+            let answer = grantor.renew(Mono::from_millis(ms), &renewal(epoch, 1));
+            assert_eq!(answer, Answer::Granted);
+        }
+        let silent_at = Mono::from_millis(first_ms) + timing().silent_after();
+        assert_eq!(grantor.silent_at(Epoch(epoch), timing()), Some(silent_at));
+    }
+}
+
 /// A holder renews by the lease that it began with. Judged by a shorter one that was set since, it would be
 /// revoked between two renewals.
 #[test]

@@ -31,18 +31,68 @@ fn counts_from_the_send_and_not_from_the_answer() {
     assert_eq!(deadlines.close, Mono::from_millis(1100));
 }
 
+const fn at(ms: u64) -> Mono {
+    Mono::from_millis(ms)
+}
+
+/// Sends a renewal at `sent`, which these voters grant at `answered`.
+fn renew(holder: &mut LeaseHolder<u64>, sent: u64, voters: &[u64], answered: u64) {
+    let send = holder.send(at(sent)).expect("not over");
+    for id in voters {
+        holder.granted(RaftId(*id), send, at(answered));
+    }
+}
+
 #[test]
-fn never_comes_back_after_the_gate_had_to_close() {
+fn a_lapsed_lease_is_held_again_with_a_fresh_quorum_only() {
     let mut holder = holder();
-    let first = holder.send(Mono::ZERO).expect("collecting");
-    let second = holder.send(Mono::from_millis(150)).expect("collecting");
-    holder.granted(RaftId(1), first, Mono::from_millis(1));
-    holder.granted(RaftId(2), first, Mono::from_millis(2));
-    // Both answers to the second send come after the gate closed at 1000 ms.
-    holder.granted(RaftId(1), second, Mono::from_millis(1001));
-    holder.granted(RaftId(2), second, Mono::from_millis(1002));
-    assert_eq!(holder.hold(Mono::from_millis(1003)), Hold::Over);
-    assert_eq!(holder.send(Mono::from_millis(1004)), None);
+    renew(&mut holder, 0, &[1, 2], 1);
+    assert_eq!(holder.hold(at(1000)), Hold::Lapsed);
+    renew(&mut holder, 150, &[1, 2], 5000);
+    assert_eq!(holder.hold(at(5000)), Hold::Lapsed, "an old renewal");
+    renew(&mut holder, 20_000, &[1], 20_001);
+    assert_eq!(holder.hold(at(20_001)), Hold::Lapsed, "no quorum");
+    renew(&mut holder, 20_050, &[1, 3], 20_051);
+    assert!(holder.is_held(at(21_049)));
+    let gap = holder.last_gap().expect("renewals were overdue");
+    assert_eq!((gap.ended, gap.length.as_millis()), (at(20_051), 20_050));
+}
+
+#[test]
+fn a_lapsed_holder_gives_up_after_30_seconds() {
+    let mut holder = holder();
+    renew(&mut holder, 0, &[1, 2], 1);
+    assert_eq!(holder.hold(at(30_999)), Hold::Lapsed);
+    assert_eq!(holder.hold(at(31_000)), Hold::Over);
+    assert_eq!(holder.send(at(31_001)), None);
+}
+
+#[test]
+fn traffic_is_held_three_intervals_after_the_answer_and_before_the_lapse() {
+    for (answered, hold) in [(1, 451), (300, 750), (900, 1000)] {
+        let mut holder = holder();
+        renew(&mut holder, 0, &[1, 2], answered);
+        assert_eq!(holder.deadlines().map(|it| it.hold), Some(at(hold)));
+        assert_eq!(holder.next_renewal_in(at(hold - 1)).as_millis(), 150);
+        assert_eq!(holder.next_renewal_in(at(hold)).as_millis(), 50);
+    }
+}
+
+#[test]
+fn a_new_lease_time_applies_to_later_renewals_only() {
+    let lease = |ms| LeaseTiming::from_millis(ms).expect("valid");
+    let close = |holder: &LeaseHolder<u64>| holder.deadlines().map(|it| it.close);
+    let mut holder = holder();
+    renew(&mut holder, 0, &[1, 2], 1);
+    let under_way = holder.send(at(150)).expect("held");
+    holder.set_timing(lease(15_000), at(151));
+    holder.granted(RaftId(1), under_way, at(152));
+    holder.granted(RaftId(2), under_way, at(152));
+    assert_eq!(close(&holder), Some(at(1000)), "the voters promised 1.5 s");
+    renew(&mut holder, 200, &[1, 2], 201);
+    assert_eq!(close(&holder), Some(at(10_200)));
+    holder.set_timing(lease(1500), at(300));
+    assert_eq!(close(&holder), Some(at(1300)));
 }
 
 #[test]
@@ -70,7 +120,8 @@ fn a_newer_epoch_ends_it_at_once() {
     holder.heard_epoch(Epoch(1));
     assert!(matches!(holder.hold(Mono::ZERO), Hold::Held(_)));
     holder.heard_epoch(Epoch(2));
-    assert_eq!(holder.hold(Mono::ZERO), Hold::Over);
+    assert_eq!(holder.hold(Mono::ZERO), Hold::Superseded);
+    assert_eq!(holder.send(Mono::ZERO), None);
 }
 
 /// The answer that 3 gave by the membership before proves nothing in this one.
@@ -109,7 +160,7 @@ fn what_was_held_when_the_membership_changed_is_held_until_it_ends() {
     // Nor do other halves beside the same membership take away what was held.
     renewed.set_membership(2, quorums(&[1, 3, 4, 5]), Mono::from_millis(999));
     assert!(renewed.is_held(Mono::from_millis(1998)));
-    assert_eq!(holder.hold(Mono::from_millis(1000)), Hold::Over);
+    assert_eq!(holder.hold(Mono::from_millis(1000)), Hold::Lapsed);
 }
 
 /// Another member can become primary only after this one has stored that it votes.
@@ -129,14 +180,14 @@ fn the_lease_of_the_only_voter_ends_once_another_one_comes() {
     let mut grown = holder.clone();
     grown.set_membership(3, quorums(&[1, 2]), late);
     let close = Mono::from_millis(101_000);
-    assert!(grown.is_held(close - std::time::Duration::from_millis(1)));
-    assert_eq!(grown.hold(close), Hold::Over);
+    assert!(grown.is_held(close - Duration::from_millis(1)));
+    assert_eq!(grown.hold(close), Hold::Lapsed);
     // The same membership, which is not applied yet.
     let mut unsettled = holder.clone();
     unsettled.set_membership(2, Quorums::new([1, 2].map(|id| [RaftId(id)].into())), late);
-    assert_eq!(unsettled.hold(close), Hold::Over);
+    assert_eq!(unsettled.hold(close), Hold::Lapsed);
     holder.heard_epoch(Epoch(2));
-    assert_eq!(holder.hold(late), Hold::Over);
+    assert_eq!(holder.hold(late), Hold::Superseded);
 }
 
 /// Of another member it proves nothing that it is the only voter.
@@ -149,7 +200,7 @@ fn the_lease_ends_where_another_member_is_the_only_voter() {
         holder.granted(RaftId(id), send, Mono::ZERO);
     }
     assert!(holder.is_held(Mono::from_millis(999)));
-    assert_eq!(holder.hold(Mono::from_millis(1000)), Hold::Over);
+    assert_eq!(holder.hold(Mono::from_millis(1000)), Hold::Lapsed);
 }
 
 proptest::proptest! {
@@ -163,9 +214,9 @@ proptest::proptest! {
         let run = |holder: &mut LeaseHolder<u64>, mut now: Mono, steps: &[(u64, u64)]| {
             let mut seen = Vec::new();
             for (halves, by) in steps {
-                now = now + std::time::Duration::from_millis(halves * 250);
+                now = now + Duration::from_millis(halves * 250);
                 let held = matches!(holder.hold(now), Hold::Held(_));
-                seen.push((held, holder.hold(now) == Hold::Over));
+                seen.push((held, holder.hold(now) == Hold::Lapsed));
                 if *by == 0 {
                     holder.set_membership(*halves, voters.clone(), now);
                 } else if let Some(send) = holder.send(now) {

@@ -355,6 +355,7 @@ pub(super) fn primary(state: &ClusterState, draw: Draw, epoch: Epoch) -> Primary
         at: String::new(),
         evidence: Vec::new(),
         lost: None,
+        late_opening: None,
         steps: Vec::new(),
     }
 }

@@ -151,7 +151,7 @@ fn each_doubt_is_a_refusal() {
                         secret: Secret::new([0; 32]),
                         route: note().route,
                     },
-                    kill_at: Mono::NEVER,
+                    deadlines: pgha_core::lease::Deadlines::NEVER.into(),
                     was_standby: true,
                 });
             },

@@ -268,6 +268,14 @@ impl LeaseModel {
         }
     }
 
+    /// `lease_ms` is doubled while the first primary holds its lease.
+    pub(crate) fn lease_grows(name: &'static str) -> Self {
+        Self {
+            lease_changed: 0,
+            ..Self::lease_grew(name)
+        }
+    }
+
     /// `lease_ms` was doubled, and is set back.
     pub(crate) fn lease_shrinks(name: &'static str) -> Self {
         Self {

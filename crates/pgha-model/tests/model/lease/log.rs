@@ -41,7 +41,31 @@ impl LeaseModel {
                 self.release(state, index, runs.epoch);
             }
         }
+        self.apply_timing(state, index);
         self.catch_up(state, index);
+    }
+
+    /// The holder renews with the lease time that its node has applied. If that has read a Revoke, it renews no more.
+    fn apply_timing(&self, state: &mut State, index: usize) {
+        let (now, timing) = (self.now(state), self.timing(state, index));
+        let is_backdated = self.rules == Rules::LongerLeaseBackdated;
+        let is_outdated = |holder: &LeaseHolder<u64>| holder.timing() != timing;
+        if !state.nodes[index].holder.as_ref().is_some_and(is_outdated) {
+            return;
+        }
+        let Some(holder) = &mut state.node(index).holder else {
+            return;
+        };
+        let was_held = holder.is_held(now);
+        holder.set_timing(timing, now);
+        if is_backdated
+            && was_held
+            && let Some(send) = holder.send(now)
+        {
+            for voter in holder.grantors() {
+                holder.granted(voter, send, now);
+            }
+        }
     }
 
     pub(super) fn names(&self, state: &State, index: usize, primary: &Primary) -> bool {

@@ -1,10 +1,11 @@
-//! Lease, revoke, promotion and release: every interleaving of a small number of each.
+//! Lease, suspension, revoke, promotion and release: every interleaving of a small number of each.
 //!
 //! Time goes by in ticks and is the same for all. The log is one, and anybody may be behind it for ever;
 //! messages are lost, and late where that makes a difference; holders and grantors are those of
 //! `pgha-core`.
 
 mod config;
+mod guard;
 mod knows;
 mod log;
 mod possible;
@@ -88,6 +89,7 @@ impl LeaseModel {
             holder: None,
             earlier: None,
             promoted: false,
+            suspended: false,
             sends: Vec::new(),
             believes: false,
             sends_left: 0,

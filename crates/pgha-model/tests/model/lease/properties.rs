@@ -32,6 +32,10 @@ impl LeaseModel {
                 };
                 model.rights(state).count() < 2 && state.gates.iter().all(one)
             }),
+            Property::always(
+                "P5 no earlier PostgreSQL runs",
+                |_: &Self, state: &State| !Self::runs_before(state, state.highest_held),
+            ),
             Property::always("P5 granted by voters that adopted it", Self::is_adopted),
             Property::always("P6 epochs grow", |_: &Self, state: &State| {
                 let mut epochs = state.gates.iter().map(|gate| gate.epoch);
@@ -71,12 +75,13 @@ impl LeaseModel {
             let mut holder = node.holder.clone()?;
             let epoch = holder.epoch();
             let (epoch, hold_at, close_at) = match (holder.hold(now), node.earlier) {
-                (Hold::Held(until), _) if node.promoted => (epoch, until.hold, until.close),
+                // The gate holds traffic sooner, which no promise relies on.
+                (Hold::Held(until), _) if node.promoted => (epoch, until.close, until.close),
                 _ if node.believes => (epoch, Mono::NEVER, Mono::NEVER),
                 (_, Some(earlier)) if now < earlier.close => {
                     (earlier.epoch, earlier.close, earlier.close)
                 }
-                (Hold::Held(_) | Hold::Collecting | Hold::Over, _) => return None,
+                _ => return None,
             };
             Some(Gate {
                 node: index,
@@ -149,6 +154,8 @@ pub(crate) enum Fact {
     PromisedToAnother,
     VotersChanged,
     TakenBack,
+    Suspended,
+    Resumed,
     LeaseChanged,
 }
 

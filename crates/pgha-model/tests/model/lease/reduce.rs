@@ -49,6 +49,7 @@ impl LeaseModel {
     pub(super) fn reduce(&self, state: &mut State) {
         self.promote_at_once(state);
         self.end_holders(state);
+        self.judge_trees(state);
         forget_harmless_messages(state);
         self.forget_what_was_read(state);
         self.forget_the_time(state);
@@ -115,8 +116,8 @@ impl LeaseModel {
         }
     }
 
-    /// Lets each holder see that its time is over, and forgets one whose right has ended and whose
-    /// release nobody would take.
+    /// Forgets a holder that knows of a later epoch, once its right has ended. One whose lease has only lapsed stays, and
+    /// renews for as long as it likes: that covers one that gives up after 30 seconds.
     pub(super) fn end_holders(&self, state: &mut State) {
         let now = self.now(state);
         for index in 0..self.nodes {
@@ -126,7 +127,7 @@ impl LeaseModel {
             let hold = holder.hold(now);
             self.end_earlier(state, index, hold);
             let right = holder.deadlines().is_some_and(|at| now < at.end);
-            if hold == Hold::Over {
+            if matches!(hold, Hold::Superseded | Hold::Over) {
                 let epoch = holder.epoch();
                 let node = state.node(index);
                 node.sends.clear();
@@ -163,7 +164,7 @@ impl LeaseModel {
         };
         let before = holder.hold(now);
         holder.granted(RaftId(sent.to as u64), sent.send.number, now);
-        before == Hold::Collecting && holder.hold(now) != Hold::Collecting
+        !matches!(before, Hold::Held(_)) && holder.is_held(now)
     }
 
     /// A start only makes those wait who have promised nothing and hold nothing.

@@ -6,6 +6,7 @@ use crate::rules::Rules;
 
 const ONE_GATE: &str = "P1 one gate";
 const ONE_PROMISE: &str = "P5 one promise at a time";
+const NONE_EARLIER: &str = "P5 no earlier PostgreSQL runs";
 const ADOPTED: &str = "P5 granted by voters that adopted it";
 const EPOCHS_GROW: &str = "P6 epochs grow";
 const PROMOTED_HELD: &str = "P6 promoted with the lease";
@@ -31,6 +32,10 @@ fn every_naive_rule_is_caught() {
     breaks(small().by(Rules::ReleasedBeforeEmpty), ONE_GATE);
     breaks(quiet().by(Rules::SilenceProves), ONE_GATE);
     breaks(quiet().by(Rules::SilenceProves), ONE_PROMISE);
+    breaks(quiet().by(Rules::ResumedWhenHeard), ONE_GATE);
+    breaks(quiet().by(Rules::NotSuspended), NONE_EARLIER);
+    let grows = LeaseModel::lease_grows("lease doubled under a holder");
+    breaks(grows.by(Rules::LongerLeaseBackdated), ONE_GATE);
     breaks(quiet().by(Rules::PromotedUnheld), PROMOTED_HELD);
     breaks(three_epochs().by(Rules::TimelineFound), ASSIGNED_ONCE);
     let again = three_epochs()

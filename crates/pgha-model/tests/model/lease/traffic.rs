@@ -127,6 +127,12 @@ impl LeaseModel {
             }
             Verdict::Granted | Verdict::AdoptFirst(_) | Verdict::Refused(_) => {}
         }
+        if self.rules == Rules::ResumedWhenHeard
+            && sent.from != sent.to
+            && state.nodes[sent.from].suspended
+        {
+            state.node(sent.from).believes = true;
+        }
         if verdict != Verdict::Granted {
             return;
         }
@@ -173,8 +179,8 @@ impl LeaseModel {
         }
     }
 
-    /// A renewal as the grantor reads it. A sender that has restarted says the same as before: its
-    /// epoch's lease and settings do not change.
+    /// A renewal as the grantor reads it. A sender that has restarted says the same as before: where
+    /// messages are late, the settings do not change.
     fn renewal(&self, state: &State, sent: &Sent) -> Renewal<u64> {
         let timing = state.nodes[sent.from]
             .holder

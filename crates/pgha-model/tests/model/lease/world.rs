@@ -122,7 +122,7 @@ impl Node {
     /// before.
     pub(crate) fn runs(&self, now: Mono) -> Option<Earlier> {
         let own = self.holder.as_ref().and_then(|holder| {
-            let over = holder.clone().hold(now) == Hold::Over;
+            let over = matches!(holder.clone().hold(now), Hold::Superseded | Hold::Over);
             let deadlines = holder.deadlines()?;
             Some(Earlier {
                 epoch: holder.epoch(),
@@ -150,6 +150,8 @@ pub(crate) struct Node {
     pub(crate) earlier: Option<Earlier>,
     /// Its PostgreSQL is the primary of the epoch that its holder is of.
     pub(crate) promoted: bool,
+    /// Its guard keeps that PostgreSQL suspended.
+    pub(crate) suspended: bool,
     /// Renewals of its holder that may still come to something.
     pub(crate) sends: Vec<Send>,
     /// It serves without having asked anybody: what a broken rule allows.

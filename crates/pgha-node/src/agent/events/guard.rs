@@ -34,6 +34,15 @@ impl Agent {
                 self.busy.assuming = None;
                 self.local.assumes(epoch, clock::now());
             }
+            guard::Event::Suspended { epoch } => {
+                tracing::warn!(%epoch, "the lease was not renewed in time: PostgreSQL is suspended");
+            }
+            guard::Event::Resumed {
+                epoch,
+                suspended_ms,
+            } => {
+                tracing::info!(%epoch, suspended_ms, "the lease is held again: PostgreSQL was resumed");
+            }
             guard::Event::Adopted { .. } | guard::Event::StoodDown { .. } => {}
             guard::Event::Unread { name } => {
                 tracing::warn!(
@@ -116,9 +125,24 @@ impl Agent {
     }
 
     fn describe_end(&self, report: &EmptyReport) -> String {
+        let lease = self
+            .local
+            .lease
+            .deadlines
+            .filter(|at| at.close <= report.seen_at);
         match (report.cause, self.local.stopping) {
             (guard::EmptyCause::Ordered, Some(_)) if self.local.hung => {
                 "PostgreSQL did not answer any more".to_owned()
+            }
+            (guard::EmptyCause::Escaped, _) => {
+                "it could not renew the lease, and a process of PostgreSQL did not stay suspended"
+                    .to_owned()
+            }
+            (guard::EmptyCause::Deadline | guard::EmptyCause::Ordered, _) if lease.is_some() => {
+                let timing = self.state.borrow().state.settings.lease();
+                let renewed = lease.map_or(report.seen_at, |at| at.close - timing.close_after());
+                let seconds = report.seen_at.since(renewed).as_secs_f64();
+                format!("it lost contact for {seconds:.1} s, and could not renew the lease")
             }
             (guard::EmptyCause::PostmasterExited, None) => "PostgreSQL ended by itself".to_owned(),
             (guard::EmptyCause::PostmasterExited | guard::EmptyCause::Ordered, Some(_)) => {

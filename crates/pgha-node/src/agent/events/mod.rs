@@ -19,7 +19,11 @@ impl Agent {
             Event::Guard(number, event) if number == self.guard_number => self.take_guard(event),
             Event::Guard(_, event) => tracing::debug!(?event, "a guard of the past says something"),
             Event::Emptied(outcome) => self.take_emptied(outcome),
-            Event::Probe(report) => self.take_probe(report),
+            Event::Probe(report) => {
+                // What the answer says about standbys depends on whether the lease is renewed.
+                self.local.lease = self.lease.view();
+                self.take_probe(report);
+            }
             Event::Job(kind, outcome) => self.take_job(kind, outcome),
             Event::Progress(text) => {
                 if let Some(job) = &mut self.local.job {

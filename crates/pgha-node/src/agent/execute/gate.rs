@@ -32,7 +32,11 @@ impl Agent {
         let Hold::Held(deadlines) = view.hold else {
             return;
         };
-        if view.epoch != epoch || !self.may_be_copied(epoch) {
+        let has_ended = |guard: &Arc<GuardHandle>| guard.board().has_ended(epoch);
+        if view.epoch != epoch || self.guard.as_ref().is_some_and(has_ended) {
+            return;
+        }
+        if !self.may_be_copied(epoch) {
             return;
         }
         let setting = GateSetting {
@@ -40,7 +44,12 @@ impl Agent {
             hold_at: deadlines.hold,
             close_at: deadlines.close,
         };
-        match self.context.gate.set(setting) {
+        // The gate is closed whenever PostgreSQL ends, so one that is still set has the sessions of this PostgreSQL.
+        let opened = match self.local.gate_open {
+            Some(_) => self.context.gate.reinstate(setting),
+            None => self.context.gate.set(setting),
+        };
+        match opened {
             Ok(()) => {
                 tracing::info!(%epoch, "the gate is open");
                 self.context

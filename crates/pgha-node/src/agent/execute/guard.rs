@@ -91,7 +91,7 @@ impl Agent {
     pub(super) fn set_deadline(&self, guard: &GuardHandle) {
         let view = self.lease.view();
         if let Hold::Held(deadlines) = view.hold {
-            guard.board().set_deadline(view.epoch, deadlines.kill);
+            guard.board().set_deadlines(view.epoch, deadlines.into());
         }
     }
 

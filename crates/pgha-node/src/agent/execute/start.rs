@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use pgha_core::decide::{JobKind, StopMode, Tree, Upstream};
+use pgha_core::lease::TreeDeadlines;
 use pgha_core::sync::SyncSet;
 use pgha_core::{Epoch, Mono, TimelineId};
 use pgha_guard::{GuardCommand, GuardHandle, PostmasterSignal, PrimaryEpoch, StartRole, clock};
@@ -199,7 +200,9 @@ impl Agent {
             && self.local.starting
             && !self.local.lease.holds(epoch)
         {
-            guard.board().set_deadline(epoch, Mono::ZERO);
+            guard
+                .board()
+                .set_deadlines(epoch, TreeDeadlines::kill_at(Mono::ZERO));
         }
     }
 

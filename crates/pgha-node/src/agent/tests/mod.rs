@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use pgha_core::Mono;
 use pgha_core::decide::{Action, LeaseView, StopMode, Tree};
-use pgha_core::lease::{Hold, LeaseTiming};
+use pgha_core::lease::{Hold, LeaseTiming, TreeDeadlines};
 use pgha_guard::{self as guard, BoardDeadline, EmptyCause, EmptyReport, clock};
 use pgha_raft::StateView;
 
@@ -231,7 +231,11 @@ async fn a_start_keeps_its_deadline_only_with_its_lease() {
         (None, true, fast, LATER, Some(fast)),
     ] {
         let mut rig = Rig::new().await;
-        assert!(rig.guard.board().set_deadline(EPOCH, LATER));
+        assert!(
+            rig.guard
+                .board()
+                .set_deadlines(EPOCH, TreeDeadlines::kill_at(LATER))
+        );
         rig.starts_primary();
         if let Some(epoch) = lease {
             rig.agent.local.lease = LeaseView {
@@ -245,7 +249,8 @@ async fn a_start_keeps_its_deadline_only_with_its_lease() {
         }
         rig.stops(mode);
         let epoch = EPOCH;
-        let expected = BoardDeadline { epoch, kill_at };
+        let tree = TreeDeadlines::kill_at(kill_at);
+        let expected = BoardDeadline { epoch, tree };
         let case = format!("the lease of {lease:?}, runs: {runs}");
         assert_eq!(rig.guard.board().deadline(), Some(expected), "{case}");
         assert_eq!(rig.stopping(), stopping, "{case}");

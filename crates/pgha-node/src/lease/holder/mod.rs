@@ -1,10 +1,12 @@
 //! The holder's thread: sends renewals, counts the answers, and moves the deadlines of gate and guard.
 
 mod sending;
+mod stream;
 
 use std::collections::BTreeMap;
 use std::mem::discriminant;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use pgha_core::decide::LeaseView;
@@ -14,7 +16,7 @@ use pgha_guard::clock;
 use pgha_proto::v1;
 use tokio::sync::{mpsc, watch};
 
-use self::sending::Given;
+use self::stream::Given;
 use super::{Electorate, ElectorateWatch, Grants, MembershipId};
 
 /// Longer than any wait.
@@ -27,6 +29,10 @@ enum Order {
         epoch: Epoch,
         timing: LeaseTiming,
         release_hash: ReleaseHash,
+    },
+    SetTiming {
+        epoch: Epoch,
+        timing: LeaseTiming,
     },
     Drop,
 }
@@ -46,6 +52,12 @@ impl HolderHandle {
             timing,
             release_hash,
         });
+    }
+
+    /// Renews the lease of `epoch` with this timing from now on. Only for a timing that was committed during that epoch:
+    /// the next holder has to know the longest promise that a voter may have forgotten (docs/decisions/0012).
+    pub fn set_timing(&self, epoch: Epoch, timing: LeaseTiming) {
+        self.order(Order::SetTiming { epoch, timing });
     }
 
     /// Stops renewing.
@@ -134,18 +146,16 @@ impl Run {
 
     /// Runs until the agent is gone.
     async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<Order>) {
-        let mut next_send = clock::now();
+        // `None`: a renewal is due at once.
+        let mut sent_at = None;
         loop {
-            let due = self.due(next_send);
+            let due = self.due(sent_at);
             tokio::select! {
                 biased;
                 order = inbox.recv() => match order {
                     Some(order) => {
-                        let begins = matches!(order, Order::Hold { .. });
                         self.obey(order);
-                        if begins {
-                            next_send = clock::now();
-                        }
+                        sent_at = None;
                     }
                     None => return,
                 },
@@ -163,34 +173,38 @@ impl Run {
                 () = tokio::time::sleep(due) => {}
             }
             if self.follow_membership() {
-                next_send = clock::now();
+                sent_at = None;
             }
             let now = clock::now();
-            if now >= next_send {
-                // A lease that is over sends nothing until the next order.
-                next_send = now + self.renew(now).unwrap_or(NEVER);
+            if now >= self.next_send(sent_at, now) {
+                self.renew(now);
+                sent_at = Some(now);
             }
             self.publish();
         }
     }
 
-    /// Time until the next send or deadline.
-    fn due(&self, next_send: Mono) -> Duration {
-        let Some(lease) = &self.lease else {
-            return NEVER;
+    /// When the next renewal is due. A lease that is over sends nothing until the next order.
+    fn next_send(&mut self, sent_at: Option<Mono>, now: Mono) -> Mono {
+        let Some(Lease { holder, .. }) = &mut self.lease else {
+            return Mono::NEVER;
         };
-        let now = clock::now();
-        let deadlines = lease.holder.deadlines();
-        let next = [
-            deadlines.map(|d| d.hold),
-            deadlines.map(|d| d.close),
-            Some(next_send),
-        ];
-        let soonest = next.into_iter().flatten().filter(|at| *at > now).min();
-        if next_send <= now {
-            return Duration::ZERO;
+        if matches!(holder.hold(now), Hold::Superseded | Hold::Over) {
+            return Mono::NEVER;
         }
-        soonest.map_or(NEVER, |at| at.since(now))
+        sent_at.map_or(now, |at| at + holder.next_renewal_in(now))
+    }
+
+    /// Time until the next send or deadline.
+    fn due(&mut self, sent_at: Option<Mono>) -> Duration {
+        let now = clock::now();
+        let deadlines = self.lease.as_ref().and_then(|it| it.holder.deadlines());
+        let deadlines = deadlines
+            .into_iter()
+            .flat_map(|at| [at.hold, at.close, at.expire]);
+        let ahead = deadlines.filter(|at| *at > now);
+        let soonest = ahead.fold(self.next_send(sent_at, now), Mono::min);
+        soonest.since(now).min(NEVER)
     }
 
     fn obey(&mut self, order: Order) {
@@ -222,6 +236,11 @@ impl Run {
                     held_since: None,
                     hung: 0,
                 });
+            }
+            Order::SetTiming { epoch, timing } => {
+                if let Some(lease) = self.lease.as_mut().filter(|it| it.holder.epoch() == epoch) {
+                    lease.holder.set_timing(timing, clock::now());
+                }
             }
             Order::Drop => {
                 if let Some(lease) = &mut self.lease {
@@ -266,14 +285,29 @@ impl Run {
         let hold = lease.holder.hold(now);
         let epoch = lease.holder.epoch();
         let grants = &self.thread.grants;
-        if let Hold::Held(deadlines) = hold {
-            lease.held_since.get_or_insert(now);
-            grants.extend(epoch, lease.holder.timing(), deadlines);
-        } else if hold == Hold::Over {
-            grants.end_from(now);
-            if grants.gate.epoch() <= epoch {
-                grants.gate.close();
+        match hold {
+            Hold::Held(deadlines) => {
+                lease.held_since.get_or_insert(now);
+                grants.extend(epoch, lease.holder.timing(), deadlines);
             }
+            Hold::Collecting | Hold::Lapsed => {}
+            Hold::Superseded => {
+                grants.end_from(now);
+                grants.gate.suspend(epoch);
+            }
+            Hold::Over => {
+                grants.end_from(now);
+                if grants.gate.epoch() <= epoch {
+                    grants.gate.close();
+                }
+            }
+        }
+        // A primary that collects the lease of its reinstatement is still suspended.
+        if hold != Hold::Collecting {
+            let is_fenced =
+                matches!(hold, Hold::Lapsed | Hold::Superseded) && lease.held_since.is_some();
+            let suspended = is_fenced && !grants.shared.hung.load(Ordering::Acquire);
+            grants.shared.suspended.store(suspended, Ordering::Release);
         }
         let view = LeaseView::of(&mut lease.holder, now, lease.held_since);
         let told = self.publish.send_if_modified(|current| {

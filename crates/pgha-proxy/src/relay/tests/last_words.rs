@@ -97,6 +97,7 @@ async fn are_not_told_where_the_epoch_ended_first() {
 async fn are_told_where_another_sidecar_has_the_gate() {
     let routes = |epoch, read_write| Routes {
         epoch,
+        session_epoch: epoch,
         read_write,
         ..Routes::hold("")
     };

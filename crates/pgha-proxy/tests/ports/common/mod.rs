@@ -177,6 +177,7 @@ impl Rig {
         self.gate.set(open(epoch)).unwrap();
         self.route(|routes| {
             routes.epoch = Epoch(epoch);
+            routes.session_epoch = routes.epoch;
             routes.read_write = Route::Local { postgres };
         });
     }
@@ -185,6 +186,7 @@ impl Rig {
     pub(crate) fn forward(&self, epoch: u64, address: SocketAddr) {
         self.route(|routes| {
             routes.epoch = Epoch(epoch);
+            routes.session_epoch = routes.epoch;
             routes.read_write = Route::Remote {
                 member: MemberName::from("other"),
                 address: address.to_string(),

@@ -1,6 +1,6 @@
-//! The guard: empties the process tree at the deadline that its sidecar set, by its own clock,
-//! and proves that it is empty.
+//! The guard: proves that the process tree is empty, and releases its epoch.
 
+mod deadlines;
 mod gone;
 mod orders;
 
@@ -17,55 +17,6 @@ use crate::time::{MS, Nanos};
 const ACK_WAIT: std::time::Duration = std::time::Duration::from_millis(50);
 
 impl World {
-    /// Writes the end of the lease of `epoch` to the board. If the tree has another epoch, the
-    /// board says nothing about the tree.
-    pub fn guard_deadline(&mut self, node: usize, epoch: Epoch, kill_at: Mono) {
-        let n = &mut self.nodes[node];
-        if !n.has_guard() {
-            return;
-        }
-        n.guard.board = Some((epoch, kill_at));
-        let Some(postgres) = n.postgres.as_mut().filter(|p| p.epoch == Some(epoch)) else {
-            return;
-        };
-        let id = postgres.id;
-        let before = postgres.kill_at.replace(kill_at);
-        if kill_at < before.unwrap_or(Mono::NEVER) {
-            let after = n.clock.when(kill_at).saturating_sub(self.now);
-            self.tree_in(node, after, NodeEvent::GuardWakes(id));
-        }
-    }
-
-    /// The guard looks at its own clock.
-    pub fn guard_wakes(&mut self, node: usize, id: u64) {
-        let sleeps = self.is(Mutant::GuardSleeps);
-        let now = self.nodes[node].now(self.now);
-        let n = &mut self.nodes[node];
-        if !n.guard.alive {
-            return;
-        }
-        if n.guard.frozen {
-            return n.guard.waiting.push(NodeEvent::GuardWakes(id));
-        }
-        let Some(postgres) = n.postgres.as_mut().filter(|p| p.id == id) else {
-            return;
-        };
-        // An earlier deadline wakes it again.
-        let Some(kill_at) = postgres.kill_at.filter(|at| *at != Mono::NEVER) else {
-            return;
-        };
-        if now >= kill_at {
-            postgres.kill_at = None;
-            if sleeps {
-                return;
-            }
-            self.count("guard kills at its deadline");
-            return self.signal(node, StopMode::Kill, "the lease ended");
-        }
-        let after = n.clock.when(kill_at).saturating_sub(self.now);
-        self.tree_in(node, after, NodeEvent::GuardWakes(id));
-    }
-
     /// No process of the tree is left. The guard reports this to its sidecar, and gives the secret back.
     pub(crate) fn tree_ended(
         &mut self,
@@ -81,6 +32,7 @@ impl World {
             let ended = NodeEvent::TreeEnded(epoch, kill_at, why.to_owned());
             return n.guard.waiting.push(ended);
         }
+        n.guard.ended = n.guard.ended.max(epoch.unwrap_or_default());
         let (hears, guard) = (n.has_guard(), n.guard.id);
         // The guard of an earlier sidecar has no sidecar to report to.
         let told = hears || !n.guard.alive;
@@ -126,6 +78,7 @@ impl World {
         // The lease's threads may have renewed the lease while the agent hung.
         let later = guard
             .board
+            .map(|(of, deadlines)| (of, deadlines.kill))
             .filter(|(of, until)| *of == epoch && now < *until);
         if let Some((_, until)) = later.filter(|_| !impatient) {
             let after = n.clock.when(until).saturating_sub(self.now);

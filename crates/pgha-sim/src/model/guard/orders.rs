@@ -2,7 +2,7 @@
 //! may arrive late: the guard refuses one of an earlier epoch.
 
 use pgha_core::decide::{StopMode, Tree};
-use pgha_core::lease::LeaseHolder;
+use pgha_core::lease::{LeaseHolder, TreeDeadlines};
 use pgha_core::{Epoch, Mono};
 
 use crate::model::World;
@@ -68,7 +68,7 @@ impl World {
         let n = &self.nodes[node];
         let now = n.now(self.now);
         let board = n.guard.board;
-        board.is_some_and(|(of, kill_at)| of == epoch && now < kill_at)
+        board.is_some_and(|(of, deadlines)| of == epoch && now < deadlines.suspend)
     }
 
     fn refuse_order(&mut self, node: usize, wish: &Wish) {
@@ -119,8 +119,8 @@ impl World {
         if let Some(postgres) = &mut n.postgres {
             postgres.epoch = Some(epoch);
         }
-        if let Some((of, kill_at)) = n.guard.board {
-            self.guard_deadline(node, of, kill_at);
+        if let Some((of, deadlines)) = n.guard.board {
+            self.guard_deadline(node, of, deadlines);
         }
     }
 
@@ -149,7 +149,7 @@ impl World {
         let epoch = sidecar.holder.as_ref().map(LeaseHolder::epoch);
         let held = epoch.and_then(|epoch| Some((epoch, sidecar.deadlines(epoch, now)?)));
         if let Some((epoch, deadlines)) = held {
-            self.guard_deadline(node, epoch, deadlines.kill);
+            self.guard_deadline(node, epoch, deadlines.into());
         }
         if self.nodes[node].guard.frozen {
             self.await_start(node);
@@ -167,7 +167,7 @@ impl World {
             && hears
             && sidecar.deadlines(epoch, now).is_none()
         {
-            n.guard.board = Some((epoch, Mono::ZERO));
+            n.guard.board = Some((epoch, TreeDeadlines::kill_at(Mono::ZERO)));
         }
     }
 

@@ -2,6 +2,7 @@
 
 pub mod broken_member;
 pub mod death;
+mod hiccup;
 pub mod mend;
 
 use rand::rngs::StdRng;
@@ -140,6 +141,8 @@ impl World {
             Fault::DataDiskHangs => self.data_disk_hangs(),
             Fault::RecoveryStalls => self.recovery_stalls(),
             Fault::StoreWiped => self.wipe_store(node),
+            Fault::NetworkDown | Fault::AllFreeze => self.shared_outage(fault),
+            Fault::RevokeLate => self.revoke_late(),
             Fault::QuorumLost => self.lose_quorum(),
         }
     }

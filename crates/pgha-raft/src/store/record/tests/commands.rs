@@ -46,6 +46,7 @@ fn causes(number: u64, text: &str, yes: bool) -> [Cause; 10] {
         Cause::Formation,
         Cause::Released { why: text.into() },
         Cause::Expired {
+            why: None,
             reporters: vec![text.into(); 2],
         },
         Cause::HolderRestarted,

@@ -1,0 +1,93 @@
+//! What a member knows about the lease, as its holder and as a voter.
+
+use std::time::Duration;
+
+use crate::lease::{Deadlines, Gap, Hold, LeaseHolder};
+use crate::report::ReleaseNote;
+use crate::{Epoch, Lsn, Mono};
+
+/// The longest time that connections get to recover after an outage of the network.
+const RECOVERY_MAX: Duration = Duration::from_secs(5);
+
+/// The lease of this process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaseView {
+    /// The epoch it is for; none when nothing is collected.
+    pub epoch: Epoch,
+    /// What it allows now.
+    pub hold: Hold,
+    /// The last deadlines, also when it is over.
+    pub deadlines: Option<Deadlines>,
+    /// When it was first held.
+    pub held_since: Option<Mono>,
+    /// The last time that renewals were overdue.
+    pub last_gap: Option<Gap>,
+}
+
+impl Default for LeaseView {
+    fn default() -> Self {
+        Self {
+            epoch: Epoch::NONE,
+            hold: Hold::Over,
+            deadlines: None,
+            held_since: None,
+            last_gap: None,
+        }
+    }
+}
+
+impl LeaseView {
+    /// What `holder` allows at `now`. Its deadlines always have an end here, counted from `now` where the lease has none:
+    /// an order that is carried out late must not open anything for longer than that, as another member may vote by then.
+    pub fn of<M: PartialEq + Clone>(
+        holder: &mut LeaseHolder<M>,
+        now: Mono,
+        held_since: Option<Mono>,
+    ) -> Self {
+        let hold = holder.hold(now);
+        let ends = holder.has_no_end().then(|| holder.timing().deadlines(now));
+        Self {
+            epoch: holder.epoch(),
+            hold: match (hold, ends) {
+                (Hold::Held(_), Some(ends)) => Hold::Held(ends),
+                (hold, _) => hold,
+            },
+            deadlines: ends.or_else(|| holder.deadlines()),
+            held_since,
+            last_gap: holder.last_gap(),
+        }
+    }
+
+    /// Whether the lease of `epoch` is held.
+    pub fn holds(&self, epoch: Epoch) -> bool {
+        self.epoch == epoch && matches!(self.hold, Hold::Held(_))
+    }
+
+    /// Whether the holder is out of contact with a quorum, or has only just regained it. A standby that falls behind
+    /// meanwhile is not to blame. TCP's backoff can delay a connection for as long as the outage took.
+    pub fn is_interrupted(&self, now: Mono) -> bool {
+        let recovers = |gap: Gap| now < gap.ended + gap.length.min(RECOVERY_MAX);
+        match self.hold {
+            Hold::Held(deadlines) => now >= deadlines.hold || self.last_gap.is_some_and(recovers),
+            Hold::Lapsed | Hold::Superseded => true,
+            Hold::Collecting | Hold::Over => false,
+        }
+    }
+}
+
+/// What this member knows as a voter.
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
+pub struct LocalGrant {
+    /// The epoch that the other fields are about.
+    pub epoch: Epoch,
+    /// When its holder counts as silent.
+    pub silent_at: Option<Mono>,
+    /// The release of the epoch.
+    pub released: Option<ReleaseNote>,
+    /// The highest flush position that the holder reported.
+    pub flush_lsn: Option<Lsn>,
+    /// Whether that is all that the holder ever reported to this member.
+    pub remembers: bool,
+    /// Whether this member's newest promise is for the epoch.
+    pub promised: bool,
+}

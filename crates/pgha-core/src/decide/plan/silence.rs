@@ -1,0 +1,79 @@
+//! When the Raft leader gives up on a primary that does not renew its lease.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Reports;
+use crate::decide::input::step;
+use crate::decide::{Decision, Input};
+use crate::journal::{Cause, Step};
+use crate::state::PrimaryRecord;
+use crate::{Level, MemberName, Reason};
+
+/// The cause and first step of the Revoke, if the lease of `record` counts as expired.
+pub(super) fn expired(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    record: &PrimaryRecord,
+    decision: &mut Decision,
+) -> Option<(Cause, Vec<Step>)> {
+    let timing = input.state.settings.lease();
+    let expired = |reporters, why, silence: Duration| {
+        let ms = u64::try_from(silence.as_millis()).unwrap_or(u64::MAX);
+        (Cause::Expired { reporters, why }, vec![step("seen", ms)])
+    };
+    if let Some(why) = resignation(input, reports, record, decision) {
+        let reporters = vec![record.node.clone()];
+        return Some(expired(reporters, Some(why), timing.silent_after()));
+    }
+    let reporters = silent_quorum(input, reports, record, decision)?;
+    Some(expired(reporters, None, timing.failover_after()))
+}
+
+/// Why the primary gave up its lease, if it says so itself. `failover_delay_ms` does not apply, as it will not be back.
+/// It only gets the time to release the lease, which is the quicker way.
+fn resignation(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    record: &PrimaryRecord,
+    decision: &mut Decision,
+) -> Option<String> {
+    let report = reports.fresh(&record.node)?;
+    if report.resigned != Some(record.epoch) || input.state.level < Level::FOURTH {
+        return None;
+    }
+    let silent_at = input.local.grant.silent_at?;
+    decision.wake(input.now, silent_at);
+    let why = match report.reason {
+        Some(Reason::Hung) => report.detail.as_deref().unwrap_or("PostgreSQL hangs"),
+        _ => "its PostgreSQL could not go on as primary",
+    };
+    (input.now >= silent_at).then(|| why.to_owned())
+}
+
+/// The voters that report the holder as silent, if they are a quorum. A voter that the Raft leader has not heard counts
+/// as unknown, never as silent (P11).
+fn silent_quorum(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    record: &PrimaryRecord,
+    decision: &mut Decision,
+) -> Option<Vec<MemberName>> {
+    let mut silent = BTreeMap::new();
+    for (id, name) in &input.raft.voters {
+        let grant = reports.fresh(name).map(|report| &report.grant);
+        if !grant.is_some_and(|grant| grant.epoch == record.epoch && grant.silent) {
+            continue;
+        }
+        // Silence counts afresh after the voter was out of contact with the Raft leader. If the whole network was down,
+        // or all hosts were paused, the holder needs this time to get through again.
+        let afresh = input.state.settings.lease().silent_after() + input.local.latency;
+        let counts_at = input.peers.get(name).map(|heard| heard.since + afresh);
+        match counts_at.filter(|at| input.now < *at) {
+            Some(at) => decision.wake(input.now, at),
+            None => drop(silent.insert(*id, name.clone())),
+        }
+    }
+    let is_quorum = input.raft.quorums.reached(|id| silent.contains_key(&id));
+    is_quorum.then(|| silent.into_values().collect())
+}

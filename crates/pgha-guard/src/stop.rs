@@ -1,0 +1,108 @@
+//! Stops a process with SIGSTOP, and reads from `/proc` whether it can still run (proc(5)).
+
+use std::{fs, io};
+
+use nix::libc;
+
+use crate::process;
+
+/// Whether a process can execute its own code. The most active thread counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Activity {
+    /// It is stopped, or has ended.
+    Stopped,
+    /// It stops before it leaves the kernel, as SIGSTOP is pending; or a debugger holds it. A process that waits for a slow
+    /// disk stays like this, and SIGKILL would not end it any sooner.
+    Stopping,
+    /// It runs, or nothing is known.
+    Running,
+}
+
+/// The activity of `pid`.
+pub(crate) fn activity(pid: u32) -> Activity {
+    let Ok(threads) = threads(pid) else {
+        return Activity::Running;
+    };
+    // The line is no snapshot: the state may be from before the signal was taken, and the pending signals from after.
+    let of_thread = |tid| match thread_activity(pid, tid) {
+        Activity::Running => thread_activity(pid, tid),
+        activity => activity,
+    };
+    let activities = threads.into_iter().map(of_thread);
+    activities.max().unwrap_or(Activity::Stopped)
+}
+
+/// Sends SIGSTOP to each thread of `pid`. Sent to the process, it could wait for one thread's disk while the others run.
+#[allow(unsafe_code)]
+pub(crate) fn send_stop(pid: u32) {
+    for tid in threads(pid).unwrap_or_else(|_| vec![pid]) {
+        let (pid, tid) = (process::raw(pid).as_raw(), process::raw(tid).as_raw());
+        // SAFETY: tgkill(2) takes three numbers and touches no memory of ours. The caller checks the result in `/proc`.
+        let _ = unsafe { libc::syscall(libc::SYS_tgkill, pid, tid, libc::SIGSTOP) };
+    }
+}
+
+/// None once the process is gone.
+fn threads(pid: u32) -> io::Result<Vec<u32>> {
+    let entries = process::unless_gone(fs::read_dir(format!("/proc/{pid}/task")))?;
+    let tid = |entry: io::Result<fs::DirEntry>| entry.ok()?.file_name().to_str()?.parse().ok();
+    Ok(entries.into_iter().flatten().filter_map(tid).collect())
+}
+
+fn thread_activity(pid: u32, tid: u32) -> Activity {
+    match process::unless_gone(fs::read(format!("/proc/{pid}/task/{tid}/stat"))) {
+        Ok(Some(line)) => parse(&String::from_utf8_lossy(&line)).unwrap_or(Activity::Running),
+        Ok(None) => Activity::Stopped,
+        Err(_) => Activity::Running,
+    }
+}
+
+fn parse(line: &str) -> Option<Activity> {
+    let stat = process::parse_stat(line)?;
+    let is_pending = stat.pending_signals >> (libc::SIGSTOP - 1) & 1 == 1;
+    Some(match stat.state {
+        _ if stat.is_dead() || stat.is_exiting() => Activity::Stopped,
+        'T' => Activity::Stopped,
+        't' => Activity::Stopping,
+        _ if is_pending => Activity::Stopping,
+        _ => Activity::Running,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_that_waits_for_its_disk_counts_once_the_signal_is_pending() {
+        let line = |state: char, pending: u32| {
+            format!(
+                "7 (postgres) {state} 3 7 7 0 -1 0 {} {pending} 0",
+                ["0"; 21].join(" ")
+            )
+        };
+        for (state, pending, expected) in [
+            ('D', 0, Activity::Running),
+            ('D', 1 << 18, Activity::Stopping),
+            ('S', 1 << 17, Activity::Running),
+            ('T', 0, Activity::Stopped),
+            ('Z', 0, Activity::Stopped),
+        ] {
+            assert_eq!(parse(&line(state, pending)), Some(expected), "{state}");
+        }
+    }
+
+    #[test]
+    fn a_process_cannot_run_once_the_signal_is_sent() {
+        let mut child = std::process::Command::new("sleep")
+            .arg("60")
+            .spawn()
+            .unwrap();
+        assert_eq!(activity(child.id()), Activity::Running);
+        send_stop(child.id());
+        assert_ne!(activity(child.id()), Activity::Running);
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!(activity(child.id()), Activity::Stopped);
+    }
+}

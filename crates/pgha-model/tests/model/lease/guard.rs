@@ -1,0 +1,49 @@
+//! The guard of each node: it suspends and resumes PostgreSQL by the rule of `pgha-core`, and is never late.
+
+use pgha_core::Epoch;
+use pgha_core::lease::{TreeDeadlines, TreeVerdict};
+
+use crate::rules::Rules;
+
+use super::LeaseModel;
+use super::properties::Fact;
+use super::world::State;
+
+impl LeaseModel {
+    /// Lets each guard act on the deadlines that its holder has now.
+    pub(super) fn judge_trees(&self, state: &mut State) {
+        let now = self.now(state);
+        for index in 0..self.nodes {
+            let node = &state.nodes[index];
+            let deadlines = node.holder.as_ref().and_then(|holder| holder.deadlines());
+            let verdict = deadlines.map(|at| TreeDeadlines::from(at).judge(now, None));
+            let runs = verdict == Some(TreeVerdict::Run)
+                || node.believes
+                || self.rules == Rules::NotSuspended;
+            let suspended = node.promoted && !runs;
+            if suspended == node.suspended {
+                continue;
+            }
+            if node.promoted {
+                self.seen.note(if suspended {
+                    Fact::Suspended
+                } else {
+                    Fact::Resumed
+                });
+            }
+            state.node(index).suspended = suspended;
+        }
+    }
+
+    /// Whether a PostgreSQL of an earlier epoch than `held` runs as primary. Direct sessions and its own processes pass
+    /// no gate.
+    pub(super) fn runs_before(state: &State, held: Epoch) -> bool {
+        state.nodes.iter().any(|node| {
+            let is_earlier = node
+                .holder
+                .as_ref()
+                .is_some_and(|holder| holder.epoch() < held);
+            is_earlier && node.promoted && !node.suspended
+        })
+    }
+}

@@ -1,0 +1,62 @@
+//! Faults that a cluster has to ride out.
+
+use pgha_core::Command;
+use pgha_core::command::Revoke;
+use pgha_core::journal::Cause;
+
+use crate::faults::fault::{Fault, Mend};
+use crate::model::World;
+
+impl World {
+    /// The whole network is down, or all nodes are paused.
+    pub(super) fn shared_outage(&mut self, fault: Fault) {
+        if self.profile.keeps_sessions() && !self.is_serving() {
+            // Outages without a break between them would add up to more than a primary waits for.
+            return;
+        }
+        let longest = if self.chance(70) { 2500 } else { 20_000 };
+        let until = self.now + self.span(100, longest);
+        for node in 0..self.nodes.len() {
+            if fault == Fault::NetworkDown {
+                for other in (0..self.nodes.len()).filter(|other| *other != node) {
+                    self.cut[node][other] = true;
+                    self.mend_at(until, Mend::Link(node, other));
+                }
+            } else if self.nodes[node].up {
+                self.nodes[node].frozen = true;
+                self.mend_at(until, Mend::Node(node));
+            }
+        }
+    }
+
+    /// Whether nothing is broken, and the primary of the newest epoch admits clients.
+    fn is_serving(&self) -> bool {
+        let record = self.truth.primary().filter(|record| record.opened);
+        let primary = record.and_then(|record| self.index_of(&record.node));
+        self.mends.is_empty() && primary.is_some_and(|node| self.admits(node))
+    }
+
+    /// The Raft leader commits a Revoke for a silence that is long over, as it does with the entry of a deposed leader.
+    pub(crate) fn revoke_late(&mut self) {
+        let leader = self
+            .raft
+            .leader
+            .filter(|leader| self.nodes[*leader].sidecar_runs());
+        let Some(leader) = leader.filter(|_| !self.profile.keeps_sessions() || self.is_serving())
+        else {
+            return;
+        };
+        let revoke = Revoke {
+            expected: self.truth.epoch,
+            cause: Cause::Expired {
+                reporters: vec![self.nodes[leader].name.clone()],
+                why: None,
+            },
+            leader: self.nodes[leader].name.clone(),
+            at: String::new(),
+            steps: Vec::new(),
+        };
+        self.struck(Fault::RevokeLate);
+        self.propose(leader, Command::Revoke(revoke));
+    }
+}
