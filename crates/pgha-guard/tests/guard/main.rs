@@ -11,4 +11,5 @@ mod proc;
 mod releasing;
 mod sidecar;
 mod standby;
+mod suspension;
 mod world;
