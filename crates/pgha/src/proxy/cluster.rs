@@ -13,11 +13,16 @@ use super::names::Place;
 
 /// A host that did not answer so many looks in a row is lost, and its sessions end.
 const SILENT_LOOKS: u32 = 2;
+/// The same while no other member is the primary: the whole network may be down, and the sessions go on when it is back.
+/// Each of these polls takes two seconds.
+const SILENT_LOOKS_MAX: u32 = 15;
 
 struct Member {
     place: Place,
     seen: Option<Seen>,
     silent_looks: u32,
+    /// How many of the last of these found another member to be the primary.
+    silent_beside_primary: u32,
 }
 
 impl Member {
@@ -84,6 +89,7 @@ impl Cluster {
                     place: Place::clone(&place),
                     seen: None,
                     silent_looks: 0,
+                    silent_beside_primary: 0,
                 },
                 |known| before.swap_remove(known),
             )
@@ -92,6 +98,8 @@ impl Cluster {
     }
 
     pub(super) fn note(&mut self, place: &Place, seen: Seen) {
+        let is_other = |(member, _): &(&Member, _)| member.place != *place;
+        let other_is_primary = self.primaries().iter().any(is_other);
         let known = self.members.iter_mut();
         let Some(member) = known.into_iter().find(|member| member.place == *place) else {
             return;
@@ -100,9 +108,15 @@ impl Cluster {
             Seen::Silent => member.silent_looks + 1,
             Seen::Health(_) | Seen::Open | Seen::Refused => 0,
         };
+        member.silent_beside_primary = match seen {
+            Seen::Silent if other_is_primary => member.silent_beside_primary + 1,
+            _ => 0,
+        };
         member.seen = Some(seen);
         let port = member.place.read_write;
-        let is_lost = member.silent_looks >= SILENT_LOOKS && self.used.contains(&port);
+        let is_gone =
+            member.silent_beside_primary >= SILENT_LOOKS || member.silent_looks >= SILENT_LOOKS_MAX;
+        let is_lost = is_gone && self.used.contains(&port);
         // A member that answers ends the sessions of a former primary itself, and keeps those that it has led to the new one.
         let is_left = self.used_before.remove(&port) && member.silent_looks > 0;
         if is_lost || is_left {
@@ -149,6 +163,7 @@ impl Cluster {
         };
         Routes {
             epoch,
+            session_epoch: epoch,
             read_write,
             read_only: readers(fit),
             unfit_to_read: readers(unfit),

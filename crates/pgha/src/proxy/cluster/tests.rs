@@ -89,13 +89,14 @@ fn a_new_primary_ends_what_is_left_at_a_former_one_that_is_silent() {
 fn sessions_with_a_silent_host_end_once() {
     let mut cluster = cluster();
     cluster.routes();
-    for (seen, expected) in [
-        (Seen::Silent, (vec![2, 3], 1)),
-        (Seen::Silent, (vec![2, 3], 2)),
-        (Seen::Silent, (vec![2, 3], 2)),
-    ] {
-        cluster.note(&place(1), seen);
-        assert_eq!(read_write(&mut cluster), expected);
+    // No other member is the primary: the network may be down, or the cluster waits for this one.
+    for _ in 1..SILENT_LOOKS_MAX {
+        cluster.note(&place(1), Seen::Silent);
+        assert_eq!(read_write(&mut cluster), (vec![2, 3], 1));
+    }
+    for _ in 0..2 {
+        cluster.note(&place(1), Seen::Silent);
+        assert_eq!(read_write(&mut cluster), (vec![2, 3], 2));
     }
     // No session went there.
     for _ in 0..3 {
