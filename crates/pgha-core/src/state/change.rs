@@ -11,12 +11,14 @@ use crate::{Epoch, MemberName, StartKind};
 const TURNS_MAX: u32 = 2;
 
 impl ClusterState {
-    /// How often `name` was named primary and did not come to serve, since a primary last served.
+    /// How often `name` was named primary by a restart or a promotion and did not come to serve, since a primary last
+    /// served.
     pub fn futile_turns(&self, name: &MemberName) -> u32 {
         let turns = self.journal.iter().rev();
         let turns = turns.filter(|entry| entry.primary.is_some());
         let futile = turns.take_while(|entry| {
-            entry.kind.is_some_and(|kind| kind != StartKind::Initial) && !entry.opened
+            let begins = matches!(entry.kind, Some(StartKind::Restart | StartKind::Promotion));
+            begins && !entry.opened
         });
         let own = futile.filter(|entry| entry.primary.as_ref() == Some(name));
         u32::try_from(own.count()).unwrap_or(u32::MAX)

@@ -225,8 +225,7 @@ fn former_is_preferred(input: &Input<'_>, revoked: &Revoked, candidate: &Candida
         return false;
     }
     if candidate.standing.running {
-        // It may be heard, and still be too far away to get its lease.
-        return !input.state.keeps_failing(&candidate.report.name);
+        return true;
     }
     if candidate.report.shutting_down || restart_failed(input, revoked) {
         return false;
@@ -274,9 +273,8 @@ fn rank(
         .map_or(0, |member| member.priority);
     let replica_preferred = input.state.settings.on_primary_crash == OnPrimaryCrash::Failover
         && input.state.data_members().count() > 1;
-    let has_failed = restart_failed(input, revoked)
-        || (candidate.standing.running && input.state.keeps_failing(&name));
-    let stays = candidate.standing.former_primary && (replica_preferred || has_failed);
+    let stays =
+        candidate.standing.former_primary && (replica_preferred || restart_failed(input, revoked));
     // It may run as a replica again before the others have reported.
     let was_primary = revoked.previous.as_ref().is_some_and(|p| p.node == name);
     let comes_back = (replica_preferred || revoked.cause == Cause::Switchover) && was_primary;
