@@ -73,9 +73,41 @@ pub(super) fn ask(
             config.set(if is_new { "peers" } else { "join" }, members);
         }
     }
-    if !asks_secret {
-        return Ok(None);
+    let secrets = match asks_secret {
+        true => ask_secret(&mut question)?,
+        false => None,
+    };
+    propose_sync(config, &mut question)?;
+    Ok(secrets)
+}
+
+/// A fast failover loses the last asynchronous commits, so a new cluster with replicas is offered `sync.mode=sync`.
+fn propose_sync(
+    config: &mut ConfigArgs,
+    question: &mut impl FnMut(&str) -> anyhow::Result<String>,
+) -> anyhow::Result<()> {
+    let mut initial = config.get("initial").unwrap_or_default().to_vec();
+    let has_replicas = config.get("peers").is_some_and(|peers| peers.len() > 1);
+    if !has_replicas || initial.iter().any(|it| it.contains("sync.mode")) {
+        return Ok(());
     }
+    let text =
+        "Let commits wait for a replica (sync.mode=sync), so that a failover loses none? [Y/n]";
+    loop {
+        match question(text)?.to_ascii_lowercase().as_str() {
+            "" | "y" | "yes" => break,
+            "n" | "no" => return Ok(()),
+            _ => {}
+        }
+    }
+    initial.push("sync.mode=sync".to_owned());
+    config.set("initial", initial);
+    Ok(())
+}
+
+fn ask_secret(
+    question: &mut impl FnMut(&str) -> anyhow::Result<String>,
+) -> anyhow::Result<Option<Secrets>> {
     let mut refused = String::new();
     loop {
         let secret = question(&format!(
@@ -176,6 +208,19 @@ mod tests {
         assert_eq!(config.get("name"), Some(&["db1".to_owned()][..]));
         let peers = ["db1=10.0.0.1:7400", "db2=db2:7500", "db3=[fd00::3]:7400"];
         assert_eq!(config.get("peers").expect("given"), peers);
+    }
+
+    #[test]
+    fn a_new_cluster_with_replicas_is_offered_synchronous_commits() {
+        for (typed, expected) in [
+            ("a\na=a,b=b\n\n\n", "sync.mode=sync"),
+            ("a\na=a,b=b\n\nmaybe\nN\n", ""),
+            ("a\na=a\n\n\n", ""),
+            ("a\nb.example.com\n\n\n", ""),
+        ] {
+            let (config, _) = asked(typed);
+            assert_eq!(config.get("initial").unwrap_or_default().concat(), expected);
+        }
     }
 
     #[test]
