@@ -133,7 +133,9 @@ fn fence_without_lease(input: &Input<'_>, epoch: Epoch, decision: &mut Decision)
 pub(super) fn may_resume(input: &Input<'_>, epoch: Epoch) -> bool {
     let local = input.local;
     let is_ending = local.hung || local.shutting_down || local.stopping.is_some();
-    if is_ending || input.state.source.is_some() {
+    let member = input.state.members.get(&input.me.name);
+    let is_wanted = member.is_some_and(|member| !member.tags.stopped);
+    if is_ending || !is_wanted || input.state.source.is_some() {
         return false;
     }
     let pursues = |epoch| local.lease.epoch == epoch && local.lease.hold != Hold::Over;
