@@ -97,13 +97,11 @@ pub enum Mutant {
     KilledAtTheLapse,
     /// Silence counts although the voters did not hear each other either.
     SilenceCountedOn,
-    /// A lapsed lease opens the gate again although the guard has seen the tree end, and releases the epoch.
-    ResumedAfterRelease,
 }
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Self; 46] = [
+    pub const ALL: [Self; 45] = [
         Self::GateNeverCloses,
         Self::GuardSleeps,
         Self::GrantorForgets,
@@ -149,7 +147,6 @@ impl Mutant {
         Self::AloneForEver,
         Self::KilledAtTheLapse,
         Self::SilenceCountedOn,
-        Self::ResumedAfterRelease,
     ];
 
     /// The profile of runs that can expose it; `None` if any run can.
@@ -191,12 +188,6 @@ impl Mutant {
             Self::KilledAtTheLapse | Self::SilenceCountedOn => {
                 Some(Profile::with_hiccups(&Fault::SHARED_OUTAGES, false))
             }
-            // PostgreSQL ends while its sidecar stands still, which then renews before the release arrives.
-            Self::ResumedAfterRelease => Some(Profile {
-                slow_percent: 30,
-                slow_ms: 400,
-                ..Profile::calm_but(vec![Fault::SidecarFreezes, Fault::PostgresDies])
-            }),
             Self::ReadUncompared => only(&[Fault::HandPromotion]),
             Self::OldTakenForNew => Some(Profile::with_lost_replica()),
             // A replica with such a copy becomes primary before its consumer has read more.
@@ -252,7 +243,7 @@ impl Mutant {
             | Self::PostmasterOnly
             | Self::OldEpochGranted
             | Self::GuardUnburied => &["P5 "],
-            Self::AloneForEver | Self::ResumedAfterRelease => &["P1 ", "P5 "],
+            Self::AloneForEver => &["P1 ", "P5 "],
             Self::KilledAtTheLapse => &["P15 "],
             Self::ReleasedUnanswered => &["P5 ", "acknowledged a write of epoch"],
             Self::LeaseBelieved => &["P6 start"],

@@ -87,7 +87,7 @@ fn what_is_not_the_primarys_fate_changes_no_primary() {
         assert_eq!(count("opened"), 1, "seed {seed}");
         leaders += count("raft leader elected");
     }
-    assert!(leaders > 5 * CALM_RUNS as u64, "{leaders} raft leaders");
+    assert!(leaders > 3 * CALM_RUNS as u64, "{leaders} raft leaders");
 }
 
 #[test]

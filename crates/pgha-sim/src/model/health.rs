@@ -30,10 +30,11 @@ impl World {
             flushed_in: n.postgres.as_ref().map(|_| Duration::ZERO),
             pending: since.map(|since| (since, "its data disk hangs".to_owned())),
         };
+        let suspended = n.postgres.as_ref().is_some_and(|it| it.suspended.is_some());
         let Some(sidecar) = &mut n.sidecar else {
             return;
         };
-        sidecar.local.health.tick(now, false, &io);
+        sidecar.local.health.tick(now, suspended, &io);
         if self.now < n.health.replays_until {
             sidecar.local.health.advances(None, now);
         }

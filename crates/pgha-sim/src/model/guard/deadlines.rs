@@ -16,13 +16,12 @@ impl World {
     /// Writes the deadlines of `epoch` to the board. If the tree has another epoch, the board says nothing about the
     /// tree. Returns whether the gate may stay open until them.
     pub fn guard_deadline(&mut self, node: usize, epoch: Epoch, deadlines: TreeDeadlines) -> bool {
-        let ignores_end = self.is(Mutant::ResumedAfterRelease);
         let n = &mut self.nodes[node];
         if !n.has_guard() {
             return true;
         }
         n.guard.board = Some((epoch, deadlines));
-        let is_live = epoch > n.guard.ended || ignores_end;
+        let is_live = epoch > n.guard.ended;
         if let Some(postgres) = n.postgres.as_mut().filter(|p| p.epoch == Some(epoch)) {
             postgres.deadlines = Some(deadlines);
             let at = match postgres.suspended {
