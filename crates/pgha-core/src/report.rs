@@ -22,7 +22,7 @@ use crate::{
 };
 
 pub use facts::{
-    BackupReport, Disk, Facts, KeptBackups, LeftOut, OwnOrder, PoolReport, Proof, Restored,
+    BackupReport, Disk, Facts, Hiccup, KeptBackups, LeftOut, OwnOrder, PoolReport, Proof, Restored,
     Trouble, WaitingValue,
 };
 pub use words::{MemberState, Reading, Role};

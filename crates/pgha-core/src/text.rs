@@ -67,6 +67,11 @@ impl fmt::Debug for Secret {
     }
 }
 
+/// Formats milliseconds as seconds with one decimal: `1.2 s`.
+pub fn human_seconds(ms: u64) -> String {
+    format!("{}.{} s", ms / 1000, ms % 1000 / 100)
+}
+
 /// Bytes for people: three digits are enough to act on.
 pub fn human_bytes(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];

@@ -1,6 +1,7 @@
 //! Checks the promises and the usual causes of trouble, and returns findings.
 
 pub mod examine;
+mod hiccups;
 mod links;
 mod promises;
 mod reports;

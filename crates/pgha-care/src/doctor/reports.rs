@@ -10,7 +10,7 @@ use pgha_node::peers::LatestReports;
 use pgha_proto::v1;
 use pgha_raft::StateView;
 
-use super::{Findings, PROBLEM, level, promises};
+use super::{Findings, PROBLEM, hiccups, level, promises};
 use crate::status;
 
 /// Long enough for people to see the warning.
@@ -96,7 +96,12 @@ pub(super) fn look(joined: &Joined, findings: &mut Findings) {
     backups(&seen, &view, findings);
     rehearsal(joined, findings);
     let good = "no change of primary is known to have lost a commit in the last day";
-    findings.check("loss", Some(good), loss(&state.journal, Timestamp::now()));
+    let now = Timestamp::now();
+    let lost = loss(&state.journal, state.settings.sync_mode, now);
+    findings.check("loss", Some(good), lost);
+    let reports = state.members.keys().filter_map(|name| seen.report(name));
+    let recent = reports.flat_map(|report| &report.facts.hiccups);
+    hiccups::judge(recent, state.settings.lease(), now, findings);
 }
 
 /// What the last rehearsal of the failover has found.
@@ -239,7 +244,11 @@ fn backups(seen: &LatestReports, view: &StateView, findings: &mut Findings) {
 /// What the changes of primary of the last day have lost, in bytes and, if the old primary's WAL was read, in commits. WAL
 /// that PostgreSQL wrote for itself is no loss. Older losses are in the history: a warning that stays for ever hides the
 /// next one.
-fn loss(journal: &[JournalEntry], now: Timestamp) -> Option<(&'static str, String, &'static str)> {
+fn loss(
+    journal: &[JournalEntry],
+    mode: SyncMode,
+    now: Timestamp,
+) -> Option<(&'static str, String, &'static str)> {
     let is_new = |entry: &&JournalEntry| {
         let at = entry.at.parse::<Timestamp>().ok();
         at.is_none_or(|at| now.duration_since(at) < LOSS_WARNS_FOR)
@@ -261,7 +270,13 @@ fn loss(journal: &[JournalEntry], now: Timestamp) -> Option<(&'static str, Strin
     };
     let text =
         format!("changes of primary in the last day have lost {commits}, {bytes} bytes of WAL");
-    (bytes > 0).then_some(("warning", text, "`pgha-ctl history` has the ranges"))
+    let hint = match mode {
+        SyncMode::Async => {
+            "`pgha-ctl history` has the ranges; after `pgha-ctl settings set sync.mode=sync` a failover loses no commit"
+        }
+        SyncMode::Sync | SyncMode::Strict => "`pgha-ctl history` has the ranges",
+    };
+    (bytes > 0).then_some(("warning", text, hint))
 }
 
 fn member(seen: &LatestReports, name: &MemberName, findings: &mut Findings) {

@@ -56,6 +56,20 @@ pub struct Facts {
     pub fsync_us: Option<u64>,
     /// How the sidecar's code is kept in memory under memory pressure: `locked`, `copied` or `unlocked`.
     pub memory: Option<String>,
+    /// The last times that this sidecar lost contact with a quorum while it was primary, oldest first.
+    pub hiccups: Vec<Hiccup>,
+}
+
+/// A time in which no quorum answered the primary's renewals, so that its clients had to wait.
+#[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Hiccup {
+    /// When it ended, by the member's clock (RFC 3339).
+    pub at: String,
+    /// The time between two answers of a quorum.
+    pub ms: u64,
+    /// The epoch in which it began.
+    pub epoch: u64,
 }
 
 /// A disk of a member.

@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use pgha_core::Reason;
+use pgha_core::text::human_seconds;
 use pgha_proto::json::status::{Member, Status};
 use pgha_proto::v1::Trouble;
 
@@ -32,7 +33,8 @@ pub(crate) fn text(status: &Status) -> String {
     if !status.members.is_empty() {
         text.push_str(&members(status));
     }
-    let (why, troubles) = (sentences(status), by_trouble(status));
+    let (mut why, troubles) = (sentences(status), by_trouble(status));
+    why.extend(status.members.iter().filter_map(hiccups));
     if !why.is_empty() || !troubles.is_empty() {
         text.push('\n');
     }
@@ -278,6 +280,18 @@ fn waiting(member: &Member) -> Option<String> {
     let (name, values) = (&member.name, values.join(", "));
     (!values.is_empty())
         .then(|| format!("{name}: waits for `pgha-ctl restart --pending`: {values}"))
+}
+
+fn hiccups(member: &Member) -> Option<String> {
+    let recent = member.facts.hiccups.iter().rev().take(3);
+    let each = recent.map(|it| format!("{} at {}", human_seconds(it.ms), it.at));
+    let each = each.collect::<Vec<_>>().join(", ");
+    let more = match member.facts.hiccups.len().saturating_sub(3) {
+        0 => String::new(),
+        count => format!(", and {count} more"),
+    };
+    let name = &member.name;
+    (!each.is_empty()).then(|| format!("{name}: lost contact with a quorum for {each}{more}"))
 }
 
 fn warnings(member: &Member) -> impl Iterator<Item = String> {

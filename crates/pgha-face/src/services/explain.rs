@@ -1,6 +1,8 @@
 //! History and explanations, from the replicated journal.
 
 use pgha_core::journal::{Cause, JournalEntry, Step};
+use pgha_core::report::Hiccup;
+use pgha_core::text::human_seconds;
 use pgha_core::{ClusterState, StartKind};
 use pgha_proto::v1;
 
@@ -64,11 +66,30 @@ fn nothing_known(entry: &JournalEntry) -> String {
     }
 }
 
-/// Why an epoch began and how it went, a line each.
-pub(crate) fn lines(entry: &JournalEntry) -> Vec<String> {
+/// The cause of an epoch. After a silence it says for how long the previous primary was out of contact: as that member
+/// measured it, or else as long as the others waited.
+fn cause(entry: &JournalEntry, hiccups: &[Hiccup]) -> String {
+    let (Cause::Expired { why: None, .. }, Some(previous)) =
+        (&entry.cause, &entry.previous_primary)
+    else {
+        return entry.cause.to_string();
+    };
+    let waited = entry.steps.iter().find(|step| step.name == "seen");
+    let waited = waited.map_or(0, |step| step.ms);
+    let is_it = |it: &&Hiccup| it.epoch + 1 == entry.epoch.0 && it.ms >= waited;
+    let time = match hiccups.iter().rfind(is_it) {
+        Some(hiccup) => human_seconds(hiccup.ms),
+        None => format!("at least {}", human_seconds(waited)),
+    };
+    format!("{previous} lost contact for {time}: {}", entry.cause)
+}
+
+/// Why an epoch began and how it went, a line each. `hiccups` are those of the previous primary.
+pub(crate) fn lines(entry: &JournalEntry, hiccups: &[Hiccup]) -> Vec<String> {
+    let cause = cause(entry, hiccups);
     let mut lines = vec![format!(
-        "{}: epoch {} began: {}",
-        entry.at, entry.epoch, entry.cause
+        "{}: epoch {} began: {cause}",
+        entry.at, entry.epoch
     )];
     if let Some(by) = &entry.by {
         lines.push(format!("{by} ordered it"));
@@ -145,6 +166,34 @@ mod tests {
     use pgha_core::{Epoch, Lsn, TimelineId};
 
     #[test]
+    fn a_silence_is_explained_with_its_length() {
+        let expired = Cause::Expired {
+            reporters: vec!["db2".into(), "db3".into()],
+            why: None,
+        };
+        let entry = JournalEntry {
+            previous_primary: Some("db1".into()),
+            steps: vec![Step {
+                name: "seen".to_owned(),
+                ms: 1125,
+            }],
+            ..JournalEntry::begun(Epoch(2), expired, String::new())
+        };
+        let hiccup = |epoch, ms| Hiccup {
+            epoch,
+            ms,
+            ..Hiccup::default()
+        };
+        assert_eq!(
+            cause(&entry, &[hiccup(1, 1230), hiccup(2, 4000)]),
+            "db1 lost contact for 1.2 s: no lease renewal reached db2, db3"
+        );
+        assert!(
+            cause(&entry, &[hiccup(1, 500)]).starts_with("db1 lost contact for at least 1.1 s")
+        );
+    }
+
+    #[test]
     fn what_nobody_heard_is_not_called_nothing() {
         let report = |former_primary| Evidence {
             member: "n2".into(),
@@ -164,7 +213,7 @@ mod tests {
                 evidence: vec![report(former_primary)],
                 ..JournalEntry::begun(Epoch(2), cause, String::new())
             };
-            let mut said = lines(&entry).into_iter();
+            let mut said = lines(&entry, &[]).into_iter();
             said.find(|line| line.contains("known to be lost"))
         };
         let unheard = loss(StartKind::Promotion, false).unwrap_or_default();

@@ -4,6 +4,7 @@
 mod apply_settings;
 mod events;
 mod execute;
+mod hiccups;
 mod log_decision;
 mod observe;
 mod publish;
@@ -54,6 +55,7 @@ pub struct Agent {
     publish: watch::Sender<Arc<Published>>,
     local: Local,
     noticed: Noticed,
+    hiccups: hiccups::Hiccups,
     seen: Handled,
     guard: Option<Arc<GuardHandle>>,
     /// Number of the present guard: an event with another number comes from an earlier guard.
@@ -196,6 +198,7 @@ impl Agent {
             publish,
             local,
             noticed: Noticed::default(),
+            hiccups: hiccups::Hiccups::default(),
             seen: Handled::default(),
             guard: None,
             guard_number: 0,

@@ -49,6 +49,7 @@ impl Agent {
         local.grant = self.joined.grants.view(state.state.granted_epoch(), timing);
         let unconfirmed = self.unconfirmed().saturating_sub(self.busy.unconfirmed);
         self.local.synchronous.unconfirmed = unconfirmed;
+        self.record_hiccup(timing);
         self.look_at_guard();
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use pgha_core::MemberName;
 use pgha_core::decide::{Action, Decision, Heard, Tree, paused_for, troubled_slots};
-use pgha_core::report::{MemberReport, Trouble};
+use pgha_core::report::{Facts, MemberReport, Trouble};
 use pgha_process::troubles::PAUSED;
 use pgha_raft::StateView;
 
@@ -75,7 +75,10 @@ impl Agent {
             troubles: self.context.troubles.all(),
             is_busy: self.is_busy(decision),
             own_orders: self.publish.borrow().own_orders.clone(),
-            facts: self.publish.borrow().facts.clone(),
+            facts: Facts {
+                hiccups: self.hiccups.recent.clone(),
+                ..self.publish.borrow().facts.clone()
+            },
             detail: report
                 .detail
                 .clone()

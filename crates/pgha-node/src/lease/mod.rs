@@ -43,6 +43,8 @@ pub struct HolderShared {
     pub board: Mutex<Option<LeaseBoard>>,
     /// How long renewals take.
     pub renewal_times: Histogram,
+    /// How long the primary was out of contact with a quorum.
+    pub gap_times: Histogram,
 }
 
 impl Default for HolderShared {
@@ -55,6 +57,7 @@ impl Default for HolderShared {
             open_epoch: AtomicU64::new(0),
             board: Mutex::new(None),
             renewal_times: renewal_times(),
+            gap_times: gap_times(),
         }
     }
 }
@@ -84,6 +87,13 @@ fn renewal_times() -> Histogram {
     let bounds = [0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0];
     let name = "pgha_lease_renewal_seconds";
     let options = HistogramOpts::new(name, "Round trips of lease renewals.");
+    Histogram::with_opts(options.buckets(bounds.into())).expect("the bounds are sorted")
+}
+
+fn gap_times() -> Histogram {
+    let bounds = [0.75, 1.0, 1.5, 2.5, 5.0, 10.0, 20.0];
+    let help = "Times without an answer of a quorum, during which the primary's clients waited.";
+    let options = HistogramOpts::new("pgha_lease_gap_seconds", help);
     Histogram::with_opts(options.buckets(bounds.into())).expect("the bounds are sorted")
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::lease::{Deadlines, Gap, Hold, LeaseHolder};
+use crate::lease::{Deadlines, Gap, Hold, LeaseHolder, LeaseTiming};
 use crate::report::ReleaseNote;
 use crate::{Epoch, Lsn, Mono};
 
@@ -61,6 +61,17 @@ impl LeaseView {
     /// Whether the lease of `epoch` is held.
     pub fn holds(&self, epoch: Epoch) -> bool {
         self.epoch == epoch && matches!(self.hold, Hold::Held(_))
+    }
+
+    /// For how long the holder was out of contact with a quorum, if that has ended since the view `before`: with a
+    /// renewal, or with the news of a later epoch.
+    pub fn hiccup_since(&self, before: &Self, timing: LeaseTiming, now: Mono) -> Option<Duration> {
+        if self.hold == Hold::Superseded && before.hold != Hold::Superseded {
+            let overdue = self.deadlines.filter(|at| now >= at.hold)?;
+            return Some(now.since(overdue.hold) + timing.hold_after());
+        }
+        let gap = self.last_gap.filter(|gap| Some(*gap) != before.last_gap);
+        gap.map(|gap| gap.length)
     }
 
     /// Whether the holder is out of contact with a quorum, or has only just regained it. A standby that falls behind

@@ -47,7 +47,11 @@ fn a_lapsed_primary_keeps_its_sessions_and_releases_nothing() {
 
 #[test]
 fn a_suspended_primary_is_killed_once_it_cannot_resume() {
-    let changes: [fn(&mut Scene); 4] = [
+    let changes: [fn(&mut Scene); 5] = [
+        |scene| {
+            let members = scene.state.members.values_mut();
+            members.for_each(|it| it.tags.stopped = true);
+        },
         |scene| scene.local.lease.hold = Hold::Over,
         |scene| scene.local.hung = true,
         |scene| scene.local.shutting_down = true,
@@ -58,6 +62,32 @@ fn a_suspended_primary_is_killed_once_it_cannot_resume() {
         change(&mut scene);
         assert!(is_killed(&scene), "change {number}");
     }
+}
+
+#[test]
+fn a_hiccup_is_noticed_once_when_it_ends() {
+    let timing = LeaseTiming::from_millis(1500).expect("valid");
+    let lapsed = lapsed().local.lease;
+    assert_eq!(lapsed.hiccup_since(&held(1), timing, NOW), None);
+    let resumed = LeaseView {
+        last_gap: Some(Gap {
+            ended: NOW,
+            length: ms(5000),
+        }),
+        ..held(1)
+    };
+    let superseded = |view| LeaseView {
+        hold: Hold::Superseded,
+        ..view
+    };
+    for after in [resumed, superseded(lapsed)] {
+        assert_eq!(after.hiccup_since(&lapsed, timing, NOW), Some(ms(5000)));
+        assert_eq!(after.hiccup_since(&after, timing, NOW), None);
+    }
+    assert_eq!(
+        superseded(held(1)).hiccup_since(&held(1), timing, NOW),
+        None
+    );
 }
 
 #[test]

@@ -57,6 +57,7 @@ fn families(health: &Health) -> Vec<MetricFamily> {
     families.extend(of_the_backups(health));
     families.extend(of_the_ports(&health.stats));
     families.extend(health.holder.renewal_times.collect());
+    families.extend(health.holder.gap_times.collect());
     families
 }
 

@@ -217,7 +217,8 @@ impl Admin for AdminService {
     }
 
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> Answer<v1::ExplainReply> {
-        let view = self.joined()?.raft.state().borrow().clone();
+        let joined = self.joined()?;
+        let (view, seen) = (joined.raft.state().borrow().clone(), joined.latest());
         let wanted = request.into_inner().epoch.map(Epoch);
         let mut journal = view.state.journal.iter().rev();
         let entry = journal.find(|entry| wanted.is_none_or(|epoch| entry.epoch == epoch));
@@ -225,9 +226,12 @@ impl Admin for AdminService {
             let what = wanted.map_or_else(String::new, |epoch| format!(" of epoch {epoch}"));
             Status::not_found(format!("the journal has no change of primary{what}"))
         })?;
+        let previous = entry.previous_primary.as_ref();
+        let report = previous.and_then(|name| seen.report(name));
+        let hiccups = report.map_or(&[][..], |report| &report.facts.hiccups);
         Ok(Response::new(v1::ExplainReply {
             entry: Some(explain::entry(entry)),
-            lines: explain::lines(entry),
+            lines: explain::lines(entry, hiccups),
         }))
     }
 
