@@ -167,6 +167,10 @@ impl World {
         if let Some(tail) = self.nodes[leader].disk.tail.clone() {
             return self.spread(leader, &tail.membership);
         }
+        // The first member serves alone for a while, with a lease that has no end.
+        if self.profile.begins_alone && self.now < 4 * crate::time::SECOND {
+            return;
+        }
         if let Some(next) = self.next_membership(leader) {
             let before = self.effective(leader).cloned();
             let disk = &mut self.nodes[leader].disk;
