@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use anyhow::Context;
 
@@ -48,14 +49,15 @@ impl Group {
 
 impl Drop for Group {
     fn drop(&mut self) {
-        // Processes may fork while they are being moved.
-        for _ in 0..10 {
+        // Processes may fork while they are being moved, and one that is exiting cannot be moved.
+        for _ in 0..100 {
             for pid in self.pids() {
                 let _exited = std::fs::write(self.origin.join("cgroup.procs"), pid.to_string());
             }
             if std::fs::remove_dir(&self.path).is_ok() {
                 return;
             }
+            std::thread::sleep(Duration::from_millis(10));
         }
     }
 }
