@@ -166,6 +166,9 @@ impl Row {
         let outcomes: Vec<String> = outcomes.iter().map(|one| format!("{one:?}")).collect();
         [
             match rounds {
+                _ if samples.iter().any(|sample| sample.timed_out) => {
+                    format!("no failover in {} s", round::LASTING_MAX.as_secs())
+                }
                 1 => format!("{median:.2} s"),
                 _ => format!("{median:.2} s (worst of {rounds}: {worst:.2})"),
             },

@@ -16,7 +16,7 @@ use super::system::{HOSTS, System};
 
 const WITHIN: Duration = Duration::from_secs(180);
 /// A permanent fault is ended after this if no failover comes.
-const LASTING_MAX: Duration = Duration::from_secs(60);
+pub(super) const LASTING_MAX: Duration = Duration::from_secs(60);
 /// For a restarted voter to vote again, and for late reactions to a fault.
 const SETTLE: Duration = Duration::from_secs(3);
 const ROWS: usize = 30;
@@ -26,6 +26,8 @@ const ROWS: usize = 30;
 pub(super) struct Sample {
     /// The longest time without an acknowledged row that was kept.
     pub(super) gap_s: f64,
+    /// A permanent fault was ended without a failover, so the gap is only a lower bound.
+    pub(super) timed_out: bool,
     /// The long-lived session on the primary's host was ended.
     pub(super) session_ended: bool,
     /// Acknowledged rows that are missing afterwards.
@@ -111,10 +113,12 @@ impl Clients {
         .collect()
     }
 
-    /// Waits for a write on a later timeline. If none comes in time, the sample shows that.
-    async fn await_failover(&self) {
+    /// Waits for a write on a later timeline. Returns true if none came in time.
+    async fn failover_times_out(&self) -> bool {
         let promoted = || self.rows().iter().any(|row| row.1.timeline > self.timeline);
-        let _no_failover = wait::until_true("a failover", LASTING_MAX, promoted).await;
+        wait::until_true("a failover", LASTING_MAX, promoted)
+            .await
+            .is_err()
     }
 
     async fn await_writes(&self) -> anyhow::Result<()> {
@@ -141,7 +145,7 @@ pub(super) async fn play<S: System>(
     let clients = Clients::start(system, before.host, number).await?;
     sleep(S::PERIOD.mul_f64(rand::random())).await;
     let (began, fault) = (Instant::now(), scenario.fault(before.host));
-    inject(system, fault, before, &clients).await?;
+    let timed_out = inject(system, fault, before, &clients).await?;
     let must_change = matches!(fault, Fault::Crash | Fault::Switchover);
     server(system, must_change.then_some(before)).await?;
     sleep(SETTLE).await;
@@ -154,6 +158,7 @@ pub(super) async fn play<S: System>(
     let (gap, lost_rows) = gap_and_loss(&rows, &present, began)?;
     Ok(Sample {
         gap_s: gap.as_millis() as f64 / 1000.0,
+        timed_out,
         session_ended,
         lost_rows,
         primary: match (after.host == before.host, after == before) {
@@ -164,13 +169,15 @@ pub(super) async fn play<S: System>(
     })
 }
 
+/// Injects the fault and ends it. Returns true if a failover was awaited and did not come.
 async fn inject(
     system: &mut impl System,
     fault: Fault,
     primary: Server,
     clients: &Clients,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<bool> {
     let hosts = system.hosts()?;
+    let mut timed_out = false;
     match fault {
         Fault::Crash => {
             process::signal(primary.pid, Signal::SIGKILL);
@@ -182,7 +189,7 @@ async fn inject(
         Fault::For(hiccup, ms) => hiccup.run(hosts, Duration::from_millis(ms)).await,
         Fault::Lasting(hiccup) => {
             let active = hiccup.begin(hosts).await?;
-            clients.await_failover().await;
+            timed_out = clients.failover_times_out().await;
             active.end(hosts)
         }
         Fault::HostLoss(condition) => {
@@ -194,12 +201,13 @@ async fn inject(
             // The cut comes first, because a host without power closes no connection.
             hosts.network.cut(Cut::Host(primary.host))?;
             hosts.network.host(primary.host).kill_all();
-            clients.await_failover().await;
+            timed_out = clients.failover_times_out().await;
             active.map_or(Ok(()), |active| active.end(hosts))?;
             hosts.network.heal()?;
             system.boot(primary.host)
         }
-    }
+    }?;
+    Ok(timed_out)
 }
 
 /// Returns the longest gap that ends after `since`, and the number of lost rows. A lost row does not end a gap.
