@@ -19,6 +19,7 @@ mod failover;
 mod formation;
 mod guide;
 mod harness;
+mod hiccups;
 mod interface;
 mod joining;
 mod lease;
