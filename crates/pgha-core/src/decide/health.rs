@@ -28,7 +28,7 @@ const LOGIN_BACKOFF: [Duration; 4] = [
     Duration::from_secs(3600),
 ];
 /// The time between two restarts of a replica for failing logins.
-const REPLICA_BACKOFF: Duration = Duration::from_secs(600);
+const REPLICA_BACKOFF: Duration = Duration::from_secs(120);
 
 /// How long the primary of `record` may go without progress before it has opened.
 pub(super) const fn stall_max(record: &PrimaryRecord) -> Duration {
@@ -138,7 +138,7 @@ pub(super) fn restarts_replica(
         true => report.name > input.me.name && report.upstream.is_some(),
         false => report.state == MemberState::Streaming,
     };
-    let last = local.login_stop.map(|(at, _)| at);
+    let last = local.restarted_for_logins;
     let is_due = local.health.login_problem().is_some()
         && input.raft.quorum
         && !input.state.paused
@@ -197,7 +197,7 @@ pub(super) fn report(input: &Input<'_>) -> HealthReport {
     let advances = |record| health.has_advanced_within(stall_max(record), input.now);
     HealthReport {
         disk: health.disk(),
-        logins_fail: health.logins_fail() || local.login_stop.is_some_and(|(_, is_down)| is_down),
+        logins_fail: health.logins_fail() || local.down_for_logins,
         advances: becoming_primary(input).is_some_and(advances),
     }
 }
@@ -218,6 +218,6 @@ impl Local {
     }
 
     fn stops_for_logins(&self) -> bool {
-        self.stopping.is_some() && self.login_stop.is_some_and(|(_, is_down)| is_down)
+        self.stopping.is_some() && self.down_for_logins
     }
 }

@@ -78,8 +78,10 @@ pub struct Local {
     pub health: Health,
     /// The disk problem for which the running primary was declared hung.
     pub abandoned: Option<String>,
-    /// When PostgreSQL was last stopped while logins failed, and whether the next one has yet to answer.
-    pub login_stop: Option<(Mono, bool)>,
+    /// PostgreSQL was ordered to stop while logins failed, and the next one has yet to answer.
+    pub down_for_logins: bool,
+    /// When that last happened to a standby.
+    pub restarted_for_logins: Option<Mono>,
     /// The newest [`Probe::history_ahead`] so far.
     pub history_seen: TimelineId,
     /// The same when PostgreSQL was last started.

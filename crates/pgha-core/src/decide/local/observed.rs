@@ -87,8 +87,10 @@ impl Local {
             return false;
         }
         if self.stopping.is_none() {
-            let for_logins = self.health.login_problem().map(|_| (now, true));
-            self.login_stop = for_logins.or_else(|| Some((self.login_stop?.0, false)));
+            self.down_for_logins = self.health.login_problem().is_some();
+            if self.down_for_logins && matches!(self.tree, Tree::Standby { .. }) {
+                self.restarted_for_logins = Some(now);
+            }
         }
         self.stopping = Some((mode, now));
         self.had_time_to_answer = self.has_had_time_to_answer(now);
@@ -150,9 +152,7 @@ impl Local {
     }
 
     fn sees_health(&mut self, probe: &Probe) {
-        if let (Some((_, is_down)), None) = (&mut self.login_stop, self.stopping) {
-            *is_down = false;
-        }
+        self.down_for_logins &= self.stopping.is_some();
         // On a full disk WAL writers wait for space on purpose.
         let is_awaited = probe.awaits_flush && self.room.is_enough();
         self.health.sees_wal(probe.received, is_awaited, probe.at);

@@ -145,6 +145,10 @@ fn logins_that_fail_on_each_new_primary_cause_no_loop() {
     logins_fail(&mut scene);
     let mut stopped = scene.local.clone();
     stopped.stops(StopMode::Fast, NOW);
+    assert_eq!(
+        stopped.restarted_for_logins, None,
+        "it may restart as a replica"
+    );
     let why = stopped.health_cause().expect("a cause");
     for seconds in [30, 600, 3600, 3600] {
         let mut entry = scene.state.journal.last().expect("an entry").clone();
@@ -170,7 +174,7 @@ fn replicas_restart_for_failing_logins_one_at_a_time() {
         assert!(!stops(&scene), "the other one does not stream");
         scene.hears(replica(other, DiskState::Working, false));
         assert!(stops(&scene));
-        scene.local.login_stop = Some((ago(60), false));
+        scene.local.restarted_for_logins = Some(ago(60));
         assert!(!stops(&scene), "it has just done so");
     }
 }
