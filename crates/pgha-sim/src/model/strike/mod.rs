@@ -137,6 +137,8 @@ impl World {
                 self.nodes[node].disk_stalls = true;
                 self.mend_in(200, 6000, Mend::Disk(node));
             }
+            // Short stalls must not add up to a hang.
+            Fault::DataDiskStalls if self.nodes[node].data_disk_stalls => {}
             Fault::DataDiskStalls => self.data_disk_stalls(node, 200, 6000),
             Fault::DataDiskHangs => self.data_disk_hangs(),
             Fault::RecoveryStalls => self.recovery_stalls(),
