@@ -1,9 +1,10 @@
-//! Members on small disks: what fills them costs no crash, no epoch and no read.
+//! Members on disks of their own. What fills them costs no crash, no epoch and no read; a disk that hangs costs a failover.
 
 use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use pgha_chaos::loop_disk::LoopDisk;
 use pgha_chaos::member::Part;
 use pgha_chaos::scratch::{self, SmallDisk};
 use pgha_chaos::sql::Target;
@@ -301,6 +302,30 @@ async fn writes_return_when_an_archive_command_is_mended() -> anyhow::Result<()>
     writer.abort();
     wait::until("writes", WITHIN, || port.run(GROW)).await?;
     is_undisturbed(&cluster).await?;
+    cluster.finish();
+    Ok(())
+}
+
+/// The Raft store hangs with the data, and processes that wait for the disk cannot be killed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_whose_disk_hangs_is_replaced_and_rejoins() -> anyhow::Result<()> {
+    if let Some(reason) = LoopDisk::obstacle() {
+        skip::say("a_primary_whose_disk_hangs_is_replaced_and_rejoins", reason);
+        return Ok(());
+    }
+    let mut options = ClusterOptions::new(3).flag("--primary-hang-ms", "4000");
+    options.loop_disks = true;
+    let cluster = Cluster::start_with(options).await?;
+    let primary = cluster.primary().await?;
+    let port = cluster.read_write(&primary)?;
+
+    let hung = cluster.loop_disks[cluster.index(&primary)?].hang()?;
+    cluster.wait_primary_other_than(&primary, WITHIN).await?;
+    port.run("CREATE TABLE kept AS SELECT 42 AS n").await?;
+
+    drop(hung);
+    cluster.wait_healthy(WITHIN).await?;
+    until_value(&cluster.direct(&primary)?, "SELECT n FROM kept", &42).await?;
     cluster.finish();
     Ok(())
 }
