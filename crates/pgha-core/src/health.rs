@@ -49,7 +49,7 @@ pub struct HealthReport {
     /// Its disks.
     #[serde(deserialize_with = "crate::report::known_word")]
     pub disk: DiskState,
-    /// The last test login failed with a system error, or PostgreSQL is being restarted for that.
+    /// The last test login failed with a system error, or a replica was restarted for that and is not tested yet.
     pub logins_fail: bool,
     /// It is becoming primary, and has made progress within the time allowed.
     pub advances: bool,
@@ -195,6 +195,11 @@ impl Health {
     pub fn sees_login(&mut self, error: Option<String>, at: Mono) {
         let streak = Streak::extend(self.logins.take().map(|(streak, _)| streak), at);
         self.logins = error.map(|error| (streak, error));
+    }
+
+    /// Returns true if a PostgreSQL that was started at `since` has had its first full test login.
+    pub(crate) fn has_tested_logins(&self, since: Mono, now: Mono) -> bool {
+        now >= since + Self::interval(self.timeout) * 4
     }
 
     /// Notes that recovery or a promotion has advanced. `step` says how, unless the replay position does.

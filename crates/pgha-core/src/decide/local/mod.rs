@@ -78,7 +78,7 @@ pub struct Local {
     pub health: Health,
     /// The disk problem for which the running primary was declared hung.
     pub abandoned: Option<String>,
-    /// PostgreSQL was ordered to stop while logins failed, and the next one has yet to answer.
+    /// PostgreSQL was ordered to stop while logins failed. For a standby this lasts until the next one is tested.
     pub down_for_logins: bool,
     /// When that last happened to a standby.
     pub restarted_for_logins: Option<Mono>,

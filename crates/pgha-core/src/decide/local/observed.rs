@@ -152,7 +152,12 @@ impl Local {
     }
 
     fn sees_health(&mut self, probe: &Probe) {
-        self.down_for_logins &= self.stopping.is_some();
+        if let Tree::Standby { since, .. } | Tree::Primary { since, .. } = self.tree
+            && self.stopping.is_none()
+            && self.health.has_tested_logins(since, probe.at)
+        {
+            self.down_for_logins = false;
+        }
         // On a full disk WAL writers wait for space on purpose.
         let is_awaited = probe.awaits_flush && self.room.is_enough();
         self.health.sees_wal(probe.received, is_awaited, probe.at);
@@ -205,6 +210,8 @@ impl Local {
     pub fn ends(&mut self) {
         if matches!(self.tree, Tree::Primary { .. }) {
             self.settled = None;
+            // A restart in place may be the only repair, so the election must not pass it over.
+            self.down_for_logins = false;
         }
         self.left_stopped = self.stopping.is_none() && self.tree != Tree::Unknown;
         self.slots_made.clear();

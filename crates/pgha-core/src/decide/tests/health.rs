@@ -162,6 +162,29 @@ fn logins_that_fail_on_each_new_primary_cause_no_loop() {
 }
 
 #[test]
+fn only_a_replica_stays_suspect_after_its_stop_for_failing_logins() {
+    let mut standby = Scene::new();
+    standby.settled(at(1, 0x1000, &[]));
+    for (mut scene, is_replica) in [(serving_with(Vec::new()), false), (standby, true)] {
+        logins_fail(&mut scene);
+        scene.local.stops(StopMode::Fast, ago(9));
+        scene.local.ends();
+        scene.local.starts(Tree::Standby {
+            since: ago(8),
+            pinned: None,
+        });
+        for (at, is_suspect) in [(ago(1), is_replica), (NOW, false)] {
+            scene.local.answers(Probe {
+                at,
+                in_recovery: true,
+                ..Probe::default()
+            });
+            assert_eq!(scene.tells().health.logins_fail, is_suspect);
+        }
+    }
+}
+
+#[test]
 fn replicas_restart_for_failing_logins_one_at_a_time() {
     for (me, other, goes) in [(1, 3, true), (3, 1, false)] {
         let mut scene = Scene::new();
