@@ -24,6 +24,7 @@ use zeroize::Zeroizing;
 use crate::authority::{Authority, Caller, Role, any_member};
 use crate::keyring::{Keyring, client_config};
 use crate::secret::ClusterSecret;
+use crate::tcp::reach;
 use crate::trust::Trust;
 use crate::{Latest, SetupError};
 
@@ -54,18 +55,12 @@ impl Dialer {
 
     /// A connection that is there.
     pub async fn open(&self, endpoint: &Endpoint) -> Result<Channel, Error> {
-        match self {
-            Self::Open => endpoint.connect().await,
-            _ => endpoint.connect_with_connector(self.connector()).await,
-        }
+        endpoint.connect_with_connector(self.connector()).await
     }
 
     /// A connection that is made at its first use, and again after each failure.
     pub fn open_lazy(&self, endpoint: &Endpoint) -> Channel {
-        match self {
-            Self::Open => endpoint.connect_lazy(),
-            _ => endpoint.connect_with_connector_lazy(self.connector()),
-        }
+        endpoint.connect_with_connector_lazy(self.connector())
     }
 
     fn connector(&self) -> impl Connect {
@@ -114,20 +109,6 @@ async fn by_tls(
     Ok(TlsConnector::from(config)
         .connect(any_member(), stream)
         .await)
-}
-
-async fn reach(mut tcp: HttpConnector, uri: Uri) -> io::Result<TcpStream> {
-    let stream = tcp.call(uri).await;
-    // The cause is what says whether a host refused or was silent.
-    let stream = stream.map_err(|error| {
-        let cause = std::error::Error::source(&error);
-        let cause = cause.and_then(|cause| cause.downcast_ref::<io::Error>());
-        match cause {
-            Some(cause) => io::Error::new(cause.kind(), cause.to_string()),
-            None => io::Error::other(error),
-        }
-    })?;
-    Ok(stream.into_inner())
 }
 
 /// Says what an operator can do about a failed handshake.

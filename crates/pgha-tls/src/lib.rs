@@ -8,6 +8,7 @@ mod https;
 mod keyring;
 mod own;
 mod secret;
+mod tcp;
 #[cfg(test)]
 mod test_authority;
 mod trust;
