@@ -1,4 +1,4 @@
-//! The one clock for all decisions, and the times by which Raft runs, the same on every member.
+//! The one clock for all decisions, and Raft's timeouts on a fast network and disk. `pace` extends them.
 
 use std::future::Future;
 use std::ops::Range;
@@ -16,12 +16,21 @@ pub(crate) fn now() -> Mono {
     Mono::from_nanos(part(time.tv_sec()) * 1_000_000_000 + part(time.tv_nsec()))
 }
 
-/// How long an answer to an append or a vote may take. openraft would allow one heartbeat interval, in
+/// The time until the next multiple of `period`. An idle sidecar wakes once for all work that is timed this way.
+pub(crate) fn until_next(period: Duration) -> Duration {
+    let nanos = u64::try_from(period.as_nanos()).unwrap_or(u64::MAX).max(1);
+    Duration::from_nanos(nanos - now().as_nanos() % nanos)
+}
+
+/// How long an answer to an append may take. openraft would allow one heartbeat interval, in
 /// which the receiver also has to fsync: on a host that runs PostgreSQL too, an fsync often takes
 /// longer. Half a lease, so that a second try still fits in.
 pub(crate) const ANSWER_DEADLINE: Duration = Duration::from_millis(300);
 
-/// Tokio, except that no deadline of openraft's is shorter than [`ANSWER_DEADLINE`].
+/// Replaces openraft's timeouts. Appends have their own, and a late vote is still useful.
+const ENGINE_DEADLINE: Duration = Duration::from_secs(30);
+
+/// Tokio, except that no timeout of openraft's is shorter than [`ENGINE_DEADLINE`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct PatientRuntime;
 
@@ -58,7 +67,7 @@ impl AsyncRuntime for PatientRuntime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration.max(ANSWER_DEADLINE), future)
+        TokioRuntime::timeout(duration.max(ENGINE_DEADLINE), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

@@ -3,7 +3,8 @@
 //!
 //! openraft keeps the log and counts votes. Around it: [`Store`] makes durable what must not be lost,
 //! `network` checks the sender of each message, `election` decides when this member stands for
-//! election, and [`RaftNode`] refuses commands that openraft would accept without a quorum.
+//! election, and [`RaftNode`] refuses commands that openraft would accept without a quorum. Timeouts (`pace`) follow the fsync
+//! times of the store and the round trips that `ping` measures.
 
 mod clock;
 mod core;
@@ -13,6 +14,8 @@ mod machine;
 mod membership;
 mod network;
 mod node;
+mod pace;
+mod ping;
 mod role;
 mod service;
 mod store;

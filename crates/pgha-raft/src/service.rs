@@ -15,6 +15,7 @@ use crate::core::leader_contact::Presence;
 use crate::election::{self, prevote};
 use crate::network::channels::{Replies, answer_each};
 use crate::network::codec::{self, invalid};
+use crate::ping;
 use crate::types::Vote;
 
 /// How long this member may take to catch up with the log of a leader that hands over.
@@ -130,7 +131,11 @@ impl Raft for RaftService {
         let names = ProvenNames::of(&request);
         let request = request.into_inner();
         let core = self.admit(&names, request.identity.as_ref())?;
-        Ok(Response::new(prevote::judge(&core, &request).await))
+        let keepalive = request.keepalive.as_ref();
+        Ok(Response::new(v1::PreVoteReply {
+            follows: keepalive.is_some_and(|it| ping::keep_following(&core, it)),
+            ..prevote::judge(&core, &request).await
+        }))
     }
 
     async fn install_snapshot(
@@ -159,8 +164,8 @@ impl Raft for RaftService {
         let names = ProvenNames::of(&request);
         let request = request.into_inner();
         let core = self.admit(&names, request.identity.as_ref())?;
-        let outcome =
-            election::take_over(&core, request.at_least.as_ref(), CATCH_UP_DEADLINE).await;
+        let deadline = core.pace(clock::now()).stored(CATCH_UP_DEADLINE);
+        let outcome = election::take_over(&core, request.at_least.as_ref(), deadline).await;
         Ok(Response::new(v1::ElectReply {
             started: outcome.is_ok(),
             reason: outcome.err().unwrap_or_default(),
@@ -171,7 +176,11 @@ impl Raft for RaftService {
 /// Notes that a leader spoke, before any wait for a disk. A deposed leader does not count.
 fn hear(core: &Core, vote: &Vote) {
     if vote.is_committed() && *vote >= core.server().vote {
-        core.leader_contact.hear(vote, clock::now());
+        let (before, now) = (core.leader_contact.heard(), clock::now());
+        let leader = vote.leader_id.node_id;
+        let last = before.at.filter(|_| before.leader == Some(leader));
+        core.links.note_gap(leader, last.map(|at| now.since(at)));
+        core.leader_contact.hear(vote, now);
     }
 }
 

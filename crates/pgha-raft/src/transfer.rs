@@ -1,5 +1,6 @@
 //! Transfer of Raft leadership (Raft thesis, 3.10).
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::ServerState;
@@ -57,14 +58,37 @@ impl RaftNode {
         let Some(peer) = membership.get_node(&to.0).filter(|_| is_voter) else {
             return Err(TransferError::NotVoter(to));
         };
-        let end = clock::now() + deadline;
+        let end = clock::now() + with_election(core, deadline);
         let outcome = try_until(core, to, peer, end).await;
-        core.raft.runtime_config().heartbeat(true);
         outcome.map_err(|reason| TransferError::TimedOut {
             to,
             waited: deadline,
             reason,
         })
+    }
+}
+
+/// Extends a timeout for the target's catching up, its election and its first entry.
+fn with_election(core: &Core, base: Duration) -> Duration {
+    let pace = core.pace(clock::now());
+    pace.committed(pace.stored(base))
+}
+
+/// Suspends heartbeats until it is dropped. Pings keep the other voters waiting meanwhile.
+struct Silence<'a>(&'a Core);
+
+impl<'a> Silence<'a> {
+    fn begin(core: &'a Core) -> Self {
+        core.links.transferring.store(true, Ordering::SeqCst);
+        core.raft.runtime_config().heartbeat(false);
+        Self(core)
+    }
+}
+
+impl Drop for Silence<'_> {
+    fn drop(&mut self) {
+        self.0.raft.runtime_config().heartbeat(true);
+        self.0.links.transferring.store(false, Ordering::SeqCst);
     }
 }
 
@@ -75,7 +99,8 @@ async fn try_until(core: &Core, to: RaftId, peer: &Peer, end: Mono) -> Result<()
         if rest.is_zero() {
             return Err(reason);
         }
-        if let Err(said) = try_once(core, to, peer, rest.min(TRY_DEADLINE)).await {
+        let one_try = rest.min(with_election(core, TRY_DEADLINE));
+        if let Err(said) = try_once(core, to, peer, one_try).await {
             reason = said;
         }
         match core.server().current_leader {
@@ -107,7 +132,7 @@ async fn try_once(core: &Core, to: RaftId, peer: &Peer, rest: Duration) -> Resul
         .map_err(|error| error.to_string())?;
     // Send no heartbeats from here on: the other voters' openraft refuses votes for a moment after each
     // one.
-    core.raft.runtime_config().heartbeat(false);
+    let _silence = Silence::begin(core);
     let mut request = Request::new(v1::ElectRequest {
         identity: Some(identity),
         at_least: last.as_ref().map(log_id_out),
@@ -122,9 +147,6 @@ async fn try_once(core: &Core, to: RaftId, peer: &Peer, rest: Duration) -> Resul
         Err(_) => Some(format!("no answer within {rest:?}")),
     };
     if let Some(reason) = refusal {
-        // Send heartbeats again before the pause between two tries: a leader that is silent for all
-        // tries together loses its lead to a third member.
-        core.raft.runtime_config().heartbeat(true);
         return Err(reason);
     }
     let mut roles = core.raft.server_metrics();
@@ -132,8 +154,8 @@ async fn try_once(core: &Core, to: RaftId, peer: &Peer, rest: Duration) -> Resul
         .wait_for(|server| server.state != ServerState::Leader && server.current_leader.is_some());
     // The new leader's vote or its first append shows who leads. If neither arrives, the next try finds
     // out.
-    let _ = timeout(rest.min(LEASE / 2), decided).await;
-    core.raft.runtime_config().heartbeat(true);
+    let first_append = core.pace(clock::now()).stored(LEASE / 2);
+    let _ = timeout(rest.min(first_append), decided).await;
     Ok(())
 }
 

@@ -2,8 +2,8 @@
 
 pub(crate) mod leader_contact;
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::ServerState;
@@ -11,15 +11,16 @@ use openraft::metrics::RaftServerMetrics;
 use pgha_core::{MemberName, Mono, RaftId, StoreId};
 use pgha_proto::{Parties, v1};
 use pgha_tls::ProvenNames;
-use tokio::sync::{RwLock, Semaphore, watch};
+use tokio::sync::{Notify, RwLock, Semaphore, watch};
 use tonic::Status;
 
-use crate::clock::{self, ENGINE_LEASE, LEASE};
+use crate::clock::{self, ENGINE_LEASE};
 use crate::core::leader_contact::{Doubt, LeaderContact, Presence};
 use crate::encoding::Outdated;
 use crate::machine::StateView;
 use crate::network::client::Links;
 use crate::network::identity::IdentityError;
+use crate::pace::{Pace, WRITE_BUSY};
 use crate::store::Store;
 use crate::types::{Membership, Peer, Raft, Vote};
 
@@ -36,6 +37,29 @@ pub(crate) struct Core {
     pub proposals: RwLock<()>,
     /// Appends that may wait for the disk at the same time.
     pub appends: Semaphore,
+    pub pings: Pings,
+}
+
+/// Requests for a ping to a member ahead of its schedule.
+#[derive(Default)]
+pub(crate) struct Pings(Mutex<BTreeMap<u64, Arc<Notify>>>);
+
+impl Pings {
+    pub(crate) fn of(&self, id: u64) -> Arc<Notify> {
+        self.lock().entry(id).or_default().clone()
+    }
+
+    pub(crate) fn request_all(&self) {
+        self.lock().values().for_each(|it| it.notify_one());
+    }
+
+    pub(crate) fn retain(&self, is_member: impl Fn(&u64) -> bool) {
+        self.lock().retain(|id, _| is_member(id));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Notify>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// The leader, as far as it is known.
@@ -75,6 +99,24 @@ impl Core {
         })
     }
 
+    /// The pace for messages to all voters.
+    pub(crate) fn pace(&self, now: Mono) -> Pace {
+        let config = self.server().membership_config;
+        self.links.pace(config.voter_ids(), now)
+    }
+
+    /// Since when pings have reached a quorum without an outage; `now` if they do not.
+    pub(crate) fn reaches_quorum_since(&self, now: Mono) -> Mono {
+        let config = self.server().membership_config;
+        let voters = config.membership().get_joint_config();
+        self.links.reach().quorum_since(voters, now)
+    }
+
+    /// Whether a slow or hung write keeps this member from storing a vote now.
+    pub(crate) fn is_writing(&self, now: Mono) -> bool {
+        self.links.disk.writing(now) > Some(WRITE_BUSY)
+    }
+
     /// When a quorum last acknowledged this member as leader; `None` if it does not lead.
     pub(crate) fn quorum_ack(&self, now: Mono) -> Option<Mono> {
         let server = self.server();
@@ -90,17 +132,18 @@ impl Core {
     /// Whether a quorum answered this leader within the lease. openraft goes on leading without one.
     pub(crate) fn quorum_is_fresh(&self, now: Mono) -> bool {
         self.quorum_ack(now)
-            .is_some_and(|acked| now.since(acked) <= LEASE)
+            .is_some_and(|acked| now.since(acked) <= self.pace(now).lease())
     }
 
     /// The presence of a leader that this member should not help to depose; that may be this member
     /// itself.
     pub(crate) fn presence(&self, now: Mono) -> Presence {
+        let lease = self.pace(now).lease();
         if !self.leads() {
-            return self.leader_contact.heard().presence(now, LEASE);
+            return self.leader_contact.heard().presence(now, lease);
         }
         let acked = self.quorum_ack(now);
-        Presence::until(acked.map_or(Mono::ZERO, |acked| acked + LEASE), now)
+        Presence::until(acked.map_or(Mono::ZERO, |acked| acked + lease), now)
     }
 
     /// Checks the identity of a message. Notes a newer generation, for [`Links::generation_seen`].
@@ -152,15 +195,9 @@ impl Core {
     /// Waits until openraft's own, much shorter lease has passed as well.
     pub(crate) async fn outwait_engine_lease(&self) {
         const MARGIN: Duration = Duration::from_millis(3);
-        let end = self
-            .leader_contact
-            .heard()
-            .at
-            .map(|at| at + ENGINE_LEASE + MARGIN);
-        if let Some(rest) = end
-            .map(|end| end.since(clock::now()))
-            .filter(|rest| !rest.is_zero())
-        {
+        let end = self.leader_contact.heard().silent_since() + ENGINE_LEASE + MARGIN;
+        let rest = end.since(clock::now());
+        if !rest.is_zero() {
             tokio::time::sleep(rest).await;
         }
     }

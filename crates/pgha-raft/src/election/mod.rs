@@ -3,6 +3,7 @@
 //! and one task on each member decides when it stands for election.
 
 pub(crate) mod patience;
+mod pulse;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,16 +15,17 @@ use pgha_proto::{log_id_text, v1};
 use rand::Rng;
 use tokio::time::{sleep, timeout};
 
-use crate::clock::{self, EXTRA_PATIENCE, LEASE};
+use crate::clock::{self, EXTRA_PATIENCE, HEARTBEAT, LEASE};
 use crate::core::leader_contact::Presence;
 use crate::core::{Core, term};
 use crate::election::patience::{Next, Patience};
+use crate::election::pulse::Pulse;
 use crate::network::codec::log_id_in;
-use crate::types::log_id_out;
+use crate::types::{Vote, log_id_out};
 
 pub(crate) mod prevote;
 
-/// How long an election may take to show its result before the next one.
+/// How long an election may take to show its result, counted from this member's last write.
 const ELECTION_DEADLINE: Duration = Duration::from_millis(400);
 /// How long a member sleeps that has nothing to wait for; a change wakes it earlier.
 const IDLE: Duration = Duration::from_secs(3600);
@@ -35,6 +37,8 @@ pub(crate) struct Supervisor {
     term_seen: u64,
     /// Whether this member was a voter that did not lead at the last step.
     waits: bool,
+    /// The vote at the last step.
+    vote: Vote,
     pulse: Pulse,
 }
 
@@ -42,6 +46,7 @@ impl Supervisor {
     pub(crate) fn new(core: Arc<Core>) -> Self {
         let patience = Patience::new(draw());
         Self {
+            vote: core.server().vote,
             core,
             patience,
             term_seen: 0,
@@ -90,7 +95,10 @@ impl Supervisor {
         let membership = server.membership_config.membership();
         let is_voter = membership.voter_ids().any(|id| id == me);
         if server.state == ServerState::Leader {
-            self.waits = false;
+            if std::mem::take(&mut self.waits) {
+                // openraft's own lease begins with the election too, and would refuse the vote of a transfer.
+                self.core.leader_contact.resumed(now);
+            }
             return self.pulse.lead(&self.core, now);
         }
         self.pulse.rest(&self.core);
@@ -108,10 +116,14 @@ impl Supervisor {
             return now + rest;
         }
         let alone = membership.voter_ids().all(|id| id == me);
+        self.adapt(server.vote, now);
         let heard = self.core.leader_contact.heard();
         match self.patience.next(now, &heard, alone) {
             Next::Wait(until) => until,
+            // openraft would start the election whenever the disk is back, and depose the leader of that time.
+            Next::Stand if self.core.is_writing(now) => now + HEARTBEAT,
             Next::Look(leader) => {
+                self.core.pings.request_all();
                 prevote::look(&self.core, leader).await;
                 self.patience.looked = Some(clock::now());
                 clock::now()
@@ -125,6 +137,21 @@ impl Supervisor {
                 };
                 now
             }
+        }
+    }
+
+    /// Adapts the wait to the measured times, to an outage of the network and to another member's candidacy.
+    fn adapt(&mut self, vote: Vote, now: Mono) {
+        let pace = self.core.pace(now);
+        self.patience.pace = pace;
+        self.patience.reached = self.core.reaches_quorum_since(now);
+        let is_new = std::mem::replace(&mut self.vote, vote) != vote;
+        // `stand` has waited for its own election already.
+        let is_transfer = self.core.links.transfer_term.load(Ordering::SeqCst) == term(&vote);
+        let is_awaited = is_transfer || vote.leader_id.node_id != self.core.my_id();
+        if is_new && is_awaited && !vote.is_committed() {
+            // The winner stores its first entry before it sends anything.
+            self.patience.hold(now + pace.stored(ELECTION_DEADLINE));
         }
     }
 
@@ -167,8 +194,14 @@ pub(crate) async fn elect(core: &Core) {
         let follows = server.vote.is_committed() && server.vote.leader_id.node_id != me;
         server.vote != before && (server.state == ServerState::Leader || follows)
     });
+    let mut decided = std::pin::pin!(decided);
+    let mut rest = ELECTION_DEADLINE;
     // The caller's next step sees the winner, if there is one.
-    let _ = timeout(ELECTION_DEADLINE, decided).await;
+    while !rest.is_zero() && timeout(rest, &mut decided).await.is_err() {
+        let now = clock::now();
+        let deadline = core.pace(now).stored(ELECTION_DEADLINE);
+        rest = deadline.saturating_sub(core.links.disk.idle(now));
+    }
 }
 
 fn draw() -> Duration {
@@ -209,71 +242,12 @@ pub(crate) async fn take_over(
     if core.withholds_votes(clock::now()).is_some() {
         return Err("no other member has confirmed its store yet".to_owned());
     }
+    if core.is_writing(clock::now()) {
+        return Err("its disk has not finished a write".to_owned());
+    }
     let term = term(&server.vote) + 1;
     core.links.transfer_term.store(term, Ordering::SeqCst);
     tracing::info!(term, "taking the lead at the leader's request");
     elect(core).await;
     Ok(())
-}
-
-/// For how many leases a leader without a quorum is silent: longer than any voter's patience.
-const SILENT_LEASES: u32 = 3;
-/// For how many leases it sends heartbeats in between.
-const HEARD_LEASES: u32 = 2;
-
-/// The heartbeats of a leader that no quorum answers.
-///
-/// If the leader's messages arrive but no answer comes back, its heartbeats keep the other voters from
-/// electing a leader that could lead. So it falls silent now and then, for long enough that they may
-/// elect one. It does not stay silent for good, as it may be the only member whose log is new enough to
-/// lead.
-#[derive(Default)]
-pub(crate) struct Pulse {
-    phase: Option<Phase>,
-}
-
-/// The phase of a leader without a quorum.
-#[derive(Clone, Copy)]
-struct Phase {
-    silent: bool,
-    until: Mono,
-}
-
-impl Pulse {
-    /// Does what is due for a leader, and returns when to look again.
-    pub(crate) fn lead(&mut self, core: &Core, now: Mono) -> Mono {
-        let rest = match core.presence(now) {
-            Presence::Fresh(rest) => rest,
-            Presence::Silent | Presence::Gone => return self.without_quorum(core, now),
-        };
-        self.rest(core);
-        now + rest
-    }
-
-    /// Sends heartbeats again, because a quorum answers or this member does not lead any more.
-    pub(crate) fn rest(&mut self, core: &Core) {
-        if self.phase.take().is_some_and(|phase| phase.silent) {
-            core.raft.runtime_config().heartbeat(true);
-        }
-    }
-
-    fn without_quorum(&mut self, core: &Core, now: Mono) -> Mono {
-        let phase = match self.phase {
-            Some(phase) if phase.until > now => phase,
-            Some(phase) => turn(core, now, !phase.silent),
-            None => turn(core, now, false),
-        };
-        self.phase = Some(phase);
-        phase.until
-    }
-}
-
-fn turn(core: &Core, now: Mono, silent: bool) -> Phase {
-    tracing::debug!(silent, "no quorum answers this leader");
-    core.raft.runtime_config().heartbeat(!silent);
-    let leases = if silent { SILENT_LEASES } else { HEARD_LEASES };
-    Phase {
-        silent,
-        until: now + LEASE * leases,
-    }
 }

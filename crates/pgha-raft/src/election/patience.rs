@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use pgha_core::Mono;
 
-use crate::clock::{HEARTBEAT, LEASE};
+use crate::clock::HEARTBEAT;
 use crate::core::leader_contact::Heard;
+use crate::pace::Pace;
 
 /// After this many heartbeats without a message, the member checks whether the leader's port is open.
 const SILENT_HEARTBEATS: u32 = 2;
@@ -22,8 +23,11 @@ pub(crate) struct Patience {
     pub extra: Duration,
     /// When the leader's port was last looked at.
     pub looked: Option<Mono>,
-    /// Do not stand before this time, because the last candidacy failed.
+    /// Do not stand before this time: the last candidacy failed, or another one is under way.
     pub not_before: Mono,
+    /// Since when a quorum is reachable. Silence during an outage says nothing about the leader.
+    pub reached: Mono,
+    pub pace: Pace,
 }
 
 /// The next step.
@@ -43,7 +47,14 @@ impl Patience {
             extra,
             looked: None,
             not_before: Mono::ZERO,
+            reached: Mono::ZERO,
+            pace: Pace::default(),
         }
+    }
+
+    /// Stands no sooner than the random time after `until`.
+    pub(crate) fn hold(&mut self, until: Mono) {
+        self.not_before = self.not_before.max(until + self.extra);
     }
 
     /// The next step. `alone`: there is no other voter that could object.
@@ -65,7 +76,7 @@ impl Patience {
         }
         let due = match heard.gone {
             Some(since) => since + self.extra / GONE_SHARE,
-            None => heard.silent_since() + LEASE + self.extra,
+            None => heard.silent_since().max(self.reached) + self.pace.lease() + self.extra,
         };
         due.max(self.not_before)
     }
@@ -73,7 +84,8 @@ impl Patience {
     fn look(&self, heard: &Heard) -> Option<(u64, Mono)> {
         let leader = heard.leader.filter(|_| heard.gone.is_none())?;
         let silent = heard.silent_since();
-        let first = silent + HEARTBEAT * SILENT_HEARTBEATS + HEARTBEAT / 2;
+        let late = HEARTBEAT * SILENT_HEARTBEATS + HEARTBEAT / 2;
+        let first = silent + self.pace.exchange(late);
         let next = match self.looked.filter(|&looked| looked > silent) {
             Some(looked) => first.max(looked + HEARTBEAT * LOOK_HEARTBEATS),
             None => first,
@@ -127,6 +139,15 @@ mod tests {
         assert_eq!(patience.next(at(1035), &gone, false), Next::Stand);
         patience.not_before = at(1200);
         assert_eq!(patience.next(at(1040), &gone, false), Next::Wait(at(1200)));
+    }
+
+    #[test]
+    fn the_leader_gets_a_whole_lease_after_an_outage() {
+        let mut patience = Patience::new(Duration::from_millis(100));
+        patience.reached = at(9000);
+        assert_eq!(patience.stand_at(&heard(1000), false), at(9700));
+        patience.pace.round_trip = Duration::from_millis(300);
+        assert_eq!(patience.stand_at(&heard(1000), false), at(10_600));
     }
 
     #[test]

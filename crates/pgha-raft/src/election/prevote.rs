@@ -36,6 +36,7 @@ pub(crate) async fn judge(core: &Core, request: &v1::PreVoteRequest) -> v1::PreV
         granted: refusal.is_none(),
         term: term(&core.server().vote),
         reason: refusal.unwrap_or_default(),
+        follows: false,
     }
 }
 
@@ -48,6 +49,10 @@ async fn refusal(core: &Core, request: &v1::PreVoteRequest) -> Option<String> {
     let mine = term(&core.server().vote);
     if request.term <= mine {
         return Some(format!("term {} is not above {mine}", request.term));
+    }
+    // The write may be a vote, whose election a new one would abort.
+    if core.is_writing(clock::now()) {
+        return Some("its disk has not finished a write".to_owned());
     }
     let last = core.store.ends().1;
     if request.last_log.as_ref().map(log_id_in) < last {
@@ -88,7 +93,8 @@ pub(crate) async fn look(core: &Core, leader: u64) {
     let Some(peer) = server.membership_config.membership().get_node(&leader) else {
         return;
     };
-    if probe(&peer.address, LOOK_DEADLINE).await == Probe::Gone {
+    let pace = core.links.pace([leader], clock::now());
+    if probe(&peer.address, pace.exchange(LOOK_DEADLINE)).await == Probe::Gone {
         core.mark_gone(leader);
     }
 }
@@ -101,6 +107,8 @@ pub(crate) async fn ask(core: &Core, term: u64, gone_leader: Option<u64>) -> Tal
     let voters = membership.get_joint_config();
     let mut granted = BTreeSet::from([core.my_id()]);
     let mut term_seen = 0;
+    let pace = core.pace(clock::now());
+    let deadline = pace.exchange(pace.exchange(ANSWER_DEADLINE));
     let mut answers: FuturesUnordered<_> = other_voters(membership, core.my_id())
         .into_iter()
         .map(|(id, peer)| {
@@ -112,10 +120,13 @@ pub(crate) async fn ask(core: &Core, term: u64, gone_leader: Option<u64>) -> Tal
                     term,
                     last_log,
                     gone_leader_raft_id: gone_leader.unwrap_or(0),
+                    keepalive: None,
                 });
-                request.set_timeout(ANSWER_DEADLINE);
-                let answer = tokio::time::timeout(ANSWER_DEADLINE, client.pre_vote(request)).await;
-                let answer = answer.ok()?;
+                request.set_timeout(deadline);
+                let answer = tokio::time::timeout(deadline, client.pre_vote(request)).await;
+                let answer = answer
+                    .inspect_err(|_| core.pings.of(id).notify_one())
+                    .ok()?;
                 let answer = answer.inspect_err(|status| core.links.hear_refusal(status));
                 Some((id, answer.ok()?.into_inner()))
             }

@@ -12,6 +12,7 @@ use pgha_core::membership::VOTERS_MAX;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
+use crate::clock;
 use crate::core::{Core, ProposeError};
 use crate::membership::voters::{execute, flatten};
 use crate::types::Peer;
@@ -151,7 +152,8 @@ async fn run(core: Arc<Core>, mut inbox: mpsc::Receiver<Order>) {
                 let _ = done.send(outcome);
             }
             () = sleep(JOINT_CHECK), if joint => {
-                let _ = timeout(FLATTEN_DEADLINE, flatten(&core)).await;
+                let deadline = core.pace(clock::now()).committed(FLATTEN_DEADLINE);
+                let _ = timeout(deadline, flatten(&core)).await;
             }
             changed = roles.changed() => if changed.is_err() { return },
         }

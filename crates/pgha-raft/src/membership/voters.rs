@@ -9,7 +9,7 @@ use pgha_core::RaftId;
 use pgha_core::membership::VOTERS_MAX;
 use tokio::time::timeout;
 
-use crate::clock::{self, LEASE};
+use crate::clock::{self, HEARTBEAT, LEASE};
 use crate::core::{Core, ProposeError, check_lead, is_quorum};
 use crate::membership::{MembershipChange, MembershipError, Outcome};
 use crate::types::{Membership, Peer};
@@ -54,7 +54,8 @@ pub(super) async fn change_voters(
 }
 
 fn check_quorum(core: &Core, voters: &BTreeSet<u64>) -> Outcome {
-    let since = clock::now() - LEASE;
+    let now = clock::now();
+    let since = now - LEASE.max(core.pace(now).overdue() + HEARTBEAT);
     let mut alive = core.links.acks.alive(&core.server().vote, since);
     alive.insert(core.my_id());
     if is_quorum(std::slice::from_ref(voters), &alive) {

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use pgha_core::Mono;
 
@@ -44,11 +45,18 @@ impl Sends {
 impl Acks {
     /// `from` accepted a message that was sent at `sent` under `vote`. Count from the send and not from
     /// the answer: `from` supported no newer leader when it accepted, and that was at `sent` or later.
-    pub(crate) fn record(&self, vote: &Vote, from: u64, sent: Mono) {
-        if let Some(sends) = self.lock().under(vote) {
-            let newest = sends.newest.entry(from).or_insert(sent);
-            *newest = sent.max(*newest);
-        }
+    /// Returns the gap since the message that `from` accepted before.
+    pub(crate) fn record(&self, vote: &Vote, from: u64, sent: Mono) -> Option<Duration> {
+        let mut sends = self.lock();
+        let newest = sends.under(vote)?.newest.entry(from).or_insert(sent);
+        let gap = sent.since(*newest);
+        *newest = sent.max(*newest);
+        Some(gap)
+    }
+
+    /// When the newest message was sent that `from` accepted under `vote`.
+    pub(crate) fn newest(&self, vote: &Vote, from: u64) -> Option<Mono> {
+        self.lock().under(vote)?.newest.get(&from).copied()
     }
 
     /// `from` has the log up to `last`.

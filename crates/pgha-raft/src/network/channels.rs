@@ -10,22 +10,28 @@ use pgha_core::StoreId;
 use pgha_proto::v1;
 use pgha_proto::v1::raft_client::RaftClient;
 use tokio::net::TcpStream;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint, Error};
 use tonic::{Status, Streaming};
 
-const CONNECT_DEADLINE: Duration = Duration::from_millis(300);
-/// If the other end vanishes, the connection is closed after interval and deadline: a dead one in the
-/// pool would starve a member that came back (openraft#1770).
-const PING_INTERVAL: Duration = Duration::from_secs(4);
-const PING_DEADLINE: Duration = Duration::from_secs(1);
+use crate::types::Peer;
+
+/// Timeout for TCP and TLS together. It can be long, because the dialer repeats its connection attempts meanwhile.
+pub(crate) const CONNECT_DEADLINE: Duration = Duration::from_secs(3);
+
+/// A connection that is made at its first use, and again after each failure.
+pub(crate) fn open(address: &str) -> Result<Channel, Error> {
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
+    let endpoint = endpoint.connect_timeout(CONNECT_DEADLINE);
+    Ok(pgha_tls::open_lazy(&endpoint))
+}
 
 /// One lazily opened connection to each address.
 #[derive(Default)]
 pub(crate) struct Channels {
-    open: Mutex<HashMap<String, Channel>>,
+    open: Mutex<HashMap<String, watch::Sender<Channel>>>,
     /// Members that were found at other addresses than the membership has: the one there, and the other, which counts until
     /// the membership has a new one.
     moved: Mutex<HashMap<StoreId, (String, String)>>,
@@ -45,20 +51,16 @@ impl Channels {
         moved.insert(store.clone(), (from.to_owned(), to.to_owned()));
     }
 
-    pub(crate) fn client(&self, address: &str) -> Result<RaftClient<Channel>, Error> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(channel) = open.get(address) {
-            return Ok(RaftClient::new(channel.clone()));
+    /// The connection to a member. `ping` replaces it when it is dead.
+    pub(crate) fn connection(&self, peer: &Peer) -> Result<watch::Sender<Channel>, Error> {
+        let address = self.address(&peer.store_id, &peer.address);
+        let mut known = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(connection) = known.get(&address) {
+            return Ok(connection.clone());
         }
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))?
-            .connect_timeout(CONNECT_DEADLINE)
-            .tcp_nodelay(true)
-            .http2_keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_DEADLINE)
-            .keep_alive_while_idle(true);
-        let channel = pgha_tls::open_lazy(&endpoint);
-        open.insert(address.to_owned(), channel.clone());
-        Ok(RaftClient::new(channel))
+        let connection = watch::Sender::new(open(&address)?);
+        known.insert(address, connection.clone());
+        Ok(connection)
     }
 
     /// Closes connections to addresses that no member has any more.
@@ -68,34 +70,63 @@ impl Channels {
     }
 }
 
+/// Waits for `call`, and fails when its connection is replaced.
+pub(super) async fn unless_replaced<T>(
+    connection: &mut watch::Receiver<Channel>,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    tokio::select! {
+        biased;
+        _ = connection.changed() => Err(Status::unavailable("the connection was replaced")),
+        result = call => result,
+    }
+}
+
 /// Answers in the order of the requests.
 pub(crate) type Replies = ReceiverStream<Result<v1::AppendReply, Status>>;
 
 /// The leader's end of the stream that carries its entries and heartbeats to one member. A separate call for each
 /// would cost both ends more than the heartbeat does.
 pub(super) struct Appends {
+    connection: watch::Receiver<Channel>,
     requests: mpsc::Sender<v1::AppendRequest>,
     replies: Streaming<v1::AppendReply>,
 }
 
 impl Appends {
-    pub(super) async fn open(mut client: RaftClient<Channel>) -> Result<Self, Status> {
+    /// Opens the stream with its first request, which saves a round trip.
+    pub(super) async fn open(
+        mut connection: watch::Receiver<Channel>,
+        first: v1::AppendRequest,
+    ) -> Result<(Self, v1::AppendReply), Status> {
+        let mut client = RaftClient::new(connection.borrow_and_update().clone());
         let (requests, sent) = mpsc::channel(1);
-        let replies = client.append(ReceiverStream::new(sent)).await?.into_inner();
-        Ok(Self { requests, replies })
+        let _ = requests.try_send(first);
+        let opening = client.append(ReceiverStream::new(sent));
+        let replies = unless_replaced(&mut connection, opening).await?;
+        let appends = Self {
+            connection,
+            requests,
+            replies: replies.into_inner(),
+        };
+        appends.reply().await
     }
 
     /// Takes the stream and gives it back with the answer. A caller that stops waiting loses the
     /// stream, because a late answer would count as the answer to the next request.
     pub(super) async fn ask(
-        mut self,
+        self,
         request: v1::AppendRequest,
     ) -> Result<(Self, v1::AppendReply), Status> {
         // The send fails if the stream has ended; the answer then says why.
         let _ = self.requests.send(request).await;
+        self.reply().await
+    }
+
+    async fn reply(mut self) -> Result<(Self, v1::AppendReply), Status> {
+        let reply = unless_replaced(&mut self.connection, self.replies.message()).await?;
         let ended = || Status::unavailable("the stream ended without an answer");
-        let reply = self.replies.message().await?.ok_or_else(ended)?;
-        Ok((self, reply))
+        Ok((self, reply.ok_or_else(ended)?))
     }
 }
 

@@ -1,8 +1,8 @@
 //! What this member sends on behalf of openraft.
 
 use std::future::Future;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::error::{
@@ -11,7 +11,7 @@ use openraft::error::{
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{AnyError, OptionalSend, RaftNetwork, RaftNetworkFactory};
-use pgha_core::{Generation, RaftId, StoreId};
+use pgha_core::{Generation, Mono, RaftId, StoreId};
 use pgha_proto::v1;
 use pgha_proto::v1::raft_client::RaftClient;
 use tokio::sync::watch;
@@ -22,10 +22,13 @@ use tonic::{Request, Status};
 use super::acks::Acks;
 use super::codec::{self, AppendRequest, AppendResponse};
 use super::identity::{self, Me};
-use crate::clock::{self, ANSWER_DEADLINE};
+use super::reach::Reach;
+use crate::clock::{self, HEARTBEAT};
 use crate::encoding::Outdated;
 use crate::machine::StateView;
-use crate::network::channels::{Appends, Channels};
+use crate::network::channels::{Appends, Channels, unless_replaced};
+use crate::pace::Pace;
+use crate::store::DiskTimes;
 use crate::types::{Peer, Snapshot, TypeConfig, Vote, log_id_out};
 
 const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(30);
@@ -37,6 +40,10 @@ pub(crate) struct Links {
     pub me: Me,
     pub channels: Channels,
     pub acks: Acks,
+    pub reach: Mutex<Reach>,
+    pub disk: Arc<DiskTimes>,
+    /// This leader sends no heartbeats because it transfers the lead.
+    pub transferring: AtomicBool,
     /// The highest generation of this cluster that a member has named.
     pub generation_seen: watch::Sender<Generation>,
     /// The term in which this member stands for election at the old leader's own request; 0 for none.
@@ -54,10 +61,38 @@ impl Links {
         id: u64,
         peer: &Peer,
     ) -> Result<(RaftClient<Channel>, v1::Identity), tonic::transport::Error> {
+        let channel = self.channels.connection(peer)?.borrow().clone();
+        Ok((RaftClient::new(channel), self.identity_of(id, peer)))
+    }
+
+    /// The identity to put on a message to `peer`.
+    pub(crate) fn identity_of(&self, id: u64, peer: &Peer) -> v1::Identity {
         let store_id = Some(peer.store_id.clone()).filter(|id| !id.0.is_empty());
-        let identity = self.identity_to(RaftId(id), store_id);
-        let address = self.channels.address(&peer.store_id, &peer.address);
-        Ok((self.channels.client(&address)?, identity))
+        self.identity_to(RaftId(id), store_id)
+    }
+
+    pub(crate) fn reach(&self) -> MutexGuard<'_, Reach> {
+        self.reach.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The pace for messages to the farthest of these members.
+    pub(crate) fn pace(&self, members: impl IntoIterator<Item = u64>, now: Mono) -> Pace {
+        let reach = self.reach();
+        let round_trips = members.into_iter().map(|id| reach.round_trip(id, now));
+        Pace {
+            round_trip: round_trips.max().flatten().unwrap_or_default(),
+            fsync: self.disk.latest(now),
+            gap: reach.recurring_gap(now),
+        }
+    }
+
+    /// Notes the time between two heartbeats of a member, or between two of its acknowledgements.
+    pub(crate) fn note_gap(&self, member: u64, gap: Option<Duration>) {
+        let now = clock::now();
+        let late = self.pace([member], now).exchange(HEARTBEAT * 2);
+        if let Some(gap) = gap.filter(|gap| *gap > late) {
+            self.reach().note_gap(now, gap);
+        }
     }
 
     /// The identity to put on a message.
@@ -119,18 +154,18 @@ pub(crate) struct Sender {
 impl Sender {
     async fn append(
         &mut self,
-        client: RaftClient<Channel>,
+        connection: watch::Receiver<Channel>,
         request: v1::AppendRequest,
     ) -> Result<v1::AppendReply, Status> {
         let asked = match self.appends.take() {
-            // The stream may have ended with the process that answered it, and the next process may run
-            // by now.
+            // The stream may have ended with its connection or with the process that answered it, and there
+            // may be a new one by now.
             Some(appends) => appends.ask(request.clone()).await.ok(),
             None => None,
         };
         let (appends, reply) = match asked {
             Some(answered) => answered,
-            None => Appends::open(client).await?.ask(request).await?,
+            None => Appends::open(connection, request).await?,
         };
         self.appends = Some(appends);
         Ok(reply)
@@ -145,10 +180,13 @@ impl RaftNetwork<TypeConfig> for Sender {
         rpc: AppendRequest,
         _option: RPCOption,
     ) -> Result<AppendResponse, RpcError> {
-        let (client, identity) = self.links.to(self.target, &self.peer).map_err(failed)?;
+        let connection = self.links.channels.connection(&self.peer);
+        let connection = connection.map_err(failed)?.subscribe();
+        let identity = self.links.identity_of(self.target, &self.peer);
         let request = codec::append_out(identity, &rpc).map_err(failed)?;
         let sent = clock::now();
-        let reply = timeout(ANSWER_DEADLINE, self.append(client, request)).await;
+        let deadline = self.links.pace([self.target], sent).append();
+        let reply = timeout(deadline, self.append(connection, request)).await;
         let late = |_| Err(Status::deadline_exceeded("no answer in time"));
         let reply = reply.unwrap_or_else(late);
         let reply = reply.map_err(|status| self.links.refused(status))?;
@@ -175,7 +213,8 @@ impl RaftNetwork<TypeConfig> for Sender {
                 acks.stored(&rpc.vote, self.target, last.or(rpc.prev_log_id));
             }
         }
-        acks.record(&rpc.vote, self.target, sent);
+        let gap = acks.record(&rpc.vote, self.target, sent);
+        self.links.note_gap(self.target, gap);
         Ok(response)
     }
 
@@ -186,13 +225,12 @@ impl RaftNetwork<TypeConfig> for Sender {
     ) -> Result<VoteResponse<u64>, RpcError> {
         let (mut client, identity) = self.links.to(self.target, &self.peer).map_err(failed)?;
         let transfer = self.links.transfer_term.load(Ordering::SeqCst) == rpc.vote.leader_id.term;
-        let mut request = Request::new(v1::VoteRequest {
+        let request = Request::new(v1::VoteRequest {
             identity: Some(identity),
             vote: Some(codec::vote_out(&rpc.vote)),
             last_log: rpc.last_log_id.as_ref().map(log_id_out),
             transfer,
         });
-        request.set_timeout(ANSWER_DEADLINE);
         let sent = clock::now();
         let reply = client.vote(request).await;
         let reply = reply
@@ -213,17 +251,18 @@ impl RaftNetwork<TypeConfig> for Sender {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
         let unreachable = |error: AnyError| StreamingError::Unreachable(Unreachable::from(error));
-        let (mut client, identity) = self
-            .links
-            .to(self.target, &self.peer)
-            .map_err(|error| unreachable(AnyError::new(&error)))?;
+        let connection = self.links.channels.connection(&self.peer);
+        let connection = connection.map_err(|error| unreachable(AnyError::new(&error)));
+        let mut connection = connection?.subscribe();
+        let mut client = RaftClient::new(connection.borrow().clone());
+        let identity = self.links.identity_of(self.target, &self.peer);
         let chunks = codec::chunks(identity, &vote, &snapshot);
         let mut request = Request::new(tokio_stream::iter(chunks));
         request.set_timeout(SNAPSHOT_DEADLINE);
         let sent = clock::now();
         let reply = tokio::select! {
             closed = cancel => return Err(closed.into()),
-            reply = client.install_snapshot(request) => reply,
+            reply = unless_replaced(&mut connection, client.install_snapshot(request)) => reply,
         };
         let reply = reply.map_err(|status| {
             self.links.hear_refusal(&status);

@@ -3,11 +3,12 @@
 mod recover;
 mod start;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
-use pgha_core::{Applied, Command, Generation, Mono, RaftId, StoreId};
+use pgha_core::{Applied, Command, Generation, MemberName, Mono, RaftId, StoreId};
 use pgha_proto::{Parties, v1};
 use pgha_tls::ProvenNames;
 use tokio::sync::watch;
@@ -21,6 +22,7 @@ use crate::network::identity::IdentityError;
 use crate::role::{Fatal, RoleView};
 use crate::service::RaftService;
 use crate::store::Store;
+use crate::types::Peer;
 
 pub use self::recover::{LogExtent, RecoverError};
 pub use self::start::{InitializeError, StartError};
@@ -28,6 +30,8 @@ pub use self::start::{InitializeError, StartError};
 const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(5);
 
 /// A member that takes part in Raft.
+///
+/// Each `deadline` of its methods is meant for a fast network and disk, and is extended by the measured times.
 pub struct RaftNode {
     pub(crate) core: Arc<Core>,
     service: RaftService,
@@ -56,7 +60,7 @@ impl RaftNode {
             check_lead(core)?;
             Ok(core.raft.client_write(command).await)
         };
-        let outcome = match tokio::time::timeout(deadline, written).await {
+        let outcome = match tokio::time::timeout(self.extended(deadline), written).await {
             Ok(outcome) => Ok(outcome?),
             Err(elapsed) => Err(elapsed),
         };
@@ -96,7 +100,7 @@ impl RaftNode {
     /// committed when this was called, once a quorum has confirmed that this member leads.
     pub async fn confirm_quorum(&self, deadline: Duration) -> Result<Arc<StateView>, ProposeError> {
         let read = self.core.raft.ensure_linearizable();
-        match tokio::time::timeout(deadline, read).await {
+        match tokio::time::timeout(self.extended(deadline), read).await {
             Ok(Ok(_)) => Ok(self.core.state.borrow().clone()),
             Err(_) => Err(ProposeError::TimedOut(deadline)),
             Ok(Err(RaftError::Fatal(error))) => Err(ProposeError::Fatal(error.to_string())),
@@ -117,7 +121,28 @@ impl RaftNode {
         change: MembershipChange,
         deadline: Duration,
     ) -> Result<(), MembershipError> {
+        // A change is up to three entries.
+        let deadline = self.extended(self.extended(self.extended(deadline)));
         self.changes.order(change, deadline).await
+    }
+
+    /// Adds to a timeout what the commit of one entry may take with the measured round-trip and fsync times.
+    fn extended(&self, deadline: Duration) -> Duration {
+        self.core.pace(clock::now()).committed(deadline)
+    }
+
+    /// The recent round-trip time to a member; zero if it is not known.
+    pub fn round_trip(&self, to: RaftId) -> Duration {
+        self.core.links.pace([to.0], clock::now()).round_trip
+    }
+
+    /// The recent round-trip time to each other member that answers.
+    pub fn round_trips(&self) -> BTreeMap<MemberName, Duration> {
+        let (config, now) = (self.core.server().membership_config, clock::now());
+        let reach = self.core.links.reach();
+        let measured =
+            |(id, peer): (&u64, &Peer)| Some((peer.name.clone(), reach.round_trip(*id, now)?));
+        config.nodes().filter_map(measured).collect()
     }
 
     /// The replicated state; the receiver is notified of each applied entry.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use openraft::error::{InitializeError as NotPristine, RaftError};
 use pgha_core::{Mono, RaftId};
@@ -19,6 +19,7 @@ use crate::network::channels::Channels;
 use crate::network::client::{Factory, Links};
 use crate::network::identity::Me;
 use crate::node::RaftNode;
+use crate::ping;
 use crate::role::{self, Publisher};
 use crate::service::RaftService;
 use crate::store::Store;
@@ -68,6 +69,7 @@ impl RaftNode {
         let tasks = vec![
             tokio::spawn(Supervisor::new(core.clone()).run()),
             tokio::spawn(publisher.run()),
+            tokio::spawn(ping::run(core.clone())),
             changes_task,
         ];
         Ok(Self {
@@ -92,6 +94,9 @@ async fn build(store: Store, in_doubt: bool) -> Result<Core, StartError> {
         me,
         channels: Channels::default(),
         acks: Default::default(),
+        reach: Default::default(),
+        disk: store.times().clone(),
+        transferring: AtomicBool::new(false),
         generation_seen: watch::Sender::new(binding.generation),
         transfer_term: AtomicU64::new(0),
         state: state.clone(),
@@ -115,6 +120,7 @@ async fn build(store: Store, in_doubt: bool) -> Result<Core, StartError> {
         state,
         proposals: Default::default(),
         appends: Semaphore::new(APPENDS_MAX),
+        pings: Default::default(),
     })
 }
 

@@ -34,6 +34,10 @@ impl RaftLogStorage<TypeConfig> for Store {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
+        if vote.committed && self.vote().is_some_and(|it| it.leader_id == vote.leader_id) {
+            self.save_elected(*vote);
+            return Ok(());
+        }
         Self::save_vote(self, *vote)
             .await
             .map_err(|error| StorageIOError::write_vote(AnyError::new(&error)).into())

@@ -8,7 +8,7 @@
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::{fs, io};
 
@@ -19,6 +19,7 @@ use super::Store;
 use super::disk::unless_absent;
 use super::error::StoreFailure;
 use super::slots::Slots;
+use super::times::{DiskTimes, Lane};
 
 const MAGIC: [u8; 8] = *b"pgha-tld";
 
@@ -53,8 +54,9 @@ impl FlushPositionsFile {
     }
 
     fn write(&mut self, (epoch, lsn): Reported) -> io::Result<()> {
+        self.slots.write([self.number + 1, epoch.0, lsn.0])?;
         self.number += 1;
-        self.slots.write([self.number, epoch.0, lsn.0])
+        Ok(())
     }
 }
 
@@ -63,8 +65,8 @@ pub(super) struct Keeper {
     found: Option<Reported>,
     /// The newest that the thread has got. An idle primary repeats it with each renewal, which is no reason to wake the thread.
     passed_on: Mutex<Option<Reported>>,
-    /// `None` once the store closes.
-    reports: Option<Sender<Reported>>,
+    /// `None` once the store closes. A message without a position is a probe.
+    reports: Option<Sender<Option<Reported>>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -72,11 +74,12 @@ impl Keeper {
     pub(super) fn start(
         file: FlushPositionsFile,
         failure: watch::Sender<Option<StoreFailure>>,
+        times: Arc<DiskTimes>,
     ) -> io::Result<Self> {
         let found = file.found;
         let (reports, inbox) = channel();
         let write = move || {
-            if let Err(error) = write_newest(file, &inbox) {
+            if let Err(error) = write_newest(file, &inbox, &times) {
                 tracing::error!(%error, "the Raft store failed");
                 let failed = StoreFailure::new("writing the file `told`", &error);
                 failure.send_replace(Some(failed));
@@ -93,9 +96,20 @@ impl Keeper {
 }
 
 /// Runs until the keeper is closed and everything is written.
-fn write_newest(mut file: FlushPositionsFile, inbox: &Receiver<Reported>) -> io::Result<()> {
+fn write_newest(
+    mut file: FlushPositionsFile,
+    inbox: &Receiver<Option<Reported>>,
+    times: &DiskTimes,
+) -> io::Result<()> {
+    let mut newest = file.found.unwrap_or((Epoch::NONE, Lsn(0)));
     while let Ok(first) = inbox.recv() {
-        file.write(inbox.try_iter().fold(first, Reported::max))?;
+        let news = inbox.try_iter().fold(first, Option::max);
+        newest = news.unwrap_or(newest);
+        let written = times.fsync(Lane::FlushPositions, || file.write(newest));
+        // A probe repeats the stored position, so nothing is lost if it fails.
+        if news.is_some() {
+            written?;
+        }
     }
     Ok(())
 }
@@ -116,6 +130,15 @@ impl Store {
         self.inner.reported.found
     }
 
+    /// Starts an fsync only to measure it, unless one is running. Does not wait for the disk.
+    pub fn probe(&self) {
+        if let Some(reports) = &self.inner.reported.reports
+            && !self.inner.times.is_syncing()
+        {
+            let _ = reports.send(None);
+        }
+    }
+
     /// Stores the flushed WAL position that the holder of `epoch` reported. Does not wait for the disk.
     /// A position older than the newest one changes nothing.
     pub fn keep_told(&self, epoch: Epoch, lsn: Lsn) {
@@ -131,7 +154,7 @@ impl Store {
         {
             *passed_on = Some((epoch, lsn));
             // The thread has ended only where a write failed.
-            let _ = reports.send((epoch, lsn));
+            let _ = reports.send(Some((epoch, lsn)));
         }
     }
 }

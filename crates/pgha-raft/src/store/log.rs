@@ -11,11 +11,13 @@ use openraft::EntryPayload;
 use pgha_core::Epoch;
 use tokio::sync::{oneshot, watch};
 
+use crate::clock;
 use crate::store::disk::{Change, Disk};
 use crate::store::error::{StoreError, StoreFailure};
 use crate::store::image::{HEAD_KEY, Head, Image};
 use crate::store::slots::Slots;
 use crate::store::snapshot_file::{self, SnapshotFile};
+use crate::store::times::{DiskTimes, Lane};
 use crate::store::{Shared, Store};
 use crate::types::{Entry, LogId, Vote};
 
@@ -68,6 +70,18 @@ impl Store {
             Vec::new()
         })
         .await
+    }
+
+    /// Notes that the stored vote has won its election. Not awaited: the promise is on disk already, and a member that restarts
+    /// without the mark only learns its leader again.
+    pub(crate) fn save_elected(&self, vote: Vote) {
+        self.submit(
+            |image| {
+                image.head.vote = Some(vote);
+                Vec::new()
+            },
+            None,
+        );
     }
 
     /// Not awaited: if the mark on disk is behind, a restarted member replays some entries, and nothing
@@ -238,6 +252,9 @@ pub(crate) struct Job {
 
 /// How many changes go out together at most.
 const GROUP_MAX: usize = 256;
+/// With slower fsyncs, a change that is not awaited waits for one that is. Written alone, it would delay that one by a whole write.
+const SLOW_FSYNC: Duration = Duration::from_millis(20);
+const DEFER_MAX: Duration = Duration::from_secs(5);
 
 /// What has become durable.
 pub(crate) struct Durable {
@@ -255,6 +272,7 @@ pub(crate) struct Writer {
     pub jobs: Receiver<Job>,
     pub failure: watch::Sender<Option<StoreFailure>>,
     pub durable: Arc<Durable>,
+    pub times: Arc<DiskTimes>,
 }
 
 impl Writer {
@@ -263,11 +281,10 @@ impl Writer {
     pub(crate) fn run(mut self) {
         let mut failed = None;
         while let Ok(first) = self.jobs.recv() {
-            let mut group = vec![first];
-            group.extend(self.jobs.try_iter().take(GROUP_MAX - 1));
+            let mut group = self.gather(first);
             let result = match &failed {
                 Some(failure) => Err(StoreFailure::clone(failure)),
-                None => self.write(&mut group),
+                None => self.times.clone().write(|| self.write(&mut group)),
             };
             if let (Err(failure), None) = (&result, &failed) {
                 tracing::error!(%failure, "the Raft store failed");
@@ -278,6 +295,21 @@ impl Writer {
                 done(result.clone());
             }
         }
+    }
+
+    /// Collects the changes that are written together with `first`.
+    fn gather(&self, first: Job) -> Vec<Job> {
+        let mut group = vec![first];
+        let fsync = self.times.latest(clock::now());
+        let until = clock::now() + (fsync * 4).min(DEFER_MAX);
+        while fsync > SLOW_FSYNC
+            && group.iter().all(|job| job.done.is_none())
+            && let Ok(next) = self.jobs.recv_timeout(until.since(clock::now()))
+        {
+            group.push(next);
+        }
+        group.extend(self.jobs.try_iter().take(GROUP_MAX - 1));
+        group
     }
 
     fn write(&mut self, group: &mut [Job]) -> Result<(), StoreFailure> {
@@ -296,11 +328,11 @@ impl Writer {
             .map_err(|error| StoreFailure::new("encoding the head record", &error))?;
         changes.push(Change::Put(HEAD_KEY.to_vec(), head));
 
-        self.disk
-            .commit(changes)
+        self.times
+            .fsync(Lane::Log, || self.disk.commit(changes))
             .map_err(|error| StoreFailure::new("writing the log", &error))?;
-        self.tip
-            .write([sequence])
+        self.times
+            .fsync(Lane::Log, || self.tip.write([sequence]))
             .map_err(|error| StoreFailure::new("writing the file `tip`", &error))?;
         self.sequence = sequence;
         let Epoch(epoch) = newest.head.adopted_epoch;

@@ -20,6 +20,7 @@ mod record;
 mod sled_disk;
 mod slots;
 mod snapshot_file;
+mod times;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -29,11 +30,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use image::Image;
 use pgha_core::{Epoch, StoreId};
 use tokio::sync::{oneshot, watch};
 
+use crate::clock;
 use crate::store::log::{Durable, Job, Writer};
 use crate::types::{Binding, LogId};
 
@@ -43,6 +46,7 @@ pub use record::RecordError;
 
 pub(crate) use disk::Disk;
 pub(crate) use snapshot_file::SnapshotFile;
+pub(crate) use times::DiskTimes;
 
 /// An open store. Clones share it; dropping the last one ends its thread and releases the lock.
 #[derive(Clone)]
@@ -53,6 +57,7 @@ pub struct Store {
 struct Inner {
     shared: Mutex<Shared>,
     durable: Arc<Durable>,
+    times: Arc<DiskTimes>,
     opened_sequence: u64,
     failure: watch::Receiver<Option<StoreFailure>>,
     reported: flush_positions::Keeper,
@@ -92,8 +97,10 @@ impl Store {
         let host = |error| StoreError::host(dir, "starting a writer thread", &error);
         let (jobs, inbox) = mpsc::channel();
         let (failure, failed) = watch::channel(None);
+        let times = Arc::new(DiskTimes::default());
         let reported =
-            flush_positions::Keeper::start(opened.reported, failure.clone()).map_err(host)?;
+            flush_positions::Keeper::start(opened.reported, failure.clone(), times.clone());
+        let reported = reported.map_err(host)?;
         let opened_sequence = opened.image.head.sequence;
         let durable = Arc::new(Durable {
             epoch: opened.image.head.adopted_epoch.0.into(),
@@ -107,6 +114,7 @@ impl Store {
             jobs: inbox,
             failure,
             durable: durable.clone(),
+            times: times.clone(),
         };
         let writer = thread::Builder::new()
             .name("raft-store".to_owned())
@@ -125,6 +133,7 @@ impl Store {
                     membership_watch: None,
                 }),
                 durable,
+                times,
                 opened_sequence,
                 failure: failed,
                 reported,
@@ -180,6 +189,15 @@ impl Store {
     /// Bytes that the database takes on disk.
     pub fn size_bytes(&self) -> u64 {
         self.inner.durable.size_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The typical duration of recent fsyncs, or that of a running one if it has lasted longer. [`Self::probe`] refreshes it.
+    pub fn fsync_time(&self) -> Option<Duration> {
+        self.inner.times.typical(clock::now())
+    }
+
+    pub(crate) fn times(&self) -> &Arc<DiskTimes> {
+        &self.inner.times
     }
 
     /// Binds the store to a cluster; durable when it returns. A bound store accepts only a binding to

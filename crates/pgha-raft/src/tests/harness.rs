@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tonic::{Response, Status};
 
-use super::wire::{Cuts, Wire, free_address, serve};
+use super::wire::{Cuts, Network, Wire, free_address, serve};
 use crate::store::tests::broken;
 use crate::types::Binding;
 use crate::{
@@ -44,6 +44,7 @@ pub(super) struct Cluster {
     /// Whether the stores of members that are started count as old copies.
     pub in_doubt: bool,
     pub cuts: Cuts,
+    pub network: Arc<Network>,
     pub binding: Binding,
     home: TempDir,
 }
@@ -69,6 +70,7 @@ impl Cluster {
                 term,
                 last_log: None,
                 gone_leader_raft_id: 0,
+                keepalive: None,
             };
             client.pre_vote(request).await.map(Response::into_inner)
         })
@@ -80,6 +82,7 @@ impl Cluster {
             members: BTreeMap::new(),
             in_doubt: false,
             cuts: Cuts::default(),
+            network: Arc::default(),
             binding: Binding {
                 cluster: "main".to_owned(),
                 cluster_id: "c-test".into(),
@@ -162,6 +165,7 @@ impl Cluster {
             ..self.binding.clone()
         };
         let (in_doubt, cuts) = (self.in_doubt, self.cuts.clone());
+        let network = self.network.clone();
         let member = self.members.get_mut(&id).unwrap();
         assert!(member.running.is_none());
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -188,6 +192,7 @@ impl Cluster {
             let wire = Wire {
                 service: service.clone(),
                 cuts,
+                network,
             };
             serve(&address, wire);
             RaftNode::start(store, in_doubt, &service).await.unwrap()

@@ -11,6 +11,7 @@ mod identities;
 mod members;
 mod process;
 mod recovery;
+mod slow;
 mod transfers;
 mod wire;
 

@@ -1,9 +1,10 @@
 //! What carries the messages of a cluster under test: some may vanish.
 
-use std::collections::BTreeSet;
-use std::net::TcpListener;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use pgha_proto::v1;
 use pgha_proto::v1::raft_server::{Raft, RaftServer};
@@ -17,11 +18,42 @@ use crate::network::channels::{Replies, answer_each};
 /// Pairs (from, to) whose messages vanish.
 pub(super) type Cuts = Arc<Mutex<BTreeSet<(u64, u64)>>>;
 
+/// What affects all messages of a cluster.
+#[derive(Default)]
+pub(super) struct Network {
+    pub one_way_ms: AtomicU64,
+    /// Whether each connection is dead, by its client's address.
+    connections: Mutex<BTreeMap<Option<SocketAddr>, bool>>,
+}
+
+impl Network {
+    /// Nothing arrives any more on the connections that have been used so far.
+    pub(super) fn kill_connections(&self) {
+        let mut connections = self.connections.lock().unwrap();
+        connections.values_mut().for_each(|is_dead| *is_dead = true);
+    }
+
+    async fn delay(&self) {
+        let delay = self.one_way_ms.load(Ordering::SeqCst);
+        if delay > 0 {
+            tokio::time::sleep(Duration::from_millis(delay)).await;
+        }
+    }
+
+    async fn pass(&self, from: Option<SocketAddr>) {
+        let is_dead = *self.connections.lock().unwrap().entry(from).or_default();
+        if is_dead {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
 /// A service in front of which messages can vanish.
 #[derive(Clone)]
 pub(super) struct Wire {
     pub service: RaftService,
     pub cuts: Cuts,
+    pub network: Arc<Network>,
 }
 
 impl Wire {
@@ -31,6 +63,7 @@ impl Wire {
         if self.cuts.lock().unwrap().contains(&pair) {
             std::future::pending::<()>().await;
         }
+        self.network.delay().await;
     }
 
     async fn append_one(&self, request: v1::AppendRequest) -> Result<v1::AppendReply, Status> {
@@ -40,14 +73,17 @@ impl Wire {
             .service
             .take_append(&ProvenNames::default(), request)
             .await;
-        // The way back.
+        self.pass_back(identity).await;
+        reply
+    }
+
+    async fn pass_back(&self, identity: Option<v1::Identity>) {
         let turned = identity.map(|id| v1::Identity {
             from_raft_id: id.to_raft_id,
             to_raft_id: id.from_raft_id,
             ..id
         });
         self.pass(turned.as_ref()).await;
-        reply
     }
 }
 
@@ -59,10 +95,13 @@ impl Raft for Wire {
         &self,
         request: Request<Streaming<v1::AppendRequest>>,
     ) -> Result<Response<Replies>, Status> {
-        let wire = self.clone();
+        let (wire, from) = (self.clone(), request.remote_addr());
         let replies = answer_each(request.into_inner(), move |request| {
             let wire = wire.clone();
-            async move { wire.append_one(request).await }
+            async move {
+                wire.network.pass(from).await;
+                wire.append_one(request).await
+            }
         });
         Ok(Response::new(replies))
     }
@@ -79,8 +118,16 @@ impl Raft for Wire {
         &self,
         request: Request<v1::PreVoteRequest>,
     ) -> Result<Response<v1::PreVoteReply>, Status> {
-        self.pass(request.get_ref().identity.as_ref()).await;
-        self.service.pre_vote(request).await
+        self.network.pass(request.remote_addr()).await;
+        let identity = request.get_ref().identity.clone();
+        self.pass(identity.as_ref()).await;
+        let is_keepalive = request.get_ref().keepalive.is_some();
+        let reply = self.service.pre_vote(request).await;
+        match is_keepalive {
+            true => self.pass_back(identity).await,
+            false => self.network.delay().await,
+        }
+        reply
     }
 
     async fn install_snapshot(

@@ -9,6 +9,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Response, Streaming};
 
 use super::*;
+use crate::clock::ANSWER_DEADLINE;
 use crate::network::channels::{Replies, answer_each};
 use crate::types::{Binding, LogId};
 
@@ -80,6 +81,9 @@ fn sender(address: String) -> Sender {
         me: Me::new(&binding, StoreId::from("s1")),
         channels: Channels::default(),
         acks: Acks::default(),
+        reach: Mutex::default(),
+        disk: Arc::default(),
+        transferring: AtomicBool::new(false),
         generation_seen: watch::Sender::new(Generation(1)),
         transfer_term: AtomicU64::new(0),
     };

@@ -1,0 +1,188 @@
+//! Pings each other member: every few seconds, and whenever a heartbeat is late. A ping touches neither openraft nor a disk, so it
+//!
+//! - measures the round-trip time,
+//! - tells a dead connection from a slow disk, and replaces the connection instead of waiting for TCP's retransmission,
+//! - stands in for heartbeats while openraft is blocked in a write at either end.
+//!
+//! On the wire a ping is a PreVote for term 0, which every release answers at once.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use openraft::ServerState;
+use pgha_proto::v1;
+use pgha_proto::v1::raft_client::RaftClient;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tonic::transport::Channel;
+
+use crate::clock::{self, ANSWER_DEADLINE};
+use crate::core::Core;
+use crate::network::channels::{self, CONNECT_DEADLINE};
+use crate::network::codec;
+use crate::pace::{Pace, WRITE_MAX};
+use crate::types::Peer;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Pause after a failure, and while the measurement has not settled.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// A second connection is tried when a ping has had no answer for this long.
+const HEDGE_AFTER: Duration = Duration::from_millis(100);
+/// Timeout of one such try, without its round trips.
+const HEDGE_DEADLINE: Duration = Duration::from_millis(600);
+
+/// Pings exactly the other members of the effective membership, until openraft ends.
+pub(crate) async fn run(core: Arc<Core>) {
+    let mut roles = core.raft.server_metrics();
+    let mut tasks = JoinSet::new();
+    let mut watched = BTreeMap::new();
+    loop {
+        let config = roles.borrow_and_update().membership_config.clone();
+        let others = config.nodes().filter(|(id, _)| **id != core.my_id());
+        let others: BTreeMap<u64, Peer> = others.map(|(id, it)| (*id, it.clone())).collect();
+        if others != watched {
+            tasks.shutdown().await;
+            let is_member = |id: &u64| others.contains_key(id);
+            core.links.reach().paths.retain(|id, _| is_member(id));
+            core.pings.retain(is_member);
+            for (id, peer) in others.clone() {
+                tasks.spawn(watch_member(core.clone(), id, peer));
+            }
+            watched = others;
+        }
+        if roles.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn watch_member(core: Arc<Core>, id: u64, peer: Peer) {
+    let wanted = core.pings.of(id);
+    loop {
+        let Ok(connection) = core.links.channels.connection(&peer) else {
+            return;
+        };
+        let pace = {
+            let mut reach = core.links.reach();
+            let path = reach.paths.entry(id).or_default();
+            let pace = Pace {
+                round_trip: path.round_trip().unwrap_or_default(),
+                ..Pace::default()
+            };
+            path.asked(clock::now() + pace.exchange(ANSWER_DEADLINE));
+            pace
+        };
+        let Some(sample) = check(&core, id, &peer, &connection, pace).await else {
+            sleep(RETRY_PAUSE).await;
+            continue;
+        };
+        let (regained, settled) = {
+            let mut reach = core.links.reach();
+            let path = reach.paths.entry(id).or_default();
+            (path.answered(clock::now(), sample), path.is_settled())
+        };
+        if regained {
+            core.leader_contact.wake();
+        }
+        let pause = match settled {
+            true => clock::until_next(INTERVAL),
+            false => RETRY_PAUSE,
+        };
+        let _ = timeout(pause, wanted.notified()).await;
+    }
+}
+
+/// Pings on the present connection, and soon on new ones too. Keeps the connection that answers first. Returns `None` without an
+/// answer, and a round-trip time only from the present connection.
+async fn check(
+    core: &Core,
+    id: u64,
+    peer: &Peer,
+    connection: &watch::Sender<Channel>,
+    pace: Pace,
+) -> Option<Option<Duration>> {
+    let address = core.links.channels.address(&peer.store_id, &peer.address);
+    let hedge = async {
+        sleep(pace.exchange(HEDGE_AFTER)).await;
+        loop {
+            let new = channels::open(&address).ok()?;
+            let deadline = pace.exchange(pace.exchange(HEDGE_DEADLINE));
+            match timeout(deadline, ping(core, id, peer, new.clone())).await {
+                Ok(Some(_)) => return Some(new),
+                Ok(None) => sleep(RETRY_PAUSE).await,
+                Err(_) => {}
+            }
+        }
+    };
+    let present = connection.borrow().clone();
+    tokio::select! {
+        biased;
+        took = ping(core, id, peer, present) => took.map(Some),
+        new = timeout(CONNECT_DEADLINE, hedge) => {
+            let answered = new.ok().flatten();
+            let result = answered.is_some().then_some(None);
+            // Without any answer the present connection is replaced too: only that one is given time for a longer round trip.
+            connection.send_replace(answered.or_else(|| channels::open(&address).ok())?);
+            result
+        }
+    }
+}
+
+/// Sends one ping. Returns how long the answer took; a refusal is an answer too.
+async fn ping(core: &Core, id: u64, peer: &Peer, channel: Channel) -> Option<Duration> {
+    let sent = clock::now();
+    let server = core.server();
+    let leads = server.state == ServerState::Leader;
+    let writing = core.links.disk.writing(sent);
+    let request = v1::PreVoteRequest {
+        identity: Some(core.links.identity_of(id, peer)),
+        keepalive: leads.then(|| v1::Keepalive {
+            vote: Some(codec::vote_out(&server.vote)),
+            writing_us: writing.map(|it| u64::try_from(it.as_micros()).unwrap_or(u64::MAX)),
+            transferring: core.links.transferring.load(Ordering::SeqCst),
+        }),
+        ..v1::PreVoteRequest::default()
+    };
+    match RaftClient::new(channel).pre_vote(request).await {
+        Ok(reply) if reply.get_ref().follows => core.links.acks.record(&server.vote, id, sent),
+        Ok(_) => None,
+        // An error with a source is the transport's.
+        Err(status) if status.source().is_some() => return None,
+        Err(status) => {
+            core.links.hear_refusal(&status);
+            None
+        }
+    };
+    Some(clock::now().since(sent))
+}
+
+/// Takes a leader's ping as a heartbeat if there is a good reason why heartbeats are missing. Returns true if the leader may count
+/// it as acknowledged.
+pub(crate) fn keep_following(core: &Core, keepalive: &v1::Keepalive) -> bool {
+    let Ok(vote) = codec::vote_in("vote", keepalive.vote.as_ref()) else {
+        return false;
+    };
+    // The store has a new vote before openraft publishes it, which is after the write.
+    let is_current = vote.is_committed() && Some(vote) >= core.store.vote();
+    if !is_current {
+        return false;
+    }
+    let now = clock::now();
+    let own = core.links.disk.writing(now);
+    let excused = match keepalive.writing_us.map(Duration::from_micros) {
+        Some(writing) => {
+            // An idle member does not know how fast its disk is now.
+            core.store.probe();
+            core.pace(now).tolerates(writing)
+        }
+        None => keepalive.transferring || own.is_some(),
+    };
+    if excused {
+        core.leader_contact.hear(&vote, now);
+    }
+    excused && own.is_none_or(|writing| writing < WRITE_MAX)
+}
