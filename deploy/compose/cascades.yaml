@@ -16,6 +16,8 @@ x-server: &server
     dockerfile: deploy/docker/Dockerfile
   restart: always
   stop_grace_period: 40s
+  # Lets the sidecar lock its memory. Rootless Docker refuses it; a `mem_limit` on a host without swap protects it too.
+  # ulimits: {memlock: -1}
   healthcheck:
     test: pg_isready --quiet --host 127.0.0.1
 

@@ -14,6 +14,8 @@ x-member: &member
     # args: {PG_MAJOR: 17}
   restart: always
   stop_grace_period: 40s
+  # Lets the sidecar lock its memory. Rootless Docker refuses it; a `mem_limit` on a host without swap protects it too.
+  # ulimits: {memlock: -1}
   networks:
     default:
       aliases: [members]

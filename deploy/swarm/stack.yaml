@@ -16,6 +16,9 @@ services:
     image: ${IMAGE:-pgha/postgres}
     hostname: "{{.Node.Hostname}}"
     stop_grace_period: 40s
+    # Lets the sidecar lock its memory.
+    ulimits:
+      memlock: ${MEMLOCK:--1}
     environment:
       POSTGRES_PASSWORD_FILE: /run/secrets/postgres_password
       PGHA_SECRET_FILE: /run/secrets/pgha_secret

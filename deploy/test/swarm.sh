@@ -45,7 +45,8 @@ ctl() { on "$1" exec "$(on "$1" ps --quiet --filter name=db_postgres)" pgha-ctl 
 # As an application, by the port of a host.
 sql() { net "$1" env PGPASSWORD=secret PGCONNECT_TIMEOUT=5 psql --no-psqlrc -qAt -h "$subnet.$1" -U postgres -c "$2"; }
 deploy() {
-    IMAGE=$image PGHA_INITIAL=lease_ms=6000 on 1 stack deploy --resolve-image never --compose-file "$stack" db >/dev/null 2>&1 ||
+    # Nested daemons cannot raise the limit.
+    MEMLOCK=65536 IMAGE=$image PGHA_INITIAL=lease_ms=6000 on 1 stack deploy --resolve-image never --compose-file "$stack" db >/dev/null 2>&1 ||
         fail "docker stack deploy"
 }
 

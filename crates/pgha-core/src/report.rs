@@ -22,8 +22,8 @@ use crate::{
 };
 
 pub use facts::{
-    BackupReport, Disk, Facts, Hiccup, KeptBackups, LeftOut, OwnOrder, PoolReport, Proof, Restored,
-    Trouble, WaitingValue,
+    BackupReport, Disk, Facts, Hiccup, KeptBackups, LeftOut, OwnOrder, PoolReport, Proof,
+    Residence, Restored, Trouble, WaitingValue, human_micros,
 };
 pub use words::{MemberState, Reading, Role};
 

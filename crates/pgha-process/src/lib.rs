@@ -10,6 +10,7 @@ pub mod config;
 pub mod environment;
 pub mod logging;
 pub mod net;
+pub mod resident;
 pub mod restart;
 pub mod scripts;
 pub mod troubles;

@@ -54,7 +54,7 @@ pub struct Facts {
     /// Recent duration of an fsync in the Raft store, in microseconds. While an fsync hangs, this is how long it has lasted so far.
     /// One write to the store takes two fsyncs.
     pub fsync_us: Option<u64>,
-    /// How the sidecar's code is kept in memory under memory pressure: `locked`, `copied` or `unlocked`.
+    /// The word of the sidecar's [`Residence`].
     pub memory: Option<String>,
     /// The last times that this sidecar lost contact with a quorum while it was primary, oldest first.
     pub hiccups: Vec<Hiccup>,
@@ -70,6 +70,37 @@ pub struct Hiccup {
     pub ms: u64,
     /// The epoch in which it began.
     pub epoch: u64,
+}
+
+/// How a sidecar keeps its code in memory under memory pressure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Residence {
+    /// By `mlockall`.
+    Locked,
+    /// In anonymous pages, on a host without swap.
+    Copied,
+    /// It cannot.
+    Unlocked,
+}
+
+impl Residence {
+    /// The word in reports.
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Locked => "locked",
+            Self::Copied => "copied",
+            Self::Unlocked => "unlocked",
+        }
+    }
+}
+
+/// Formats a measured time: `0.3 ms`, `160 ms`, `1.2 s`.
+pub fn human_micros(micros: u64) -> String {
+    match micros {
+        0..10_000 => format!("{:.1} ms", micros as f64 / 1e3),
+        10_000..1_000_000 => format!("{} ms", micros / 1000),
+        _ => format!("{:.1} s", micros as f64 / 1e6),
+    }
 }
 
 /// A disk of a member.
