@@ -5,9 +5,11 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-const CONNECT_MAX: Duration = Duration::from_millis(500);
+/// Timeout for TCP and TLS together: two long round trips and a lost packet.
+const CONNECT_MAX: Duration = Duration::from_millis(1500);
 /// For an order of an operator, which is not repeated: a handshake with a busy host takes its time.
 const ORDER_MAX: Duration = Duration::from_secs(3);
 
@@ -30,12 +32,14 @@ pub fn channel(address: &str) -> Option<Channel> {
 
 /// A channel without TLS, for a message that proves itself: it leaves at once, by a process without the secret.
 pub fn plain_channel(address: &str) -> Option<Channel> {
-    Some(endpoint(address)?.connect_lazy())
+    Some(pgha_tls::Dialer::Open.open_lazy(&endpoint(address)?))
 }
 
-/// A channel to `address` that is connected. `None` if no process answers there.
-pub async fn connect(address: &str) -> Option<Channel> {
-    pgha_tls::open(&endpoint(address)?).await.ok()
+/// A channel to `address` that is connected `within` this time, or why there is none.
+pub async fn connect(address: &str, within: Duration) -> Result<Channel, Status> {
+    let endpoint = endpoint(address).ok_or_else(|| Status::unavailable("it is no address"))?;
+    let opened = pgha_tls::open(&endpoint.connect_timeout(within)).await;
+    opened.map_err(|error| Status::from_error(error.into()))
 }
 
 /// A channel to `address` that is connected by `dialer`, or why there is none.
@@ -53,8 +57,7 @@ pub async fn open(dialer: &pgha_tls::Dialer, address: &str) -> Result<Channel, S
 
 fn endpoint(address: &str) -> Option<Endpoint> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
-    let endpoint = endpoint.connect_timeout(CONNECT_MAX).tcp_nodelay(true);
-    Some(endpoint)
+    Some(endpoint.connect_timeout(CONNECT_MAX))
 }
 
 /// Whether the other host's kernel answered that no process listens. That proves that the process is gone, as

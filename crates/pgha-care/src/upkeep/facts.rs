@@ -17,6 +17,7 @@ const NEWS: u64 = 1000;
 
 /// Looks until the process ends.
 pub(super) async fn watch(context: Arc<Context>, of_disks: watch::Receiver<Facts>) {
+    tokio::spawn(probe_store(Arc::clone(&context)));
     let mut told = Facts::default();
     loop {
         beat::next(LOOK).await;
@@ -30,6 +31,14 @@ pub(super) async fn watch(context: Arc<Context>, of_disks: watch::Receiver<Facts
         if is_news(&told, &facts) && tell(&context, Event::Facts(facts.clone())) {
             told = facts;
         }
+    }
+}
+
+/// Keeps the fsync time current while the Raft store is idle.
+async fn probe_store(context: Arc<Context>) {
+    while let Some(joined) = context.joined() {
+        joined.raft.store().probe();
+        beat::next(LOOK).await;
     }
 }
 

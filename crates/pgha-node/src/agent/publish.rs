@@ -63,6 +63,8 @@ impl Agent {
             way_out: "`SELECT pg_wal_replay_resume()` there".to_owned(),
         });
         self.context.troubles.note(PAUSED, paused);
+        let facts = self.publish.borrow().facts.clone();
+        let facts = self.joined.measured(facts);
         let report = report.map(|report| MemberReport {
             applied_index: view.applied_index(),
             store_sequence: self.joined.raft.store_sequence(),
@@ -77,7 +79,7 @@ impl Agent {
             own_orders: self.publish.borrow().own_orders.clone(),
             facts: Facts {
                 hiccups: self.hiccups.recent.clone(),
-                ..self.publish.borrow().facts.clone()
+                ..facts
             },
             detail: report
                 .detail

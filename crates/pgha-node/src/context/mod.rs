@@ -2,12 +2,13 @@
 
 mod agent;
 mod checks;
+mod measured;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use pgha_core::rehearsal::Rehearsal;
-use pgha_core::{MemberName, Mono, Nonce, Reason};
+use pgha_core::{MemberName, Mono, Nonce, RaftId, Reason};
 use pgha_notify::Target;
 use pgha_process::config::Config;
 use pgha_process::net;
@@ -33,6 +34,9 @@ pub use checks::{Checks, Verifying};
 
 /// Limit for a proposal, and for the proof that a quorum is there.
 pub const PROPOSE_MAX: Duration = Duration::from_secs(5);
+
+/// Timeout for a connection to a member, without its round trips.
+const CONNECT_MAX: Duration = Duration::from_millis(500);
 
 /// The wall clock, for people to read. No decision depends on it.
 pub fn wall_clock() -> String {
@@ -134,6 +138,12 @@ impl Joined {
         Some(last.beside(sidecar))
     }
 
+    /// Connects to a member. `None` if no process answers there in time.
+    pub async fn connect(&self, id: RaftId, address: &str) -> Option<Channel> {
+        let within = CONNECT_MAX + self.raft.round_trip(id) * 3;
+        net::connect(address, within).await.ok()
+    }
+
     /// Connects to another member, to pass something on.
     pub async fn reach(&self, name: &MemberName) -> Result<OtherMember, Status> {
         let state = self.raft.state().borrow().state.clone();
@@ -141,7 +151,7 @@ impl Joined {
         let member =
             member.ok_or_else(|| Status::not_found(format!("the cluster has no member {name}")))?;
         let address = &member.addresses.raft;
-        let channel = net::connect(address).await.ok_or_else(|| {
+        let channel = self.connect(member.raft_id, address).await.ok_or_else(|| {
             Status::unavailable(format!(
                 "{name} does not answer at {address}: start it, or mend the network"
             ))

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use pgha_core::command::Adopted;
 use pgha_core::formation::Standing;
 use pgha_core::{ClusterId, Generation, Level, Member, MemberName, RaftId};
+use pgha_guard::clock;
 use pgha_postgres::write_atomically;
 use pgha_process::restart;
 use pgha_proto::v1;
@@ -23,6 +24,7 @@ use crate::peers::{Doors, Replies};
 const NOTE_FILE: &str = "formation.json";
 /// Time for an answer to leave before the process that gave it is replaced.
 const LAST_WORD: Duration = Duration::from_millis(300);
+/// Timeout for another member to bind itself, beyond twice the time that this member needed.
 const FORM_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Default, Serialize, Deserialize)]
@@ -199,7 +201,9 @@ impl Formation {
             }),
             level,
         };
+        let began = clock::now();
         self.bind(&request).await?;
+        let within = FORM_MAX + clock::now().since(began) * 2;
         match adopted {
             Some(data) => tracing::info!(
                 %cluster_id, system_identifier = %data.system_identifier,
@@ -212,7 +216,7 @@ impl Formation {
         let others = others.filter(|(name, _)| *name != self.config.name);
         let asked = others.map(|(name, address)| {
             let request = request.clone();
-            async move { form_peer(&name, &address, request).await }
+            async move { form_peer(&name, &address, request, within).await }
         });
         join_all(asked).await.into_iter().collect()
     }
@@ -231,8 +235,14 @@ impl Formation {
 
     pub(super) async fn rejoin(&self, address: &str, cluster_id: ClusterId) -> anyhow::Result<()> {
         let member = self.as_member();
-        let (raft_id, generation) =
-            join::ask(address, &cluster_id, self.ruled_out, member.clone()).await?;
+        let asked = join::ask(
+            address,
+            &cluster_id,
+            self.ruled_out,
+            member.clone(),
+            &self.store,
+        );
+        let (raft_id, generation) = asked.await?;
         tracing::info!(%cluster_id, %raft_id, "this member has its place in the cluster");
         let mut mine = formed(&member);
         mine.raft_id = raft_id;
@@ -256,13 +266,14 @@ async fn form_peer(
     name: &MemberName,
     address: &str,
     request: v1::FormRequest,
+    within: Duration,
 ) -> anyhow::Result<()> {
     let channel = pgha_process::net::channel(address)
         .with_context(|| format!("{name} cannot be reached: {address} is no host:port"))?;
     let mut client = v1::member_client::MemberClient::new(channel);
-    let reply = tokio::time::timeout(FORM_MAX, client.form(request))
+    let reply = tokio::time::timeout(within, client.form(request))
         .await
-        .with_context(|| format!("{name} at {address} does not answer within {FORM_MAX:?}"))?
+        .with_context(|| format!("{name} at {address} does not answer within {within:.1?}"))?
         .with_context(|| format!("{name} at {address} does not answer"))?
         .into_inner();
     if !reply.accepted {

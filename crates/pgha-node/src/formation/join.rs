@@ -9,12 +9,16 @@ use pgha_core::{ClusterId, ClusterState, Generation, Level, MemberName, RaftId, 
 use pgha_postgres::write_atomically;
 use pgha_process::config::NAME_FILE;
 use pgha_proto::v1;
+use pgha_raft::Store;
 
 use super::Formation;
 use super::wire::hello;
 use crate::peers::{ANSWER_MAX, Doors, Replies, ask_peers};
 
+/// Timeout for the Raft leader to admit this member, without its fsyncs.
 const TAKEN_MAX: Duration = Duration::from_secs(8);
+/// About how many fsyncs an admission waits for. They are assumed to be as fast as this member's.
+const FSYNCS_TO_ADMIT: u32 = 12;
 const HOPS_MAX: u32 = 3;
 const FILE: &str = "members.json";
 
@@ -137,15 +141,16 @@ pub async fn ask(
     cluster_id: &ClusterId,
     told_of: Generation,
     member: v1::FormMember,
+    store: &Store,
 ) -> anyhow::Result<(RaftId, Generation)> {
+    store.probe();
     let mut address = address.to_owned();
     for _ in 0..HOPS_MAX {
         let channel = pgha_process::net::channel(&address).context("no address")?;
         let mut client = v1::member_client::MemberClient::new(channel);
         let request = client.rejoin(request(cluster_id, &member));
-        let reply = tokio::time::timeout(TAKEN_MAX, request)
-            .await??
-            .into_inner();
+        let within = TAKEN_MAX + store.fsync_time().unwrap_or_default() * FSYNCS_TO_ADMIT;
+        let reply = tokio::time::timeout(within, request).await??.into_inner();
         if reply.accepted && reply.generation < told_of.0 {
             refuse!(
                 RuledOut,

@@ -29,7 +29,7 @@ pub use wire::member;
 /// What this sidecar knows of itself until it is a member.
 pub struct Formation {
     config: Arc<Config>,
-    store: Store,
+    pub(crate) store: Store,
     damaged: bool,
     /// The generation that ruled an earlier store of this member out; 0 for none.
     ruled_out: Generation,

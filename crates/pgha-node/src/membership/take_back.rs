@@ -274,7 +274,7 @@ pub async fn watch(raft: Arc<RaftNode>, context: Arc<Context>) {
 /// Tells the cluster that this member is reached at other addresses by now: asks one member after the other, until the Raft leader has taken the addresses.
 pub async fn tell(context: &Context, state: &ClusterState) {
     let config = &context.config;
-    let member = context.formation.as_member();
+    let (member, store) = (context.formation.as_member(), &context.formation.store);
     tracing::info!(addresses = ?config.addresses(), "this member has other addresses by now: telling the others");
     loop {
         // A Raft leader is known to the others by its old address, so it takes its own word.
@@ -293,7 +293,7 @@ pub async fn tell(context: &Context, state: &ClusterState) {
         let doors = context.formation.all_doors().await;
         for (name, address) in others.chain(doors) {
             let member = member.clone();
-            match join::ask(&address, &state.cluster_id, state.generation, member).await {
+            match join::ask(&address, &state.cluster_id, state.generation, member, store).await {
                 Ok(_) => return,
                 Err(error) => {
                     let error = format!("{error:#}");

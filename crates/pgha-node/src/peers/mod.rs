@@ -10,11 +10,12 @@ use pgha_core::decide::Heard;
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, Lsn, MemberName, StoreId};
 use pgha_guard::clock;
+use pgha_process::net;
 use pgha_process::wake::Wake;
 use pgha_proto::v1;
 use pgha_raft::{RaftNode, StateView};
 use tokio::task::JoinHandle;
-use tonic::Response;
+use tonic::{Response, Status};
 
 use crate::access::closing;
 use crate::lock;
@@ -142,18 +143,21 @@ impl Peers {
     }
 }
 
-/// Asks every listed peer what it is.
+/// Asks every listed peer what it is. `within` limits the connection, and then the answer. The time that the connection took is
+/// added for the answer, so that a distant member is not taken for a silent one.
 pub async fn ask_peers(peers: &Doors, request: &v1::HelloRequest, within: Duration) -> Replies {
     let asks = peers.iter().map(|(name, address)| async move {
-        let ask = async {
-            let channel = pgha_process::net::channel(address)?;
+        let answer = async {
+            let began = clock::now();
+            let channel = net::connect(address, within).await?;
+            let within = within + clock::now().since(began) * 2;
             let mut client = v1::member_client::MemberClient::new(channel);
-            let answer = client.hello(request.clone()).await;
-            closing::note(address, &answer);
-            answer.ok()
+            let answer = tokio::time::timeout(within, client.hello(request.clone())).await;
+            answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
         };
-        let answer = tokio::time::timeout(within, ask).await.ok().flatten();
-        (name.clone(), answer.map(Response::into_inner))
+        let answer = answer.await;
+        closing::note(address, &answer);
+        (name.clone(), answer.ok().map(Response::into_inner))
     });
     futures_util::future::join_all(asks)
         .await

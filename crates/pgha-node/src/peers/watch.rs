@@ -20,6 +20,7 @@ use crate::store_rollback::{self, OwnStore, Written};
 
 /// A stream that says nothing for so long is opened anew: its connection may be dead.
 const SILENT_MAX: Duration = Duration::from_millis(1500);
+/// Timeout for opening a stream, without its round trips.
 const OPEN_MAX: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
@@ -118,7 +119,9 @@ impl Watch {
             your_store_sequence,
             your_nonce,
         };
-        let reports = tokio::time::timeout(OPEN_MAX, client.watch(request)).await?;
+        // TCP, TLS and the call take one each.
+        let within = OPEN_MAX + self.raft.round_trip(self.target.raft_id) * 4;
+        let reports = tokio::time::timeout(within, client.watch(request)).await?;
         closing::note(&self.target.address, &reports);
         let reports = reports?;
         let mut reports = reports.into_inner();

@@ -127,7 +127,7 @@ impl AdminService {
             let leader = joined.raft.leader();
             let leader = leader.filter(|_| role.quorum_fresh && !role.is_leader);
             if let Some(leader) = leader
-                && let Some(channel) = pgha_process::net::connect(&leader.address).await
+                && let Some(channel) = joined.connect(leader.raft_id, &leader.address).await
             {
                 let peer = role.members.get(&leader.raft_id);
                 let store_id = peer.map(|peer| peer.store_id.clone());
