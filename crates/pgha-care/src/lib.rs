@@ -11,6 +11,7 @@ pub mod checks;
 pub mod describe;
 pub mod disk;
 pub mod doctor;
+mod measured;
 pub mod notify;
 pub mod own_orders;
 pub mod pooler;

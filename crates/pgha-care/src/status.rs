@@ -15,6 +15,7 @@ use pgha_proto::v1;
 use pgha_raft::{RoleView, StateView};
 
 use crate::describe::taken_back;
+use crate::measured::slow_disks;
 
 /// Everything as seen from this member.
 pub fn status(context: &Context) -> v1::StatusReply {
@@ -176,6 +177,7 @@ fn explain_absence(
     if !role.quorum_fresh {
         let silent = joined.silent_voters(role).join(", ");
         let detail = (!silent.is_empty()).then(|| format!("silent: {silent}"));
+        let detail = slow_disks(joined).or(detail);
         return (Some(Reason::NoQuorum.code().to_owned()), detail);
     }
     if primary.is_some() {

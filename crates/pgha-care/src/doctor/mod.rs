@@ -5,6 +5,7 @@ mod hiccups;
 mod links;
 mod promises;
 mod reports;
+mod timing;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,12 +13,12 @@ use std::time::Duration;
 use pgha_core::report::Trouble;
 use pgha_core::{MemberName, Reason, Severity};
 use pgha_node::access::Access;
-use pgha_node::context::Context;
+use pgha_node::context::{Context, Joined};
 use pgha_process::config::Warning;
 use pgha_proto::v1;
 
+use crate::measured::slow_disks;
 use links::Links;
-use reports::look;
 
 /// After which time a problem has to be there still. While the Raft leadership moves, for a tenth of a second, no member
 /// has a quorum: that is no fault, and would look like the worst one.
@@ -37,6 +38,16 @@ pub async fn doctor(context: &Context) -> v1::DoctorReply {
     // What a member finds out about its own PostgreSQL takes long, and holds for a second.
     let links = self::links(context, Some(&links)).await;
     judge(context, &obstacles, &links)
+}
+
+/// Adds what the reports show. If slow disks keep the quorum away, the usual hint about lost members would mislead.
+fn look(joined: &Joined, findings: &mut Findings) {
+    reports::look(joined, findings);
+    if let Some(hint) = slow_disks(joined) {
+        let found = findings.0.iter_mut();
+        let misleading = found.filter(|found| found.way_out == Reason::NoQuorum.sentence());
+        misleading.for_each(|found| found.way_out.clone_from(&hint));
+    }
 }
 
 async fn links(context: &Context, before: Option<&Links>) -> Links {
@@ -76,6 +87,7 @@ fn judge(context: &Context, obstacles: &[(MemberName, String)], links: &Links) -
         Some(joined) => {
             look(joined, &mut findings);
             links.judge(&mut findings);
+            timing::judge(joined, &mut findings);
             takeover(obstacles, &mut findings);
             access(&context.access, &mut findings);
             let state = joined.raft.state().borrow().state.clone();

@@ -3,8 +3,9 @@
 use std::fmt::Write;
 
 use pgha_core::Reason;
+use pgha_core::report::human_micros;
 use pgha_core::text::human_seconds;
-use pgha_proto::json::status::{Member, Status};
+use pgha_proto::json::status::{Member, SLOW_DISKS, Status};
 use pgha_proto::v1::Trouble;
 
 use crate::error::Result;
@@ -73,7 +74,7 @@ fn header(status: &Status) -> String {
     });
     format!(
         "cluster {}  primary {}  epoch {}  timeline {}  quorum {quorum}  sync {sync}{paused}\n\
-         as of {} ms ago, answered by {}, feature level {}{open}{planned}",
+         as of {} ms ago, answered by {}, feature level {}{open}{planned}{}",
         status.cluster,
         output::cell(status.primary.as_ref()),
         output::cell(status.epoch),
@@ -81,7 +82,25 @@ fn header(status: &Status) -> String {
         status.stale_ms,
         status.answered_by,
         status.feature_level.unwrap_or(1),
+        times(status).unwrap_or_default(),
     )
+}
+
+/// A line with the longest round trip and the slowest fsync that members report.
+fn times(status: &Status) -> Option<String> {
+    let members = status.members.iter();
+    let round_trips = members.clone().flat_map(|from| {
+        let each = from.facts.round_trip_us.iter();
+        each.map(|(to, us)| (*us, format!("{} to {to}", from.name)))
+    });
+    let fsyncs = members.filter_map(|it| Some((it.facts.fsync_us?, it.name.clone())));
+    let worst = [("round trip", round_trips.max()), ("fsync", fsyncs.max())];
+    let worst = worst.into_iter().filter_map(|(what, worst)| {
+        let (us, whose) = worst?;
+        Some(format!("{what} up to {} ({whose})", human_micros(us)))
+    });
+    let line = worst.collect::<Vec<_>>().join(", ");
+    (!line.is_empty()).then(|| format!("\n{line}"))
 }
 
 fn members(status: &Status) -> String {
@@ -304,6 +323,10 @@ fn sentence(who: &str, reason: Option<&str>, detail: Option<&str>) -> Option<Str
     let meaning = |code: &str| match Reason::ALL.iter().find(|reason| reason.code() == code) {
         Some(reason) => format!("{code}: {}", reason.sentence()),
         None => code.to_owned(),
+    };
+    let meaning = |code: &str| match detail.is_some_and(|it| it.starts_with(SLOW_DISKS)) {
+        true => code.to_owned(),
+        false => meaning(code),
     };
     match (reason.map(meaning), detail) {
         (Some(meaning), Some(detail)) => Some(format!("{who}: {meaning} ({detail})")),

@@ -74,6 +74,19 @@ async fn what_a_member_says_of_itself_is_shown_as_it_is() {
 }
 
 #[tokio::test]
+async fn slow_disks_are_not_blamed_on_the_network() {
+    let mut fake = Fake::new();
+    let facts = r#"{"round_trip_us":{"n2":310,"n3":160000},"fsync_us":1200000}"#;
+    fake.status.members[0].facts = facts.to_owned();
+    fake.status.reason = Some("no_quorum".to_owned());
+    fake.status.detail = Some(format!("{}: 1.2 s", pgha_proto::json::status::SLOW_DISKS));
+    let text = out(fake, &["status"]).await;
+    let times = "round trip up to 160 ms (n1 to n3), fsync up to 1.2 s (n1)";
+    assert!(text.contains(times) && text.contains("disks"), "{text}");
+    assert!(!text.contains("quorum recover"), "{text}");
+}
+
+#[tokio::test]
 async fn history_and_explanation_for_people() {
     golden("history.txt", &out(Fake::new(), &["history"]).await);
     golden("explain.txt", &out(Fake::new(), &["explain"]).await);

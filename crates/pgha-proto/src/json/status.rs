@@ -10,6 +10,9 @@ use serde::Serialize;
 use super::{lsn, time};
 use crate::v1;
 
+/// The start of the `detail` of `no_quorum` when a majority of the voters answers. It replaces the reason's usual hint.
+pub const SLOW_DISKS: &str = "the members answer, but Raft waits for their disks";
+
 /// `pgha-ctl status --output json`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Status {

@@ -80,6 +80,23 @@ pub(super) fn of_the_member(health: &Health) -> Vec<MetricFamily> {
                 store.size_bytes(),
             ),
         ]);
+        let round_trips = joined.raft.round_trips().into_iter();
+        families.extend([
+            labelled(
+                "pgha_round_trip_seconds",
+                "Recent round-trip time to another member.",
+                MetricType::GAUGE,
+                &["peer"],
+                round_trips.map(|(name, time)| (vec![name.0], time.as_secs_f64())),
+            ),
+            labelled(
+                "pgha_raft_fsync_seconds",
+                "Recent duration of an fsync in the Raft store.",
+                MetricType::GAUGE,
+                &[],
+                store.fsync_time().map(|it| (Vec::new(), it.as_secs_f64())),
+            ),
+        ]);
     }
     families
 }

@@ -1,7 +1,7 @@
 //! What is wrong, and the way out of it.
 
 use pgha_core::{Reason, Severity};
-use pgha_proto::json::status::{Member, Status};
+use pgha_proto::json::status::{Member, SLOW_DISKS, Status};
 use serde::Serialize;
 
 use super::checks::Checked;
@@ -91,7 +91,10 @@ pub(super) fn troubles(status: &Status, checks: Option<&Checked>) -> Vec<Trouble
 }
 
 fn reasoned(code: &str, detail: Option<&String>, name: &str) -> Trouble {
-    let (what, way_out) = meaning(code);
+    let (what, mut way_out) = meaning(code);
+    if detail.is_some_and(|detail| detail.starts_with(SLOW_DISKS)) {
+        way_out.clear();
+    }
     Trouble {
         level: find(code).map_or(Level::Notice, |reason| reason.severity().into()),
         members: vec![name.to_owned()],

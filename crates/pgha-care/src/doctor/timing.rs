@@ -1,0 +1,150 @@
+//! Compares the measured round-trip and fsync times with what the settings tolerate, and checks that sidecars stay in memory.
+
+use pgha_core::report::{Residence, human_micros};
+use pgha_node::context::Joined;
+
+use super::Findings;
+use crate::measured::{Measured, of_voters, slow};
+
+/// Shorter round trips fit any `lease_ms` that is accepted.
+const NEAR_US: u64 = 20_000;
+/// About how many fsyncs a failover waits for, one after the other, if it includes a Raft election.
+const FSYNCS_PER_FAILOVER: u64 = 20;
+
+pub(super) fn judge(joined: &Joined, findings: &mut Findings) {
+    let lease_ms = joined
+        .raft
+        .state()
+        .borrow()
+        .state
+        .settings
+        .lease()
+        .lease_ms();
+    let voters = of_voters(joined);
+    round_trips(&voters, lease_ms, findings);
+    fsyncs(&voters, findings);
+    memory(&voters, findings);
+}
+
+/// The lease in which three renewals, two stalls of 150 ms, a round trip and one retransmission fit before writes stop.
+fn lease_ms_needed(round_trip_us: u64) -> u64 {
+    (500 + round_trip_us / 500).saturating_mul(30) / 11
+}
+
+fn round_trips(voters: &Measured, lease_ms: u64, findings: &mut Findings) {
+    let pairs = voters.iter().flat_map(|(from, facts)| {
+        let each = facts.round_trip_us.iter();
+        each.map(move |(to, us)| (*us, from, to))
+    });
+    let Some((us, from, to)) = pairs.filter(|it| voters.contains_key(it.2)).max() else {
+        return;
+    };
+    let time = human_micros(us);
+    let text = format!("the longest round trip between voters is {time}, from {from} to {to}");
+    let needed = lease_ms_needed(us);
+    if us <= NEAR_US || needed <= lease_ms {
+        return findings.add("ok", "round trips", &text, "");
+    }
+    let text = format!("{text}; with lease_ms={lease_ms}, one lost packet can interrupt writes");
+    let value = needed.next_multiple_of(500);
+    let hint = format!("`pgha-ctl settings set lease_ms={value}`");
+    findings.add("warning", "round trips", &text, &hint);
+}
+
+fn fsyncs(voters: &Measured, findings: &mut Findings) {
+    let times = voters
+        .iter()
+        .filter_map(|(name, it)| Some((it.fsync_us?, name)));
+    let Some((us, name)) = times.max() else {
+        return;
+    };
+    let Some(text) = slow(voters) else {
+        let time = human_micros(us);
+        let text = format!("the slowest fsync of a Raft store takes {time}, on {name}");
+        return findings.add("ok", "fsync", &text, "");
+    };
+    let failover = human_micros(us.saturating_mul(FSYNCS_PER_FAILOVER));
+    let text = format!("{text}; a failover that needs the slowest can take {failover} longer");
+    let hint = "check the disk under data_dir, or move data_dir/raft to a faster one; a longer lease_ms does not help";
+    findings.add("warning", "fsync", &text, hint);
+}
+
+fn memory(voters: &Measured, findings: &mut Findings) {
+    let known = voters
+        .iter()
+        .filter_map(|(name, it)| Some((name, it.memory.as_deref()?)));
+    let unlocked = known
+        .clone()
+        .filter(|it| it.1 == Residence::Unlocked.word());
+    let unlocked = unlocked
+        .map(|it| it.0.as_str())
+        .collect::<Vec<_>>()
+        .join(", ");
+    let bad = (!unlocked.is_empty()).then(|| {
+        let text = format!(
+            "the sidecar may not lock its memory on {unlocked}, so memory pressure can page it out and cause a failover"
+        );
+        let hint = "raise its memlock limit (systemd: `LimitMEMLOCK=infinity`, Docker: `--ulimit memlock=-1`), or give its \
+                    container a memory limit and no swap";
+        ("warning", text, hint)
+    });
+    let good = (known.count() > 0).then_some("the sidecars cannot be paged out");
+    findings.check("memory", good, bad);
+}
+
+#[cfg(test)]
+mod tests {
+    use pgha_core::report::Facts;
+    use pgha_proto::v1::Finding;
+
+    use super::*;
+
+    /// The finding where n1 reports `facts` and n2 nothing special.
+    fn found(facts: Facts, check: impl Fn(&Measured, &mut Findings)) -> Finding {
+        let voters = [
+            ("n1".to_owned(), facts),
+            ("n2".to_owned(), Facts::default()),
+        ];
+        let mut findings = Findings::default();
+        check(&voters.into(), &mut findings);
+        findings.0.pop().unwrap_or_default()
+    }
+
+    #[test]
+    fn a_long_round_trip_between_voters_gets_a_lease_that_fits() {
+        let hint = |to: &str, ms: u64, lease_ms| {
+            let facts = Facts {
+                round_trip_us: [(to.to_owned(), ms * 1000)].into(),
+                ..Facts::default()
+            };
+            found(facts, |voters, to| round_trips(voters, lease_ms, to)).way_out
+        };
+        assert_eq!(hint("n2", 1, 1010), "");
+        assert_eq!(hint("n2", 20, 1500), "");
+        assert_eq!(
+            hint("n2", 160, 1500),
+            "`pgha-ctl settings set lease_ms=2500`"
+        );
+        assert_eq!(hint("n2", 160, 2500), "");
+        assert_eq!(hint("learner", 160, 1500), "");
+    }
+
+    #[test]
+    fn a_slow_disk_and_refused_locking_are_warnings() {
+        let facts = |fsync_us, residence: Residence| Facts {
+            fsync_us: Some(fsync_us),
+            memory: Some(residence.word().to_owned()),
+            ..Facts::default()
+        };
+        let (good, bad) = (
+            facts(2000, Residence::Copied),
+            facts(400_000, Residence::Unlocked),
+        );
+        assert_eq!(found(good.clone(), fsyncs).level, "ok");
+        assert_eq!(found(good, memory).level, "ok");
+        let slow = found(bad.clone(), fsyncs);
+        assert_eq!(slow.level, "warning");
+        assert!(slow.text.contains("400 ms on n1"), "{slow:?}");
+        assert_eq!(found(bad, memory).level, "warning");
+    }
+}
