@@ -26,7 +26,7 @@ use crate::beat;
 /// How often the used pages are sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Copies take at most this fraction of the memory limit, because the kernel cannot reclaim them.
-const LIMIT_SHARE: u64 = 16;
+const LIMIT_SHARE: u64 = 8;
 /// A page fault maps up to 2 MiB around the page, but stays within its mapping. Mappings are split into chunks of this size, so
 /// that little is mapped that is not used.
 const CHUNK_BYTES: u64 = 16 << 10;
