@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds the image from this checkout, gives it its tags and prints them. Arguments go to `docker build`.
 #
-#   pgha/postgres:0.3.0-postgres15     pgha 0.3.0 with PostgreSQL 15. Only this tag always is the same version of both
+#   pgha/postgres:0.4.0-postgres15     pgha 0.4.0 with PostgreSQL 15. Only this tag always is the same version of both
 #   pgha/postgres:latest-postgres15    the newest pgha with PostgreSQL 15
 #   pgha/postgres:latest               the newest pgha with the PostgreSQL of Debian; also without a tag
 #
