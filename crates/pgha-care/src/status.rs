@@ -42,7 +42,7 @@ pub fn status(context: &Context) -> v1::StatusReply {
         cluster_id: Some(view.state.cluster_id.0.clone()),
         generation: view.state.generation.0,
         quorum: role.quorum_fresh,
-        stale_ms: age_ms(&role, age),
+        stale_ms: age_ms(&role, age).max(store_blocked_ms(joined)),
         system_identifier: view.state.system_identifier.map(|id| id.0),
         epoch: Some(view.state.epoch.0),
         timeline: (view.state.lineage.head.0 > 0).then_some(view.state.lineage.head.0),
@@ -141,6 +141,16 @@ fn age_ms(role: &RoleView, age: Duration) -> u64 {
         return 0;
     }
     u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// For how long the Raft store has hung, if it does. The member then hears a quorum, but applies nothing.
+fn store_blocked_ms(joined: &Joined) -> u64 {
+    const SLOW_FSYNC_MAX: Duration = Duration::from_secs(3);
+    let blocked = joined.raft.store().fsync_time();
+    let blocked = blocked.filter(|time| *time > SLOW_FSYNC_MAX);
+    blocked.map_or(0, |time| {
+        u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+    })
 }
 
 /// The time since this member heard a Raft leader or, as the leader, since a quorum followed it.

@@ -188,16 +188,18 @@ impl Session {
         self.contact().await?.operate().await
     }
 
-    /// The first member that sees a quorum, else the first that answers. Of those that see one, a member of release
-    /// 0.1.0 comes last: it knows neither the versions of the others nor most orders. A change is sent to this member
+    /// The first member that sees a quorum, else the first that answers. Of those that see one, a member whose Raft
+    /// store hangs comes last, and so does one of release 0.1.0, which knows neither the versions of the others nor most
+    /// orders. A change is sent to this member
     /// only, because a repetition elsewhere might be a second change.
     pub(crate) async fn contact(&self) -> Result<Contact> {
         let end = Instant::now() + self.timeout;
         let (mut old, mut first, mut refusal) = (None, None, None);
         let mut failures = Vec::new();
         for endpoint in &self.endpoints {
+            let is_outdated = |it: &Contact| it.is_of_first_release() || it.status.stale_ms > 0;
             match greet(endpoint, end).await {
-                Ok(contact) if contact.status.quorum && contact.is_of_first_release() => {
+                Ok(contact) if contact.status.quorum && is_outdated(&contact) => {
                     old = old.or(Some(contact));
                 }
                 Ok(contact) if contact.status.quorum => return Ok(contact),
