@@ -68,6 +68,21 @@ pub fn write_atomically(path: &Path, content: &[u8]) -> Result<(), FileError> {
     })
 }
 
+/// Flushes every file system that may hold a part of the data directory. On a slow disk that is far quicker than one
+/// fsync for each file.
+pub fn sync_file_systems(data_dir: &Path) -> Result<(), FileError> {
+    let tablespaces = data_dir.join("pg_tblspc");
+    let linked = names_in(&tablespaces)?.into_iter();
+    let linked = linked.map(|name| tablespaces.join(name));
+    let own = [data_dir.to_owned(), data_dir.join("pg_wal")];
+    for path in own.into_iter().chain(linked) {
+        let opened = File::open(&path).at("open", &path)?;
+        let synced = on_disk(|| nix::unistd::syncfs(&opened)).map_err(io::Error::from);
+        synced.at("sync", &path)?;
+    }
+    Ok(())
+}
+
 /// Flushes the directory itself, so that creations, renames and removals in it last.
 pub fn sync_directory(path: &Path) -> Result<(), FileError> {
     on_disk(|| File::open(path).and_then(|directory| directory.sync_all()))

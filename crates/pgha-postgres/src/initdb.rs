@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::job::{Control, JobError, Run, run};
 use pgha_data::config::{UserParameters, mark_unread};
 use pgha_data::control::ControlData;
-use pgha_data::files::{remove_durably, write_atomically};
+use pgha_data::files::{remove_durably, sync_file_systems, write_atomically};
 use pgha_data::marker::{JobKind, Marker};
 use pgha_data::swap::{clear_staging, finish_swap, swap_in};
 use pgha_data::{DataDirectory, Installation, Layout, forget_rewound};
@@ -56,7 +56,7 @@ const SILENT_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 const PORT: &str = "5432";
 
 /// Makes a cluster beside the data directory and renames it into place, so that a crash leaves no
-/// half-made one, whatever the scripts of [`Fill`] had done. The data directory must be missing or empty. `initdb` flushes the cluster to disk.
+/// half-made one, whatever the scripts of [`Fill`] had done. The data directory must be missing or empty.
 pub async fn initdb(
     installation: &Installation,
     layout: &Layout,
@@ -111,6 +111,7 @@ pub async fn initdb(
             error => JobError::Filling(Box::new(error)),
         })?;
     }
+    sync_file_systems(&staging)?;
     mark_unread(&staging)?;
     marker.staged()?;
     swap_in(&layout.data_dir)?;
@@ -123,6 +124,7 @@ fn initdb_args(options: &InitdbOptions, staging: &Path, pwfile: &Path) -> Vec<St
     let mut args = vec![
         format!("--pgdata={}", staging.display()),
         "--data-checksums".to_owned(),
+        "--no-sync".to_owned(),
         "--auth-local=peer".to_owned(),
         "--auth-host=scram-sha-256".to_owned(),
         "--encoding=UTF8".to_owned(),

@@ -12,7 +12,7 @@ use super::{Control, Job, JobError, JobOptions, JobOutcome, LEFTOVER_LIMIT};
 use crate::remote::{Login, Remote, Tls};
 use crate::session::{SessionError, within};
 use pgha_data::config::replication_options;
-use pgha_data::files::{At, on_disk};
+use pgha_data::files::{At, on_disk, sync_file_systems};
 use pgha_data::marker::{JobKind, Marker, MarkerError, MarkerGuard};
 use pgha_data::swap::{check_replaceable, clear_staging, discard_asides, finish_swap, swap_in};
 use pgha_data::{
@@ -108,6 +108,7 @@ async fn copy(
         "--checkpoint=fast".to_owned(),
         // The source would write it to a temporary file, which `temp_file_limit` may forbid.
         "--no-manifest".to_owned(),
+        "--no-sync".to_owned(),
         "--progress".to_owned(),
         "--verbose".to_owned(),
         "--no-password".to_owned(),
@@ -129,6 +130,7 @@ async fn copy(
     }
     // Do this before the copy is in place: it must never start as a primary.
     fs::metadata(staging.join("PG_VERSION")).at("inspect", &staging)?;
+    sync_file_systems(&staging)?;
     Ok(prepare_standby(&staging)?)
 }
 

@@ -1,9 +1,5 @@
 //! Brings a diverged data directory back onto the line of another member (manual, "pg_rewind").
 
-use std::fs::File;
-use std::io;
-use std::path::Path;
-
 use pgha_core::TimelineId;
 
 use super::clone::end_leftover;
@@ -12,7 +8,7 @@ use super::process::{Run, run};
 use super::{Job, JobError, JobOptions, JobOutcome};
 use crate::session::DATABASES;
 use pgha_data::config::NO_LIBRARIES;
-use pgha_data::files::{At, FileError, names_in, on_disk, remove_durably};
+use pgha_data::files::{remove_durably, sync_file_systems};
 use pgha_data::marker::{JobKind, Marker};
 use pgha_data::{Installation, Layout, dead_postmaster, note_rewound, prepare_standby, swap};
 
@@ -61,7 +57,7 @@ pub fn rewind(installation: Installation, layout: Layout, options: RewindOptions
             let is_flushed = !seen.recovered || (done.is_ok() && !seen.not_needed);
             if !is_flushed {
                 // The crash recovery that `pg_rewind` runs does not flush: `pg_rewind` flushes once, at its end.
-                on_disk(|| sync_file_systems(&layout.data_dir))?;
+                sync_file_systems(&layout.data_dir)?;
             }
             prepare_standby(&layout.data_dir)?;
             if done.is_ok() && !seen.not_needed {
@@ -77,20 +73,6 @@ pub fn rewind(installation: Installation, layout: Layout, options: RewindOptions
             },
         })
     })
-}
-
-/// Flushes every file system that may hold a part of the data directory.
-fn sync_file_systems(data_dir: &Path) -> Result<(), FileError> {
-    let tablespaces = data_dir.join("pg_tblspc");
-    let linked = names_in(&tablespaces)?.into_iter();
-    let linked = linked.map(|name| tablespaces.join(name));
-    let own = [data_dir.to_owned(), data_dir.join("pg_wal")];
-    for path in own.into_iter().chain(linked) {
-        let opened = File::open(&path).at("open", &path)?;
-        let synced = nix::unistd::syncfs(&opened).map_err(io::Error::from);
-        synced.at("sync", &path)?;
-    }
-    Ok(())
 }
 
 /// What the output of `pg_rewind` has shown so far.
