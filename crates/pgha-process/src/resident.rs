@@ -1,4 +1,4 @@
-//! Keeps the sidecar's code in memory. Under memory pressure the kernel evicts it like any cached file, and a sidecar that waits
+//! Keeps the code of sidecar and guard in memory. Under memory pressure the kernel evicts it like any cached file, and a process that waits
 //! for a busy disk to read it back misses its lease.
 //!
 //! Containers rarely allow `mlockall`. There, pages of code that are used repeatedly become anonymous copies, which the kernel can

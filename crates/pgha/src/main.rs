@@ -116,7 +116,7 @@ fn main() -> ExitCode {
     // The guard's memory is counted in pages: it must not touch what only the sidecar needs.
     let mut args = std::env::args_os().skip(1);
     if args.next().is_some_and(|first| first == "guard") {
-        return pgha_guard::guard_main(args);
+        return pgha_guard::guard_main(args, pgha_process::resident::keep);
     }
     environment::hide(config::secret_variables());
     let cli = match Cli::try_parse() {

@@ -22,7 +22,7 @@ fn main() -> ExitCode {
     let mut args = std::env::args_os().skip(1);
     let role = args.next().unwrap_or_default();
     match role.to_str() {
-        Some("guard") => pgha_guard::guard_main(args),
+        Some("guard") => pgha_guard::guard_main(args, || ()),
         Some("release") => release(args),
         Some("sidecar") => sidecar(args),
         _ => ExitCode::from(2),

@@ -39,14 +39,18 @@ use crate::watchdog::Watchdog;
 /// word that selects the guard; [`crate::GuardOptions`] makes them.
 ///
 /// Call this before anything else, from the main thread of a process that has started no other thread:
-/// the postmaster dies with the thread that started it, and the guard's memory is to stay small.
-pub fn guard_main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+/// the postmaster dies with the thread that started it, and the guard's memory is to stay small. `prepared` runs once
+/// the signals are blocked, so it may start a thread.
+pub fn guard_main(args: impl IntoIterator<Item = OsString>, prepared: fn()) -> ExitCode {
     let options = match Options::parse(args) {
         Ok(options) => options,
         Err(error) => return fail(&error, ExitCode::from(2)),
     };
     match setup::prepare(options) {
-        Ok(guard) => run(guard),
+        Ok(guard) => {
+            prepared();
+            run(guard)
+        }
         Err(error) => fail(&error, ExitCode::FAILURE),
     }
 }
