@@ -149,10 +149,14 @@ pub(super) fn clock_rates(rng: &mut StdRng) -> Vec<Entry> {
 
 /// The primary's host is lost during `condition`, and both outlast the time allowed for the failover.
 pub(super) fn failover_during(condition: Kind, rng: &mut StdRng) -> Vec<Entry> {
-    let condition = Entry {
+    let mut condition = Entry {
         length: Duration::from_secs(47),
         ..entry(condition, rng)
     };
+    // Election and promotion wait for some 50 flushes, which have to fit into the time allowed.
+    if let Dose::Delay(delay) = &mut condition.dose {
+        *delay = (*delay).min(Duration::from_millis(400));
+    }
     let lost = Entry {
         at: condition.at + ms(rng, 3_000, 5_000),
         kind: Kind::NodeKilled,
