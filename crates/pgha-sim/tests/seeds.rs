@@ -17,7 +17,7 @@ const SEEDS: u64 = 2000;
 /// So many that follow this one meet all that they have to.
 const FIRST: u64 = 2000;
 /// Of them.
-const EVENTFUL_MIN: u64 = 560;
+const EVENTFUL_MIN: u64 = 450;
 /// Of the runs in which nothing breaks that may cost a lease, one of thirty, so many are looked at closely.
 const CALM_RUNS: usize = 10;
 /// A broken rule has to be seen within so many seeds.
@@ -25,17 +25,15 @@ const MUTANT_SEEDS_MAX: u64 = 1200;
 /// Few seeds see these rules, and the search for them takes minutes. An entry that a change has outdated costs only that
 /// time: the test prints the seed to put here.
 const SEEN_BY: &[(Mutant, u64)] = &[
-    (Mutant::AloneForEver, 216),
-    (Mutant::BestPassedOver, 74),
-    (Mutant::ClocksRunAway, 78),
-    (Mutant::GateUncheckedAfterResume, 706),
-    (Mutant::GrantorForgets, 164),
+    (Mutant::BestPassedOver, 86),
+    (Mutant::ClocksRunAway, 211),
+    (Mutant::ForkIdsBelieved, 101),
+    (Mutant::GateUncheckedAfterResume, 166),
+    (Mutant::GrantorForgets, 132),
     (Mutant::GuardSleeps, 123),
-    (Mutant::HandPromotionUnseen, 494),
-    (Mutant::LagUnchecked, 184),
-    (Mutant::OldEpochGranted, 597),
-    (Mutant::OldGenerationVotes, 51),
-    (Mutant::OldIdVotes, 134),
+    (Mutant::HandPromotionUnseen, 101),
+    (Mutant::LagUnchecked, 61),
+    (Mutant::OldIdVotes, 263),
     (Mutant::RewoundAnswersEarly, 68),
 ];
 

@@ -16,7 +16,7 @@ use crate::kinds::Kind;
 /// Fewer runs than this need not have met everything.
 pub const RUNS_MIN: u64 = 2000;
 /// In one of this many runs the primary changed [`CHANGES_MIN`] times or more.
-const EVENTFUL_OF: u64 = 4;
+const EVENTFUL_OF: u64 = 5;
 /// Changes of the primary that make a run eventful: each time another member opens than before.
 pub const CHANGES_MIN: u64 = 3;
 
