@@ -140,7 +140,10 @@ fn a_primary_is_suspended_and_resumed() {
 fn the_lease_is_made_longer_under_its_holder() {
     let model =
         LeaseModel::lease_grows("3 voters, 2 epochs, 1 restart, lease doubled under a holder");
-    holds(&model, &[Fact::LastEpochHeld, Fact::LeaseChanged]);
+    holds(
+        &model,
+        &[Fact::LastEpochHeld, Fact::LeaseChanged, Fact::Resumed],
+    );
 }
 
 #[test]

@@ -45,11 +45,15 @@ impl LeaseModel {
         self.catch_up(state, index);
     }
 
-    /// The holder renews with the lease time that its node has applied. If that has read a Revoke, it renews no more.
+    /// The holder renews with the lease time that its node has applied, unless a Revoke of its epoch came first: the
+    /// next holder would not know of so long a promise.
     fn apply_timing(&self, state: &mut State, index: usize) {
         let (now, timing) = (self.now(state), self.timing(state, index));
         let is_backdated = self.rules == Rules::LongerLeaseBackdated;
-        let is_outdated = |holder: &LeaseHolder<u64>| holder.timing() != timing;
+        let read = &state.log[..state.nodes[index].applied];
+        let is_outdated = |holder: &LeaseHolder<u64>| {
+            holder.timing() != timing && !read.contains(&Entry::Revoke(holder.epoch().next()))
+        };
         if !state.nodes[index].holder.as_ref().is_some_and(is_outdated) {
             return;
         }
