@@ -33,6 +33,7 @@ impl Judges {
                 self.count(&format!("primary by {}", primary.kind.kind()));
                 if primary.late_opening.is_some() {
                     self.count("opening overtaken by a Revoke");
+                    self.openings.are_committed();
                 }
                 self.check_election(world, primary, before);
                 self.check_pause(world, primary, before);

@@ -131,6 +131,7 @@ impl World {
             Command::Primary(primary) if primary.kind == StartKind::Promotion => {
                 self.twin_of(&primary.node);
             }
+            Command::Primary(primary) if primary.late_opening.is_some() => self.line_moves(),
             Command::Opened(_) => self.line_moves(),
             Command::Order(order) => match order.change {
                 Change::Upgrade(Step::Switch { .. }) => self.fault_meets_switch(),
