@@ -102,7 +102,7 @@ async fn a_primary_that_is_cut_off_soon_stops_acknowledging() -> anyhow::Result<
         return Ok(());
     }
     let cluster = Cluster::start_with(options()).await?;
-    // More patience must not widen the loss.
+    // A longer failover delay must not widen the loss.
     set(&cluster, &["failover_delay_ms=4000"]).await?;
     let primary = cluster.primary().await?;
     let load = writer(1, cluster.read_write(&primary)?).await?;
