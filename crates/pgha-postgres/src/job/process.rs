@@ -39,9 +39,8 @@ const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 /// How long the program may be silent after this line, if a long step begins with it
 /// (PostgreSQL 14 to 18, messages of the C locale).
 fn silent_for(line: &str) -> Option<Duration> {
-    const STEPS: [(&str, Duration); 4] = [
+    const STEPS: [(&str, Duration); 3] = [
         ("waiting for checkpoint to complete", CHECKPOINT_MAX),
-        ("syncing data to disk", LOCAL_MAX),
         ("syncing target data directory", LOCAL_MAX),
         ("to complete crash recovery", LOCAL_MAX),
     ];
@@ -270,7 +269,6 @@ mod tests {
     #[test]
     fn long_steps_without_a_word_are_waited_for() {
         for (line, expected) in [
-            ("pg_basebackup: syncing data to disk ...", Some(LOCAL_MAX)),
             (
                 "pg_basebackup: initiating base backup, waiting for checkpoint to complete",
                 Some(CHECKPOINT_MAX),
