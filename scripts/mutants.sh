@@ -158,7 +158,7 @@ layer() {
 run_simulator() {
     local command="cargo test -p pgha-sim --test seeds a_rule_broken_on_purpose_is_seen -- --nocapture"
     local to=$log/simulator started=$SECONDS passed=yes rows=0 expected name failure
-    expected=$(sed -n 's/^ *pub const ALL: \[Self; \([0-9]*\)\].*/\1/p' "$tree/crates/pgha-sim/src/mutant.rs")
+    expected=$(sed -n 's/^ *pub const ALL: \[Self; \([0-9]*\)\].*/\1/p' "$tree/chaos-tests/sim/src/mutant.rs")
     say "the simulator's mutants"
     run "$to" "$command" || passed=no
     [ "$passed" = yes ] || say "the simulator's test failed (see $to)"
