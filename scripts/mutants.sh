@@ -173,7 +173,7 @@ run_simulator() {
 run_model() {
     local to=$log/model started=$SECONDS passed=yes rows=0 expected name found
     # One line for each of them.
-    expected=$(cat "$tree"/crates/pgha-model/tests/model/{main,lease/tests,sync/tests}.rs | grep -cE '^ +(breaks|caught)\(' || true)
+    expected=$(cat "$tree"/chaos-tests/model/tests/model/{main,lease/tests,sync/tests}.rs | grep -cE '^ +(breaks|caught)\(' || true)
     say "the model's naive rules"
     run "$to" "cargo test -p pgha-model --test model -- --nocapture" || passed=no
     # Those that take minutes to be caught.
