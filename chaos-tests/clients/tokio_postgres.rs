@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use pgha_chaos::sql::{ConnectError, Session, Target};
-use pgha_chaos::wait::is_over;
+use pgha_harness::sql::{ConnectError, Session, Target};
+use pgha_harness::wait::is_over;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::sleep;

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
-use pgha_chaos::account::Account;
-use pgha_chaos::binaries::Binaries;
-use pgha_chaos::scratch::Scratch;
-use pgha_chaos::secrecy;
-use pgha_chaos::{Cluster, ClusterOptions, wait};
+use pgha_harness::account::Account;
+use pgha_harness::binaries::Binaries;
+use pgha_harness::scratch::Scratch;
+use pgha_harness::secrecy;
+use pgha_harness::{Cluster, ClusterOptions, wait};
 use pgha_proto::v1;
 use pgha_proto::v1::admin_client::AdminClient;
 use rcgen::string::Ia5String;

@@ -4,8 +4,8 @@ use std::fs;
 use std::process::Stdio;
 
 use anyhow::{Context as _, ensure};
-use pgha_chaos::sql::Target;
-use pgha_chaos::{Cluster, ClusterOptions, wait};
+use pgha_harness::sql::Target;
+use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 use tokio::process::Command;
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use pgha_chaos::member::Member;
-use pgha_chaos::sql::Target;
-use pgha_chaos::{Cluster, ClusterOptions, http, plain, wait};
+use pgha_harness::member::Member;
+use pgha_harness::sql::Target;
+use pgha_harness::{Cluster, ClusterOptions, http, plain, wait};
 
 use crate::access::{FLAG, new_secret};
 use crate::steps::{

@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
-use pgha_chaos::end_state::said_in_one_line;
-use pgha_chaos::member::{Member, Part};
-use pgha_chaos::options::Addresses;
-use pgha_chaos::plain::Plain;
-use pgha_chaos::scratch::Footprint;
-use pgha_chaos::scratch::{self, SmallDisk};
-use pgha_chaos::{Cluster, ClusterOptions, skip};
+use pgha_harness::end_state::said_in_one_line;
+use pgha_harness::member::{Member, Part};
+use pgha_harness::options::Addresses;
+use pgha_harness::plain::Plain;
+use pgha_harness::scratch::Footprint;
+use pgha_harness::scratch::{self, SmallDisk};
+use pgha_harness::{Cluster, ClusterOptions, skip};
 
 use crate::steps::{WITHIN, primary_first, run_as, shown};
 

@@ -5,9 +5,9 @@ use std::net::TcpListener;
 use std::os::unix::fs::chown;
 use std::path::Path;
 
-use pgha_chaos::plain;
-use pgha_chaos::refusal::Scene;
-use pgha_chaos::skip;
+use pgha_harness::plain;
+use pgha_harness::refusal::Scene;
+use pgha_harness::skip;
 
 use crate::steps::{others, shown};
 

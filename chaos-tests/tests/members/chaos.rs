@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pgha_chaos::campaign::{self, Stage};
-use pgha_chaos::nemesis::{self, Dose, Entry, Kind, Place, Schedule};
-use pgha_chaos::round::{Outcome, Verdict};
-use pgha_chaos::skip::{TimeBudget, Turn};
-use pgha_chaos::{Cluster, netns, skip, wait};
+use pgha_harness::campaign::{self, Stage};
+use pgha_harness::nemesis::{self, Dose, Entry, Kind, Place, Schedule};
+use pgha_harness::round::{Outcome, Verdict};
+use pgha_harness::skip::{TimeBudget, Turn};
+use pgha_harness::{Cluster, netns, skip, wait};
 use tokio::sync::Mutex;
 
 /// Another one is another test: each schedule is drawn from it.

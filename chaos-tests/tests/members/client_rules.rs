@@ -6,10 +6,10 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::{Context, bail, ensure};
-use pgha_chaos::options::Ports;
-use pgha_chaos::plain::HaProxy;
-use pgha_chaos::plain::Plain;
-use pgha_chaos::{Cluster, ClusterOptions, wait};
+use pgha_harness::options::Ports;
+use pgha_harness::plain::HaProxy;
+use pgha_harness::plain::Plain;
+use pgha_harness::{Cluster, ClusterOptions, wait};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};

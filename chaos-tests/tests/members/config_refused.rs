@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
-use pgha_chaos::account::Account;
-use pgha_chaos::binaries::Binaries;
-use pgha_chaos::refusal;
-use pgha_chaos::scratch::Scratch;
-use pgha_chaos::{Cluster, ClusterOptions, skip};
+use pgha_harness::account::Account;
+use pgha_harness::binaries::Binaries;
+use pgha_harness::refusal;
+use pgha_harness::scratch::Scratch;
+use pgha_harness::{Cluster, ClusterOptions, skip};
 
 use crate::steps::WITHIN;
 

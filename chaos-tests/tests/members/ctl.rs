@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use pgha_chaos::http::Metrics;
-use pgha_chaos::member::Part;
-use pgha_chaos::status::HistoryEntry;
-use pgha_chaos::status::Status;
-use pgha_chaos::{Cluster, Member, http, wait};
+use pgha_harness::http::Metrics;
+use pgha_harness::member::Part;
+use pgha_harness::status::HistoryEntry;
+use pgha_harness::status::Status;
+use pgha_harness::{Cluster, Member, http, wait};
 
 use crate::steps::{
     WITHIN, ends_whole, others, refuses, set, told, until_fenced, until_no_quorum, until_told,
@@ -50,7 +50,7 @@ async fn every_member_tells_the_same_and_settings_are_whole() -> anyhow::Result<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn psql_on_a_member_uses_the_generated_password() -> anyhow::Result<()> {
-    let cluster = Cluster::start_with(pgha_chaos::ClusterOptions::new(1)).await?;
+    let cluster = Cluster::start_with(pgha_harness::ClusterOptions::new(1)).await?;
     let (ctl, directory) = (cluster.ctl(), &cluster.members[0].directory);
     let psql = async |arguments: &[&str]| {
         let mut command = tokio::process::Command::new(&ctl.program);
@@ -62,7 +62,7 @@ async fn psql_on_a_member_uses_the_generated_password() -> anyhow::Result<()> {
             "SELECT current_user",
         ]);
         command.args(arguments).env("PGHA_DATA_DIR", directory);
-        command.output().await.map(pgha_chaos::ctl::Answer::from)
+        command.output().await.map(pgha_harness::ctl::Answer::from)
     };
     assert!(
         psql(&[])
@@ -184,7 +184,7 @@ async fn usage_errors(cluster: &Cluster) -> anyhow::Result<()> {
     }
     let nobody = ctl.through("127.0.0.1:9");
     assert_eq!(nobody.run(&["status"]).await?.code, 3);
-    let second = pgha_chaos::ctl::Ctl {
+    let second = pgha_harness::ctl::Ctl {
         endpoints: [vec!["127.0.0.1:9".to_owned()], ctl.endpoints.clone()].concat(),
         ..ctl
     };

@@ -3,11 +3,11 @@
 use std::net::IpAddr;
 
 use anyhow::Context;
-use pgha_chaos::cluster::FORMED_WITHIN;
-use pgha_chaos::netns::{self, Network, RAFT};
-use pgha_chaos::options::Addresses;
-use pgha_chaos::status::{MemberStatus, Status};
-use pgha_chaos::{Cluster, ClusterOptions, wait};
+use pgha_harness::cluster::FORMED_WITHIN;
+use pgha_harness::netns::{self, Network, RAFT};
+use pgha_harness::options::Addresses;
+use pgha_harness::status::{MemberStatus, Status};
+use pgha_harness::{Cluster, ClusterOptions, wait};
 
 use crate::steps::{WITHIN, run_as, shown};
 

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
-use pgha_chaos::loop_disk::LoopDisk;
-use pgha_chaos::member::Part;
-use pgha_chaos::scratch::{self, SmallDisk};
-use pgha_chaos::sql::Target;
-use pgha_chaos::{Cluster, ClusterOptions, http, plain, process, skip, wait};
+use pgha_harness::loop_disk::LoopDisk;
+use pgha_harness::member::Part;
+use pgha_harness::scratch::{self, SmallDisk};
+use pgha_harness::sql::Target;
+use pgha_harness::{Cluster, ClusterOptions, http, plain, process, skip, wait};
 use tokio_postgres::error::SqlState;
 
 use crate::steps::{WITHIN, lacks, primary_first, shown, until_logged, until_told, until_value};

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clients::{Clients, Driver, PYTHON, Ports, obstacle, python_with_wheels};
-use pgha_chaos::sql::Target;
-use pgha_chaos::{Cluster, ClusterOptions, skip, wait};
+use pgha_harness::sql::Target;
+use pgha_harness::{Cluster, ClusterOptions, skip, wait};
 
 use crate::steps::lose;
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::Context;
-use pgha_chaos::{Cluster, ClusterOptions, process, wait};
+use pgha_harness::{Cluster, ClusterOptions, process, wait};
 
 use crate::steps::WITHIN;
 

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::process::Stdio;
 
-use pgha_chaos::cluster::FORMED_WITHIN;
-use pgha_chaos::plain::{self, Plain};
-use pgha_chaos::sql::Target;
-use pgha_chaos::{Cluster, ClusterOptions};
+use pgha_harness::cluster::FORMED_WITHIN;
+use pgha_harness::plain::{self, Plain};
+use pgha_harness::sql::Target;
+use pgha_harness::{Cluster, ClusterOptions};
 use serde_json::Value;
 
 use crate::steps::{WITHIN, run_as, until_value};

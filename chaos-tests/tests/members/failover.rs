@@ -6,10 +6,10 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use pgha_chaos::member::Part;
-use pgha_chaos::trial::Fault;
-use pgha_chaos::trial::{self, Alone, survive};
-use pgha_chaos::{Cluster, ClusterOptions, checker, netns, wait};
+use pgha_harness::member::Part;
+use pgha_harness::trial::Fault;
+use pgha_harness::trial::{self, Alone, survive};
+use pgha_harness::{Cluster, ClusterOptions, checker, netns, wait};
 
 use crate::steps::{
     WITHIN, cut_streams, ends_whole, is_whole, judge_load, others, primary_first, start_load,

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use pgha_chaos::cluster::FORMED_WITHIN;
-use pgha_chaos::member::{Member, Part};
-use pgha_chaos::secrecy;
-use pgha_chaos::{Cluster, ClusterOptions, plain, wait};
+use pgha_harness::cluster::FORMED_WITHIN;
+use pgha_harness::member::{Member, Part};
+use pgha_harness::secrecy;
+use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 
 use crate::steps::{is_whole, set, shown, status_of, until_logged, until_rows, until_told};
 

@@ -4,8 +4,8 @@
 
 use std::process::Command;
 
-use pgha_chaos::binaries::Binaries;
-use pgha_chaos::netns;
+use pgha_harness::binaries::Binaries;
+use pgha_harness::netns;
 
 const GUIDE: &str = include_str!("../../../docs/adopting.md");
 

@@ -5,18 +5,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use pgha_chaos::account::Account;
-use pgha_chaos::account::Certificate;
-use pgha_chaos::load::Outcome;
-use pgha_chaos::mix::{Doing, Mix};
-use pgha_chaos::options::Ports;
-use pgha_chaos::plain::Plain;
-use pgha_chaos::reader::Reader;
-use pgha_chaos::registers::{self, Registers};
-use pgha_chaos::scratch::Scratch;
-use pgha_chaos::sql::{Target, Tls};
-use pgha_chaos::trial::Companion;
-use pgha_chaos::{checker, skip, wait};
+use pgha_harness::account::Account;
+use pgha_harness::account::Certificate;
+use pgha_harness::load::Outcome;
+use pgha_harness::mix::{Doing, Mix};
+use pgha_harness::options::Ports;
+use pgha_harness::plain::Plain;
+use pgha_harness::reader::Reader;
+use pgha_harness::registers::{self, Registers};
+use pgha_harness::scratch::Scratch;
+use pgha_harness::sql::{Target, Tls};
+use pgha_harness::trial::Companion;
+use pgha_harness::{checker, skip, wait};
 
 use crate::steps::{WITHIN, start_load};
 

@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use pgha_chaos::continuity::Continuity;
-use pgha_chaos::hiccup::{Active, Hiccup, Hosts};
-use pgha_chaos::load::{Load, LoadOptions};
-use pgha_chaos::member::Part;
-use pgha_chaos::process::Process;
-use pgha_chaos::sql::Target;
-use pgha_chaos::{Cluster, ClusterOptions, checker, netns, skip, wait};
+use pgha_harness::continuity::Continuity;
+use pgha_harness::hiccup::{Active, Hiccup, Hosts};
+use pgha_harness::load::{Load, LoadOptions};
+use pgha_harness::member::Part;
+use pgha_harness::process::Process;
+use pgha_harness::sql::Target;
+use pgha_harness::{Cluster, ClusterOptions, checker, netns, skip, wait};
 
 use crate::steps::{WITHIN, is_whole, others, set};
 

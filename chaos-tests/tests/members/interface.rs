@@ -7,10 +7,10 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use pgha_chaos::interface::Programs;
-use pgha_chaos::interface::{self, Seen};
-use pgha_chaos::options::Ports;
-use pgha_chaos::{http, skip};
+use pgha_harness::interface::Programs;
+use pgha_harness::interface::{self, Seen};
+use pgha_harness::options::Ports;
+use pgha_harness::{http, skip};
 use serde_json::{Value, json};
 
 #[test]

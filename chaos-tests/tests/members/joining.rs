@@ -2,9 +2,9 @@
 
 use anyhow::Context;
 use nix::sys::signal::Signal;
-use pgha_chaos::member::Part;
-use pgha_chaos::options::{Addresses, Ports};
-use pgha_chaos::{Cluster, ClusterOptions, process, wait};
+use pgha_harness::member::Part;
+use pgha_harness::options::{Addresses, Ports};
+use pgha_harness::{Cluster, ClusterOptions, process, wait};
 
 use crate::steps::{
     WITHIN, judge_load, lose, others, primary_first, start_load, status_of, told, until_logged,

@@ -6,10 +6,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
-use pgha_chaos::fencing::Loaded;
-use pgha_chaos::member::Part;
-use pgha_chaos::nemesis::{Dose, Entry, Kind, Place, Schedule};
-use pgha_chaos::{Cluster, ClusterOptions, netns, round, skip, trial, wait};
+use pgha_harness::fencing::Loaded;
+use pgha_harness::member::Part;
+use pgha_harness::nemesis::{Dose, Entry, Kind, Place, Schedule};
+use pgha_harness::{Cluster, ClusterOptions, netns, round, skip, trial, wait};
 
 use crate::steps::{WITHIN, is_whole, judge_load, start_load, status_of};
 

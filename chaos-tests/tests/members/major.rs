@@ -12,10 +12,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use pgha_chaos::ctl::{Answer, Ctl};
-use pgha_chaos::member::Part;
-use pgha_chaos::sql::Target;
-use pgha_chaos::{Cluster, ClusterOptions, refusal, skip, wait};
+use pgha_harness::ctl::{Answer, Ctl};
+use pgha_harness::member::Part;
+use pgha_harness::sql::Target;
+use pgha_harness::{Cluster, ClusterOptions, refusal, skip, wait};
 use serde_json::Value;
 
 use crate::access::{FLAG, new_secret};

@@ -5,9 +5,9 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::Context;
 use nix::sys::signal::Signal;
-use pgha_chaos::plain::{self, Plain};
-use pgha_chaos::sql::Target;
-use pgha_chaos::{Cluster, ClusterOptions, process, wait};
+use pgha_harness::plain::{self, Plain};
+use pgha_harness::sql::Target;
+use pgha_harness::{Cluster, ClusterOptions, process, wait};
 use serde_json::Value;
 
 use crate::existing::{as_before, login, plan};

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use pgha_chaos::mix::{Class, Doing, Driver, Fate, Mix};
-use pgha_chaos::sql::Target;
-use pgha_chaos::trial::{Fault, Impact};
-use pgha_chaos::trial::{ports_for, survive};
-use pgha_chaos::{Cluster, ClusterOptions, netns};
+use pgha_harness::mix::{Class, Doing, Driver, Fate, Mix};
+use pgha_harness::sql::Target;
+use pgha_harness::trial::{Fault, Impact};
+use pgha_harness::trial::{ports_for, survive};
+use pgha_harness::{Cluster, ClusterOptions, netns};
 use tokio::sync::Mutex;
 
 /// Longer than the failover takes, so that clients are told what became of them before the end.

@@ -1,10 +1,10 @@
 //! A database moves in from a plain server while it takes writes, and out again to another one.
 
 use anyhow::{Context, ensure};
-use pgha_chaos::ctl::Answer;
-use pgha_chaos::plain::Plain;
-use pgha_chaos::sql::Target;
-use pgha_chaos::{Cluster, ClusterOptions, refusal};
+use pgha_harness::ctl::Answer;
+use pgha_harness::plain::Plain;
+use pgha_harness::sql::Target;
+use pgha_harness::{Cluster, ClusterOptions, refusal};
 
 use crate::steps::until_value;
 

@@ -2,13 +2,13 @@
 //! whether data may be lost for it. What cannot be carried out is refused in one line, and nothing changes.
 
 use anyhow::Context;
-use pgha_chaos::ctl::Answer;
-use pgha_chaos::interface::{self, Seen};
-use pgha_chaos::member::Part;
-use pgha_chaos::netns::{self, Cut};
-use pgha_chaos::status::{HistoryEntry, MemberStatus};
-use pgha_chaos::{Cluster, ClusterOptions, wait};
 use pgha_core::Lsn;
+use pgha_harness::ctl::Answer;
+use pgha_harness::interface::{self, Seen};
+use pgha_harness::member::Part;
+use pgha_harness::netns::{self, Cut};
+use pgha_harness::status::{HistoryEntry, MemberStatus};
+use pgha_harness::{Cluster, ClusterOptions, wait};
 use pgha_proto::v1;
 use pgha_proto::v1::admin_client::AdminClient;
 use tonic::Code;

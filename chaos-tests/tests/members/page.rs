@@ -4,8 +4,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Context;
-use pgha_chaos::member::Part;
-use pgha_chaos::{Cluster, wait};
+use pgha_harness::member::Part;
+use pgha_harness::{Cluster, wait};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};

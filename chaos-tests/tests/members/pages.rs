@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 
 use anyhow::ensure;
-use pgha_chaos::member::Part;
-use pgha_chaos::{Cluster, wait};
+use pgha_harness::member::Part;
+use pgha_harness::{Cluster, wait};
 
 use crate::backup::{PROGRAM, backed_up};
 use crate::steps::{WITHIN, lacks, metric_of, primary_first, told, until_told, until_value};

@@ -1,8 +1,8 @@
 //! Parameters of PostgreSQL: in a member's own configuration, for one member or one role of the cluster, and those that the
 //! cluster takes back.
 
-use pgha_chaos::refusal::Scene;
-use pgha_chaos::{Cluster, ClusterOptions, wait};
+use pgha_harness::refusal::Scene;
+use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
 use crate::steps::{WITHIN, others, primary_first, refuses, set, told, until_detail, until_value};

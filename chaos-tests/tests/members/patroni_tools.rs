@@ -5,10 +5,10 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
-use pgha_chaos::member::Member;
-use pgha_chaos::plain::HaProxy;
-use pgha_chaos::sql::Target;
-use pgha_chaos::{Cluster, http, skip, wait};
+use pgha_harness::member::Member;
+use pgha_harness::plain::HaProxy;
+use pgha_harness::sql::Target;
+use pgha_harness::{Cluster, http, skip, wait};
 
 use crate::steps::{WITHIN, set, until_value};
 

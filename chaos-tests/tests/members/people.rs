@@ -8,8 +8,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
-use pgha_chaos::member::Part;
-use pgha_chaos::{Cluster, ClusterOptions};
+use pgha_harness::member::Part;
+use pgha_harness::{Cluster, ClusterOptions};
 
 use crate::steps::{
     WITHIN, lose, others, primary_first, refuses, shown, third, until_detail, until_member,

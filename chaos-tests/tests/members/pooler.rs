@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::{Context, ensure};
-use pgha_chaos::member::Part;
-use pgha_chaos::options::Ports;
-use pgha_chaos::sql::Target;
-use pgha_chaos::{Cluster, ClusterOptions, wait};
+use pgha_harness::member::Part;
+use pgha_harness::options::Ports;
+use pgha_harness::sql::Target;
+use pgha_harness::{Cluster, ClusterOptions, wait};
 
 use crate::steps::{WITHIN, lacks, lose, set, until_logged};
 

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use nix::sys::signal::Signal;
-use pgha_chaos::member::Part;
-use pgha_chaos::netns::{self, Cut};
-use pgha_chaos::sql::{ConnectError, Session, Target};
-use pgha_chaos::{Cluster, ClusterOptions, plain, process, wait};
+use pgha_harness::member::Part;
+use pgha_harness::netns::{self, Cut};
+use pgha_harness::sql::{ConnectError, Session, Target};
+use pgha_harness::{Cluster, ClusterOptions, plain, process, wait};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::steps::{

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
-use pgha_chaos::member::{Member, Part};
-use pgha_chaos::sql::Target;
-use pgha_chaos::{Cluster, ClusterOptions, checker, http, netns, process, skip, wait};
+use pgha_harness::member::{Member, Part};
+use pgha_harness::sql::Target;
+use pgha_harness::{Cluster, ClusterOptions, checker, http, netns, process, skip, wait};
 
 use crate::steps::{WITHIN, start_load};
 
@@ -19,7 +19,7 @@ type Doors = [SocketAddr; 3];
 fn start(cluster: &mut Cluster, log: &Path) -> anyhow::Result<(tokio::process::Child, Doors)> {
     let mut door = || anyhow::Ok(SocketAddr::from(([127, 0, 0, 1], cluster.ports.take()?)));
     let doors = [door()?, door()?, door()?];
-    let of_all = |text: fn(&pgha_chaos::options::Addresses) -> String| {
+    let of_all = |text: fn(&pgha_harness::options::Addresses) -> String| {
         let members = cluster.members.iter();
         let texts: Vec<String> = members.map(|member| text(&member.addresses)).collect();
         texts.join(",")

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context;
-use pgha_chaos::interface::Seen;
-use pgha_chaos::member::Part;
-use pgha_chaos::{Cluster, ClusterOptions, wait};
+use pgha_harness::interface::Seen;
+use pgha_harness::member::Part;
+use pgha_harness::{Cluster, ClusterOptions, wait};
 
 use crate::steps::{
     WITHIN, is_whole, others, primary_first, raft_ids, status_of, until_fenced, until_value,

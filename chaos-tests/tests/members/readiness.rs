@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use anyhow::ensure;
-use pgha_chaos::sql::Target;
-use pgha_chaos::{Cluster, ClusterOptions, wait};
+use pgha_harness::sql::Target;
+use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
 use crate::steps::{

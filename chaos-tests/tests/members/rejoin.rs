@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::process::Command;
 
 use anyhow::Context;
-use pgha_chaos::member::Part;
-use pgha_chaos::netns::{self, Cut};
-use pgha_chaos::{Cluster, ClusterOptions, wait};
+use pgha_harness::member::Part;
+use pgha_harness::netns::{self, Cut};
+use pgha_harness::{Cluster, ClusterOptions, wait};
 
 use crate::steps::{
     WITHIN, is_whole, judge_load, others, primary_first, raft_ids, set, start_load, status_of,

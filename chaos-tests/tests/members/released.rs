@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use pgha_chaos::{Cluster, ClusterOptions, wait};
+use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
 use crate::backup::{PROGRAM, backs_up};

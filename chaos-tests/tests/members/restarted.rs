@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nix::sys::signal::Signal;
-use pgha_chaos::member::{Member, Part};
-use pgha_chaos::sql::Session;
-use pgha_chaos::{Cluster, ClusterOptions, process, trial, wait};
+use pgha_harness::member::{Member, Part};
+use pgha_harness::sql::Session;
+use pgha_harness::{Cluster, ClusterOptions, process, trial, wait};
 
 use crate::access;
 use crate::steps::{

@@ -8,12 +8,12 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use pgha_chaos::account::Account;
-use pgha_chaos::binaries::Binaries;
-use pgha_chaos::ctl::Answer;
-use pgha_chaos::options::Ports;
-use pgha_chaos::scratch::Scratch;
-use pgha_chaos::skip;
+use pgha_harness::account::Account;
+use pgha_harness::binaries::Binaries;
+use pgha_harness::ctl::Answer;
+use pgha_harness::options::Ports;
+use pgha_harness::scratch::Scratch;
+use pgha_harness::skip;
 
 /// No message may take longer, also on a busy machine.
 const TOLD_WITHIN: Duration = Duration::from_secs(20);

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use futures_util::future::try_join_all;
-use pgha_chaos::{Cluster, ClusterOptions};
+use pgha_harness::{Cluster, ClusterOptions};
 
 use crate::steps::{WITHIN, metric_of, set, told, until_told, until_value};
 

@@ -1,7 +1,7 @@
 //! Settings that PostgreSQL takes over at its next start only.
 
-use pgha_chaos::member::Part;
-use pgha_chaos::{Cluster, ClusterOptions, wait};
+use pgha_harness::member::Part;
+use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
 use crate::steps::{WITHIN, refuses, set, told, until_rows, until_told, until_value};

@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use pgha_chaos::{Cluster, ClusterOptions};
+use pgha_harness::{Cluster, ClusterOptions};
 
 use crate::steps::{WITHIN, primary_first, set, told, until_told, until_value};
 

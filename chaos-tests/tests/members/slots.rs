@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use pgha_chaos::member::Part;
-use pgha_chaos::status::MemberStatus;
-use pgha_chaos::{Cluster, ClusterOptions, plain, wait};
+use pgha_harness::member::Part;
+use pgha_harness::status::MemberStatus;
+use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 
 use crate::steps::{
     WITHIN, lose, others, primary_first, set, until_detail, until_member, until_state, until_told,

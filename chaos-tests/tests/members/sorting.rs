@@ -3,9 +3,9 @@
 use std::process::Command;
 
 use anyhow::ensure;
-use pgha_chaos::member::Part;
-use pgha_chaos::plain::Plain;
-use pgha_chaos::{Cluster, ClusterOptions, process, wait};
+use pgha_harness::member::Part;
+use pgha_harness::plain::Plain;
+use pgha_harness::{Cluster, ClusterOptions, process, wait};
 
 use crate::existing::as_before;
 use crate::steps::{WITHIN, metric_of, shown, told, until_member, until_told, until_value};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use pgha_chaos::member::Part;
-use pgha_chaos::{Cluster, ClusterOptions, http, wait};
+use pgha_harness::member::Part;
+use pgha_harness::{Cluster, ClusterOptions, http, wait};
 
 use crate::steps::{WITHIN, lose, read_write_ports, until_rows, until_value};
 

@@ -7,14 +7,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use pgha_chaos::ctl::Ctl;
-use pgha_chaos::load::{Load, LoadOptions};
-use pgha_chaos::member::{Member, Part};
-use pgha_chaos::netns::{Cut, Network};
-use pgha_chaos::sql::Target;
-use pgha_chaos::status::{MemberStatus, Status};
-use pgha_chaos::{Cluster, http, skip, trial, wait};
-use pgha_chaos::{ctl::Answer, refusal};
+use pgha_harness::ctl::Ctl;
+use pgha_harness::load::{Load, LoadOptions};
+use pgha_harness::member::{Member, Part};
+use pgha_harness::netns::{Cut, Network};
+use pgha_harness::sql::Target;
+use pgha_harness::status::{MemberStatus, Status};
+use pgha_harness::{Cluster, http, skip, trial, wait};
+use pgha_harness::{ctl::Answer, refusal};
 use tokio_postgres::types::FromSqlOwned;
 
 /// Long enough for whatever has to happen, on a machine that is busy with other tests.

@@ -5,11 +5,11 @@ mod durability;
 
 use std::collections::BTreeMap;
 
-use pgha_chaos::account::Account;
-use pgha_chaos::plain::{self, Plain};
-use pgha_chaos::scratch::Scratch;
-use pgha_chaos::sql::Target;
-use pgha_chaos::{Cluster, ClusterOptions, skip, wait};
+use pgha_harness::account::Account;
+use pgha_harness::plain::{self, Plain};
+use pgha_harness::scratch::Scratch;
+use pgha_harness::sql::Target;
+use pgha_harness::{Cluster, ClusterOptions, skip, wait};
 
 use crate::access::{self, new_secret};
 use crate::steps::{WITHIN, lose, others, primary_first, set, shown, until_value};

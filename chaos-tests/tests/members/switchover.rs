@@ -6,14 +6,14 @@ use std::os::unix::fs::PermissionsExt;
 
 use anyhow::Context as _;
 use nix::sys::signal::Signal;
-use pgha_chaos::account::Account;
-use pgha_chaos::interface::Seen;
-use pgha_chaos::load::Record;
-use pgha_chaos::member::Part;
-use pgha_chaos::sql::Target;
-use pgha_chaos::trial::judge;
-use pgha_chaos::witnesses::Storm;
-use pgha_chaos::{Cluster, ClusterOptions, process, wait};
+use pgha_harness::account::Account;
+use pgha_harness::interface::Seen;
+use pgha_harness::load::Record;
+use pgha_harness::member::Part;
+use pgha_harness::sql::Target;
+use pgha_harness::trial::judge;
+use pgha_harness::witnesses::Storm;
+use pgha_harness::{Cluster, ClusterOptions, process, wait};
 use serde_json::Value;
 
 use crate::access;

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
-use pgha_chaos::member::{Member, Part};
-use pgha_chaos::process::{self, signal};
-use pgha_chaos::{Cluster, ClusterOptions, wait};
+use pgha_harness::member::{Member, Part};
+use pgha_harness::process::{self, signal};
+use pgha_harness::{Cluster, ClusterOptions, wait};
 use tokio::time::timeout;
 
 use crate::steps::{

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
-use pgha_chaos::{Cluster, ClusterOptions, wait};
+use pgha_harness::{Cluster, ClusterOptions, wait};
 
 use crate::steps::{WITHIN, lose, set, shown, told, until_told, until_value};
 

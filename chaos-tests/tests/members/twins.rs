@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
-use pgha_chaos::member::Part;
-use pgha_chaos::netns::{self, Cut};
-use pgha_chaos::sql::Target;
-use pgha_chaos::status::HistoryEntry;
-use pgha_chaos::{Cluster, ClusterOptions, trial, wait};
 use pgha_core::Lsn;
+use pgha_harness::member::Part;
+use pgha_harness::netns::{self, Cut};
+use pgha_harness::sql::Target;
+use pgha_harness::status::HistoryEntry;
+use pgha_harness::{Cluster, ClusterOptions, trial, wait};
 
 use crate::steps::{WITHIN, cut_streams, is_whole, lose, primary_first, until_rows, until_value};
 

@@ -7,15 +7,15 @@ use std::time::Duration;
 use anyhow::Context;
 use nix::sys::signal::Signal;
 
-use pgha_chaos::checker;
-use pgha_chaos::ctl::Ctl;
-use pgha_chaos::load::{Load, LoadOptions};
-use pgha_chaos::member::first_number;
-use pgha_chaos::process::{self, Process};
-use pgha_chaos::sql::Target;
-use pgha_chaos::status::HistoryEntry;
-use pgha_chaos::status::Status;
-use pgha_chaos::wait;
+use pgha_harness::checker;
+use pgha_harness::ctl::Ctl;
+use pgha_harness::load::{Load, LoadOptions};
+use pgha_harness::member::first_number;
+use pgha_harness::process::{self, Process};
+use pgha_harness::sql::Target;
+use pgha_harness::status::HistoryEntry;
+use pgha_harness::status::Status;
+use pgha_harness::wait;
 
 const WITHIN: Duration = Duration::from_secs(30);
 const ROWS_BEFORE: usize = 200;

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 
 use crate::{Figure, Unit};
-use pgha_chaos::cluster::Cluster;
-use pgha_chaos::load::{Load, LoadOptions, Record};
-use pgha_chaos::member::Part;
-use pgha_chaos::sql::Target;
-use pgha_chaos::trial::Fault;
-use pgha_chaos::wait;
+use pgha_harness::cluster::Cluster;
+use pgha_harness::load::{Load, LoadOptions, Record};
+use pgha_harness::member::Part;
+use pgha_harness::sql::Target;
+use pgha_harness::trial::Fault;
+use pgha_harness::wait;
 
 const WITHIN: Duration = Duration::from_secs(90);
 /// Rows before a fault, so that the cadence is known.
@@ -240,7 +240,7 @@ async fn begin(port: Target, number: usize) -> anyhow::Result<Load> {
     let mut options = LoadOptions::new(i32::try_from(number)? * 2, vec![port]);
     options.positions = false;
     let target = options.targets[0].clone();
-    target.run(pgha_chaos::load::TABLE).await?;
+    target.run(pgha_harness::load::TABLE).await?;
     // Rounds of one cluster would meet each other's keys.
     target.run("TRUNCATE pgha_load").await?;
     let load = Load::resume(options);

@@ -10,12 +10,12 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Figure, Unit};
-use pgha_chaos::cluster::Cluster;
-use pgha_chaos::member::{Member, Part};
-use pgha_chaos::options::ClusterOptions;
-use pgha_chaos::sql::{Session, Target};
-use pgha_chaos::status::Status;
-use pgha_chaos::{process, wait};
+use pgha_harness::cluster::Cluster;
+use pgha_harness::member::{Member, Part};
+use pgha_harness::options::ClusterOptions;
+use pgha_harness::sql::{Session, Target};
+use pgha_harness::status::Status;
+use pgha_harness::{process, wait};
 
 /// Formation is over by then, and so is the weekly pass over all pages, which begins a minute after it.
 const SETTLE: Duration = Duration::from_secs(75);

@@ -17,10 +17,10 @@ use std::process::ExitCode;
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use pgha_chaos::cgroup::CpuPriority;
-use pgha_chaos::cluster::Cluster;
-use pgha_chaos::options::ClusterOptions;
-use pgha_chaos::wait::unless_interrupted;
+use pgha_harness::cgroup::CpuPriority;
+use pgha_harness::cluster::Cluster;
+use pgha_harness::options::ClusterOptions;
+use pgha_harness::wait::unless_interrupted;
 
 use compare::Scenario;
 use demo::{FailoverDemo, show_failover};

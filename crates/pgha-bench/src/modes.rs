@@ -7,9 +7,9 @@ use anyhow::Context;
 use crate::failover::gap_without;
 use crate::figures::{Figure, Unit, median};
 use crate::throughput::Pgbench;
-use pgha_chaos::cluster::Cluster;
-use pgha_chaos::options::ClusterOptions;
-use pgha_chaos::plain::{self, Plain};
+use pgha_harness::cluster::Cluster;
+use pgha_harness::options::ClusterOptions;
+use pgha_harness::plain::{self, Plain};
 
 const WITHIN: Duration = Duration::from_secs(90);
 const CLIENTS: [&str; 2] = ["1", "16"];

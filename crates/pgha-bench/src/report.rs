@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use clap::ValueEnum;
 use comfy_table::{Cell, CellAlignment, Table};
-use pgha_chaos::netns;
-use pgha_chaos::results::{Machine, keep, table_of, timestamp};
+use pgha_harness::netns;
+use pgha_harness::results::{Machine, keep, table_of, timestamp};
 use serde::Serialize;
 
 use crate::compare::Comparison;

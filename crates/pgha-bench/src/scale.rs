@@ -6,9 +6,9 @@ use anyhow::Context;
 
 use crate::failover::gap_without;
 use crate::{Figure, Plan, Unit};
-use pgha_chaos::cluster::Cluster;
-use pgha_chaos::options::ClusterOptions;
-use pgha_chaos::process;
+use pgha_harness::cluster::Cluster;
+use pgha_harness::options::ClusterOptions;
+use pgha_harness::process;
 
 const SIZES: [usize; 3] = [3, 7, 25];
 const DATA_MEMBERS: usize = 3;

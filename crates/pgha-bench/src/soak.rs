@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use clap::Args;
 use nix::sys::signal::Signal;
-use pgha_chaos::continuity::Continuity;
-use pgha_chaos::hiccup::{Hiccup, Hosts};
-use pgha_chaos::netns::Namespace;
-use pgha_chaos::process::{self, Owned};
-use pgha_chaos::sql::Target;
-use pgha_chaos::{Cluster, ClusterOptions, plain, wait};
+use pgha_harness::continuity::Continuity;
+use pgha_harness::hiccup::{Hiccup, Hosts};
+use pgha_harness::netns::Namespace;
+use pgha_harness::process::{self, Owned};
+use pgha_harness::sql::Target;
+use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

@@ -6,10 +6,10 @@ use std::process::{Command, Stdio};
 use anyhow::Context;
 
 use crate::figures::{Figure, Unit, median};
-use pgha_chaos::cluster::Cluster;
-use pgha_chaos::options::ClusterOptions;
-use pgha_chaos::plain::HaProxy;
-use pgha_chaos::{plain, process};
+use pgha_harness::cluster::Cluster;
+use pgha_harness::options::ClusterOptions;
+use pgha_harness::plain::HaProxy;
+use pgha_harness::{plain, process};
 
 /// Interleaved, so that what else the machine does hits all alike.
 const ROUNDS: usize = 5;

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Context;
 use serde::Deserialize;
 
-use pgha_chaos::cluster::Cluster;
-use pgha_chaos::member::Member;
-use pgha_chaos::status::HistoryEntry;
+use pgha_harness::cluster::Cluster;
+use pgha_harness::member::Member;
+use pgha_harness::status::HistoryEntry;
 
 /// How the level is written in a line.
 const ERROR: &str = " ERROR ";

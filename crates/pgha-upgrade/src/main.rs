@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
 
-use pgha_chaos::binaries::Binaries;
-use pgha_chaos::wait::unless_interrupted;
+use pgha_harness::binaries::Binaries;
+use pgha_harness::wait::unless_interrupted;
 use plays::{
     PRIMARY_FIRST, PRIMARY_FIRST_REVERSED, PRIMARY_LAST, PRIMARY_SECOND, PRIMARY_SECOND_REVERSED,
     REPLICAS_FIRST,

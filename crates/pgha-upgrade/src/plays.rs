@@ -15,10 +15,10 @@ use super::WITHIN;
 use super::judge::{self, Ordered};
 use super::rollout::Rollout;
 use super::versions::Version;
-use pgha_chaos::member::Part;
-use pgha_chaos::scratch::Footprint;
-use pgha_chaos::status::Status;
-use pgha_chaos::{ctl, refusal, wait};
+use pgha_harness::member::Part;
+use pgha_harness::scratch::Footprint;
+use pgha_harness::status::Status;
+use pgha_harness::{ctl, refusal, wait};
 
 use InitialRole::{OneReplica, OtherReplica, Primary};
 use Version::{New, Old};

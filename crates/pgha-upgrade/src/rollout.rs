@@ -8,13 +8,13 @@ use anyhow::Context;
 use super::WITHIN;
 use super::judge::{self, Logs, Ordered};
 use super::versions::{Version, Versions};
-use pgha_chaos::binaries::Binaries;
-use pgha_chaos::checker;
-use pgha_chaos::cluster::{Cluster, FORMED_WITHIN};
-use pgha_chaos::ctl::Ctl;
-use pgha_chaos::load::{Load, LoadOptions};
-use pgha_chaos::options::ClusterOptions;
-use pgha_chaos::{trial, wait};
+use pgha_harness::binaries::Binaries;
+use pgha_harness::checker;
+use pgha_harness::cluster::{Cluster, FORMED_WITHIN};
+use pgha_harness::ctl::Ctl;
+use pgha_harness::load::{Load, LoadOptions};
+use pgha_harness::options::ClusterOptions;
+use pgha_harness::{trial, wait};
 
 /// Members of every rollout.
 const MEMBERS: usize = 3;
@@ -172,7 +172,7 @@ impl Rollout {
     }
 
     /// The ports of all members that run, each step beginning at another one.
-    fn ports(&self) -> anyhow::Result<Vec<pgha_chaos::sql::Target>> {
+    fn ports(&self) -> anyhow::Result<Vec<pgha_harness::sql::Target>> {
         let away: Vec<&str> = self.away.iter().map(String::as_str).collect();
         let mut ports = self.cluster.read_write_except(&away)?;
         let first = self.writer.unsigned_abs() as usize % ports.len().max(1);

@@ -7,8 +7,8 @@ use std::{fmt, fs};
 
 use anyhow::Context;
 
-use pgha_chaos::binaries::Binaries;
-use pgha_chaos::cluster::Cluster;
+use pgha_harness::binaries::Binaries;
+use pgha_harness::cluster::Cluster;
 
 /// The released version that a rollout begins with, or the one that replaces it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use pgha_chaos::{Cluster, ClusterOptions, plain, wait};
+use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 use tokio_postgres::{Config, NoTls};
 
 use crate::steps::{WITHIN, shown};

@@ -1,7 +1,7 @@
 //! The application keeps working during an upgrade, and its settings do not affect pgha.
 
 use anyhow::{Context, ensure};
-use pgha_chaos::sql::Target;
+use pgha_harness::sql::Target;
 
 use super::{
     VERSION, expect, follow_paused, order, single, until_following, until_nothing_is_left,

@@ -1,7 +1,7 @@
 //! Differences that are planted in the other version stop the cutover, and are named.
 
 use anyhow::{Context, ensure};
-use pgha_chaos::{Cluster, plain};
+use pgha_harness::{Cluster, plain};
 
 use super::{
     VERSION, expect, follow_paused, order, single, until_following, until_nothing_is_left,

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use anyhow::{Context, ensure};
-use pgha_chaos::plain::Plain;
-use pgha_chaos::sql::Target;
-use pgha_chaos::{Cluster, wait};
+use pgha_harness::plain::Plain;
+use pgha_harness::sql::Target;
+use pgha_harness::{Cluster, wait};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};

@@ -3,9 +3,9 @@
 use std::time::Instant;
 
 use anyhow::Context;
-use pgha_chaos::member::Part;
-use pgha_chaos::process::Process;
-use pgha_chaos::{Cluster, checker, wait};
+use pgha_harness::member::Part;
+use pgha_harness::process::Process;
+use pgha_harness::{Cluster, checker, wait};
 
 use super::{all_are_back, patient, recover};
 use crate::steps::{

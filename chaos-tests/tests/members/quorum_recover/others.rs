@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use pgha_chaos::member::Part;
-use pgha_chaos::netns::{self, Cut};
-use pgha_chaos::{Cluster, ClusterOptions, wait};
 use pgha_core::Lsn;
+use pgha_harness::member::Part;
+use pgha_harness::netns::{self, Cut};
+use pgha_harness::{Cluster, ClusterOptions, wait};
 
 use super::{all_are_back, patient, recover, ruled_out};
 use crate::steps::{

@@ -1,9 +1,9 @@
 //! What the cluster confirms to publishers, consumers and `pgha_commits.status()` under `sync.mode`.
 
 use anyhow::ensure;
-use pgha_chaos::plain::Plain;
-use pgha_chaos::sql::Target;
-use pgha_chaos::{Cluster, ClusterOptions, wait};
+use pgha_harness::plain::Plain;
+use pgha_harness::sql::Target;
+use pgha_harness::{Cluster, ClusterOptions, wait};
 
 use super::subscribes;
 use crate::steps::{WITHIN, lose, primary_first, set, until_told, until_value};

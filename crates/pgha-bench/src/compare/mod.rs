@@ -8,9 +8,9 @@ mod system;
 use std::collections::BTreeSet;
 
 use anyhow::Context;
-use pgha_chaos::netns;
-use pgha_chaos::results::table_of;
-use pgha_chaos::wait::unless_interrupted;
+use pgha_harness::netns;
+use pgha_harness::results::table_of;
+use pgha_harness::wait::unless_interrupted;
 use serde::Serialize;
 
 use crate::Plan;

@@ -6,14 +6,14 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
-use pgha_chaos::account::Account;
-use pgha_chaos::hiccup::Hosts;
-use pgha_chaos::loop_disk::LoopDisk;
-use pgha_chaos::netns::{Network, READ_WRITE};
-use pgha_chaos::process::{self, Owned};
-use pgha_chaos::scratch::Scratch;
-use pgha_chaos::sql::Target;
-use pgha_chaos::{http, member, plain};
+use pgha_harness::account::Account;
+use pgha_harness::hiccup::Hosts;
+use pgha_harness::loop_disk::LoopDisk;
+use pgha_harness::netns::{Network, READ_WRITE};
+use pgha_harness::process::{self, Owned};
+use pgha_harness::scratch::Scratch;
+use pgha_harness::sql::Target;
+use pgha_harness::{http, member, plain};
 use serde::Deserialize;
 use serde_json::json;
 

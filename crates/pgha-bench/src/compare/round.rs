@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use nix::sys::signal::Signal;
-use pgha_chaos::load::{self, Attempt, Load, LoadOptions};
-use pgha_chaos::netns::Cut;
-use pgha_chaos::{checker, process, wait};
+use pgha_harness::load::{self, Attempt, Load, LoadOptions};
+use pgha_harness::netns::Cut;
+use pgha_harness::{checker, process, wait};
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -228,7 +228,7 @@ fn gap_and_loss(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pgha_chaos::load::Outcome;
+    use pgha_harness::load::Outcome;
 
     #[test]
     fn a_lost_row_is_counted_and_does_not_end_the_gap() -> anyhow::Result<()> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
-use pgha_chaos::hiccup::Hiccup;
+use pgha_harness::hiccup::Hiccup;
 
 const SLOW_FSYNC: Hiccup = Hiccup::SlowFsync(Duration::from_millis(200));
 const LATENCY: Hiccup = Hiccup::Latency(None, Duration::from_millis(300));

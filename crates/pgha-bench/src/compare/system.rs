@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use pgha_chaos::hiccup::Hosts;
-use pgha_chaos::sql::Target;
-use pgha_chaos::{Cluster, ClusterOptions, process};
+use pgha_harness::hiccup::Hosts;
+use pgha_harness::sql::Target;
+use pgha_harness::{Cluster, ClusterOptions, process};
 
 use crate::Plan;
 

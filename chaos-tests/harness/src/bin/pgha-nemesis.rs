@@ -4,9 +4,9 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Parser;
-use pgha_chaos::campaign::{self, Plan};
-use pgha_chaos::nemesis::Schedule;
-use pgha_chaos::wait::unless_interrupted;
+use pgha_harness::campaign::{self, Plan};
+use pgha_harness::nemesis::Schedule;
+use pgha_harness::wait::unless_interrupted;
 
 /// Breaks a cluster in every way there is, by a seed.
 #[derive(Parser)]
