@@ -134,7 +134,7 @@ upgrade-test:
 	@scripts/install.sh demo
 	$(CARGO) build --workspace --bins --locked
 	@old=$$(CARGO="$(CARGO)" scripts/version.sh "$(FROM)") && \
-		$(BUILT)/pgha-upgrade --from "$$old" $(if $(ONLY),--only $(ONLY))
+		$(BUILT)/pgha-rollout --from "$$old" $(if $(ONLY),--only $(ONLY))
 
 test-versions:
 	@scripts/install.sh test

@@ -52,7 +52,7 @@ pub(crate) enum Play {
 ///
 /// The new programs are those beside this one, or in PGHA_BIN_DIR.
 #[derive(Debug, Clone, Parser)]
-#[command(name = "pgha-upgrade", version)]
+#[command(name = "pgha-rollout", version)]
 struct Plan {
     /// Directory of the older version's programs.
     #[arg(long)]
