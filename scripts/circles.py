@@ -127,7 +127,7 @@ def rings(arrows):
 
 
 def main():
-    crates = [Path(name) for name in sys.argv[1:]] or sorted(Path("crates").iterdir())
+    crates = [Path(name) for name in sys.argv[1:]] or sorted(it.parent for at in ("crates/*", "chaos-tests/*", "bench") for it in Path().glob(f"{at}/src"))
     circles = 0
     for crate in crates:
         for folder, arrows in Crate(crate / "src").arrows().items():

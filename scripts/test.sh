@@ -13,7 +13,7 @@ selection=(--workspace --locked)
 computing=(--test model --test scripts --test seeds)
 others=(--lib --bins)
 shopt -s nullglob
-for file in {crates/*,chaos-tests}/tests/{*.rs,*/main.rs}; do
+for file in {crates/*,chaos-tests,chaos-tests/*}/tests/{*.rs,*/main.rs}; do
     name=$(basename "${file%/main.rs}" .rs)
     case " members ${computing[*]} ${others[*]} " in
     *" $name "*) ;;
