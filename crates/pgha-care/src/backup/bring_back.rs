@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_backup::{Target, ToolOutput};
 use pgha_core::{Lsn, MemberName};
 use pgha_node::context::{Context, Joined};
 use pgha_node::postgres::room;
 use pgha_node::rundir::end_stray;
+use pgha_pgbackrest::{Target, ToolOutput};
 use pgha_postgres::job::RestoredCopy;
 use tokio::time::Instant;
 

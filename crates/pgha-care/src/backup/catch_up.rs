@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use pgha_backup::Target;
 use pgha_node::context::Context;
 use pgha_node::postgres::{CatchUp, JobContext};
+use pgha_pgbackrest::Target;
 use pgha_postgres::existing::stored_slots;
 use tokio::time::{Instant, sleep};
 

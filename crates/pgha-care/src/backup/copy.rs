@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_backup::archive::{close_gap, gap};
-use pgha_backup::{Kind, ToolOutput};
 use pgha_core::report::{MemberReport, MemberState, Role};
 use pgha_core::{Lsn, MemberName};
 use pgha_node::context::{Context, Joined};
 use pgha_node::lag::lag_of;
+use pgha_pgbackrest::archive::{close_gap, gap};
+use pgha_pgbackrest::{Kind, ToolOutput};
 use pgha_proto::v1;
 use pgha_proto::v1::backup_client::BackupClient;
 use pgha_proto::v1::outcome::Kind as Outcome;

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_backup::Target;
 use pgha_core::lineage::Lineage;
 use pgha_core::report::{MemberState, Restored};
 use pgha_core::{Lsn, Reason, TimelineId};
 use pgha_node::context::Context;
 use pgha_node::postgres::LocalPostgres;
+use pgha_pgbackrest::Target;
 use pgha_postgres::{
     ControlData, end_wal_at, is_mount_point, put_former_back, put_restored_in_place, restored_dir,
     write_atomically,

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_backup::archive::{gap, note_archived, note_no_archive, note_timeline, sent};
-use pgha_backup::{Backup, Kind};
 use pgha_core::journal::Cause;
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, TimelineId};
 use pgha_node::context::{Context, Event, Joined};
+use pgha_pgbackrest::archive::{gap, note_archived, note_no_archive, note_timeline, sent};
+use pgha_pgbackrest::{Backup, Kind};
 use pgha_process::beat;
 use tokio::time::Instant;
 

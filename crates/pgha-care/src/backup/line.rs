@@ -7,8 +7,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use pgha_backup::{Backup, Pgbackrest, Stanza, Target};
 use pgha_core::{Lsn, TimelineId};
+use pgha_pgbackrest::{Backup, Pgbackrest, Stanza, Target};
 use pgha_postgres::timeline::{Ancestor, history_name, parse_history, timeline_of};
 
 const ANSWER_MAX: Duration = Duration::from_secs(60);

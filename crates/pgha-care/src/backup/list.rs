@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pgha_backup::Backup;
-use pgha_backup::archive::{failing, gap};
 use pgha_core::report::{BackupReport, Restored, Trouble};
 use pgha_node::context::{Context, Joined};
+use pgha_pgbackrest::Backup;
+use pgha_pgbackrest::archive::{failing, gap};
 use pgha_proto::v1;
 
 use super::{Backups, now, place};

@@ -28,11 +28,11 @@ use anyhow::Context as _;
 use clap::Args;
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
-use pgha_backup::archive::Archiving;
-use pgha_backup::{Backup, Conf, Options, Pgbackrest, Server, Stanza, find_program, read_file};
 use pgha_core::report::{BackupReport, KeptBackups, Proof, Restored};
 use pgha_core::{ClusterState, SystemIdentifier, TimelineId};
 use pgha_node::context::Context;
+use pgha_pgbackrest::archive::Archiving;
+use pgha_pgbackrest::{Backup, Conf, Options, Pgbackrest, Server, Stanza, find_program, read_file};
 use pgha_postgres::session::OWN_ROLE;
 use pgha_process::config::{BackupConfig, Config};
 use pgha_process::environment::own_program;
@@ -246,7 +246,7 @@ impl Backups {
 
     /// What the other members hear. Only a primary knows how the archive goes.
     fn report(&self, leads: bool) -> BackupReport {
-        let sent = pgha_backup::archive::sent(&self.config.directory);
+        let sent = pgha_pgbackrest::archive::sent(&self.config.directory);
         let troubles = list::troubles(self, leads);
         let known = self.known();
         let kept = known.stanza.as_ref().filter(|_| leads);

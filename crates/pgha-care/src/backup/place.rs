@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_backup::Stanza;
-use pgha_backup::archive::{failing, note_place, was_there};
 use pgha_node::context::{Context, Joined};
+use pgha_pgbackrest::Stanza;
+use pgha_pgbackrest::archive::{failing, note_place, was_there};
 use pgha_postgres::effective_user_name;
 use tokio::time::Instant;
 

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use pgha_backup::{Backup, Target};
 use pgha_core::report::{MemberReport, Proof};
 use pgha_node::context::Context;
+use pgha_pgbackrest::{Backup, Target};
 use pgha_proto::v1;
 use pgha_proto::v1::run_backup_request::What;
 use tokio::time::Instant;

@@ -8,9 +8,9 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use pgha_backup::{Backup, Pgbackrest, Target, find_program};
 use pgha_core::TimelineId;
 use pgha_node::postgres::find_programs;
+use pgha_pgbackrest::{Backup, Pgbackrest, Target, find_program};
 use pgha_postgres::Installation;
 use pgha_postgres::existing::forget_cluster;
 use pgha_process::config::{Config, ConfigArgs, Surroundings, refuse_root};

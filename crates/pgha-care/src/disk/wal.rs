@@ -4,7 +4,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pgha_backup::archive;
 use pgha_core::decide::is_member_slot;
 use pgha_core::report::Trouble;
 use pgha_core::room::{Keeper, Room, WalRoom};
@@ -12,6 +11,7 @@ use pgha_core::text::human_bytes;
 use pgha_core::{Lsn, Settings};
 use pgha_node::context::{Context, Event};
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
+use pgha_pgbackrest::archive;
 use pgha_postgres::config::conf::read_conf;
 use pgha_postgres::config::{INCLUDE_FILE, WalBounds, altered};
 use pgha_postgres::files::on_disk;

@@ -205,7 +205,7 @@ async fn needed_settings(
 }
 
 async fn of_backups(major: u32) -> Option<String> {
-    let mut command = tokio::process::Command::new(pgha_backup::find_program()?);
+    let mut command = tokio::process::Command::new(pgha_pgbackrest::find_program()?);
     let output = command.arg("version").output().await.ok()?;
     backrest_obstacle(&String::from_utf8_lossy(&output.stdout), major)
 }

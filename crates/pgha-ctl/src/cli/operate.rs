@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use jiff::Timestamp;
-use pgha_backup::Target;
+use pgha_pgbackrest::Target;
 use pgha_proto::v1::maintain_request::What;
 
 use super::time::{parse_span, parse_time};

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use pgha_backup::{
+use pgha_core::settings::{format_size, parse_size};
+use pgha_pgbackrest::{
     Keep, Options, Repository, Schedule, Times, add_option, parse_option, read_file,
 };
-use pgha_core::settings::{format_size, parse_size};
 use pgha_postgres::config::UserParameters;
 
 use super::error::ConfigError;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use pgha_backup::archive;
+use pgha_pgbackrest::archive;
 
 #[test]
 fn the_repository_and_the_last_archived_file_are_known() {
