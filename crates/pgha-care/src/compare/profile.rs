@@ -11,7 +11,7 @@ use pgha_core::ClusterState;
 use pgha_core::profile::Profile;
 use pgha_node::context::Context;
 use pgha_node::postgres::LocalPostgres;
-use pgha_notify::{Channel, Target};
+use pgha_notify_targets::{Channel, Target};
 use pgha_postgres::Version;
 use pgha_postgres::session::Inventory;
 use pgha_process::config::{BackupConfig, Config};

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use pgha_core::report::Trouble;
 use pgha_core::{ClusterState, Level};
 use pgha_node::context::{Context, Joined};
-use pgha_notify::{Channel, Message, SendError, Target};
+use pgha_notify_targets::{Channel, Message, SendError, Target};
 use pgha_process::scripts;
 use pgha_process::watched_files::WatchedFiles;
 use tokio::task::JoinSet;
@@ -34,7 +34,7 @@ fn note(context: &Context, target: &str, failure: Option<String>) {
 
 /// Reads the file. What became of messages to the targets of the earlier one says nothing of these.
 fn read(context: &Context, path: &Path, host: &str) -> Result<(), String> {
-    let read = pgha_notify::read(path, host);
+    let read = pgha_notify_targets::read(path, host);
     let read = read.map_err(|error| format!("notify_file = {}: {error}", path.display()));
     let trouble = read.as_ref().err().map(|text| Trouble {
         text: text.clone(),
@@ -102,7 +102,7 @@ async fn send(target: &Target, messages: &[Message]) -> Result<usize, SendError>
         Channel::Hook(hook) => blocking(move || hook.send(&messages)).await,
         Channel::Script(path) => {
             let json = serde_json::to_vec(&messages.first()).unwrap_or_default();
-            let within = pgha_notify::ANSWERS_WITHIN;
+            let within = pgha_notify_targets::ANSWERS_WITHIN;
             let run = scripts::run_with(&path, json, within).await;
             run.map_err(|error| SendError::Failed(format!("{}: {error:#}", path.display())))
         }

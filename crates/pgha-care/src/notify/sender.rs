@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use pgha_core::notice::{NoticeKind, Notices};
 use pgha_core::{Command, Reason};
 use pgha_node::context::{Context, Joined, PROPOSE_MAX};
-use pgha_notify::{Message, SendError, Stage, Target};
+use pgha_notify_targets::{Message, SendError, Stage, Target};
 use pgha_process::beat;
 use tokio::sync::watch;
 use tokio::time::Instant;

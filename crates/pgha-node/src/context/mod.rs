@@ -10,7 +10,7 @@ use std::time::Duration;
 use pgha_core::rehearsal::Rehearsal;
 use pgha_core::upgrade::RowCheck;
 use pgha_core::{MemberName, Mono, Nonce, RaftId, Reason};
-use pgha_notify::Target;
+use pgha_notify_targets::Target;
 use pgha_process::config::Config;
 use pgha_process::net;
 use pgha_process::troubles::Troubles;

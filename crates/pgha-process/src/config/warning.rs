@@ -121,7 +121,8 @@ pub(super) fn collect(config: &Config, resolver: &Resolver, file: Option<&Path>)
     let watchdog = config.watchdog.as_deref().and_then(watchdog_obstacle);
     warnings.extend(watchdog.map(Warning::NoWatchdog));
     let notifies = config.notify_file.as_ref();
-    let notifies = notifies.and_then(|path| pgha_notify::read(path, &config.host_name()).err());
+    let notifies =
+        notifies.and_then(|path| pgha_notify_targets::read(path, &config.host_name()).err());
     warnings.extend(notifies.map(|why| Warning::NotifyFile(why.to_string())));
     warnings
 }

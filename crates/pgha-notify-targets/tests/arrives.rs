@@ -6,7 +6,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 
 use pgha_core::Epoch;
 use pgha_core::notice::{About, Notice};
-use pgha_notify::{Channel, Message, SendError, Target, parse};
+use pgha_notify_targets::{Channel, Message, SendError, Target, parse};
 use serde_json::Value;
 
 struct Sink {
