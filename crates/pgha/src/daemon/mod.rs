@@ -18,11 +18,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use pgha_api::services::{rehearse_when_due, tell_what_cannot_be_copied};
 use pgha_care::backup::{self, Backups};
 use pgha_care::callbacks::Callbacks;
 use pgha_care::{notify, pooler, upgrade, upkeep, virtual_ip};
 use pgha_core::Reason;
-use pgha_face::services::{rehearse_when_due, tell_what_cannot_be_copied};
 use pgha_guard::clock;
 use pgha_node::access::{self, SecretFile};
 use pgha_node::agent::Agent;

@@ -4,9 +4,9 @@ use std::net::TcpListener;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use pgha_api::{grpc, http};
 use pgha_care::backup::Backups;
 use pgha_core::ClusterId;
-use pgha_face::{grpc, http};
 use pgha_node::context::Context;
 use pgha_node::lease::LeaseSlot;
 use pgha_node::rundir;

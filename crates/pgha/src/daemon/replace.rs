@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use pgha_api::services::AdminService;
 use pgha_core::report::MemberState;
 use pgha_core::{Epoch, MemberName};
-use pgha_face::services::AdminService;
 use pgha_node::context::{Context, Joined};
 use pgha_node::membership::leave_the_lead;
 use pgha_process::restart;

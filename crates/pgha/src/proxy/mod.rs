@@ -33,7 +33,7 @@ use axum::routing::get;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use pgha_face::http::metrics::ports_answer;
+use pgha_api::http::metrics::ports_answer;
 use pgha_process::config::{LogConfig, LogFormat};
 use pgha_process::logging;
 use pgha_proxy::{Gate, Limits, Ports, ReadOnlyAdmission, Route, Routes, Stats, Wiring};
