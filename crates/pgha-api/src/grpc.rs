@@ -77,7 +77,7 @@ pub fn start(
         let _ = pgha_guard::run_soon();
         if let Err(error) = runtime.block_on(port) {
             tracing::error!("{error:#}");
-            pgha_process::restart::exit(1);
+            pgha_runtime::restart::exit(1);
         }
     })?;
     Ok(())

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pgha_core::report::{self, MemberState, Trouble};
 use pgha_node::context::{Context, Joined};
-use pgha_process::scripts::Callback;
+use pgha_runtime::scripts::Callback;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 

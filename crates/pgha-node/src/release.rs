@@ -8,8 +8,8 @@ use std::time::Duration;
 use pgha_core::journal::Step;
 use pgha_core::report::ReleaseNote;
 use pgha_core::{ClusterState, Lsn};
-use pgha_process::net;
 use pgha_proto::v1;
+use pgha_runtime::net;
 use tonic::Status;
 
 const SEND_MAX: Duration = Duration::from_secs(2);

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use pgha_core::state::PrimaryRecord;
 use pgha_core::{Epoch, Generation, Lsn, Mono, Nonce, Phase, RaftId, StartKind, TimelineId};
-use pgha_process::config::{Config, ConfigArgs, Surroundings};
-use pgha_process::wake::Wake;
 use pgha_proxy::Gate;
 use pgha_raft::RaftNode;
+use pgha_runtime::config::{Config, ConfigArgs, Surroundings};
+use pgha_runtime::wake::Wake;
 
 use crate::lease::{ElectorateWatch, Grants, HolderHandle, HolderShared, HolderThread};
 use crate::single_member::Lone;

@@ -13,7 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pgha_guard::{GuardLock, LockError, clock};
 use pgha_postgres::DataDirectory;
-use pgha_process::config::Config;
+use pgha_runtime::config::Config;
 
 use crate::postgres::LocalPostgres;
 

@@ -17,8 +17,8 @@ use clap::{CommandFactory, Parser, Subcommand};
 use pgha_care::backup;
 use pgha_core::Level;
 use pgha_node::{adopt, postgres, release};
-use pgha_process::config::{self, Config, ConfigArgs, ConfigError, ReportFormat, Surroundings};
-use pgha_process::{environment, logging};
+use pgha_runtime::config::{self, Config, ConfigArgs, ConfigError, ReportFormat, Surroundings};
+use pgha_runtime::{environment, logging};
 
 /// Exit code of a refused configuration, as of a wrong command line.
 const EXIT_USAGE: u8 = 2;
@@ -116,7 +116,7 @@ fn main() -> ExitCode {
     // The guard's memory is counted in pages: it must not touch what only the sidecar needs.
     let mut args = std::env::args_os().skip(1);
     if args.next().is_some_and(|first| first == "guard") {
-        return pgha_guard::guard_main(args, pgha_process::resident::keep);
+        return pgha_guard::guard_main(args, pgha_runtime::resident::keep);
     }
     environment::hide(config::secret_variables());
     let cli = match Cli::try_parse() {

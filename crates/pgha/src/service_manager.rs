@@ -9,7 +9,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use pgha_core::Reason;
 use pgha_core::decide::Why;
 use pgha_core::report::Role;
-use pgha_process::environment::{self, NOTIFY_SOCKET};
+use pgha_runtime::environment::{self, NOTIFY_SOCKET};
 
 /// systemd drops a message of more than 4096 bytes.
 const STATUS_CHARS_MAX: usize = 1000;

@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use pgha_core::Secret;
-use pgha_process::config::read_tokens;
+use pgha_runtime::config::read_tokens;
 use subtle::{Choice, ConstantTimeEq};
 
 /// The tokens of a file, which can change while the port serves.

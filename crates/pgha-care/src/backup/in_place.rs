@@ -16,7 +16,7 @@ use pgha_postgres::{
     ControlData, end_wal_at, is_mount_point, put_former_back, put_restored_in_place, restored_dir,
     write_atomically,
 };
-use pgha_process::restart;
+use pgha_runtime::restart;
 use serde::{Deserialize, Serialize};
 
 use super::copy::archive_all;

@@ -9,7 +9,7 @@ use pgha_core::{ClusterState, TimelineId};
 use pgha_node::context::{Context, Event, Joined};
 use pgha_pgbackrest::archive::{gap, note_archived, note_no_archive, note_timeline, sent};
 use pgha_pgbackrest::{Backup, Kind};
-use pgha_process::beat;
+use pgha_runtime::beat;
 use tokio::time::Instant;
 
 use super::{BACKUP_RUNS, Backups, copy, in_place, list, now, proof};

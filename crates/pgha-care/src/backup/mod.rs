@@ -34,8 +34,8 @@ use pgha_node::context::Context;
 use pgha_pgbackrest::archive::Archiving;
 use pgha_pgbackrest::{Backup, Conf, Options, Pgbackrest, Server, Stanza, find_program, read_file};
 use pgha_postgres::session::OWN_ROLE;
-use pgha_process::config::{BackupConfig, Config};
-use pgha_process::environment::own_program;
+use pgha_runtime::config::{BackupConfig, Config};
+use pgha_runtime::environment::own_program;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 

@@ -12,7 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pgha_postgres::Installation;
 use pgha_postgres::config::Conninfo;
-use pgha_process::config::HostPort;
+use pgha_runtime::config::HostPort;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{ChildStderr, Command};
 use tokio::signal::unix::{SignalKind, signal};

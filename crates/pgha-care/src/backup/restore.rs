@@ -13,7 +13,7 @@ use pgha_node::postgres::find_programs;
 use pgha_pgbackrest::{Backup, Pgbackrest, Target, find_program};
 use pgha_postgres::Installation;
 use pgha_postgres::existing::forget_cluster;
-use pgha_process::config::{Config, ConfigArgs, Surroundings, refuse_root};
+use pgha_runtime::config::{Config, ConfigArgs, Surroundings, refuse_root};
 
 use super::line::{Start, last_before};
 use super::list::ANSWER_MAX;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use pgha_node::context::Context;
 use pgha_node::postgres::{STATEMENT_MAX, opened_here};
 use pgha_postgres::{Session, SessionError};
-use pgha_process::beat;
+use pgha_runtime::beat;
 use tokio::time::Instant;
 
 use super::{NAMED_MAX, warning_about};

@@ -11,7 +11,7 @@ use pgha_node::context::Context;
 use pgha_node::postgres::{STATEMENT_MAX, opened_here};
 use pgha_postgres::session::durability::{ConsumerSlot, ExternalReplication, Subscription};
 use pgha_postgres::{Session, SessionError};
-use pgha_process::beat;
+use pgha_runtime::beat;
 
 use super::{GLANCE, note_event, warning_about};
 

@@ -17,7 +17,7 @@ use pgha_core::report::{OwnOrder, Trouble};
 use pgha_node::context::{Context, wall_clock};
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::{Session, SessionError};
-use pgha_process::beat;
+use pgha_runtime::beat;
 use tokio::time::Instant;
 
 use crate::own_orders::note_order;

@@ -12,7 +12,7 @@ use pgha_node::postgres::{CLIENTS_FIRST, LocalPostgres, STATEMENT_MAX};
 use pgha_postgres::config::quote_identifier;
 use pgha_postgres::session::sorting::{Indexes, Occasion};
 use pgha_postgres::{Session, SessionError};
-use pgha_process::beat;
+use pgha_runtime::beat;
 use tokio::time::{Instant, sleep};
 
 use super::some_of;

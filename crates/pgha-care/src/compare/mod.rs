@@ -14,10 +14,10 @@ use pgha_core::profile::{Profile, differences};
 use pgha_core::report::Trouble;
 use pgha_node::context::{Context, Joined};
 use pgha_postgres::Session;
-use pgha_process::beat;
-use pgha_process::troubles::DIFFERS;
 use pgha_proto::v1;
 use pgha_proto::v1::readiness_client::ReadinessClient;
+use pgha_runtime::beat;
+use pgha_runtime::troubles::DIFFERS;
 use tokio::sync::watch;
 use tokio::time::timeout;
 

@@ -11,8 +11,8 @@ use pgha_node::context::{Context, Event};
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::Session;
 use pgha_postgres::session::Inventory;
-use pgha_process::beat;
 use pgha_proto::v1;
+use pgha_runtime::beat;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

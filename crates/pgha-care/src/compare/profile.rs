@@ -14,7 +14,7 @@ use pgha_node::postgres::LocalPostgres;
 use pgha_notify_targets::{Channel, Target};
 use pgha_postgres::Version;
 use pgha_postgres::session::Inventory;
-use pgha_process::config::{BackupConfig, Config};
+use pgha_runtime::config::{BackupConfig, Config};
 
 const BACKUP_KEYS: [&str; 4] = [
     "backup.full",

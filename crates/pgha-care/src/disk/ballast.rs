@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{FallocateFlags, fallocate};
 use pgha_node::postgres::room;
-use pgha_process::config::Config;
+use pgha_runtime::config::Config;
 
 /// A running sidecar keeps this much for the next one, which has to open the Raft store.
 const KEPT: u64 = 8 << 20;

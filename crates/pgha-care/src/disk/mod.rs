@@ -17,7 +17,7 @@ use std::time::Duration;
 use pgha_core::report::{Disk, Facts};
 use pgha_core::room::{Keeper, Room};
 use pgha_node::context::{Context, Event};
-use pgha_process::beat;
+use pgha_runtime::beat;
 use tokio::sync::watch;
 
 use crate::tell;

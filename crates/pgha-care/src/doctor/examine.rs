@@ -118,7 +118,7 @@ async fn ask(
     member: &Member,
     changed: Option<&Settings>,
 ) -> Option<v1::ExamineReply> {
-    let channel = pgha_process::net::channel(&member.addresses.raft)?;
+    let channel = pgha_runtime::net::channel(&member.addresses.raft)?;
     let store = Some(member.store_id.clone());
     let changed = changed.cloned();
     let request = v1::ExamineRequest {

@@ -76,7 +76,7 @@ impl From<&Links> for Vec<v1::Reach> {
 }
 
 async fn status(address: &str) -> Option<v1::StatusReply> {
-    let mut client = AdminClient::new(pgha_process::net::channel(address)?);
+    let mut client = AdminClient::new(pgha_runtime::net::channel(address)?);
     let reply = client.status(v1::StatusRequest {}).await;
     Some(reply.ok()?.into_inner())
 }

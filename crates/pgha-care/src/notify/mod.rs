@@ -12,8 +12,8 @@ use pgha_core::report::Trouble;
 use pgha_core::{ClusterState, Level};
 use pgha_node::context::{Context, Joined};
 use pgha_notify_targets::{Channel, Message, SendError, Target};
-use pgha_process::scripts;
-use pgha_process::watched_files::WatchedFiles;
+use pgha_runtime::scripts;
+use pgha_runtime::watched_files::WatchedFiles;
 use tokio::task::JoinSet;
 
 pub use log::log_primary_changes;

@@ -9,7 +9,7 @@ use pgha_core::notice::{NoticeKind, Notices};
 use pgha_core::{Command, Reason};
 use pgha_node::context::{Context, Joined, PROPOSE_MAX};
 use pgha_notify_targets::{Message, SendError, Stage, Target};
-use pgha_process::beat;
+use pgha_runtime::beat;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -23,8 +23,8 @@ use crate::tell;
 use failover::FailoverWatch;
 use pgha_node::context::{Context, Event};
 use pgha_node::rundir::end_stray;
-use pgha_process::config::{Config, PoolerConfig};
-use pgha_process::net::reachable;
+use pgha_runtime::config::{Config, PoolerConfig};
+use pgha_runtime::net::reachable;
 use process::Process;
 
 /// Who may log in and how busy it is are looked at this often.

@@ -12,7 +12,7 @@ use pgha_node::context::{Binaries, Context, Event};
 use pgha_node::postgres::LocalPostgres;
 use pgha_postgres::postmaster::running_postmaster;
 use pgha_postgres::{Session, Version};
-use pgha_process::beat;
+use pgha_runtime::beat;
 use tokio::sync::watch;
 
 use crate::tell;

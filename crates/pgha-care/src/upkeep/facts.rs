@@ -6,7 +6,7 @@ use std::time::Duration;
 use pgha_core::report::{Disk, Facts, Trouble};
 use pgha_node::access::certificate_end;
 use pgha_node::context::{Context, Event};
-use pgha_process::beat;
+use pgha_runtime::beat;
 use tokio::sync::watch;
 
 use crate::tell;

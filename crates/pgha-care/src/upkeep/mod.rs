@@ -12,8 +12,8 @@ use pgha_core::report::Trouble;
 use pgha_node::context::{Context, Event};
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::Session;
-use pgha_process::beat;
 use pgha_proxy::Visits;
+use pgha_runtime::beat;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 

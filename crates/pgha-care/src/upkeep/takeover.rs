@@ -13,8 +13,8 @@ use pgha_postgres::config::{
     self, UserParameters, altered, fingerprint, lines_left_out, restore_include,
 };
 use pgha_postgres::{FileError, Session, has_unread_rules};
-use pgha_process::beat;
-use pgha_process::troubles::TAKEOVER;
+use pgha_runtime::beat;
+use pgha_runtime::troubles::TAKEOVER;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

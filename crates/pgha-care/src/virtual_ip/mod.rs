@@ -11,7 +11,7 @@ use pgha_address::{Change, VirtualAddress, rights};
 use pgha_core::MemberName;
 use pgha_core::report::{MemberReport, Reading, Role};
 use pgha_node::context::Context;
-use pgha_process::config::{Config, Warning};
+use pgha_runtime::config::{Config, Warning};
 use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
 

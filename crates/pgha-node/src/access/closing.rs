@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
 use pgha_core::ClusterState;
-use pgha_process::net;
 use pgha_raft::RaftNode;
+use pgha_runtime::net;
 use tonic::{Code, Status};
 
 use super::Access;

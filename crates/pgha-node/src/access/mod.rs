@@ -19,7 +19,7 @@ pub use own::{SecretFile, certificate_end};
 pub use ports::{Link, serve_this_host, take};
 
 use calls::Needs;
-use pgha_process::config::Config;
+use pgha_runtime::config::Config;
 
 use crate::lock;
 

@@ -9,8 +9,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use jiff::Timestamp;
 use pgha_core::{ClusterState, MemberName};
 use pgha_postgres::write_atomically;
-use pgha_process::config::Config;
-use pgha_process::watched_files::WatchedFiles;
+use pgha_runtime::config::Config;
+use pgha_runtime::watched_files::WatchedFiles;
 use pgha_tls::{OwnCertificate, OwnFiles, ProvenNames, Secrets, read_private};
 use tonic::Status;
 

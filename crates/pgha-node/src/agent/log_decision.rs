@@ -3,7 +3,7 @@
 use pgha_core::decide::{Decision, Why};
 use pgha_core::report::MemberState;
 use pgha_core::{Reason, Severity};
-use pgha_process::logging::field;
+use pgha_runtime::logging::field;
 use tracing::Level;
 
 use super::Agent;

@@ -7,8 +7,8 @@ use pgha_core::MemberName;
 use pgha_core::Reason;
 use pgha_core::decide::{Action, Decision, Heard, Tree, paused_for, troubled_slots};
 use pgha_core::report::{Facts, MemberReport, Trouble};
-use pgha_process::troubles::PAUSED;
 use pgha_raft::StateView;
+use pgha_runtime::troubles::PAUSED;
 
 use super::{Agent, Published};
 

@@ -10,10 +10,10 @@ use pgha_core::report::{MemberReport, MemberState, Reading, Role};
 use pgha_core::settings::ReadMode;
 use pgha_core::{ClusterState, Epoch, Member, MemberKind, MemberName, Mono, Phase, Reason};
 use pgha_guard::clock;
-use pgha_process::net::reachable;
-use pgha_process::troubles::PAUSED;
 use pgha_proxy::{OriginKey, Origins, ReadOnlyAddress, ReadOnlyTarget, Route, Routes};
 use pgha_raft::StateView;
+use pgha_runtime::net::reachable;
+use pgha_runtime::troubles::PAUSED;
 
 use super::Agent;
 use crate::lag::{end_of_primary, lag_of};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pgha_core::report::Facts;
-use pgha_process::resident;
+use pgha_runtime::resident;
 
 use super::Joined;
 

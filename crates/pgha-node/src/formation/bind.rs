@@ -11,9 +11,9 @@ use pgha_core::formation::Standing;
 use pgha_core::{ClusterId, Generation, Level, Member, MemberName, RaftId};
 use pgha_guard::clock;
 use pgha_postgres::write_atomically;
-use pgha_process::restart;
 use pgha_proto::v1;
 use pgha_raft::Binding;
+use pgha_runtime::restart;
 use serde::{Deserialize, Serialize};
 
 use super::wire::{adopted, formed, member, wire_adopted};
@@ -281,7 +281,7 @@ async fn form_peer(
     request: v1::FormRequest,
     within: Duration,
 ) -> anyhow::Result<()> {
-    let channel = pgha_process::net::channel(address)
+    let channel = pgha_runtime::net::channel(address)
         .with_context(|| format!("{name} cannot be reached: {address} is no host:port"))?;
     let mut client = v1::member_client::MemberClient::new(channel);
     let reply = tokio::time::timeout(within, client.form(request))

@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use pgha_core::{ClusterId, ClusterState, Generation, Level, MemberName, RaftId, Reason};
 use pgha_postgres::write_atomically;
-use pgha_process::config::NAME_FILE;
 use pgha_proto::v1;
 use pgha_raft::Store;
+use pgha_runtime::config::NAME_FILE;
 
 use super::Formation;
 use super::wire::hello;
@@ -146,7 +146,7 @@ pub async fn ask(
     store.probe();
     let mut address = address.to_owned();
     for _ in 0..HOPS_MAX {
-        let channel = pgha_process::net::channel(&address).context("no address")?;
+        let channel = pgha_runtime::net::channel(&address).context("no address")?;
         let mut client = v1::member_client::MemberClient::new(channel);
         let request = client.rejoin(request(cluster_id, &member));
         let within = TAKEN_MAX + store.fsync_time().unwrap_or_default() * FSYNCS_TO_ADMIT;

@@ -12,9 +12,9 @@ use std::sync::{Arc, Mutex};
 
 use pgha_core::formation::{Hello, Standing};
 use pgha_core::{Generation, Level};
-use pgha_process::config::Config;
 use pgha_proto::v1;
 use pgha_raft::Store;
+use pgha_runtime::config::Config;
 use tokio::sync::{Notify, watch};
 
 use self::wire::wire_peers;

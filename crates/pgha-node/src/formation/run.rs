@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use pgha_core::formation::{Next, Standing, next};
 use pgha_core::{Generation, RaftId, Reason};
-use pgha_process::restart;
 use pgha_proto::v1;
+use pgha_runtime::restart;
 use tokio::sync::watch;
 
 use super::Formation;

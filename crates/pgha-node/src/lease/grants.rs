@@ -8,9 +8,9 @@ use pgha_core::lease::{Answer, Deadlines, Grantor, LeaseTiming, Release, Renewal
 use pgha_core::report::ReleaseNote;
 use pgha_core::{Epoch, Mono};
 use pgha_guard::clock;
-use pgha_process::wake::Wake;
 use pgha_proxy::Gate;
 use pgha_raft::{Store, StoreError};
+use pgha_runtime::wake::Wake;
 use tokio::sync::watch;
 
 use super::{ElectorateWatch, HolderShared, MembershipId};

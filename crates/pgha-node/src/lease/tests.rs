@@ -14,10 +14,10 @@ use pgha_core::{
     Settings,
 };
 use pgha_guard::clock;
-use pgha_process::wake::Wake;
 use pgha_proto::{Parties, v1};
 use pgha_proxy::Gate;
 use pgha_raft::{MembershipChange, Peer, RaftNode};
+use pgha_runtime::wake::Wake;
 use pgha_tls::ProvenNames;
 use tempfile::TempDir;
 use tokio::net::TcpListener;

@@ -10,10 +10,10 @@ use pgha_core::decide::Heard;
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, Lsn, MemberName, StoreId};
 use pgha_guard::clock;
-use pgha_process::net;
-use pgha_process::wake::Wake;
 use pgha_proto::v1;
 use pgha_raft::{RaftNode, StateView};
+use pgha_runtime::net;
+use pgha_runtime::wake::Wake;
 use tokio::task::JoinHandle;
 use tonic::{Response, Status};
 

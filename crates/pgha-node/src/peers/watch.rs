@@ -9,10 +9,10 @@ use pgha_core::decide::Heard;
 use pgha_core::report::MemberReport;
 use pgha_core::{MemberName, Mono, Nonce, RaftId, StoreId};
 use pgha_guard::clock;
-use pgha_process::net;
-use pgha_process::wake::Wake;
 use pgha_proto::{Parties, v1};
 use pgha_raft::RaftNode;
+use pgha_runtime::net;
+use pgha_runtime::wake::Wake;
 
 use crate::access::closing;
 use crate::lock;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use pgha_core::health::DiskIo;
 use pgha_guard::clock;
 use pgha_postgres::flush_test::{FlushTest, is_disk_failure};
-use pgha_process::beat;
+use pgha_runtime::beat;
 
 use crate::lock;
 

@@ -18,8 +18,8 @@ use pgha_postgres::session::sorting::Compared;
 use pgha_postgres::session::{Identified, SessionOptions};
 use pgha_postgres::twin::major_in;
 use pgha_postgres::{Installation, InstallationError, Layout, floor};
-use pgha_process::config::{Config, PostgresConfig};
-use pgha_process::scripts::Occasion;
+use pgha_runtime::config::{Config, PostgresConfig};
+use pgha_runtime::scripts::Occasion;
 use tokio::sync::Notify;
 
 use super::STATEMENT_MAX;

@@ -9,7 +9,7 @@ use pgha_core::Mono;
 use pgha_core::health::Health;
 use pgha_guard::clock;
 use pgha_postgres::session::{LoginAnswer, log_in, try_login};
-use pgha_process::beat;
+use pgha_runtime::beat;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;

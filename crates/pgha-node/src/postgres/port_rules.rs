@@ -10,7 +10,7 @@ use std::time::Duration;
 use pgha_core::stand_in::{StandIns, Turn};
 use pgha_postgres::asks_for_password;
 use pgha_postgres::config::{HbaError, HbaOptions, OwnNetworks, PortRules, has_turn};
-use pgha_process::net::reachable;
+use pgha_runtime::net::reachable;
 use tokio::time::{Instant, timeout};
 
 use super::LocalPostgres;

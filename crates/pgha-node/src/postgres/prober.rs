@@ -10,7 +10,7 @@ use pgha_guard::clock;
 use pgha_postgres::control::ControlData;
 use pgha_postgres::files::on_disk;
 use pgha_postgres::{Session, SessionError, WalTail, left_recovery, removed, timeline};
-use pgha_process::beat;
+use pgha_runtime::beat;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 

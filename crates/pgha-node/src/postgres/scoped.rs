@@ -9,7 +9,7 @@ use pgha_postgres::Installation;
 use pgha_postgres::config::{
     CheckError, ParameterTrust, UserParameters, check_parameters, is_shared,
 };
-use pgha_process::config::{Config, ConfigError};
+use pgha_runtime::config::{Config, ConfigError};
 
 use super::{LocalPostgres, STATEMENT_MAX};
 

@@ -22,7 +22,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use pgha_process::environment::hidden;
+use pgha_runtime::environment::hidden;
 
 use arguments::Asked;
 use older::Older;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use pgha_input::{SECRET_BYTES_MAX, read_bytes, read_text, read_value};
-use pgha_process::environment::{CONTAINER, hidden};
+use pgha_runtime::environment::{CONTAINER, hidden};
 
 const DATA: &str = "/var/lib/postgresql/data";
 const SCRIPTS: &str = "/docker-entrypoint-initdb.d";

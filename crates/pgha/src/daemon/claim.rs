@@ -17,8 +17,8 @@ use pgha_node::postgres::{LocalPostgres, find_programs};
 use pgha_node::rundir;
 use pgha_postgres::Marker;
 use pgha_postgres::write_atomically;
-use pgha_process::config::{CLUSTER_FILE, Config, is_stored_as};
 use pgha_raft::{Store, StoreError};
+use pgha_runtime::config::{CLUSTER_FILE, Config, is_stored_as};
 
 use super::identity;
 use super::leftovers::Leftovers;
@@ -61,7 +61,7 @@ impl Claimed {
                     binding.cluster.as_bytes(),
                 )?;
                 drop(store);
-                pgha_process::restart::again();
+                pgha_runtime::restart::again();
             }
             identity::check(config, &binding)?;
         }

@@ -14,8 +14,8 @@ use pgha_node::lease::{
     ElectorateWatch, Grants, HolderHandle, HolderThread, LeaseService, LeaseSlot,
 };
 use pgha_postgres::config::sizes::Memory;
-use pgha_process::environment::CONTAINER;
 use pgha_raft::{Binding, InitializeError, RaftNode, RaftService, RoleView, Store};
+use pgha_runtime::environment::CONTAINER;
 
 const CREATE_MAX: Duration = Duration::from_secs(5);
 const CREATE_PAUSE: Duration = Duration::from_millis(100);

@@ -9,8 +9,8 @@ use pgha_core::{Addresses, ClusterState, Level, Member, MemberKind, RaftId};
 use pgha_node::context::Context;
 use pgha_node::formation::Outcome;
 use pgha_node::membership::take_back;
-use pgha_process::config::Config;
 use pgha_raft::{Binding, RaftNode};
+use pgha_runtime::config::Config;
 
 use super::leave;
 

@@ -9,8 +9,8 @@ use pgha_node::context::Context;
 use pgha_node::formation::{Entry, Outcome};
 use pgha_node::lease::HolderHandle;
 use pgha_node::store_rollback::WentBack;
-use pgha_process::restart;
 use pgha_raft::{RaftNode, Store};
+use pgha_runtime::restart;
 use tokio::sync::watch;
 
 use super::end;

@@ -10,7 +10,7 @@ use pgha_core::Epoch;
 use pgha_guard::{Retire, TakeOver};
 use pgha_node::postgres::{LocalPostgres, Running};
 use pgha_node::rundir;
-use pgha_process::config::Config;
+use pgha_runtime::config::Config;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 

@@ -32,9 +32,9 @@ use pgha_node::membership::{follow_members, take_back};
 use pgha_node::postgres::Running;
 use pgha_node::rundir;
 use pgha_node::store_rollback::OwnStore;
-use pgha_process::config::Config;
-use pgha_process::logging;
 use pgha_raft::RaftNode;
+use pgha_runtime::config::Config;
+use pgha_runtime::logging;
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
 
@@ -55,7 +55,7 @@ pub(crate) fn run(config: Config) -> ExitCode {
     }));
     pgha_proxy::raise_file_limit();
     pgha_guard::return_large_blocks();
-    pgha_process::resident::keep();
+    pgha_runtime::resident::keep();
     // One worker: it is idle nearly all the time, and a second one only means that each message wakes
     // two threads. Leases, ports and disk have threads of their own.
     let runtime = tokio::runtime::Builder::new_multi_thread()

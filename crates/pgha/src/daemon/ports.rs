@@ -11,9 +11,9 @@ use pgha_node::context::Context;
 use pgha_node::lease::LeaseSlot;
 use pgha_node::rundir;
 use pgha_postgres::session::CLIENTS_FILE;
-use pgha_process::config::Config;
 use pgha_proxy::{ClusterTag, Limits, Ports, Visits, Wiring};
 use pgha_raft::RaftService;
+use pgha_runtime::config::Config;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 

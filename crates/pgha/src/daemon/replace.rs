@@ -11,10 +11,10 @@ use pgha_core::report::MemberState;
 use pgha_core::{Epoch, MemberName};
 use pgha_node::context::{Context, Joined};
 use pgha_node::membership::leave_the_lead;
-use pgha_process::restart;
 use pgha_proto::v1;
 use pgha_proto::v1::admin_server::Admin as _;
 use pgha_proto::v1::outcome::Kind;
+use pgha_runtime::restart;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_stream::StreamExt as _;
 

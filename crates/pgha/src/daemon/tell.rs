@@ -6,7 +6,7 @@ use std::time::Duration;
 use pgha_core::report::Trouble;
 use pgha_guard::clock;
 use pgha_node::context::Context;
-use pgha_process::config::watchdog_obstacle;
+use pgha_runtime::config::watchdog_obstacle;
 use tokio::sync::watch;
 
 use super::end::ended;

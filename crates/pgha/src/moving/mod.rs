@@ -16,7 +16,7 @@ use pgha_core::upgrade::{RowCheck, RowMethod};
 use pgha_node::postgres::{LocalPostgres, find_programs};
 use pgha_postgres::session::logical::compare::Report;
 use pgha_postgres::{Dsn, Session};
-use pgha_process::config::{Config, ReportFormat};
+use pgha_runtime::config::{Config, ReportFormat};
 
 use steps::Move;
 

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use pgha_input::{SECRET_BYTES_MAX, read_text_from};
-use pgha_process::config::{ConfigArgs, HostPort};
-use pgha_process::environment::host_name;
+use pgha_runtime::config::{ConfigArgs, HostPort};
+use pgha_runtime::environment::host_name;
 use pgha_tls::{Secrets, read_private};
 
 const PORT: u16 = 7400;

@@ -3,7 +3,7 @@
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
-use pgha_process::config::ConfigArgs;
+use pgha_runtime::config::ConfigArgs;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 

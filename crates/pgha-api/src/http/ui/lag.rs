@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use pgha_core::Mono;
 use pgha_guard::clock;
-use pgha_process::beat;
 use pgha_proto::json::status::{Member, Status};
+use pgha_runtime::beat;
 use serde::Serialize;
 
 use super::Page;

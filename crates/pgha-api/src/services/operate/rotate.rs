@@ -197,7 +197,7 @@ impl Rotation {
             secrets: secrets.text().to_string(),
         };
         let takes = async {
-            let channel = pgha_process::net::open(&dialer, &member.addresses.raft).await?;
+            let channel = pgha_runtime::net::open(&dialer, &member.addresses.raft).await?;
             let taken = MemberClient::new(channel).take_secrets(request).await;
             taken
                 .map_err(|refusal| refusal.message().to_owned())

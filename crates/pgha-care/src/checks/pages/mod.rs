@@ -18,8 +18,8 @@ use pgha_node::context::{Context, Event, Verifying};
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX, room};
 use pgha_postgres::pages::{PageFormat, RelationFile};
 use pgha_postgres::{FileError, SessionError};
-use pgha_process::beat;
-use pgha_process::troubles::PAGES;
+use pgha_runtime::beat;
+use pgha_runtime::troubles::PAGES;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pgha_core::decide::{JobDone, JobKind};
 use pgha_guard::clock;
 use pgha_postgres::job::JobError;
-use pgha_process::logging::for_programs;
+use pgha_runtime::logging::for_programs;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use pgha_core::{Epoch, Mono, RaftId};
 use pgha_guard::clock;
-use pgha_process::net;
 use pgha_proto::v1;
+use pgha_runtime::net;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;

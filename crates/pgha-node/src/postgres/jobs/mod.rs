@@ -15,8 +15,8 @@ use pgha_core::lineage::Position;
 use pgha_core::{ClusterState, Secret};
 use pgha_postgres::job::RestoredCopy;
 use pgha_postgres::{Fill, InitdbOptions, initdb};
-use pgha_process::config::InitdbConfig;
-use pgha_process::scripts::Occasion;
+use pgha_runtime::config::InitdbConfig;
+use pgha_runtime::scripts::Occasion;
 use tokio_util::sync::CancellationToken;
 
 use super::Worker;

@@ -15,7 +15,7 @@ use pgha_guard::clock;
 use pgha_postgres::files::on_disk;
 use pgha_postgres::session::EndOfWal;
 use pgha_postgres::{Session, SessionError, replayed_segment, timeline};
-use pgha_process::scripts::Occasion;
+use pgha_runtime::scripts::Occasion;
 
 use super::JobContext;
 use crate::lock;

@@ -12,9 +12,9 @@ use pgha_core::state::PrimaryRecord;
 use pgha_core::{Fitness, Lsn, MemberName, Phase};
 use pgha_node::context::{Context, Joined, wall_clock};
 use pgha_node::peers::{ANSWER_MAX, ask_peers};
-use pgha_process::restart;
 use pgha_proto::v1;
 use pgha_raft::{RecoverError, RoleView, StateView};
+use pgha_runtime::restart;
 use tonic::Status;
 
 use obstacle::obstacle;

@@ -39,7 +39,7 @@ async fn ask(
             .ok();
     }
     let member = state.members.get(name)?;
-    let channel = pgha_process::net::channel(&member.addresses.raft)?;
+    let channel = pgha_runtime::net::channel(&member.addresses.raft)?;
     let store = Some(member.store_id.clone());
     let identity = Some(joined.raft.identity_to(member.raft_id, store));
     let mut client = MemberClient::new(channel);

@@ -1,4 +1,4 @@
-//! A process of pgha: its configuration, its environment, its log, and its way to start anew.
+//! The runtime environment of a pgha process: logging, timers, file watches, user scripts, memory locking and re-exec.
 
 #![allow(
     missing_docs,
