@@ -9,6 +9,7 @@ pub mod access;
 pub mod adopt;
 pub mod agent;
 pub mod context;
+pub mod findings;
 pub mod formation;
 pub mod lag;
 pub mod lease;
@@ -22,6 +23,7 @@ pub mod rundir;
 #[cfg(test)]
 mod single_member;
 pub mod store_rollback;
+mod wake;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgha_config::{Config, ConfigArgs, Surroundings};
 use pgha_core::state::PrimaryRecord;
 use pgha_core::{Epoch, Generation, Lsn, Mono, Nonce, Phase, RaftId, StartKind, TimelineId};
 use pgha_proxy::Gate;
 use pgha_raft::RaftNode;
-use pgha_runtime::config::{Config, ConfigArgs, Surroundings};
-use pgha_runtime::wake::Wake;
 
 use crate::lease::{ElectorateWatch, Grants, HolderHandle, HolderShared, HolderThread};
 use crate::single_member::Lone;
+use crate::wake::Wake;
 
 /// Nothing in these tests takes longer than this unless it is broken.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(15);

@@ -11,9 +11,9 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use pgha_config::Config;
 use pgha_guard::{GuardLock, LockError, clock};
 use pgha_postgres::DataDirectory;
-use pgha_runtime::config::Config;
 
 use crate::postgres::LocalPostgres;
 

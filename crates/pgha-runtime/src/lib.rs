@@ -6,13 +6,10 @@
 )]
 
 pub mod beat;
-pub mod config;
 pub mod environment;
 pub mod logging;
 pub mod net;
 pub mod resident;
 pub mod restart;
 pub mod scripts;
-pub mod troubles;
-pub mod wake;
 pub mod watched_files;

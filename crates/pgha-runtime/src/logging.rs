@@ -9,8 +9,6 @@ use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt;
 
-use crate::config::{LogConfig, LogFormat};
-
 /// Levels for libraries that would log too much at pgha's own level: each statement, with the secret of the
 /// replication role in it.
 const QUIET: &str = "openraft=off,sled=warn,h2=warn,hyper=warn,tower=warn,tonic=warn,\
@@ -26,6 +24,30 @@ const END_MAX: Duration = Duration::from_millis(1500);
 static IS_JSON: AtomicBool = AtomicBool::new(false);
 
 static WRITER: Mutex<Option<WorkerGuard>> = Mutex::new(None);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogFormat {
+    /// For people.
+    Human,
+    /// One object a line.
+    Json,
+}
+
+impl std::fmt::Display for LogFormat {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Human => "human",
+            Self::Json => "json",
+        })
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogConfig {
+    pub format: LogFormat,
+    /// A level or directives, known to parse as a `tracing` filter.
+    pub filter: String,
+}
 
 /// Starts logging.
 pub fn start(config: &LogConfig) {

@@ -13,11 +13,10 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
-
 use pgha_care::backup;
+use pgha_config::{Config, ConfigArgs, ConfigError, ReportFormat, Surroundings};
 use pgha_core::Level;
 use pgha_node::{adopt, postgres, release};
-use pgha_runtime::config::{self, Config, ConfigArgs, ConfigError, ReportFormat, Surroundings};
 use pgha_runtime::{environment, logging};
 
 /// Exit code of a refused configuration, as of a wrong command line.
@@ -118,7 +117,7 @@ fn main() -> ExitCode {
     if args.next().is_some_and(|first| first == "guard") {
         return pgha_guard::guard_main(args, pgha_runtime::resident::keep);
     }
-    environment::hide(config::secret_variables());
+    environment::hide(pgha_config::secret_variables());
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => return misunderstood(&error),
@@ -208,9 +207,9 @@ fn run(args: &ConfigArgs) -> Result<ExitCode, ConfigError> {
     // The check of `postgres.parameters` starts PostgreSQL. If this fails, the daemon warns.
     let _ = pgha_address::rights::keep();
     let user = pgha_postgres::effective_user_name();
-    config::refuse_root(nix::unistd::geteuid())?;
+    pgha_config::refuse_root(nix::unistd::geteuid())?;
     let config = load(args)?;
-    config::refuse_nameless(user.as_deref(), config.witness)?;
+    pgha_config::refuse_nameless(user.as_deref(), config.witness)?;
     postgres::check_own_parameters(&config)?;
     logging::start(&config.log);
     if let Err(error) = pgha_guard::forbid_core_dumps() {
@@ -226,7 +225,7 @@ fn run(args: &ConfigArgs) -> Result<ExitCode, ConfigError> {
 
 /// Prints what changes. Then this process is the sidecar, as with `pgha run`.
 fn take_over(args: &adopt::AdoptArgs) -> Result<ExitCode, ConfigError> {
-    config::refuse_root(nix::unistd::geteuid())?;
+    pgha_config::refuse_root(nix::unistd::geteuid())?;
     let config = load(&args.config).or_else(|error| match args.dry_run {
         true => load(&args.config.for_a_look()).map_err(|_| error),
         false => Err(error),
@@ -247,6 +246,6 @@ fn take_over(args: &adopt::AdoptArgs) -> Result<ExitCode, ConfigError> {
 fn check_config(args: &ConfigArgs, output: ReportFormat) -> Result<(), ConfigError> {
     let config = load(args)?;
     postgres::check_own_parameters(&config)?;
-    print(&config::report(&config, output));
+    print(&pgha_config::report(&config, output));
     Ok(())
 }

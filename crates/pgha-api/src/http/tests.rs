@@ -10,13 +10,13 @@ use axum::http::response::Parts;
 use axum::http::{Method, Request, StatusCode, request};
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
+use pgha_config::{Config, ConfigArgs, Surroundings};
 use pgha_core::{Generation, Mono, Reason};
 use pgha_node::access::Access;
 use pgha_node::context::Context;
 use pgha_node::formation::Formation;
 use pgha_proxy::{Limits, Ports};
 use pgha_raft::Store;
-use pgha_runtime::config::{Config, ConfigArgs, Surroundings};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -10,8 +10,8 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use pgha_config::read_tokens;
 use pgha_core::Secret;
-use pgha_runtime::config::read_tokens;
 use subtle::{Choice, ConstantTimeEq};
 
 /// The tokens of a file, which can change while the port serves.

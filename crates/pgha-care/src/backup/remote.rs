@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
+use pgha_config::Config;
 use pgha_node::context::Context;
 use pgha_proto::v1;
 use pgha_proto::v1::backup_client::BackupClient;
-use pgha_runtime::config::Config;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;

@@ -1,19 +1,18 @@
 //! `pgha restore`: makes the data of a new cluster from a backup, where no member is left to ask.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::{fs, io};
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
+use pgha_config::{Config, ConfigArgs, Surroundings, refuse_root};
 use pgha_core::TimelineId;
 use pgha_node::postgres::find_programs;
 use pgha_pgbackrest::{Backup, Pgbackrest, Target, find_program};
 use pgha_postgres::Installation;
 use pgha_postgres::existing::forget_cluster;
-use pgha_runtime::config::{Config, ConfigArgs, Surroundings, refuse_root};
 
 use super::line::{Start, last_before};
 use super::list::ANSWER_MAX;

@@ -13,11 +13,11 @@ use pgha_core::MemberName;
 use pgha_core::profile::{Profile, differences};
 use pgha_core::report::Trouble;
 use pgha_node::context::{Context, Joined};
+use pgha_node::findings::DIFFERS;
 use pgha_postgres::Session;
 use pgha_proto::v1;
 use pgha_proto::v1::readiness_client::ReadinessClient;
 use pgha_runtime::beat;
-use pgha_runtime::troubles::DIFFERS;
 use tokio::sync::watch;
 use tokio::time::timeout;
 

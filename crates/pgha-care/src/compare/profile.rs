@@ -7,6 +7,7 @@ use std::io::Read as _;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
+use pgha_config::{BackupConfig, Config};
 use pgha_core::ClusterState;
 use pgha_core::profile::Profile;
 use pgha_node::context::Context;
@@ -14,7 +15,6 @@ use pgha_node::postgres::LocalPostgres;
 use pgha_notify_targets::{Channel, Target};
 use pgha_postgres::Version;
 use pgha_postgres::session::Inventory;
-use pgha_runtime::config::{BackupConfig, Config};
 
 const BACKUP_KEYS: [&str; 4] = [
     "backup.full",

@@ -5,8 +5,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{FallocateFlags, fallocate};
+use pgha_config::Config;
 use pgha_node::postgres::room;
-use pgha_runtime::config::Config;
 
 /// A running sidecar keeps this much for the next one, which has to open the Raft store.
 const KEPT: u64 = 8 << 20;

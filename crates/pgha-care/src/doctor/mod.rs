@@ -11,12 +11,12 @@ mod timing;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pgha_config::Warning;
 use pgha_core::report::Trouble;
 use pgha_core::{MemberName, Reason, Severity};
 use pgha_node::access::Access;
 use pgha_node::context::{Context, Joined};
 use pgha_proto::v1;
-use pgha_runtime::config::Warning;
 
 use crate::measured::slow_disks;
 use links::Links;

@@ -9,8 +9,8 @@ use pgha_core::journal::JournalEntry;
 use pgha_core::notice::{About, Notice, Notices};
 use pgha_core::{ClusterState, Command, MemberName, StartKind};
 use pgha_node::context::{Context, Joined, PROPOSE_MAX};
+use pgha_node::findings::PAGES;
 use pgha_runtime::beat;
-use pgha_runtime::troubles::PAGES;
 use tokio::time::Instant;
 
 use super::leading;

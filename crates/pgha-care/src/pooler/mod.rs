@@ -10,21 +10,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use pgha_config::{Config, PoolerConfig};
 use pgha_core::report::{PoolReport, Trouble};
 use pgha_core::stand_in::POOLED;
+use pgha_node::context::{Context, Event};
+use pgha_node::rundir::end_stray;
 use pgha_postgres::Session;
 use pgha_postgres::pooler::{
     INI_FILE, PID_FILE, PoolMode, PoolerConsole, PoolerFiles, find_program, version_of,
 };
 use pgha_proxy::{PoolerFence, PortKind};
+use pgha_runtime::net::reachable;
 use tokio::sync::watch;
 
 use crate::tell;
 use failover::FailoverWatch;
-use pgha_node::context::{Context, Event};
-use pgha_node::rundir::end_stray;
-use pgha_runtime::config::{Config, PoolerConfig};
-use pgha_runtime::net::reachable;
 use process::Process;
 
 /// Who may log in and how busy it is are looked at this often.

@@ -8,13 +8,13 @@ use std::time::Duration;
 use pgha_core::ClusterState;
 use pgha_core::report::Trouble;
 use pgha_node::context::{Context, Event};
+use pgha_node::findings::TAKEOVER;
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX, SYNCS_SINCE};
 use pgha_postgres::config::{
     self, UserParameters, altered, fingerprint, lines_left_out, restore_include,
 };
 use pgha_postgres::{FileError, Session, has_unread_rules};
 use pgha_runtime::beat;
-use pgha_runtime::troubles::TAKEOVER;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use anyhow::Context as _;
 use ipnet::IpNet;
 use pgha_address::{Change, VirtualAddress, rights};
+use pgha_config::{Config, Warning};
 use pgha_core::MemberName;
 use pgha_core::report::{MemberReport, Reading, Role};
 use pgha_node::context::Context;
-use pgha_runtime::config::{Config, Warning};
 use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
 

@@ -9,19 +9,18 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use pgha_config::Config;
 use pgha_core::MemberName;
 use pgha_tls::{Caller, Dialer, Keyring, OwnCertificate, ProvenNames, Role};
 use tonic::{Request, Status};
+
+use crate::lock;
+use calls::Needs;
 
 pub use calls::{Checked, needed_for};
 pub use closing::follow;
 pub use own::{SecretFile, certificate_end};
 pub use ports::{Link, serve_this_host, take};
-
-use calls::Needs;
-use pgha_runtime::config::Config;
-
-use crate::lock;
 
 /// The secret of this member's cluster, and whether callers have to prove themselves.
 #[derive(Debug, Default)]

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use anyhow::bail;
 use clap::Args;
-use pgha_runtime::config::{Config, ConfigArgs, ReportFormat};
+use pgha_config::{Config, ConfigArgs, ReportFormat};
 
 use crate::postgres::LocalPostgres;
 use managers::Obstacle;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use anyhow::bail;
+use pgha_config::Config;
 use pgha_postgres::DataDirectory;
 use pgha_postgres::control::ClusterState;
 use pgha_postgres::existing::{Kept, rules_behind_ports, rules_by_address, stored_superusers};
-use pgha_runtime::config::Config;
 use serde::Serialize;
 
 use super::managers::Obstacle;

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use pgha_core::MemberName;
-use pgha_core::Reason;
 use pgha_core::decide::{Action, Decision, Heard, Tree, paused_for, troubled_slots};
 use pgha_core::report::{Facts, MemberReport, Trouble};
+use pgha_core::{MemberName, Reason};
 use pgha_raft::StateView;
-use pgha_runtime::troubles::PAUSED;
 
 use super::{Agent, Published};
+use crate::findings::PAUSED;
 
 impl Agent {
     /// The message with which the running PostgreSQL refuses to answer.

@@ -13,9 +13,9 @@ use pgha_guard::clock;
 use pgha_proxy::{OriginKey, Origins, ReadOnlyAddress, ReadOnlyTarget, Route, Routes};
 use pgha_raft::StateView;
 use pgha_runtime::net::reachable;
-use pgha_runtime::troubles::PAUSED;
 
 use super::Agent;
+use crate::findings::PAUSED;
 use crate::lag::{end_of_primary, lag_of};
 
 /// A replica that this member has not heard for so long gets no new readers from it.

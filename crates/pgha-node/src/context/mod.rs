@@ -7,6 +7,7 @@ mod measured;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use pgha_config::Config;
 use pgha_core::rehearsal::Rehearsal;
 use pgha_core::upgrade::RowCheck;
 use pgha_core::{MemberName, Mono, Nonce, RaftId, Reason};
@@ -14,21 +15,20 @@ use pgha_notify_targets::Target;
 use pgha_proto::v1;
 use pgha_proxy::{Gate, ReadOnlyAdmission, Routes, Stats, Visits};
 use pgha_raft::{RaftNode, RoleView};
-use pgha_runtime::config::Config;
 use pgha_runtime::net;
-use pgha_runtime::troubles::Troubles;
-use pgha_runtime::wake::Wake;
 use pgha_tls::Secrets;
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::access::Access;
+use crate::findings::Troubles;
 use crate::formation::Formation;
 use crate::lease::{Grants, HolderShared};
 use crate::peers::{LatestReports, Peers};
 use crate::postgres::LocalPostgres;
 use crate::store_rollback::OwnStore;
+use crate::wake::Wake;
 
 pub use agent::{Binaries, Event, Published, StandbysApplied};
 pub use checks::{Checks, Verifying};

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
+use pgha_config::NAME_FILE;
 use pgha_core::{ClusterId, ClusterState, Generation, Level, MemberName, RaftId, Reason};
 use pgha_postgres::write_atomically;
 use pgha_proto::v1;
 use pgha_raft::Store;
-use pgha_runtime::config::NAME_FILE;
 
 use super::Formation;
 use super::wire::hello;

@@ -10,11 +10,11 @@ mod wire;
 
 use std::sync::{Arc, Mutex};
 
+use pgha_config::Config;
 use pgha_core::formation::{Hello, Standing};
 use pgha_core::{Generation, Level};
 use pgha_proto::v1;
 use pgha_raft::Store;
-use pgha_runtime::config::Config;
 use tokio::sync::{Notify, watch};
 
 use self::wire::wire_peers;

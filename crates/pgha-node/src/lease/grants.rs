@@ -10,10 +10,10 @@ use pgha_core::{Epoch, Mono};
 use pgha_guard::clock;
 use pgha_proxy::Gate;
 use pgha_raft::{Store, StoreError};
-use pgha_runtime::wake::Wake;
 use tokio::sync::watch;
 
 use super::{ElectorateWatch, HolderShared, MembershipId};
+use crate::wake::Wake;
 
 /// What this member has promised, and to which holder.
 pub struct Grants {

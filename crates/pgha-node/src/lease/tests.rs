@@ -17,7 +17,6 @@ use pgha_guard::clock;
 use pgha_proto::{Parties, v1};
 use pgha_proxy::Gate;
 use pgha_raft::{MembershipChange, Peer, RaftNode};
-use pgha_runtime::wake::Wake;
 use pgha_tls::ProvenNames;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -29,6 +28,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::{Grants, HolderHandle, HolderShared, LeaseService, MembershipId};
 use crate::rig::{PATIENCE, grants, holder};
 use crate::single_member::Lone;
+use crate::wake::Wake;
 
 struct Member {
     raft: Arc<RaftNode>,

@@ -13,14 +13,13 @@ use pgha_guard::clock;
 use pgha_proto::v1;
 use pgha_raft::{RaftNode, StateView};
 use pgha_runtime::net;
-use pgha_runtime::wake::Wake;
 use tokio::task::JoinHandle;
 use tonic::{Response, Status};
 
 use crate::access::closing;
 use crate::lock;
 use crate::store_rollback::{OwnStore, Written};
-
+use crate::wake::Wake;
 use watch::{Table, Target, Watch, written_to};
 
 /// Addresses that lead to members. That of a member without a name yet stands for its name, too.

@@ -12,11 +12,11 @@ use pgha_guard::clock;
 use pgha_proto::{Parties, v1};
 use pgha_raft::RaftNode;
 use pgha_runtime::net;
-use pgha_runtime::wake::Wake;
 
 use crate::access::closing;
 use crate::lock;
 use crate::store_rollback::{self, OwnStore, Written};
+use crate::wake::Wake;
 
 /// A stream that says nothing for so long is opened anew: its connection may be dead.
 const SILENT_MAX: Duration = Duration::from_millis(1500);

@@ -7,18 +7,17 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
 use anyhow::Context as _;
+use pgha_config::{Config, PostgresConfig};
 use pgha_core::Mono;
 use pgha_guard::GuardOptions;
 use pgha_postgres::config::{
     CheckError, OwnNetworks, PortRules, UserParameters, WalBounds, archives_by_file,
     check_parameters,
 };
-use pgha_postgres::newer;
 use pgha_postgres::session::sorting::Compared;
 use pgha_postgres::session::{Identified, SessionOptions};
 use pgha_postgres::twin::major_in;
-use pgha_postgres::{Installation, InstallationError, Layout, floor};
-use pgha_runtime::config::{Config, PostgresConfig};
+use pgha_postgres::{Installation, InstallationError, Layout, floor, newer};
 use pgha_runtime::scripts::Occasion;
 use tokio::sync::Notify;
 

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use pgha_config::{Config, ConfigError};
 use pgha_core::settings::{MEMBER_PREFIX, ROLE_PREFIX, members_meant, parameter_name};
 use pgha_core::{ClusterState, MemberName, Settings};
 use pgha_postgres::Installation;
 use pgha_postgres::config::{
     CheckError, ParameterTrust, UserParameters, check_parameters, is_shared,
 };
-use pgha_runtime::config::{Config, ConfigError};
 
 use super::{LocalPostgres, STATEMENT_MAX};
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use pgha_config::{CLUSTER_FILE, Config, is_stored_as};
 use pgha_core::Mono;
 use pgha_guard::tree;
 use pgha_node::access::Access;
@@ -15,10 +16,8 @@ use pgha_node::context::Context;
 use pgha_node::formation::Formation;
 use pgha_node::postgres::{LocalPostgres, find_programs};
 use pgha_node::rundir;
-use pgha_postgres::Marker;
-use pgha_postgres::write_atomically;
+use pgha_postgres::{Marker, write_atomically};
 use pgha_raft::{Store, StoreError};
-use pgha_runtime::config::{CLUSTER_FILE, Config, is_stored_as};
 
 use super::identity;
 use super::leftovers::Leftovers;

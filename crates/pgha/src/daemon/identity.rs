@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use anyhow::bail;
+use pgha_config::Config;
 use pgha_core::membership::may_leave;
 use pgha_core::{Addresses, ClusterState, Level, Member, MemberKind, RaftId};
 use pgha_node::context::Context;
 use pgha_node::formation::Outcome;
 use pgha_node::membership::take_back;
 use pgha_raft::{Binding, RaftNode};
-use pgha_runtime::config::Config;
 
 use super::leave;
 

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::anyhow;
+use pgha_config::Config;
 use pgha_core::Epoch;
 use pgha_guard::{Retire, TakeOver};
 use pgha_node::postgres::{LocalPostgres, Running};
 use pgha_node::rundir;
-use pgha_runtime::config::Config;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 

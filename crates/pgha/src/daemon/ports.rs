@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use pgha_api::{grpc, http};
 use pgha_care::backup::Backups;
+use pgha_config::Config;
 use pgha_core::ClusterId;
 use pgha_node::context::Context;
 use pgha_node::lease::LeaseSlot;
@@ -13,7 +14,6 @@ use pgha_node::rundir;
 use pgha_postgres::session::CLIENTS_FILE;
 use pgha_proxy::{ClusterTag, Limits, Ports, Visits, Wiring};
 use pgha_raft::RaftService;
-use pgha_runtime::config::Config;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 

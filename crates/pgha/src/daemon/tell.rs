@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgha_config::watchdog_obstacle;
 use pgha_core::report::Trouble;
 use pgha_guard::clock;
 use pgha_node::context::Context;
-use pgha_runtime::config::watchdog_obstacle;
 use tokio::sync::watch;
 
 use super::end::ended;

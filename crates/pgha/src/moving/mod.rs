@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
+use pgha_config::{Config, ReportFormat};
 use pgha_core::settings::parse_size;
 use pgha_core::upgrade::{RowCheck, RowMethod};
 use pgha_node::postgres::{LocalPostgres, find_programs};
 use pgha_postgres::session::logical::compare::Report;
 use pgha_postgres::{Dsn, Session};
-use pgha_runtime::config::{Config, ReportFormat};
 
 use steps::Move;
 

@@ -1,6 +1,6 @@
 //! The members as people write them.
 
-use pgha_runtime::config::HostPort;
+use pgha_config::HostPort;
 
 /// The port of applications that every member has unless it is configured otherwise.
 const READ_WRITE: u16 = 5432;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use clap::{Args as _, Command};
-use pgha_runtime::config::ConfigArgs;
+use pgha_config::ConfigArgs;
 
 /// The proxy's own name of a variable, and the name that it shares with the sidecar.
 type Names = (&'static str, &'static str);

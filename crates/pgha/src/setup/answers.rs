@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
+use pgha_config::{ConfigArgs, HostPort};
 use pgha_input::{SECRET_BYTES_MAX, read_text_from};
-use pgha_runtime::config::{ConfigArgs, HostPort};
 use pgha_runtime::environment::host_name;
 use pgha_tls::{Secrets, read_private};
 

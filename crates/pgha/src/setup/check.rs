@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, bail};
 use nix::unistd::{User, geteuid};
-use pgha_runtime::config::{ConfigArgs, DATA_DIR};
+use pgha_config::{ConfigArgs, DATA_DIR};
 use pgha_tls::Secrets;
 use serde_json::Value;
 use tempfile::NamedTempFile;

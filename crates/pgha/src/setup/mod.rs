@@ -15,7 +15,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use nix::unistd::{User, geteuid};
-use pgha_runtime::config::ConfigArgs;
+use pgha_config::ConfigArgs;
 use pgha_tls::{ClusterSecret, Secrets};
 
 use crate::{EXIT_USAGE, print};

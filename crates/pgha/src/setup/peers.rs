@@ -3,7 +3,7 @@
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
-use pgha_runtime::config::ConfigArgs;
+use pgha_config::ConfigArgs;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use nix::unistd::User;
+use pgha_config::DATA_DIR;
 use pgha_postgres::is_mount_point;
-use pgha_runtime::config::DATA_DIR;
 
 use super::check::Checked;
 use super::system;

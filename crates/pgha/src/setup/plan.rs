@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use nix::unistd::User;
-use pgha_runtime::config::ConfigArgs;
+use pgha_config::ConfigArgs;
 use pgha_tls::Secrets;
 
 use super::check::Checked;

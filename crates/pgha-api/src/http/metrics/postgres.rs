@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use pgha_config::Config;
 use pgha_postgres::session::{Found, Line, SessionOptions, Statistics, StatisticsReader};
-use pgha_runtime::config::Config;
 use prometheus::proto::{MetricFamily, MetricType};
 
 use super::cached::{Cached, Source, Times};
@@ -75,7 +75,7 @@ fn metrics(found: &Found) -> impl Iterator<Item = MetricFamily> + '_ {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pgha_runtime::config::{ConfigArgs, Surroundings};
+    use pgha_config::{ConfigArgs, Surroundings};
 
     #[test]
     fn the_configuration_turns_them_off() {

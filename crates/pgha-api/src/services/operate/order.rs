@@ -171,7 +171,7 @@ fn identity(name: String) -> Result<String, String> {
 }
 
 fn admit(state: &ClusterState, name: &str) -> Result<Change, Refused> {
-    let name = pgha_runtime::config::parse_member(name)?;
+    let name = pgha_config::parse_member(name)?;
     if state.members.contains_key(&name) {
         return Err(format!("{name} is a member already: see `pgha-ctl member list`").into());
     }

@@ -15,11 +15,11 @@ use pgha_core::flaws::{Damage, Flaws};
 use pgha_core::report::{KeptBackups, MemberReport, Role, Trouble};
 use pgha_core::text::human_bytes;
 use pgha_node::context::{Context, Event, Verifying};
+use pgha_node::findings::PAGES;
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX, room};
 use pgha_postgres::pages::{PageFormat, RelationFile};
 use pgha_postgres::{FileError, SessionError};
 use pgha_runtime::beat;
-use pgha_runtime::troubles::PAGES;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 

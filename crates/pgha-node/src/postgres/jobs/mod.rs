@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::future::BoxFuture;
+use pgha_config::InitdbConfig;
 use pgha_core::decide::{Copies, JobDone, JobKind};
 use pgha_core::lineage::Position;
 use pgha_core::{ClusterState, Secret};
 use pgha_postgres::job::RestoredCopy;
 use pgha_postgres::{Fill, InitdbOptions, initdb};
-use pgha_runtime::config::InitdbConfig;
 use pgha_runtime::scripts::Occasion;
 use tokio_util::sync::CancellationToken;
 

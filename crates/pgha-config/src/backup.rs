@@ -1,0 +1,164 @@
+//! Backups: where they go, when they are made, and what PostgreSQL needs for that.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use pgha_core::settings::{format_size, parse_size};
+use pgha_pgbackrest::{
+    Keep, Options, Repository, Schedule, Times, add_option, parse_option, read_file,
+};
+use pgha_postgres::config::UserParameters;
+use pgha_runtime::environment::own_program;
+
+use crate::error::ConfigError;
+use crate::postgres::PARAMETERS;
+use crate::resolver::Resolver;
+use crate::secret::readable_by_others;
+
+const REPOSITORY: &str = "backup.repository";
+const CREDENTIALS: &str = "backup.credentials_file";
+const OPTIONS: &str = "backup.options";
+const WAL_MAX: &str = "backup.wal_max";
+/// Sections of pgBackRest's configuration that are no cluster's.
+const NO_STANZAS: [&str; 2] = ["global", "lock"];
+/// A few files have to be able to wait.
+const WAL_BYTES_MIN: u64 = 64 << 20;
+/// By these a member archives on its own.
+pub(crate) const ARCHIVERS: [&str; 3] = ["archive_mode", "archive_command", "archive_library"];
+
+/// The backups of this member's cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupConfig {
+    pub repository: Repository,
+    pub options: Options,
+    pub credentials: Options,
+    pub credentials_file: Option<PathBuf>,
+    pub schedule: Schedule,
+    pub keep: Keep,
+    /// When a restore is tried.
+    pub proof: Times,
+    /// WAL that may wait for the repository, in bytes.
+    pub wal_max: u64,
+    /// That limit was set by hand, so the room on the disk does not lower it.
+    pub is_wal_max_given: bool,
+    /// Data of this size is copied from the repository, in bytes.
+    pub clone_min: u64,
+    /// Where pgBackRest's own files are.
+    pub directory: PathBuf,
+    /// What makes PostgreSQL archive.
+    pub parameters: UserParameters,
+}
+
+pub(crate) fn parse(
+    resolver: &mut Resolver,
+    cluster: &str,
+    data_dir: &Path,
+    own: &UserParameters,
+) -> Result<Option<BackupConfig>, ConfigError> {
+    let repository: Option<Repository> = resolver.optional(REPOSITORY, str::parse)?;
+    let (credentials_file, credentials) = credentials(resolver)?;
+    let options = options(resolver)?;
+    let schedule = Schedule {
+        full: resolver.required("backup.full", str::parse)?,
+        differential: resolver.required("backup.differential", str::parse)?,
+        incremental: resolver.required("backup.incremental", str::parse)?,
+    };
+    let keep = resolver.required("backup.keep", str::parse)?;
+    let proof = resolver.required("backup.proof", str::parse)?;
+    let wal_max = size(resolver, WAL_MAX, WAL_BYTES_MIN)?;
+    let clone_min = size(resolver, "backup.clone_min", 0)?;
+    let Some(repository) = repository else {
+        return Ok(None);
+    };
+    let refused = |what: String| Err(resolver.refusal(REPOSITORY, what));
+    if NO_STANZAS.contains(&cluster) {
+        return refused(format!(
+            "pgBackRest cannot keep backups of a cluster named {cluster}: give it another name"
+        ));
+    }
+    if let Some((name, _)) = own.iter().find(|(name, _)| ARCHIVERS.contains(name)) {
+        let key = PARAMETERS;
+        return refused(format!("pgha archives WAL there: take {name} out of {key}"));
+    }
+    let directory = data_dir.join("pgbackrest");
+    let parameters = archiving(&directory, cluster, wal_max);
+    let parameters = UserParameters::of_member(&parameters);
+    Ok(Some(BackupConfig {
+        repository,
+        options,
+        credentials,
+        credentials_file,
+        schedule,
+        keep,
+        proof,
+        wal_max,
+        is_wal_max_given: resolver.is_given(WAL_MAX),
+        clone_min,
+        directory,
+        parameters: parameters.map_err(|error| resolver.refusal(REPOSITORY, error.to_string()))?,
+    }))
+}
+
+/// pgBackRest asks that the command names it: the directory does.
+fn archiving(directory: &Path, cluster: &str, wal_max: u64) -> BTreeMap<String, String> {
+    let quoted = |path: &Path| {
+        let text = path.display().to_string().replace('\'', r"'\''");
+        // PostgreSQL replaces what follows a single one.
+        format!("'{}'", text.replace('%', "%%"))
+    };
+    let command = format!(
+        "exec {} archive-wal --stanza '{cluster}' --wal-max {wal_max} {} %p",
+        quoted(&own_program()),
+        quoted(directory)
+    );
+    // Replicas archive too, and keep WAL until the repository has it: a new primary may have to send it.
+    let each = [
+        ("archive_mode", "always".to_owned()),
+        ("archive_command", command),
+    ];
+    each.map(|(name, value)| (name.to_owned(), value)).into()
+}
+
+fn credentials(resolver: &mut Resolver) -> Result<(Option<PathBuf>, Options), ConfigError> {
+    let Some(path) = resolver.optional_path(CREDENTIALS)? else {
+        return Ok((None, Options::new()));
+    };
+    if readable_by_others(&path) {
+        let shown = path.display();
+        let what = format!("every user of this host can read it: chmod 600 {shown}");
+        return Err(resolver.refusal(CREDENTIALS, what));
+    }
+    let credentials = read_file(&path).map_err(|why| resolver.refusal(CREDENTIALS, why))?;
+    Ok((Some(path), credentials))
+}
+
+fn options(resolver: &mut Resolver) -> Result<Options, ConfigError> {
+    let mut options = Options::new();
+    for item in resolver.items(OPTIONS) {
+        let (name, value) = parse_option(item).map_err(|why| resolver.refusal(OPTIONS, why))?;
+        if is_secret(&name) {
+            // Neither the refusal nor any report may show it.
+            let what = format!("{name} is a secret: write it into the file of {CREDENTIALS}");
+            return Err(ConfigError::refused(OPTIONS, what));
+        }
+        add_option(&mut options, name, value);
+    }
+    resolver.note(OPTIONS, resolver.items(OPTIONS).join(";"));
+    Ok(options)
+}
+
+fn is_secret(name: &str) -> bool {
+    ["key", "pass", "token", "-secret"]
+        .iter()
+        .any(|end| name.ends_with(end))
+}
+
+fn size(resolver: &mut Resolver, key: &'static str, least: u64) -> Result<u64, ConfigError> {
+    let shown = resolver.required(key, |text| {
+        let bytes = parse_size(text).filter(|bytes| *bytes >= least);
+        let least = format_size(least);
+        let expected = || format!("expected a size of at least {least}, such as 16GiB");
+        bytes.map(format_size).ok_or_else(expected)
+    })?;
+    Ok(parse_size(&shown).unwrap_or(least))
+}

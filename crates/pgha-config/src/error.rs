@@ -1,0 +1,81 @@
+//! Why a configuration is refused. Each message is one line that names key, value and what is accepted.
+
+use std::path::PathBuf;
+use std::{fmt, io};
+
+/// Where a value came from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Source {
+    Default,
+    File,
+    Environment,
+    Flag,
+}
+
+impl Source {
+    /// The word in reports.
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Default => "default",
+            Self::File => "file",
+            Self::Environment => "env",
+            Self::Flag => "flag",
+        }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.word())
+    }
+}
+
+/// The configuration is refused; nothing was touched and no port was bound.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    #[error("{key} = {path:?} cannot be read: {error}")]
+    Unreadable {
+        key: &'static str,
+        path: PathBuf,
+        error: io::Error,
+    },
+    /// What stands in the file is not understood, or not taken over.
+    #[error("configuration file {path:?}: {what}")]
+    File { path: PathBuf, what: String },
+    /// A value that is not accepted.
+    #[error("{key} = {value:?} (from {origin}) is refused: {accepted}")]
+    Value {
+        key: &'static str,
+        value: String,
+        origin: Source,
+        /// What is accepted, or the way out.
+        accepted: String,
+    },
+    /// The value's type does not fit, or values contradict each other.
+    #[error("{key}: {what}")]
+    Refused { key: &'static str, what: String },
+    #[error("environment variable {0} is not UTF-8; write it as plain text")]
+    NotText(String),
+    #[error(
+        "environment variable {variable} is unknown and may be meant to restrict access: correct or unset it{hint}"
+    )]
+    UnknownVariable { variable: String, hint: String },
+    /// The process runs as a user that the system has no name for, as a container may.
+    #[error(
+        "user {0} has no name, which PostgreSQL needs: add one to /etc/passwd \
+         (in an image: `useradd --uid {0} pgha`), or run pgha as a user that has one, such as postgres"
+    )]
+    Nameless(u32),
+    #[error(
+        "user root is refused, because PostgreSQL refuses it too: run pgha as the user that owns the data, \
+         for example `setpriv --reuid postgres --regid postgres --init-groups pgha run`, or `User=postgres` in systemd"
+    )]
+    Root,
+}
+
+impl ConfigError {
+    pub(crate) fn refused(key: &'static str, what: impl Into<String>) -> Self {
+        let what = what.into();
+        Self::Refused { key, what }
+    }
+}

@@ -1,0 +1,249 @@
+//! A sidecar's own configuration: read once, parsed into values that are known to be good.
+//!
+//! What belongs to the whole cluster is not here but in the replicated settings.
+
+#![allow(
+    missing_docs,
+    reason = "only the sidecar uses this crate, and most names explain themselves"
+)]
+
+mod address;
+mod backup;
+mod error;
+mod file;
+mod flags;
+mod http;
+mod ignored;
+mod initial;
+mod keys;
+mod layers;
+mod listeners;
+mod names;
+mod parse;
+mod paths;
+mod patroni;
+mod peers;
+mod pooler;
+mod postgres;
+mod resolver;
+mod secret;
+mod virtual_ip;
+mod warning;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pgha_core::room::Reserve;
+use pgha_core::settings::Sizes;
+use pgha_core::{Addresses, MemberName, Settings};
+use pgha_runtime::environment::host_name;
+use pgha_runtime::logging::LogConfig;
+use pgha_runtime::scripts::Scripts;
+use pgha_tls::{OwnFiles, Secrets};
+
+pub use address::HostPort;
+pub use backup::BackupConfig;
+pub use error::ConfigError;
+pub use flags::ConfigArgs;
+pub use http::{HttpConfig, read_tokens};
+pub use keys::DATA_DIR;
+pub use layers::Surroundings;
+pub use listeners::{Advertised, Listeners};
+pub use names::{is_stored_as, parse_member};
+
+pub use paths::watchdog_obstacle;
+pub use peers::PeerList;
+pub use pooler::PoolerConfig;
+pub use postgres::{InitdbConfig, PostgresConfig};
+pub use resolver::{Effective, ReportFormat, report};
+pub use virtual_ip::VirtualIpConfig;
+pub use warning::Warning;
+
+/// Everything that a sidecar knows about itself before it starts.
+#[derive(Clone, Debug)]
+pub struct Config {
+    pub cluster: String,
+    pub name: MemberName,
+    /// Directory of the sidecar, absolute.
+    pub data_dir: PathBuf,
+    pub listeners: Listeners,
+    pub http: HttpConfig,
+    pub advertised: Advertised,
+    /// Members of a new cluster, this one included; empty for a cluster of one.
+    pub peers: PeerList,
+    /// Members of a running cluster that this one joins; empty where it forms one.
+    pub join: Vec<HostPort>,
+    /// A name that resolves to all members.
+    pub discover: Option<HostPort>,
+    /// How many members form the cluster that `discover` finds.
+    pub expect: usize,
+    /// What the members of the cluster prove themselves by. None: it is open.
+    pub secrets: Option<Secrets>,
+    /// Where they are from, unless a variable has them.
+    pub secret_file: Option<PathBuf>,
+    /// The files of a certificate by which this member proves itself, beside the secret or in its place.
+    pub tls: Option<OwnFiles>,
+    /// Whether this member only votes, without a PostgreSQL.
+    pub witness: bool,
+    /// The host's watchdog device, which is armed while this member is the primary.
+    pub watchdog: Option<PathBuf>,
+    /// The reserve on each disk. None: there is none.
+    pub reserve: Option<Reserve>,
+    /// The pooler in front of the ports. None: there is none.
+    pub pooler: Option<PoolerConfig>,
+    /// Backups. None: there are none.
+    pub backup: Option<BackupConfig>,
+    pub virtual_ip: VirtualIpConfig,
+    pub postgres: PostgresConfig,
+    pub scripts: Scripts,
+    /// The file that says who hears of what happens.
+    pub notify_file: Option<PathBuf>,
+    /// Settings of a new cluster, valid one by one and together.
+    pub initial: Settings,
+    /// Whether rules judge clients by their own addresses in a new cluster, where that is given.
+    pub client_addresses: Option<bool>,
+    /// Where its sizes of memory come from, where that is given.
+    pub sizes: Option<Sizes>,
+    /// Why these are refused. Of no concern where the cluster exists.
+    pub refused_initial: Option<String>,
+    /// The lease is not renewed once the loop stood still for so long.
+    pub agent_stall: Duration,
+    /// PostgreSQL counts as hung once its probe failed, or no new client was let in (which takes seven seconds to be seen), for so long.
+    pub primary_hang: Duration,
+    pub log: LogConfig,
+    pub warnings: Vec<Warning>,
+    /// Each key with the value in force and its source, in the order of the reference.
+    pub effective: Vec<Effective>,
+}
+
+impl Config {
+    /// Reads the file, if one is named, and parses all sources. Nothing else is touched.
+    pub fn load(args: &ConfigArgs, around: &Surroundings) -> Result<Self, ConfigError> {
+        let named = around.variables.get(layers::CONFIG_VARIABLE);
+        let path = args.file.clone().or_else(|| named.map(PathBuf::from));
+        let flags = layers::merge(args, around, BTreeMap::new(), &BTreeSet::new());
+        let before = patroni::Before {
+            variables: &around.of_patroni,
+            initial: flags.get("initial").map_or(&[], |given| &given.items),
+        };
+        let read = |path: &PathBuf| file::read(path, before);
+        let mut content = path.as_ref().map(read).transpose()?.unwrap_or_default();
+        let mut explicit: BTreeSet<&str> = flags.keys().copied().collect();
+        explicit.extend(&content.own_keys);
+        if content.is_theirs {
+            content.yield_to(&explicit);
+        }
+        let together = content.values.get("initial").cloned();
+        let mut given = layers::merge(args, around, content.values, &content.of_variables);
+        if content.is_theirs {
+            if let Some((given, together)) = given.get_mut("initial").zip(together) {
+                given.items = together;
+            }
+            patroni::keep_wal_of_members(&mut given);
+        }
+        let mut config = parse::parse(given, around, path.as_deref())?;
+        content.overridden.retain(|key, _| !flags.contains_key(key));
+        patroni::refuse_moved_data(&config, &content.overridden)?;
+        if !content.meaningless.is_empty() {
+            let keys = content.meaningless.join(", ");
+            config.warnings.push(Warning::Meaningless(keys));
+        }
+        let is_new = !config.raft_dir().exists();
+        config.warnings.extend(warning::unknown_variables(
+            around,
+            &explicit,
+            is_new,
+            path.is_some(),
+        )?);
+        for patroni::LeftOut {
+            key,
+            instead,
+            weight,
+        } in content.left_out
+        {
+            if weight.refuses(&explicit, is_new) {
+                let path = path.unwrap_or_default();
+                let what = format!("`{key}` is not taken over: {instead}");
+                return Err(ConfigError::File { path, what });
+            }
+            if !weight.is_replaced(&explicit) {
+                config.warnings.push(Warning::NotTakenOver { key, instead });
+            }
+        }
+        Ok(config)
+    }
+
+    /// Whether this member can tell the others from strangers.
+    pub const fn proves_members(&self) -> bool {
+        self.secrets.is_some() || self.tls.is_some()
+    }
+
+    /// The addresses that the cluster stores for this member.
+    pub fn addresses(&self) -> Addresses {
+        Addresses::from(&self.advertised)
+    }
+
+    /// For how long the agent has to be silent before it counts as standing still.
+    pub fn standstill(&self) -> Duration {
+        self.agent_stall.max(STALL_MIN)
+    }
+
+    /// The name under which this host sends mail.
+    pub fn host_name(&self) -> String {
+        let name = host_name().filter(|name| !name.is_empty());
+        name.unwrap_or_else(|| self.name.to_string())
+    }
+
+    /// Raft's store.
+    pub fn raft_dir(&self) -> PathBuf {
+        self.data_dir.join(RAFT_DIR)
+    }
+
+    /// Process ids, locks and, unless set otherwise, PostgreSQL's socket.
+    pub fn run_dir(&self) -> PathBuf {
+        self.data_dir.join(RUN_DIR)
+    }
+}
+
+/// An idle agent loops once a second, which is no standstill however short `agent_stall_ms` is.
+const STALL_MIN: Duration = Duration::from_secs(3);
+/// The file in `data_dir` with the name that this member had at its last start.
+pub const NAME_FILE: &str = "member-name";
+/// The file in `data_dir` with the name of the cluster, where 0.2.0 stored it as a number.
+pub const CLUSTER_FILE: &str = "cluster-name";
+const RAFT_DIR: &str = "raft";
+const RUN_DIR: &str = "run";
+
+/// The variables that hold a secret.
+pub fn secret_variables() -> impl Iterator<Item = String> {
+    let keys = keys::KEYS.iter();
+    let secrets = keys.filter(|key| key.kind == keys::Kind::Secret);
+    let of_patroni = ["SUPERUSER", "REPLICATION", "REWIND", "RESTAPI", "CTL"];
+    let of_patroni = of_patroni.map(|role| format!("{}{role}_PASSWORD", layers::PATRONI_PREFIX));
+    secrets.flat_map(keys::Key::variables).chain(of_patroni)
+}
+
+/// PostgreSQL refuses root, and so does everything that starts it.
+pub fn refuse_root(effective_user: nix::unistd::Uid) -> Result<(), ConfigError> {
+    if effective_user.is_root() {
+        return Err(ConfigError::Root);
+    }
+    Ok(())
+}
+
+/// PostgreSQL looks up the name of the user that runs it, and lets its sidecar in by that name.
+pub fn refuse_nameless(name: Option<&str>, witness: bool) -> Result<(), ConfigError> {
+    if name.is_none() && !witness {
+        return Err(ConfigError::Nameless(nix::unistd::geteuid().as_raw()));
+    }
+    Ok(())
+}
+
+/// Whether one directory is the other or lies in it.
+fn overlaps(left: &Path, right: &Path) -> bool {
+    left.starts_with(right) || right.starts_with(left)
+}

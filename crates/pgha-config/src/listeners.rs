@@ -1,0 +1,207 @@
+//! The sidecar's own ports, and the addresses at which other members reach them.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use ipnet::IpNet;
+use pgha_core::{Addresses, MemberName};
+
+use crate::address::{HostPort, collide, parse_listen};
+use crate::error::ConfigError;
+use crate::peers::PeerList;
+use crate::resolver::Resolver;
+
+/// That of `listen`, unless it is set.
+const GRPC_PORT: u16 = 7400;
+
+/// Where the sidecar itself listens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listeners {
+    /// gRPC: peers and `pgha-ctl`.
+    pub grpc: SocketAddr,
+    /// Health checks and metrics.
+    pub http: SocketAddr,
+    /// The port that always is the primary.
+    pub proxy_read_write: SocketAddr,
+    /// The port that spreads reads.
+    pub proxy_read_only: SocketAddr,
+    /// Load balancers that tell these two where their clients are.
+    pub trusted_proxies: Vec<IpNet>,
+}
+
+impl Listeners {
+    /// All of them by their keys, and that of PostgreSQL.
+    pub(crate) const fn ports(&self, postgres: SocketAddr) -> [(&'static str, SocketAddr); 5] {
+        [
+            ("listen", self.grpc),
+            ("http.listen", self.http),
+            ("proxy.read_write", self.proxy_read_write),
+            ("proxy.read_only", self.proxy_read_only),
+            ("postgres.listen", postgres),
+        ]
+    }
+}
+
+/// Addresses as others see them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Advertised {
+    pub raft: HostPort,
+    pub postgres: HostPort,
+    pub http: HostPort,
+    pub proxy_read_write: HostPort,
+    pub proxy_read_only: HostPort,
+}
+
+impl From<&Advertised> for Addresses {
+    fn from(advertised: &Advertised) -> Self {
+        Self {
+            raft: advertised.raft.to_string(),
+            postgres: advertised.postgres.to_string(),
+            http: advertised.http.to_string(),
+            proxy_read_write: advertised.proxy_read_write.to_string(),
+            proxy_read_only: advertised.proxy_read_only.to_string(),
+        }
+    }
+}
+
+pub(crate) fn parse(
+    resolver: &mut Resolver,
+    own: Option<&HostPort>,
+) -> Result<Listeners, ConfigError> {
+    let grpc = parse_grpc(resolver, own)?;
+    let http = resolver.required("http.listen", parse_listen)?;
+    let proxy_read_write = resolver.required("proxy.read_write", parse_listen)?;
+    let proxy_read_only = parse_read_only(resolver, proxy_read_write)?;
+    Ok(Listeners {
+        grpc,
+        http,
+        proxy_read_write,
+        proxy_read_only,
+        trusted_proxies: parse_trusted(resolver)?,
+    })
+}
+
+fn parse_trusted(resolver: &mut Resolver) -> Result<Vec<IpNet>, ConfigError> {
+    const KEY: &str = "proxy.trusted_proxies";
+    let read = |text: &String| {
+        let address = text.parse::<IpAddr>().map(IpNet::from);
+        address.ok().or_else(|| text.parse().ok())
+    };
+    let networks: Option<Vec<IpNet>> = resolver.items(KEY).iter().map(read).collect();
+    let expected = "addresses or networks: 10.0.0.9, 10.1.0.0/24";
+    let networks = networks.ok_or_else(|| resolver.refusal(KEY, expected))?;
+    resolver.note(KEY, resolver.items(KEY).join(","));
+    Ok(networks)
+}
+
+/// Where several members run on one host, each has a port of its own in `peers`, and nothing else leads there.
+fn parse_grpc(resolver: &mut Resolver, own: Option<&HostPort>) -> Result<SocketAddr, ConfigError> {
+    const KEY: &str = "listen";
+    let own = own.filter(|own| own.is_loopback() && own.port() != GRPC_PORT);
+    let Some(own) = own.filter(|_| !resolver.is_given(KEY)) else {
+        return resolver.required(KEY, parse_listen);
+    };
+    let ip = own.ip().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
+    let listen = SocketAddr::new(ip, own.port());
+    resolver.note(KEY, listen);
+    Ok(listen)
+}
+
+fn parse_read_only(
+    resolver: &mut Resolver,
+    read_write: SocketAddr,
+) -> Result<SocketAddr, ConfigError> {
+    const KEY: &str = "proxy.read_only";
+    const OFFSET: u16 = 2000;
+    let derived = || {
+        let port = read_write.port().checked_add(OFFSET)?;
+        Some(SocketAddr::new(read_write.ip(), port))
+    };
+    let address = resolver.given(KEY, parse_listen)?.or_else(derived);
+    let address = address.ok_or_else(|| {
+        let what = format!("the port of proxy.read_write + {OFFSET} is above 65535; give IP:PORT");
+        ConfigError::refused(KEY, what)
+    })?;
+    resolver.note(KEY, address);
+    Ok(address)
+}
+
+/// The addresses for other members: each port's own host if it has one, else the host of `advertise`.
+pub(crate) fn parse_advertised(
+    resolver: &mut Resolver,
+    name: &MemberName,
+    peers: &PeerList,
+    listeners: &Listeners,
+    postgres: SocketAddr,
+    door: Option<&HostPort>,
+    routed: impl FnOnce(&HostPort) -> Option<IpAddr>,
+) -> Result<Advertised, ConfigError> {
+    let raft = parse_raft(resolver, name, peers, listeners.grpc, door, routed)?;
+    let given = resolver.given("postgres.advertise", str::parse)?;
+    let postgres = given.unwrap_or_else(|| seen_by_others(&raft, postgres));
+    resolver.note("postgres.advertise", &postgres);
+    Ok(Advertised {
+        postgres,
+        http: seen_by_others(&raft, listeners.http),
+        proxy_read_write: seen_by_others(&raft, listeners.proxy_read_write),
+        proxy_read_only: seen_by_others(&raft, listeners.proxy_read_only),
+        raft,
+    })
+}
+
+fn parse_raft(
+    resolver: &mut Resolver,
+    name: &MemberName,
+    peers: &PeerList,
+    grpc: SocketAddr,
+    door: Option<&HostPort>,
+    routed: impl FnOnce(&HostPort) -> Option<IpAddr>,
+) -> Result<HostPort, ConfigError> {
+    const KEY: &str = "advertise";
+    let given: Option<HostPort> = resolver.given(KEY, str::parse)?;
+    let listed = peers.address(name).cloned();
+    if let (Some(given), Some(listed)) = (&given, &listed)
+        && given != listed
+    {
+        let what = format!("peers says {name}={listed}; make both equal, or leave advertise out");
+        return Err(resolver.refusal(KEY, what));
+    }
+    let bound = || (!grpc.ip().is_unspecified()).then(|| HostPort::from(grpc));
+    let routed = || Some(HostPort::from(SocketAddr::new(routed(door?)?, grpc.port())));
+    let raft = given.or(listed).or_else(bound).or_else(routed).ok_or_else(|| {
+        let what = match door {
+            Some(door) => format!(
+                "the host of {door} cannot be resolved or has no route, and this host's own address is found by it; correct it, or give advertise (--advertise HOST:PORT)"
+            ),
+            None => format!(
+                "listen is {grpc}, which other members cannot dial; give advertise (--advertise HOST:PORT), or peers with this member in it"
+            ),
+        };
+        ConfigError::refused(KEY, what)
+    })?;
+    resolver.note(KEY, &raft);
+    Ok(raft)
+}
+
+fn seen_by_others(raft: &HostPort, bound: SocketAddr) -> HostPort {
+    if bound.ip().is_unspecified() {
+        raft.at(bound.port())
+    } else {
+        bound.into()
+    }
+}
+
+/// Two ports on one address: found here and not when the second bind fails half way into the start.
+pub(crate) fn refuse_collisions(
+    listeners: &Listeners,
+    postgres: SocketAddr,
+) -> Result<(), ConfigError> {
+    let ports = listeners.ports(postgres);
+    for (index, (earlier, left)) in ports.iter().enumerate() {
+        let mut later = ports[index + 1..].iter();
+        if let Some((key, right)) = later.find(|(_, right)| collide(*left, *right)) {
+            let what = format!("{right} collides with {earlier} = {left}; give each its own port");
+            return Err(ConfigError::refused(key, what));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,298 @@
+//! Turns the values that were given into a checked configuration.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use pgha_core::MemberName;
+use pgha_core::membership::VOTERS_MAX;
+use pgha_runtime::logging::{LogConfig, LogFormat};
+use pgha_runtime::scripts::{self, Scripts};
+use pgha_tls::{CertificateFiles, OwnCertificate, OwnFiles};
+
+use crate::address::HostPort;
+use crate::error::ConfigError;
+use crate::layers::Surroundings;
+use crate::names::{is_stored_as, parse_cluster, parse_member};
+use crate::peers::PeerList;
+use crate::resolver::{GivenItems, Resolver, parse_bool, parse_path};
+use crate::{
+    CLUSTER_FILE, Config, NAME_FILE, RAFT_DIR, backup, http, initial, keys, listeners, paths,
+    pooler, postgres, secret, virtual_ip, warning,
+};
+
+pub(crate) fn parse(
+    given: BTreeMap<&'static str, GivenItems>,
+    around: &Surroundings,
+    file: Option<&Path>,
+) -> Result<Config, ConfigError> {
+    let mut resolver = Resolver::new(given);
+    let resolver = &mut resolver;
+    let stored = noted(resolver, CLUSTER_FILE);
+    let cluster = resolver.required("cluster", |typed| {
+        parse_cluster(as_stored(typed, stored.as_deref()))
+    })?;
+    let name = parse_name(resolver, around)?;
+    let data_dir = resolver.path("data_dir", Path::new(keys::DATA_DIR))?;
+    paths::refuse_misplaced(resolver, "data_dir", &data_dir, RAFT_DIR, file)?;
+    let is_new = !data_dir.join(RAFT_DIR).exists();
+    let peers = parse_peers(resolver, &name)?;
+    let join = parse_join(resolver)?;
+    let (discover, expect) = parse_discover(resolver)?;
+    let door = discover.as_ref().or_else(|| join.first());
+    let listeners = listeners::parse(resolver, peers.address(&name))?;
+    let witness = resolver.required("witness", parse_bool)?;
+    if !witness {
+        postgres::check_guard_socket(&data_dir)?;
+    }
+    let postgres = postgres::parse(resolver, &data_dir)?;
+    paths::refuse_misplaced(
+        resolver,
+        "postgres.data_dir",
+        &postgres.data_dir,
+        "PG_VERSION",
+        file,
+    )?;
+    let backup = backup::parse(resolver, &cluster, &data_dir, &postgres.parameters)?;
+    listeners::refuse_collisions(&listeners, postgres.listen)?;
+    let pooler = pooler::parse(resolver, &listeners, postgres.listen, witness)?;
+    let advertised = listeners::parse_advertised(
+        resolver,
+        &name,
+        &peers,
+        &listeners,
+        postgres.listen,
+        door,
+        |door| around.address_towards(door, listeners.grpc.ip()),
+    )?;
+    let virtual_ip = virtual_ip::parse(resolver, &peers, &join, &advertised, &listeners, witness)?;
+    let members = postgres::members(&peers, &advertised)?;
+    let initial = initial::parse(resolver);
+    let giving = |key| initial::giving(resolver, &initial, key);
+    let client_addresses = giving("proxy.client_addresses").map(|it| it.client_addresses);
+    let sizes = giving("sizes").map(|it| it.sizes);
+    let by_address = client_addresses != Some(false);
+    let members = (is_new && !by_address).then_some(members.as_slice());
+    postgres::check(&postgres, members, is_new)?;
+    let initial = initial.and_then(|new| postgres::check_initial(&new, members).map(|()| new));
+    let (initial, refused_initial) = initial::unless_formed(initial, &data_dir.join(RAFT_DIR))?;
+    let (secrets, secret_file) = secret::of_cluster(resolver)?;
+    let tls = parse_certificate(resolver, &name)?;
+    let mut config = Config {
+        cluster,
+        name,
+        data_dir,
+        peers,
+        join,
+        discover,
+        expect,
+        listeners,
+        advertised,
+        http: http::parse(resolver)?,
+        secrets,
+        secret_file,
+        tls,
+        witness,
+        watchdog: paths::parse_watchdog(resolver, is_new)?,
+        reserve: paths::parse_reserve(resolver)?,
+        pooler,
+        backup,
+        virtual_ip,
+        postgres,
+        scripts: parse_scripts(resolver)?,
+        notify_file: resolver.optional_path("notify_file")?,
+        initial,
+        client_addresses,
+        sizes,
+        refused_initial,
+        agent_stall: resolver.millis("agent_stall_ms", 500..=60_000)?,
+        primary_hang: resolver.millis("primary_hang_ms", 1000..=600_000)?,
+        log: parse_log(resolver)?,
+        warnings: Vec::new(),
+        effective: resolver.take_effective(),
+    };
+    config.warnings = warning::collect(&config, resolver, file);
+    Ok(config)
+}
+
+fn parse_discover(resolver: &mut Resolver) -> Result<(Option<HostPort>, usize), ConfigError> {
+    const KEY: &str = "discover";
+    let discover: Option<HostPort> = resolver.optional(KEY, str::parse)?;
+    if discover.is_some() && (resolver.is_given("peers") || resolver.is_given("join")) {
+        let what = "peers or join is given too; give one of the three";
+        return Err(resolver.refusal(KEY, what));
+    }
+    Ok((discover, resolver.number("expect", 1..=VOTERS_MAX)?))
+}
+
+fn parse_join(resolver: &mut Resolver) -> Result<Vec<HostPort>, ConfigError> {
+    const KEY: &str = "join";
+    let items = resolver.items(KEY);
+    if !items.is_empty() && resolver.is_given("peers") {
+        let what =
+            "peers is given too; a member either forms a cluster (peers) or joins one (join)";
+        return Err(resolver.refusal(KEY, what));
+    }
+    let parsed: Result<Vec<HostPort>, String> = items.iter().map(|item| item.parse()).collect();
+    let join = parsed.map_err(|what| resolver.refusal(KEY, what))?;
+    let shown: Vec<String> = join.iter().map(ToString::to_string).collect();
+    resolver.note(KEY, shown.join(","));
+    Ok(join)
+}
+
+fn parse_name(resolver: &mut Resolver, around: &Surroundings) -> Result<MemberName, ConfigError> {
+    const KEY: &str = "name";
+    let of_host = || {
+        let host = around.host_name.as_deref().unwrap_or_default();
+        parse_member(host).map_err(|accepted| {
+            let what = "cannot be the member's";
+            let what = format!("the host's name {host:?} {what}: {accepted}; give --name");
+            ConfigError::refused(KEY, what)
+        })
+    };
+    let stored = noted(resolver, NAME_FILE);
+    let given = resolver.given(KEY, |typed| {
+        parse_member(as_stored(typed, stored.as_deref()))
+    })?;
+    let known = given.or_else(|| parse_member(&stored?).ok());
+    let name = known.map_or_else(of_host, Ok)?;
+    resolver.note(KEY, &name);
+    Ok(name)
+}
+
+/// Reads a name that an earlier start saved in `data_dir`.
+fn noted(resolver: &Resolver, file: &str) -> Option<String> {
+    let data_dir = resolver.text("data_dir").unwrap_or(keys::DATA_DIR);
+    std::fs::read_to_string(parse_path(data_dir).ok()?.join(file)).ok()
+}
+
+fn as_stored<'a>(typed: &'a str, stored: Option<&'a str>) -> &'a str {
+    stored
+        .filter(|stored| is_stored_as(typed, stored))
+        .unwrap_or(typed)
+}
+
+fn parse_peers(resolver: &mut Resolver, name: &MemberName) -> Result<PeerList, ConfigError> {
+    const KEY: &str = "peers";
+    let peers = match resolver.is_given(KEY) {
+        true => PeerList::parse(resolver.items(KEY)),
+        false => Ok(PeerList::default()),
+    };
+    let peers = peers.map_err(|what| resolver.refusal(KEY, what))?;
+    if !peers.is_empty() && peers.address(name).is_none() {
+        let what =
+            format!("this member, {name}, is not in it; add {name}=HOST:PORT, or give --name");
+        return Err(resolver.refusal(KEY, what));
+    }
+    resolver.note(KEY, &peers);
+    Ok(peers)
+}
+
+/// The certificate by which this member proves itself to the others, where its user has an authority: all three files or none.
+/// They were read, and other members would take this one for `name` by them.
+fn parse_certificate(
+    resolver: &mut Resolver,
+    name: &MemberName,
+) -> Result<Option<OwnFiles>, ConfigError> {
+    const AUTHORITY: &str = "tls.ca_file";
+    const CERTIFICATE: &str = "tls.cert_file";
+    const KEY: &str = "tls.key_file";
+    let authority = resolver.optional_path(AUTHORITY)?;
+    let certificate = resolver.optional_path(CERTIFICATE)?;
+    let files = match (authority, certificate, resolver.optional_path(KEY)?) {
+        (None, None, None) => return Ok(None),
+        (Some(authority), Some(certificate), Some(key)) => OwnFiles {
+            authority,
+            member: CertificateFiles { certificate, key },
+        },
+        (authority, certificate, _) => {
+            let key = match (authority, certificate) {
+                (None, _) => AUTHORITY,
+                (_, None) => CERTIFICATE,
+                _ => KEY,
+            };
+            let what = "it is missing; give";
+            let what = format!("{what} {AUTHORITY}, {CERTIFICATE} and {KEY}, or none of them");
+            return Err(ConfigError::refused(key, what));
+        }
+    };
+    OwnCertificate::read(files.clone(), name.as_str()).map_err(|error| {
+        let key = match &error.path {
+            path if *path == files.member.certificate => CERTIFICATE,
+            path if *path == files.member.key => KEY,
+            _ => AUTHORITY,
+        };
+        ConfigError::refused(key, error.to_string())
+    })?;
+    Ok(Some(files))
+}
+
+/// Programs of the user's that run before and after a change.
+fn parse_scripts(resolver: &mut Resolver) -> Result<Scripts, ConfigError> {
+    let mut script = |key: &'static str| -> Result<Option<PathBuf>, ConfigError> {
+        let path = resolver.optional_path(key)?;
+        if let Some(path) = &path {
+            let expected = "expected an executable file";
+            let refused = |what| ConfigError::refused(key, format!("{path:?}: {what}; {expected}"));
+            scripts::check(path).map_err(refused)?;
+        }
+        Ok(path)
+    };
+    let (before_stop, pre_promote) = (
+        script("scripts.before_stop")?,
+        script("scripts.pre_promote")?,
+    );
+    let mut command = |key| {
+        resolver
+            .optional(key, scripts::command)
+            .map(Option::unwrap_or_default)
+    };
+    let on_start = command("scripts.on_start")?;
+    let on_stop = command("scripts.on_stop")?;
+    let on_role_change = command("scripts.on_role_change")?;
+    let max = resolver.millis("scripts.max_ms", 100..=25_000)?;
+    const CALLBACK_MAX: &str = "scripts.callback_max_ms";
+    let callback_max = if resolver.is_given(CALLBACK_MAX) {
+        resolver.millis(CALLBACK_MAX, 100..=86_400_000)?
+    } else {
+        resolver.note(CALLBACK_MAX, max.as_millis());
+        max
+    };
+    Ok(Scripts {
+        before_stop,
+        pre_promote,
+        on_start,
+        on_stop,
+        on_role_change,
+        primary_role: resolver.required("scripts.primary_role", |text| match text {
+            "primary" | "master" => Ok(text.to_owned()),
+            _ => Err("expected primary or master".to_owned()),
+        })?,
+        max,
+        callback_max,
+    })
+}
+
+fn parse_log(resolver: &mut Resolver) -> Result<LogConfig, ConfigError> {
+    let format = resolver.required("log_format", |text| match text {
+        "human" => Ok(LogFormat::Human),
+        "json" => Ok(LogFormat::Json),
+        _ => Err("expected human or json".to_owned()),
+    })?;
+    let filter = resolver.required("log_level", parse_filter)?;
+    Ok(LogConfig { format, filter })
+}
+
+fn parse_filter(text: &str) -> Result<String, String> {
+    const EXPECTED: &str =
+        "expected error, warn, info, debug or trace, or directives such as info,pgha_raft=debug";
+    // A lone word that is no level would be taken for the name of a module, and log nothing.
+    let words = ["error", "warn", "info", "debug", "trace", "off"];
+    let level_first = text
+        .split(',')
+        .any(|part| words.contains(&part.to_ascii_lowercase().as_str()));
+    let parses = tracing_subscriber::EnvFilter::try_new(text).is_ok();
+    if parses && (level_first || text.contains('=')) {
+        return Ok(text.to_owned());
+    }
+    Err(EXPECTED.to_owned())
+}

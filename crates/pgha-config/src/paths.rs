@@ -1,0 +1,119 @@
+//! Files, directories and devices that a configuration names.
+
+use std::path::{Path, PathBuf};
+
+use nix::unistd::{AccessFlags, access};
+use pgha_core::room::Reserve;
+use pgha_core::settings::{format_size, parse_size};
+
+use crate::error::ConfigError;
+use crate::resolver::Resolver;
+
+/// Refuses a directory without `mark` where the same text named one that has it: the same words in a file may name another place
+/// after an upgrade or a change of the working directory, and an empty cluster would serve there.
+pub(crate) fn refuse_misplaced(
+    resolver: &Resolver,
+    key: &'static str,
+    directory: &Path,
+    mark: &str,
+    file: Option<&Path>,
+) -> Result<(), ConfigError> {
+    let Some(text) = resolver.text(key) else {
+        return Ok(());
+    };
+    let folders = [
+        std::env::current_dir().ok(),
+        std::env::home_dir(),
+        file.and_then(Path::parent)
+            .and_then(|parent| std::path::absolute(parent).ok()),
+    ];
+    match elsewhere(text, directory, mark, folders.into_iter().flatten()) {
+        Some(there) => {
+            let what = format!(
+                "it is {} now, where nothing is, and {} has the data from before: give that path, or move the data",
+                directory.display(),
+                there.display()
+            );
+            Err(resolver.refusal(key, what))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Where the text leads to from one of these folders. Release 0.1.0 took `~` for the name of a folder.
+fn elsewhere(
+    text: &str,
+    directory: &Path,
+    mark: &str,
+    folders: impl Iterator<Item = PathBuf>,
+) -> Option<PathBuf> {
+    if Path::new(text).is_absolute() || directory.join(mark).exists() {
+        return None;
+    }
+    let mut places = folders.map(|folder| folder.join(text));
+    places.find(|place| place != directory && place.join(mark).exists())
+}
+
+const DEVICE: &str = "watchdog.device";
+
+/// Without the device a member never is the primary, but it votes and replicates. So only a new one is refused: after a
+/// restart of its host the module of the device may be missing. The device is not opened here, as that arms it.
+pub(crate) fn parse_watchdog(
+    resolver: &mut Resolver,
+    is_new: bool,
+) -> Result<Option<PathBuf>, ConfigError> {
+    let device = resolver.optional_path(DEVICE)?;
+    let what = device.as_deref().and_then(watchdog_obstacle);
+    match what.filter(|_| is_new) {
+        Some(what) => Err(resolver.refusal(DEVICE, what)),
+        None => Ok(device),
+    }
+}
+
+/// Why this user cannot use the device, if so.
+pub fn watchdog_obstacle(device: &Path) -> Option<String> {
+    let error = access(device, AccessFlags::W_OK).err()?;
+    let user = nix::unistd::geteuid();
+    Some(format!("user {user} cannot write to it: {}", error.desc()))
+}
+
+/// Each half of the reserve has to take a few WAL files.
+const RESERVE_MIN: u64 = 128 << 20;
+
+pub(crate) fn parse_reserve(resolver: &mut Resolver) -> Result<Option<Reserve>, ConfigError> {
+    let shown = resolver.required("disk.reserve", |text| match parse_size(text) {
+        None if text.eq_ignore_ascii_case("auto") => Ok("auto".to_owned()),
+        Some(bytes @ (0 | RESERVE_MIN..)) => Ok(format_size(bytes)),
+        _ => Err("expected auto, a size of at least 128MiB, or 0 for no reserve".to_owned()),
+    })?;
+    Ok(match parse_size(&shown) {
+        None => Some(Reserve::AUTO),
+        Some(0) => None,
+        Some(bytes) => Some(Reserve::fixed(bytes)),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn data_that_the_same_words_named_before_is_found() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        fs::create_dir_all(path("work/~/n1/raft")).unwrap();
+        fs::create_dir_all(path("home/n2/raft")).unwrap();
+        let folders = || [path("work"), path("home")].into_iter();
+        let found = |text: &str, now: &str| elsewhere(text, &path(now), "raft", folders());
+        assert_eq!(found("~/n1", "home/n1"), Some(path("work/~/n1")));
+        assert_eq!(found("n2", "work/n2"), Some(path("home/n2")));
+        assert_eq!(found("n2", "home/n2"), None);
+        assert_eq!(found("n3", "work/n3"), None);
+        assert_eq!(found("/n2", "work/n2"), None);
+        // Where both have data, the present words count.
+        fs::create_dir_all(path("home/n1/raft")).unwrap();
+        assert_eq!(found("~/n1", "home/n1"), None);
+    }
+}

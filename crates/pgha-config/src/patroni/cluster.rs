@@ -1,0 +1,126 @@
+//! What the whole cluster agrees on: `bootstrap.dcs`.
+
+use pgha_core::settings::SLOT_PREFIX;
+use pgha_input::yaml::Node;
+use pgha_postgres::existing::standbys_waited_for;
+
+use super::theirs::{Theirs, take};
+use crate::resolver::parse_bool;
+
+const SLOTS: &str = "bootstrap.dcs.slots";
+/// Patroni's default, in seconds.
+const TTL: u64 = 30;
+
+pub(super) fn translate(file: &mut Theirs) {
+    for key in [
+        "bootstrap.dcs.maximum_lag_on_failover",
+        "postgresql.maximum_lag_on_failover",
+    ] {
+        if let Some(bytes) = file.number(key) {
+            file.set(key, "max_lag_on_failover", &bytes);
+        }
+    }
+    if let Some(false) = file.switch("postgresql.use_slots") {
+        file.set("postgresql.use_slots", "use_slots", "false");
+    }
+    synchronous(file);
+    slots(file);
+    times(file);
+    source(file);
+}
+
+fn synchronous(file: &mut Theirs) {
+    const MODE: &str = "bootstrap.dcs.synchronous_mode";
+    const COUNT: &str = "bootstrap.dcs.synchronous_node_count";
+    let mode = file.number(MODE).unwrap_or_default().to_ascii_lowercase();
+    let is_strict = file.switch("bootstrap.dcs.synchronous_mode_strict") == Some(true);
+    let count = file.number(COUNT);
+    // Without that mode Patroni leaves it to the parameter.
+    let names = file.text("postgresql.parameters.synchronous_standby_names");
+    if mode == "quorum" || parse_bool(&mode) == Ok(true) {
+        file.set(MODE, "sync.mode", if is_strict { "strict" } else { "sync" });
+        if let Some(count) = count.filter(|count| count != "1") {
+            file.set(COUNT, "sync.count", &count);
+        }
+    } else if let Some(count) = names.as_deref().and_then(standbys_waited_for) {
+        const NAMES: &str = "postgresql.parameters.synchronous_standby_names";
+        file.set(NAMES, "sync.mode", "sync");
+        if count != 1 {
+            file.set(NAMES, "sync.count", &count.to_string());
+        }
+    }
+}
+
+fn slots(file: &mut Theirs) {
+    let Some(Node::Map(slots)) = file.take(SLOTS) else {
+        return;
+    };
+    for (name, mut slot) in slots {
+        let mut text = |key: &str| take(&mut slot, key).and_then(Node::typed);
+        // Such a slot is for a cluster that follows another one.
+        if text("cluster_type").as_deref() == Some("standby") {
+            continue;
+        }
+        let value = match (text("type").as_deref(), text("database"), text("plugin")) {
+            (Some("logical"), database, plugin) => {
+                let (database, plugin) = (database.unwrap_or_default(), plugin.unwrap_or_default());
+                format!("logical:{database}:{plugin}")
+            }
+            _ => "physical".to_owned(),
+        };
+        let ours = format!("{SLOT_PREFIX}{name}");
+        file.set(&format!("{SLOTS}.{name}"), &ours, &value);
+    }
+}
+
+fn times(file: &mut Theirs) {
+    for key in [
+        "bootstrap.dcs.primary_start_timeout",
+        "bootstrap.dcs.master_start_timeout",
+    ] {
+        if file.number(key).as_deref() == Some("0") {
+            file.set(key, "on_primary_crash", "failover");
+        }
+    }
+    const SLOTS: &str = "bootstrap.dcs.member_slots_ttl";
+    if let Some(ttl) = file.text(SLOTS) {
+        let ttl = match ttl.trim().parse::<u64>() {
+            // 0 is for ever here, and at once there.
+            Ok(seconds) => format!("{}s", seconds.max(60)),
+            Err(_) => ttl,
+        };
+        file.set(SLOTS, "slot_ttl", &ttl);
+    }
+    const LEASE: &str = "bootstrap.dcs.ttl";
+    let ttl = file.number(LEASE);
+    match ttl.and_then(|seconds| seconds.parse::<u64>().ok()) {
+        Some(seconds) if seconds > TTL => file.leave_out(
+            LEASE,
+            "lease_ms is how long a host or the network may stand still, 1.5 s unless it is set",
+        ),
+        Some(_) => file.means_nothing(LEASE),
+        None => {}
+    }
+}
+
+/// What makes a cluster another kind of cluster.
+fn source(file: &mut Theirs) {
+    const SOURCE: &str = "bootstrap.dcs.standby_cluster";
+    let given = file.take(SOURCE);
+    let is_set = |node: &Node| match node {
+        Node::Text(text) => !text.is_empty(),
+        node => *node != Node::Null,
+    };
+    if let Some(Node::Map(entries)) = given
+        && entries.iter().any(|(_, value)| is_set(value))
+    {
+        file.refuse(
+            SOURCE,
+            "without it this would be a cluster of its own. Take it out, then `pgha-ctl demote-cluster --source HOST:PORT` \
+             makes the cluster follow the other one",
+        );
+    }
+    if file.take("citus").is_some() {
+        file.refuse("citus", "pgha does not tell Citus where its workers are");
+    }
+}

@@ -1,0 +1,141 @@
+//! What is in force in Patroni: its variables, over the file, over what the cluster had agreed on.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+
+use pgha_input::yaml::{self, Node};
+use pgha_input::{CONFIG_BYTES_MAX, read_text};
+
+use super::theirs::{ROLES, first_section, take};
+use crate::resolver::parse_path;
+
+/// Patroni keeps a copy of its cluster's configuration in the data directory. `bootstrap.dcs` is what it began with.
+pub(super) const AGREED: &str = "patroni.dynamic.json";
+/// Sections whose variables are named after them.
+const SECTIONS: [&str; 4] = ["restapi", "ctl", "postgresql", "log"];
+/// Of PostgreSQL's parameters, those that every member has alike. Patroni takes them from its cluster's configuration.
+const ALIKE: [&str; 8] = [
+    "max_connections",
+    "max_locks_per_transaction",
+    "max_prepared_transactions",
+    "max_replication_slots",
+    "max_wal_senders",
+    "max_worker_processes",
+    "track_commit_timestamp",
+    "wal_level",
+];
+/// Below these, each name counts for itself. Elsewhere the file's value takes the place of the cluster's.
+const BY_NAME: &str = "parameters";
+
+/// The file with all that goes before or behind it. The cluster's part of `postgresql` is in `postgresql` then.
+/// Also returns why [`AGREED`] could not be read.
+pub(super) fn merged(
+    mut file: Node,
+    variables: &BTreeMap<String, String>,
+) -> (Node, Option<String>) {
+    for (variable, value) in variables {
+        if let Some(key) = key_of(variable) {
+            put(&mut file, &key, Node::Text(value.clone()));
+        }
+    }
+    let mut bootstrap = take(&mut file, "bootstrap").unwrap_or(Node::Map(Vec::new()));
+    let began = take(&mut bootstrap, "dcs").unwrap_or(Node::Map(Vec::new()));
+    let (mut agreed, unreadable) = match agreed(&mut file) {
+        Some(Ok(agreed)) => (agreed, None),
+        other => (began, other.and_then(Result::err)),
+    };
+    let own = take(&mut file, "postgresql").unwrap_or(Node::Map(Vec::new()));
+    let shared = take(&mut agreed, "postgresql").unwrap_or(Node::Map(Vec::new()));
+    put(&mut file, "postgresql", over(own, shared));
+    put(&mut bootstrap, "dcs", agreed);
+    put(&mut file, "bootstrap", bootstrap);
+    (file, unreadable)
+}
+
+/// The configuration that the cluster had last, where this data was Patroni's.
+fn agreed(file: &mut Node) -> Option<Result<Node, String>> {
+    let data_dir = take(file, "postgresql.data_dir")?.typed()?;
+    put(file, "postgresql.data_dir", Node::Text(data_dir.clone()));
+    let agreed = match read_text(&parse_path(&data_dir).ok()?.join(AGREED), CONFIG_BYTES_MAX) {
+        Ok(text) => yaml::parse(&text),
+        Err(error) if error.kind() == ErrorKind::NotFound => return None,
+        Err(error) => Err(error.to_string()),
+    };
+    Some(agreed.and_then(|node| match node {
+        Node::Map(_) => Ok(node),
+        _ => Err("it is not a JSON object".to_owned()),
+    }))
+}
+
+/// `PATRONI_POSTGRESQL_DATA_DIR` is `postgresql.data_dir`.
+fn key_of(variable: &str) -> Option<String> {
+    let name = variable.to_ascii_lowercase();
+    if ["name", "scope", "namespace"].contains(&name.as_str()) {
+        return Some(name);
+    }
+    let (section, key) = name.split_once('_')?;
+    // Kubernetes sets these for a service named, for example, patroni-replication.
+    if key.starts_with("service_") || key.starts_with("port") {
+        return None;
+    }
+    let is_login = ["username", "password"].contains(&key);
+    if ROLES.contains(&section) {
+        return Some(format!("postgresql.authentication.{section}.{key}"));
+    }
+    if !SECTIONS.contains(&section) {
+        return None;
+    }
+    Some(match key.strip_prefix("bin_") {
+        Some(program) if section == "postgresql" && program != "dir" => {
+            format!("postgresql.bin_name.{program}")
+        }
+        _ if is_login => format!("{section}.authentication.{key}"),
+        _ => format!("{section}.{key}"),
+    })
+}
+
+/// Sets what is below a key.
+fn put(node: &mut Node, key: &str, value: Node) {
+    if !matches!(node, Node::Map(_)) {
+        *node = Node::Map(Vec::new());
+    }
+    let Node::Map(entries) = node else {
+        return;
+    };
+    let (name, rest) = first_section(key);
+    let at = entries.iter().position(|(known, _)| known == name);
+    let at = at.unwrap_or_else(|| {
+        entries.push((name.to_owned(), Node::Null));
+        entries.len() - 1
+    });
+    match rest {
+        Some(rest) => put(&mut entries[at].1, rest, value),
+        None => entries[at].1 = value,
+    }
+}
+
+/// The entries of both. Those of `own` count where both have one.
+fn over(own: Node, shared: Node) -> Node {
+    let (own, mut all) = match (own, shared) {
+        (Node::Map(own), Node::Map(shared)) => (own, BTreeMap::from_iter(shared)),
+        // The malformed one is reported later.
+        (Node::Map(_), malformed) | (malformed, _) => return malformed,
+    };
+    for (name, value) in own {
+        let value = match all.remove(&name) {
+            Some(shared @ Node::Map(_)) if name.starts_with(BY_NAME) => {
+                let own = Node::Map(Vec::new());
+                over(if value == Node::Null { own } else { value }, shared)
+            }
+            // Slots are used by all members or by none.
+            Some(shared)
+                if name == "use_slots" || ALIKE.contains(&name.as_str()) || value == Node::Null =>
+            {
+                shared
+            }
+            _ => value,
+        };
+        all.insert(name, value);
+    }
+    Node::Map(all.into_iter().collect())
+}

@@ -1,0 +1,189 @@
+//! The configuration files of Patroni (`patroni.yml`) and of Governor, from which it came (`postgres0.yml`).
+//!
+//! What has a counterpart is taken over. What has none and means something is named with the way to the same; a new member
+//! does not start without it where its cluster would be less safe or let in others. The rest means nothing here. Where the
+//! members are is not in such a file, but in the store that Patroni uses: the peers come from flags.
+
+mod cluster;
+mod merged;
+mod own_keys;
+mod parameters;
+mod places;
+mod rules;
+mod start;
+mod theirs;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pgha_input::yaml::Node;
+
+use crate::backup::ARCHIVERS;
+use crate::ignored::Weight;
+use crate::keys::FileValues;
+use crate::names::slot_form;
+use crate::resolver::GivenItems;
+use theirs::Theirs;
+
+pub(super) use own_keys::refuse_moved_data;
+
+/// The section that every such file has, and none of pgha's.
+const MARK: &str = "postgresql";
+/// Top-level keys of both Patroni and pgha.
+pub(crate) const SHARED: [&str; 2] = ["name", "watchdog"];
+
+/// What goes before such a file.
+#[derive(Clone, Copy)]
+pub(crate) struct Before<'a> {
+    /// Patroni's own, without their prefix.
+    pub(crate) variables: &'a BTreeMap<String, String>,
+    /// Settings of a new cluster, by flag or variable. Those of the file are added to them: one flag must not cost a cluster its
+    /// synchronous mode.
+    pub(crate) initial: &'a [String],
+}
+
+/// What a file says in pgha's words.
+#[derive(Debug, Default)]
+pub(crate) struct Content {
+    pub(crate) values: FileValues,
+    /// The keys that the file has under pgha's own names.
+    pub(crate) own_keys: BTreeSet<&'static str>,
+    /// What Patroni's part of the file gives to those keys, which may be nothing.
+    pub(crate) overridden: FileValues,
+    /// The keys whose values are from variables of Patroni, which go before the file.
+    pub(crate) of_variables: BTreeSet<&'static str>,
+    /// Whether it was made for Patroni or Governor.
+    pub(crate) is_theirs: bool,
+    /// Its keys then that mean nothing here.
+    pub(crate) meaningless: Vec<String>,
+    /// Those that mean something, and are not taken over.
+    pub(crate) left_out: Vec<LeftOut>,
+}
+
+/// A key that means something, and is not taken over.
+#[derive(Debug)]
+pub(crate) struct LeftOut {
+    pub(crate) key: String,
+    /// The way to the same.
+    pub(crate) instead: String,
+    pub(crate) weight: Weight,
+}
+
+impl Content {
+    /// Removes translated values that conflict with the `given` keys of pgha.
+    pub(crate) fn yield_to(&mut self, given: &BTreeSet<&str>) {
+        for (key, translated) in [
+            ("scripts.max_ms", "scripts.callback_max_ms"),
+            (
+                "postgres.superuser_password_file",
+                "postgres.superuser_password",
+            ),
+        ] {
+            if given.contains(key) && !given.contains(translated) {
+                self.values.remove(translated);
+            }
+        }
+        let parameters = self.values.get_mut("postgres.parameters");
+        if let Some(items) = parameters.filter(|_| given.contains("backup.repository")) {
+            let archives =
+                |item: &mut String| ARCHIVERS.contains(&own_keys::name_of(item).as_str());
+            let removed = items.extract_if(.., archives).map(|item| LeftOut {
+                key: format!("postgresql.parameters.{}", own_keys::name_of(&item)),
+                instead: "pgha archives WAL to backup.repository".to_owned(),
+                weight: Weight::Slight,
+            });
+            self.left_out.extend(removed);
+        }
+    }
+}
+
+/// Whether the file was made for Patroni or Governor.
+pub(crate) fn is_theirs(entries: &[(String, Node)]) -> bool {
+    entries.iter().any(|(name, _)| name == MARK)
+}
+
+/// Translates Patroni's `entries`. The keys of pgha in the same file, `own`, take precedence.
+pub(crate) fn translate(
+    entries: Vec<(String, Node)>,
+    mut own: FileValues,
+    before: Before<'_>,
+) -> Content {
+    let is_ambiguous = |(name, _): &(String, Node)| name == MARK || SHARED.contains(&name.as_str());
+    let is_typo =
+        !own.is_empty() && before.variables.is_empty() && entries.iter().all(is_ambiguous);
+    let initial =
+        &own_keys::merge_pairs(before.initial, &own.remove("initial").unwrap_or_default());
+    let before = Before { initial, ..before };
+    let mut content = translate_with(entries.clone(), before);
+    if is_typo {
+        let left_out = LeftOut {
+            key: MARK.to_owned(),
+            instead: "pgha's section is `postgres`; a file of Patroni also has `scope`".to_owned(),
+            weight: Weight::Vital,
+        };
+        content.left_out.insert(0, left_out);
+    }
+    if !before.variables.is_empty() {
+        // What the file says too is from the file, whose readers learn it there.
+        let variables = &BTreeMap::new();
+        let of_file = translate_with(
+            entries,
+            Before {
+                variables,
+                ..before
+            },
+        )
+        .values;
+        let values = content.values.iter();
+        let others = values.filter(|(key, items)| of_file.get(*key) != Some(*items));
+        content.of_variables = others.map(|(key, _)| *key).collect();
+    }
+    for (key, mut items) in own {
+        let translated = content.values.remove(key).unwrap_or_default();
+        if key == "postgres.parameters" {
+            items = own_keys::merge_pairs(&items, &translated);
+        }
+        content.values.insert(key, items);
+        content.of_variables.remove(key);
+        content.own_keys.insert(key);
+        content.overridden.insert(key, translated);
+    }
+    content
+}
+
+fn translate_with(entries: Vec<(String, Node)>, before: Before<'_>) -> Content {
+    let (file, unreadable) = merged::merged(Node::Map(entries), before.variables);
+    let mut file = Theirs::new(file, before.initial.to_vec());
+    if let Some(why) = unreadable {
+        let why =
+            format!("it has the cluster's current rules and settings, but cannot be read: {why}");
+        file.refuse(merged::AGREED, why);
+    }
+    places::translate(&mut file);
+    rules::translate(&mut file);
+    cluster::translate(&mut file);
+    parameters::translate(&mut file);
+    start::translate(&mut file);
+    file.content()
+}
+
+/// Patroni's slots may have the names of members, so that WAL is kept for those that are away. Here they have slots of their
+/// own, and nobody would read from another one.
+pub(crate) fn keep_wal_of_members(given: &mut BTreeMap<&'static str, GivenItems>) {
+    let peers = given
+        .get("peers")
+        .into_iter()
+        .flat_map(|peers| &peers.items);
+    let names = peers.filter_map(|peer| peer.split('=').next());
+    let slot = |name: &str| format!("slots.{}=physical", slot_form(&name.trim().into()));
+    let slots: Vec<String> = names.map(slot).collect();
+    let Some(initial) = given.get_mut("initial") else {
+        return;
+    };
+    let before = initial.items.len();
+    initial.items.retain(|item| !slots.contains(item));
+    let mut items = initial.items.iter();
+    let is_set = items.any(|item| item.starts_with("slot_ttl="));
+    if initial.items.len() < before && !is_set {
+        initial.items.push("slot_ttl=0".to_owned());
+    }
+}

@@ -1,0 +1,156 @@
+//! Parameters of PostgreSQL.
+
+use std::collections::BTreeMap;
+
+use pgha_core::settings::{PARAMETER_PREFIX, ROLE_PREFIX};
+use pgha_input::yaml::Node;
+use pgha_postgres::config::{ParameterError, ParameterRefusal, ParameterTrust, UserParameters};
+use pgha_postgres::existing::read_conf;
+
+use super::theirs::Theirs;
+use crate::ignored::Weight;
+
+const KEY: &str = "postgresql.parameters";
+
+/// Parameters that PostgreSQL 13 to 19 have dropped, and would not start with. Patroni leaves them out by itself.
+const GONE: [&str; 11] = [
+    "checkpoint_segments",
+    "default_with_oids",
+    "escape_string_warning",
+    "force_parallel_mode",
+    "old_snapshot_threshold",
+    "operator_precedence_warning",
+    "replacement_sort_tuples",
+    "sql_inheritance",
+    "stats_temp_directory",
+    "vacuum_cleanup_index_scale_factor",
+    "wal_keep_segments",
+];
+/// pgha's own value does all that another one is for, or Patroni sets it too.
+const OURS: [&str; 10] = [
+    "archive_cleanup_command",
+    "fsync",
+    "full_page_writes",
+    "hot_standby",
+    "listen_addresses",
+    "max_replication_slots",
+    "max_wal_senders",
+    "port",
+    "wal_level",
+    "wal_log_hints",
+];
+const SEGMENT_MIB: u64 = 16;
+
+pub(super) fn translate(file: &mut Theirs) {
+    let mut parameters = custom(file);
+    parameters.extend(of_section(file, KEY));
+    let segments = parameters.get("wal_keep_segments");
+    if let Some(segments) = segments.and_then(|number| number.trim().parse::<u64>().ok()) {
+        let kept = format!("{}MB", segments.saturating_mul(SEGMENT_MIB));
+        parameters.entry("wal_keep_size".to_owned()).or_insert(kept);
+    }
+    for name in GONE {
+        if parameters.remove(name).is_some() {
+            file.means_nothing(format!("{KEY}.{name}"));
+        }
+    }
+    let is_set = |name| {
+        parameters
+            .get(name)
+            .is_some_and(|value: &String| !value.trim().is_empty())
+    };
+    let archives = is_set("archive_command") || is_set("archive_library");
+    let mut own = Vec::new();
+    for error in sort_out(&mut parameters) {
+        let key = format!("{KEY}.{}", error.name);
+        // Each member has from its own file what runs programs or loads code, and `archive_mode` with its command.
+        if error.why == ParameterRefusal::RunsCode || (archives && error.name == "archive_mode") {
+            own.push(pgha_input::pair::format(&error.name, &error.value));
+        } else if OURS.contains(&error.name.as_str()) {
+            file.means_nothing(key);
+        } else {
+            file.not_taken(&key, error.why.to_string(), weight(&error));
+        }
+    }
+    if !own.is_empty() {
+        file.give_items("postgres.parameters", own);
+    }
+    for (name, value) in &parameters {
+        let ours = format!("{PARAMETER_PREFIX}{name}");
+        file.set(&format!("{KEY}.{name}"), &ours, value);
+    }
+    for role in ["primary", "replica"] {
+        let theirs = format!("{KEY}_{role}");
+        for (name, value) in of_section(file, &theirs) {
+            match UserParameters::of_one(&name, &value) {
+                Ok(_) => file.set(&theirs, &format!("{ROLE_PREFIX}{role}.{name}"), &value),
+                Err(error) => file.not_taken(
+                    &format!("{theirs}.{name}"),
+                    error.why.to_string(),
+                    weight(&error),
+                ),
+            }
+        }
+    }
+}
+
+/// A parameter that restricts access must not be dropped.
+fn weight(error: &ParameterError) -> Weight {
+    match error.name.as_str() {
+        "unix_socket_permissions" if error.value.ends_with("777") => Weight::Slight,
+        "superuser_reserved_connections" => Weight::Slight,
+        name => Weight::of_name(name),
+    }
+}
+
+/// The file in the place of `postgresql.base.conf`, whose settings the others go before.
+fn custom(file: &mut Theirs) -> BTreeMap<String, String> {
+    const FILE: &str = "postgresql.custom_conf";
+    let Some(path) = file.text(FILE) else {
+        return BTreeMap::new();
+    };
+    match read_conf(path.as_ref()) {
+        Ok(given) => {
+            let given = given.into_iter();
+            given.map(|given| (given.name, given.value)).collect()
+        }
+        Err(error) => {
+            file.refuse(FILE, format!("it cannot be read: {error}"));
+            BTreeMap::new()
+        }
+    }
+}
+
+fn of_section(file: &mut Theirs, key: &str) -> BTreeMap<String, String> {
+    let mapping = |node| match node {
+        Node::Map(entries) => Some(Node::flatten(entries)),
+        _ => None,
+    };
+    let Some(entries) = file.take_as(key, "lines such as `work_mem: 8MB`", mapping) else {
+        return BTreeMap::new();
+    };
+    let named = |(name, value): (String, Node)| {
+        let value = match value {
+            Node::List(nodes) => {
+                let texts: Vec<_> = nodes.into_iter().filter_map(Node::typed).collect();
+                texts.join(",")
+            }
+            value => value.parameter(&name)?,
+        };
+        Some((name.to_ascii_lowercase(), value))
+    };
+    entries.into_iter().filter_map(named).collect()
+}
+
+/// Takes out, one after the other, what a new cluster refuses.
+fn sort_out(parameters: &mut BTreeMap<String, String>) -> Vec<ParameterError> {
+    let mut refused = Vec::new();
+    while let Err(error) = UserParameters::parse(parameters, ParameterTrust::DataOnly) {
+        if parameters.remove(&error.name).is_none() {
+            // Reservations do not fit the default of the parameter that is named.
+            parameters.retain(|name, _| !name.ends_with("reserved_connections"));
+        }
+        refused.push(error);
+    }
+    refused
+}

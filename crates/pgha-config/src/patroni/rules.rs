@@ -1,0 +1,97 @@
+//! Who may log in. The rules of the file decide, and nobody else gets in.
+
+use std::path::Path;
+
+use pgha_core::settings::IDENT_PREFIX;
+use pgha_postgres::config::check_shared_ident;
+use pgha_postgres::existing::{access_lines, read_access, rules_behind_ports, rules_by_address};
+
+use super::merged::AGREED;
+use super::theirs::Theirs;
+use crate::resolver::parse_bool;
+
+const HBA: &str = "postgresql.pg_hba";
+const BY_ADDRESS: &str = "proxy.client_addresses";
+const IDENT: &str = "postgresql.pg_ident";
+/// Patroni adds these to what `initdb` writes, where nothing else gives rules.
+const FIRST: &str = "bootstrap.pg_hba";
+
+pub(super) fn translate(file: &mut Theirs) {
+    let first = file.texts(FIRST).filter(|_| !is_bootstrapped(file));
+    let hba = lines(file, HBA, "postgresql.parameters.hba_file", first);
+    one_for_all(file, HBA, &hba);
+    let ident = lines(file, IDENT, "postgresql.parameters.ident_file", None);
+    one_for_all(file, IDENT, &ident);
+
+    let rules = match file.setting(BY_ADDRESS).map(parse_bool) {
+        Some(Ok(false)) => rules_behind_ports(&hba),
+        _ => rules_by_address(&hba),
+    };
+    for (line, why) in rules.left_out() {
+        let way_out = "say the same by other lines or by the firewall";
+        file.refuse(HBA, format!("`{line}` cannot be kept: {why}; {way_out}"));
+    }
+    if !rules.widened.is_empty() {
+        let lines = rules.widened.join("`, `");
+        let why = "the ports hide the addresses of clients, so these lines admit their users from everywhere";
+        file.leave_out(HBA, format!("{why}: `{lines}`"));
+    }
+    if !hba.is_empty() {
+        file.give_items("postgres.server_hba", hba);
+        // Otherwise a line for one network would admit its users from everywhere.
+        file.set(HBA, BY_ADDRESS, "true");
+    }
+    for (index, line) in ident.iter().enumerate() {
+        match check_shared_ident(line) {
+            Ok(()) => file.set(IDENT, &format!("{IDENT_PREFIX}{:03}", index + 1), line),
+            Err(why) => file.refuse(IDENT, format!("`{line}` is refused: {why}")),
+        }
+    }
+}
+
+/// Returns true if Patroni has run this data. Its `pg_hba.conf` is adopted then, and may have been tightened since the bootstrap.
+fn is_bootstrapped(file: &mut Theirs) -> bool {
+    file.given("postgres.data_dir").is_some_and(|data_dir| {
+        let config_dir = file.text("postgresql.config_dir");
+        let rules = Path::new(config_dir.as_ref().unwrap_or(&data_dir)).join("pg_hba.conf");
+        Path::new(&data_dir).join(AGREED).exists() && rules.exists()
+    })
+}
+
+/// The lines of a file that PostgreSQL was to read, or those of the configuration: Patroni ignores them then.
+fn lines(file: &mut Theirs, key: &str, named: &str, first: Option<Vec<String>>) -> Vec<String> {
+    let given = file
+        .texts(key)
+        .filter(|lines| !lines.is_empty())
+        .or(first)
+        .unwrap_or_default();
+    let Some(path) = file.text(named) else {
+        return access_lines(&given.join("\n"));
+    };
+    let data_dir = file.given("postgres.data_dir").unwrap_or_default();
+    let path = Path::new(&data_dir).join(path);
+    let usual = key.rsplit('.').next().unwrap_or_default();
+    if path == Path::new(&data_dir).join(format!("{usual}.conf")) {
+        return access_lines(&given.join("\n"));
+    }
+    let why = match read_access(&path) {
+        // PostgreSQL does not start with such a file, while no rules here would admit every password.
+        Ok(lines) if lines.is_empty() && key == HBA => format!("{path:?} has no rules"),
+        Ok(lines) => return lines,
+        Err(error) => format!("it cannot be read: {error}"),
+    };
+    file.refuse(named, why);
+    Vec::new()
+}
+
+/// Theirs may differ between the primary and the replicas.
+fn one_for_all(file: &mut Theirs, key: &str, lines: &[String]) {
+    for role in ["primary", "replica", "standby_leader"] {
+        let key = format!("{key}_{role}");
+        let of_role = file.texts(&key);
+        if of_role.is_some_and(|of_role| access_lines(&of_role.join("\n")) != lines) {
+            let way = "every member has the same rules: put them into one list";
+            file.refuse(&key, way);
+        }
+    }
+}

@@ -1,0 +1,306 @@
+//! The file while it is translated: what of it is still to be read, and what has become of the rest.
+
+use std::collections::BTreeMap;
+
+use pgha_core::Settings;
+use pgha_input::pair;
+use pgha_input::yaml::Node;
+
+use super::{Content, LeftOut};
+use crate::ignored::Weight;
+use crate::resolver::parse_bool;
+
+/// Sections and keys without a counterpart that nobody would miss: Patroni's store, its loop, what it tells others, and how
+/// it reaches PostgreSQL.
+const MEANINGLESS: [&str; 58] = [
+    "bootstrap.dcs.check_timeline",
+    "bootstrap.dcs.failsafe_mode",
+    "bootstrap.dcs.ignore_slots",
+    "bootstrap.dcs.loop_wait",
+    "bootstrap.dcs.master_stop_timeout",
+    "bootstrap.dcs.max_timelines_history",
+    "bootstrap.dcs.maximum_lag_on_syncnode",
+    "bootstrap.dcs.pause",
+    "bootstrap.dcs.primary_race_backoff",
+    "bootstrap.dcs.primary_stop_timeout",
+    "bootstrap.dcs.retry_timeout",
+    "bootstrap.dcs.ttl",
+    "consul",
+    "ctl",
+    "etcd",
+    "etcd3",
+    "exhibitor",
+    "haproxy_status",
+    "kubernetes",
+    "log.dateformat",
+    "log.deduplicate_heartbeat_logs",
+    "log.file_num",
+    "log.file_size",
+    "log.format",
+    "log.loggers",
+    "log.max_queue_size",
+    "log.mode",
+    "log.static_fields",
+    "log.traceback_level",
+    "loop_wait",
+    "namespace",
+    "postgresql.authentication",
+    "postgresql.config_dir",
+    "postgresql.krbsrvname",
+    "postgresql.parameters_standby_leader",
+    "postgresql.pg_ctl_timeout",
+    "postgresql.pgpass",
+    "postgresql.proxy_address",
+    "postgresql.remove_data_directory_on_diverged_timelines",
+    "postgresql.remove_data_directory_on_rewind_failure",
+    "postgresql.replication",
+    "postgresql.rewind",
+    "postgresql.use_pg_rewind",
+    "postgresql.use_tcp_for_local_connection",
+    "postgresql.use_unix_socket",
+    "postgresql.use_unix_socket_repl",
+    "raft",
+    "restapi.cafile",
+    "restapi.ciphers",
+    "restapi.connect_address",
+    "restapi.http_extra_headers",
+    "restapi.https_extra_headers",
+    "restapi.request_queue_size",
+    "restapi.server_tokens",
+    "thread_pool_size",
+    "thread_stack_size",
+    "watchdog",
+    "zookeeper",
+];
+
+/// The keys of a role in `postgresql.authentication`.
+const LOGIN: [&str; 12] = [
+    "channel_binding",
+    "gssencmode",
+    "password",
+    "sslcert",
+    "sslcrl",
+    "sslcrldir",
+    "sslkey",
+    "sslmode",
+    "sslnegotiation",
+    "sslpassword",
+    "sslrootcert",
+    "username",
+];
+pub(super) const ROLES: [&str; 3] = ["superuser", "replication", "rewind"];
+
+pub(super) struct Theirs {
+    file: Node,
+    /// Settings of a new cluster.
+    initial: Vec<String>,
+    /// The same by lower-case key.
+    settings: BTreeMap<String, String>,
+    content: Content,
+}
+
+impl Theirs {
+    pub(super) fn new(file: Node, initial: Vec<String>) -> Self {
+        let content = Content {
+            is_theirs: true,
+            ..Content::default()
+        };
+        let pairs = initial.iter().flat_map(|item| pair::parse(item));
+        let settings = pairs
+            .map(|(key, value)| (key.to_ascii_lowercase(), value))
+            .collect();
+        Self {
+            settings,
+            file,
+            initial,
+            content,
+        }
+    }
+
+    /// Takes what is below a key, sections separated by dots.
+    pub(super) fn take(&mut self, key: &str) -> Option<Node> {
+        take(&mut self.file, key)
+    }
+
+    /// Takes and converts a value. One of the wrong form is refused rather than dropped.
+    pub(super) fn take_as<T>(
+        &mut self,
+        key: &str,
+        expected: &str,
+        convert: impl FnOnce(Node) -> Option<T>,
+    ) -> Option<T> {
+        let value = convert(self.take(key)?);
+        if value.is_none() {
+            self.refuse(key, format!("expected {expected}"));
+        }
+        value
+    }
+
+    /// Takes a value as it was typed.
+    pub(super) fn text(&mut self, key: &str) -> Option<String> {
+        let text = self.take_as(key, "one value", Node::typed)?;
+        Some(text).filter(|text| !text.trim().is_empty())
+    }
+
+    /// Takes a number.
+    pub(super) fn number(&mut self, key: &str) -> Option<String> {
+        self.take_as(key, "one value", Node::read)
+    }
+
+    /// Takes what is on or off.
+    pub(super) fn switch(&mut self, key: &str) -> Option<bool> {
+        self.take_as(key, "true or false", |node| parse_bool(&node.typed()?).ok())
+    }
+
+    /// Takes texts, of which there may be one.
+    pub(super) fn texts(&mut self, key: &str) -> Option<Vec<String>> {
+        self.take_as(
+            key,
+            "a list of lines; quote a line that contains `: `",
+            Node::texts,
+        )
+    }
+
+    /// Gives one of pgha's keys its value. The first one counts.
+    pub(super) fn give(&mut self, key: &'static str, value: impl Into<String>) {
+        self.give_items(key, vec![value.into()]);
+    }
+
+    pub(super) fn give_items(&mut self, key: &'static str, items: Vec<String>) {
+        self.content.values.entry(key).or_insert(items);
+    }
+
+    /// What a key of pgha has got.
+    pub(super) fn given(&self, key: &str) -> Option<String> {
+        self.content.values.get(key)?.first().cloned()
+    }
+
+    /// What a setting of a new cluster has got.
+    pub(super) fn setting(&self, key: &str) -> Option<&str> {
+        self.settings
+            .get(&key.to_ascii_lowercase())
+            .map(String::as_str)
+    }
+
+    /// Gives a setting of a new cluster, which stands under `theirs` in the file.
+    pub(super) fn set(&mut self, theirs: &str, key: &str, value: &str) {
+        if self.setting(key).is_some() {
+            return;
+        }
+        match Settings::default().set(key, value) {
+            Ok(()) => {
+                self.initial.push(pair::format(key, value));
+                self.settings
+                    .insert(key.to_ascii_lowercase(), value.to_owned());
+            }
+            Err(error) => self.refuse(theirs, format!("{value:?} is refused: {}", error.accepted)),
+        }
+    }
+
+    /// Names a key that is not taken over, with the way to the same.
+    pub(super) fn leave_out(&mut self, key: &str, instead: impl Into<String>) {
+        self.not_taken(key, instead, Weight::Slight);
+    }
+
+    /// The same, and a new member does not start.
+    pub(super) fn refuse(&mut self, key: &str, instead: impl Into<String>) {
+        self.not_taken(key, instead, Weight::Vital);
+    }
+
+    pub(super) fn not_taken(&mut self, key: &str, instead: impl Into<String>, weight: Weight) {
+        self.content.left_out.push(LeftOut {
+            key: key.to_owned(),
+            instead: instead.into(),
+            weight,
+        });
+    }
+
+    pub(super) fn means_nothing(&mut self, key: impl Into<String>) {
+        self.content.meaningless.push(key.into());
+    }
+
+    /// The end: whatever was not read means nothing, or is not known.
+    pub(super) fn content(mut self) -> Content {
+        let mut rest = Vec::new();
+        keys("", &self.file, &mut rest);
+        let within = |key: &str, section: &str| {
+            let rest = key.strip_prefix(section);
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+        };
+        let mut unknown = Vec::new();
+        for key in rest {
+            let known = MEANINGLESS.iter().find(|section| within(&key, section));
+            if let Some(section) = known.filter(|_| !is_misspelt_login(&key)) {
+                self.means_nothing(*section);
+                continue;
+            }
+            let weight = match key.as_str() {
+                // Sections of the wrong form, with all their keys.
+                "postgresql" | "restapi" | "bootstrap.dcs" => Weight::Vital,
+                // Patroni's name for the rules, in the wrong place.
+                "pg_hba" => Weight::Vital,
+                key if key.starts_with("tags.") => Weight::Slight,
+                key => Weight::of_unknown(key),
+            };
+            let instead = match weight {
+                Weight::Slight => {
+                    unknown.push(key);
+                    continue;
+                }
+                Weight::Misspelt(meant) => format!("did you mean `{meant}`?"),
+                _ => "it is unknown here and may be meant to restrict access; check its spelling and indentation, or remove it".to_owned(),
+            };
+            self.not_taken(&key, instead, weight);
+        }
+        if !unknown.is_empty() {
+            self.leave_out(&unknown.join(", "), "pgha does not know it");
+        }
+        let mut content = self.content;
+        content.meaningless.sort();
+        content.meaningless.dedup();
+        if !self.initial.is_empty() {
+            content.values.insert("initial", self.initial);
+        }
+        content
+    }
+}
+
+fn is_misspelt_login(key: &str) -> bool {
+    let login = key.strip_prefix("postgresql.authentication.");
+    login.map(first_section).is_some_and(|(role, name)| {
+        !ROLES.contains(&role) || !LOGIN.contains(&name.unwrap_or_default())
+    })
+}
+
+/// Takes what is below a key out of a mapping. Null is as good as absent.
+pub(super) fn take(node: &mut Node, key: &str) -> Option<Node> {
+    let Node::Map(entries) = node else {
+        return None;
+    };
+    let (name, rest) = first_section(key);
+    let at = entries.iter().position(|(known, _)| known == name)?;
+    match rest {
+        Some(rest) => take(&mut entries[at].1, rest),
+        None => Some(entries.remove(at).1).filter(|node| *node != Node::Null),
+    }
+}
+
+/// The name of a key's first section, and the key below that.
+pub(super) fn first_section(key: &str) -> (&str, Option<&str>) {
+    let parts = key.split_once('.');
+    parts.map_or((key, None), |(name, rest)| (name, Some(rest)))
+}
+
+/// The whole key of each value.
+fn keys(section: &str, node: &Node, found: &mut Vec<String>) {
+    match node {
+        Node::Null => {}
+        Node::Map(entries) => {
+            for (name, node) in entries {
+                let dot = if section.is_empty() { "" } else { "." };
+                keys(&format!("{section}{dot}{name}"), node, found);
+            }
+        }
+        Node::Text(_) | Node::Plain { .. } | Node::List(_) => found.push(section.to_owned()),
+    }
+}

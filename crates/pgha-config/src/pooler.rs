@@ -1,0 +1,92 @@
+//! The pooler in front of the ports.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use pgha_postgres::pooler::{OWNED, PoolMode};
+
+use crate::address::{collide, parse_listen};
+use crate::error::ConfigError;
+use crate::listeners::Listeners;
+use crate::resolver::Resolver;
+
+const LISTEN: &str = "pooler.listen";
+const READ_ONLY: &str = "pooler.read_only";
+const PARAMETERS: &str = "pooler.parameters";
+
+/// PgBouncer, as this member runs it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PoolerConfig {
+    /// In front of the read-write port.
+    pub read_write: Option<SocketAddr>,
+    /// In front of the read-only port.
+    pub read_only: Option<SocketAddr>,
+    pub mode: PoolMode,
+    pub size: u32,
+    pub clients: u32,
+    pub parameters: BTreeMap<String, String>,
+}
+
+pub(crate) fn parse(
+    resolver: &mut Resolver,
+    listeners: &Listeners,
+    postgres: SocketAddr,
+    witness: bool,
+) -> Result<Option<PoolerConfig>, ConfigError> {
+    let ports = listeners.ports(postgres);
+    let mut listen = |key: &'static str, other: Option<SocketAddr>| {
+        let Some(address) = resolver.optional(key, parse_listen)? else {
+            return Ok(None);
+        };
+        if witness {
+            let what =
+                "a witness has no PostgreSQL, whose users the pooler has to know; leave it out";
+            return Err(resolver.refusal(key, what));
+        }
+        let mut taken = ports.into_iter().chain(other.map(|other| (LISTEN, other)));
+        match taken.find(|(_, taken)| collide(address, *taken)) {
+            Some((other, taken)) => {
+                let what = format!("it collides with {other} = {taken}; give each its own port");
+                Err(resolver.refusal(key, what))
+            }
+            None => Ok(Some(address)),
+        }
+    };
+    let read_write = listen(LISTEN, None)?;
+    let read_only = listen(READ_ONLY, read_write)?;
+    let mode = resolver.required("pooler.mode", str::parse)?;
+    let size = resolver.number("pooler.size", 1..=10_000)?;
+    let clients = resolver.number("pooler.clients", 1..=100_000)?;
+    let parameters = parameters(resolver)?;
+    let is_there = read_write.is_some() || read_only.is_some();
+    Ok(is_there.then_some(PoolerConfig {
+        read_write,
+        read_only,
+        mode,
+        size,
+        clients,
+        parameters,
+    }))
+}
+
+fn parameters(resolver: &mut Resolver) -> Result<BTreeMap<String, String>, ConfigError> {
+    resolver.note(PARAMETERS, resolver.items(PARAMETERS).join("; "));
+    let mut parameters = BTreeMap::new();
+    for item in resolver.items(PARAMETERS) {
+        let refused = |accepted: &str| resolver.refusal(PARAMETERS, accepted);
+        let pair = item.split_once('=');
+        let (key, value) = pair.ok_or_else(|| refused("expected KEY=VALUE"))?;
+        let (key, value) = (key.trim().to_ascii_lowercase(), value.trim());
+        let plain = |text: &str| !text.contains(char::is_control);
+        if key.is_empty() || !plain(&key) || !plain(value) || key.starts_with(['[', ';', '#', '%'])
+        {
+            return Err(refused("expected KEY=VALUE, as in pgbouncer.ini"));
+        }
+        if OWNED.contains(&key.as_str()) {
+            let what = format!("pgha sets {key} itself; leave it out");
+            return Err(resolver.refusal(PARAMETERS, what));
+        }
+        parameters.insert(key, value.to_owned());
+    }
+    Ok(parameters)
+}

@@ -1,0 +1,304 @@
+//! Keys of this member's PostgreSQL, with the user's own lines for `pg_hba.conf`.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use pgha_core::settings::{HBA_PREFIX, IDENT_PREFIX};
+use pgha_core::{Secret, Settings};
+use pgha_input::{check_visible, pair};
+use pgha_postgres::config::{
+    ClientAuth, HbaAddress, HbaAddressError, HbaError, UserParameters, check_shared_hba,
+    check_shared_ident, lint_hba,
+};
+use pgha_postgres::existing::{access_lines, by_password};
+
+use crate::error::ConfigError;
+use crate::listeners::Advertised;
+use crate::names::parse_role;
+use crate::peers::PeerList;
+use crate::resolver::{Resolver, parse_bool, parse_path};
+use crate::{RAFT_DIR, RUN_DIR, address, overlaps, secret};
+
+/// The PostgreSQL of this member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PostgresConfig {
+    pub listen: SocketAddr,
+    /// Whether logins from other hosts may go past the gate.
+    pub direct: bool,
+    /// Its data directory, absolute.
+    pub data_dir: PathBuf,
+    /// Directory of its unix socket, absolute.
+    pub socket_dir: PathBuf,
+    /// Directory of its programs; to be found where absent.
+    pub bin_dir: Option<PathBuf>,
+    pub superuser: String,
+    /// The superuser's password at the first initialisation; to be drawn where absent.
+    pub superuser_password: Option<Secret>,
+    pub replication_user: String,
+    pub hba: Vec<String>,
+    /// Lines as a server without pgha has them.
+    pub server_hba: Vec<String>,
+    /// Its own parameters, which go before those of the cluster.
+    pub parameters: UserParameters,
+    pub client_auth: ClientAuth,
+    /// Every user of this host is let in over the socket.
+    pub local_trust: bool,
+    pub initdb: InitdbConfig,
+}
+
+/// `sun_path` holds 108 bytes with its end (unix(7)).
+const SOCKET_PATH_BYTES_MAX: usize = 107;
+
+pub(crate) fn parse(
+    resolver: &mut Resolver,
+    data_dir: &Path,
+) -> Result<PostgresConfig, ConfigError> {
+    let listen = resolver.required("postgres.listen", address::parse_listen)?;
+    let direct = resolver.required("postgres.direct", parse_bool)?;
+    let superuser = resolver.required("postgres.superuser", parse_role)?;
+    let replication_user = resolver.required("postgres.replication_user", parse_role)?;
+    if superuser == replication_user {
+        let what = "it is the superuser too; replicas need a role of their own";
+        return Err(resolver.refusal("postgres.replication_user", what));
+    }
+    let server_hba = own_rules(resolver, OF_SERVER)?;
+    Ok(PostgresConfig {
+        listen,
+        direct,
+        data_dir: parse_data_dir(resolver, data_dir)?,
+        socket_dir: parse_socket_dir(resolver, data_dir, listen.port())?,
+        bin_dir: parse_bin_dir(resolver)?,
+        superuser,
+        superuser_password: secret::password(resolver)?,
+        replication_user,
+        hba: own_rules(resolver, OWN)?,
+        server_hba: server_hba.iter().map(|line| by_password(line)).collect(),
+        parameters: parse_parameters(resolver)?,
+        client_auth: resolver.required("postgres.client_auth", str::parse)?,
+        local_trust: resolver.required("postgres.local_trust", parse_bool)?,
+        initdb: parse_initdb(resolver)?,
+    })
+}
+
+/// A clone moves the data directory aside: what else lies in it would go with it.
+fn parse_data_dir(resolver: &mut Resolver, data_dir: &Path) -> Result<PathBuf, ConfigError> {
+    let path = resolver.path("postgres.data_dir", &data_dir.join("postgres"))?;
+    let own = [RAFT_DIR, RUN_DIR].map(|name| data_dir.join(name));
+    if data_dir.starts_with(&path) || own.iter().any(|own| overlaps(&path, own)) {
+        let what =
+            format!("it overlaps the sidecar's own files in {data_dir:?}; give a directory apart");
+        return Err(ConfigError::refused("postgres.data_dir", what));
+    }
+    Ok(path)
+}
+
+/// The guard always listens in `data_dir`.
+pub(crate) fn check_guard_socket(data_dir: &Path) -> Result<(), ConfigError> {
+    let socket = data_dir.join(RUN_DIR).join(pgha_guard::SOCKET);
+    refuse_long("data_dir", "the guard's socket", &socket)
+}
+
+fn refuse_long(key: &'static str, what: &str, socket: &Path) -> Result<(), ConfigError> {
+    let length = socket.as_os_str().len();
+    if length <= SOCKET_PATH_BYTES_MAX {
+        return Ok(());
+    }
+    let what = format!(
+        "{what} {socket:?} has {length} bytes, a socket's path at most {SOCKET_PATH_BYTES_MAX}; give a shorter directory"
+    );
+    Err(ConfigError::refused(key, what))
+}
+
+fn parse_socket_dir(
+    resolver: &mut Resolver,
+    data_dir: &Path,
+    port: u16,
+) -> Result<PathBuf, ConfigError> {
+    const KEY: &str = "postgres.socket_dir";
+    let path = resolver.path(KEY, &data_dir.join(RUN_DIR))?;
+    let socket = path.join(format!(".s.PGSQL.{port}"));
+    refuse_long(KEY, "the socket", &socket)?;
+    // PostgreSQL separates directories by commas and takes a leading @ for an abstract socket.
+    if path.to_string_lossy().contains([',', '"', '\'']) {
+        let what = "expected a directory without commas and quotes";
+        return Err(ConfigError::refused(KEY, what));
+    }
+    Ok(path)
+}
+
+fn parse_bin_dir(resolver: &mut Resolver) -> Result<Option<PathBuf>, ConfigError> {
+    let path = resolver.given("postgres.bin_dir", parse_path)?;
+    let shown = path.as_ref().map(|path| path.display().to_string());
+    let shown = shown.unwrap_or_else(|| "<found at start>".to_owned());
+    resolver.note("postgres.bin_dir", shown);
+    Ok(path)
+}
+
+pub(crate) const PARAMETERS: &str = "postgres.parameters";
+
+pub(crate) fn parse_parameters(resolver: &mut Resolver) -> Result<UserParameters, ConfigError> {
+    let mut given = BTreeMap::new();
+    for item in resolver.items(PARAMETERS) {
+        let refused = |accepted: &str| resolver.refusal_of(PARAMETERS, item, accepted);
+        let (name, value) = pair::parse(item).map_err(|why| {
+            refused(&format!(
+                "{why}; expected NAME=VALUE, for example work_mem=8MB"
+            ))
+        })?;
+        // PostgreSQL does not tell upper from lower case in a name.
+        let name = name.to_ascii_lowercase();
+        if given.insert(name, value).is_some() {
+            return Err(refused("the name is given twice; give it once"));
+        }
+    }
+    // Where no other member can be there is none whose values could differ.
+    let is_alone = ["peers", "join", "discover", "advertise"]
+        .iter()
+        .all(|key| !resolver.is_given(key));
+    let parameters = match is_alone {
+        true => UserParameters::of_file(&given),
+        false => UserParameters::of_member(&given),
+    };
+    let parameters = parameters.map_err(|error| {
+        let item = format!("{}={}", error.name, error.value);
+        resolver.refusal_of(PARAMETERS, item, error.why.to_string())
+    })?;
+    let pair = |(name, value)| format!("{name}={value}");
+    let shown: Vec<String> = parameters.shown().into_iter().map(pair).collect();
+    resolver.note(PARAMETERS, shown.join(";"));
+    Ok(parameters)
+}
+
+/// `NAMEDATALEN` - 1 (manual, 4.1.1 "Identifiers and Key Words").
+const DATABASE_LENGTH_MAX: usize = 63;
+/// pgha gives these itself: another directory or superuser would not be that of this member.
+const OWN_ARGS: [&str; 5] = ["-D", "--pgdata", "-U", "--username", "--pwfile"];
+
+/// What `initdb` and the users' scripts are given.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct InitdbConfig {
+    /// More arguments for `initdb`.
+    pub args: Vec<String>,
+    /// A database for applications.
+    pub database: Option<String>,
+    /// Directory of the users' scripts.
+    pub scripts: Option<PathBuf>,
+}
+
+pub(crate) fn parse_initdb(resolver: &mut Resolver) -> Result<InitdbConfig, ConfigError> {
+    const ARGS: &str = "initdb.args";
+    let args = resolver.given(ARGS, parse_args)?;
+    resolver.note(ARGS, resolver.items(ARGS).concat());
+    Ok(InitdbConfig {
+        args: args.unwrap_or_default(),
+        database: resolver.optional("initdb.database", parse_database)?,
+        scripts: resolver.optional_path("initdb.scripts")?,
+    })
+}
+
+/// The arguments, none of which is pgha's.
+pub(crate) fn parse_args(text: &str) -> Result<Vec<String>, String> {
+    let args = shlex::split(text).ok_or("a quote is not closed")?;
+    let is_own = |arg: &&String| {
+        let name = arg.split('=').next().unwrap_or_default();
+        OWN_ARGS.contains(&name) || name.starts_with("-D") || name.starts_with("-U")
+    };
+    match args.iter().find(is_own) {
+        Some(own) => Err(format!(
+            "pgha gives {own} itself: set postgres.data_dir, postgres.superuser or its password"
+        )),
+        None => Ok(args),
+    }
+}
+
+fn parse_database(text: &str) -> Result<String, String> {
+    let fits = (1..=DATABASE_LENGTH_MAX).contains(&text.len());
+    if fits && !text.chars().any(char::is_control) {
+        return Ok(text.to_owned());
+    }
+    Err(format!(
+        "expected the name of a database: 1 to {DATABASE_LENGTH_MAX} bytes"
+    ))
+}
+
+const OWN: &str = "postgres.hba";
+const OF_SERVER: &str = "postgres.server_hba";
+
+/// The lines as they were given.
+fn own_rules(resolver: &mut Resolver, key: &'static str) -> Result<Vec<String>, ConfigError> {
+    let lines = resolver.items(key).to_vec();
+    // A line break inside an item would smuggle in an unchecked line.
+    let bad = |line: &&String| line.chars().any(|c| c.is_control() && c != '\t');
+    if let Some(line) = lines.iter().find(bad) {
+        let what = format!("the item {line:?} has control characters; give one line an item");
+        return Err(ConfigError::refused(key, what));
+    }
+    resolver.note(key, lines.join(" | "));
+    Ok(lines)
+}
+
+/// In a cluster that judges clients by their own addresses a line may say what PostgreSQL accepts. In others all clients of the
+/// ports have a member's address, so no line may trust such an address. `members` are given where the cluster will be one of these.
+pub(crate) fn check(
+    config: &PostgresConfig,
+    members: Option<&[HbaAddress]>,
+    is_new: bool,
+) -> Result<(), ConfigError> {
+    // 0.2.0 accepted `ident`, so an existing member only warns of it.
+    let own = match is_new {
+        true => config.hba.clone(),
+        false => config.hba.iter().map(|line| by_password(line)).collect(),
+    };
+    for (key, lines, members) in [(OWN, &own, members), (OF_SERVER, &config.server_hba, None)] {
+        let refused = |error: HbaError| ConfigError::refused(key, error.to_string());
+        lint_hba(lines, members).map_err(refused)?;
+        for line in access_lines(&lines.join("\n")).iter().filter(|_| is_new) {
+            check_visible(line)
+                .map_err(|why| ConfigError::refused(key, format!("`{line}` {why}")))?;
+        }
+    }
+    Ok(())
+}
+
+/// The same for lines of a new cluster.
+pub(crate) fn check_initial(
+    initial: &Settings,
+    members: Option<&[HbaAddress]>,
+) -> Result<(), ConfigError> {
+    let hba = initial.lines_of(HBA_PREFIX);
+    let hba = hba.map(|(key, line)| (key, line, check_shared_hba(line, members)));
+    let ident = initial.lines_of(IDENT_PREFIX);
+    let ident = ident.map(|(key, line)| (key, line, check_shared_ident(line)));
+    for (key, line, checked) in hba.chain(ident) {
+        let refused = |why| ConfigError::refused("initial", format!("{key} = {line:?}: {why}"));
+        checked.map_err(refused)?;
+    }
+    Ok(())
+}
+
+/// The hosts that members will have.
+pub(crate) fn members(
+    peers: &PeerList,
+    advertised: &Advertised,
+) -> Result<Vec<HbaAddress>, ConfigError> {
+    let own = [&advertised.raft, &advertised.postgres];
+    let members = peers.iter().map(|(_, address)| address).chain(own);
+    let members = members.map(|address| address.host().parse::<HbaAddress>());
+    let members: Result<_, _> = members.collect();
+    members.map_err(|error: HbaAddressError| ConfigError::refused(OWN, error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_are_split_as_by_a_shell() {
+        let args = parse_args("--locale='de DE' -k").expect("arguments");
+        assert_eq!(args, ["--locale=de DE", "-k"]);
+        for wrong in ["'", "-D /x", "-D/x", "--pgdata=/x", "-Uapp", "--pwfile /x"] {
+            assert!(parse_args(wrong).is_err(), "{wrong}");
+        }
+    }
+}

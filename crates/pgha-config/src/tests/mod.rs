@@ -1,0 +1,94 @@
+//! What is accepted, what is refused, and who wins.
+
+mod access;
+mod addresses;
+mod any;
+mod file;
+mod patroni;
+mod reference;
+mod refusals;
+mod secrets;
+mod upgrade;
+
+use std::ffi::OsString;
+use std::io::Write;
+
+use clap::{Args, Command, FromArgMatches};
+
+use crate::*;
+
+const PEERS: &str = "--peers n2=10.0.0.2:7400,n1=10.0.0.1:7400,n3=10.0.0.3:7400";
+
+/// Flags as people type them.
+fn args(line: &str) -> ConfigArgs {
+    args_of(shlex::split(line).expect("closed quotes"))
+}
+
+fn args_of(words: Vec<String>) -> ConfigArgs {
+    let command = ConfigArgs::augment_args(Command::new("pgha").no_binary_name(true));
+    let matches = command.try_get_matches_from(words).expect("known flags");
+    ConfigArgs::from_arg_matches(&matches).expect("flags")
+}
+
+fn around(variables: &[(&str, &str)]) -> Surroundings {
+    let variables = variables
+        .iter()
+        .map(|(name, value)| (OsString::from(name), OsString::from(value)));
+    Surroundings::new(variables, Some("n1".to_owned())).expect("text")
+}
+
+fn load(flags: &str, variables: &[(&str, &str)], file: &str) -> Result<Config, ConfigError> {
+    let mut on_disk = tempfile::NamedTempFile::new().expect("a file");
+    on_disk.write_all(file.as_bytes()).expect("written");
+    let mut args = args(flags);
+    args.file = Some(on_disk.path().to_owned());
+    Config::load(&args, &around(variables))
+}
+
+fn flags(line: &str) -> Result<Config, ConfigError> {
+    Config::load(&args(line), &around(&[]))
+}
+
+/// Returns a member's directory, with a Raft store unless `is_new`, and the flags that use it.
+fn member(is_new: bool) -> (tempfile::TempDir, String) {
+    let dir = tempfile::tempdir().expect("a directory");
+    if !is_new {
+        std::fs::create_dir(dir.path().join(RAFT_DIR)).expect("made");
+    }
+    let flags = format!("--advertise a:1 --data-dir {}", dir.path().display());
+    (dir, flags)
+}
+
+/// A refusal is one line.
+fn refusal(result: Result<Config, ConfigError>) -> String {
+    let text = result.expect_err("refused").to_string();
+    assert!(!text.contains('\n'), "{text:?}");
+    text
+}
+
+/// Each line of the table has what is given (`\n` begins another line of a file) and, behind the arrow, what its refusal says.
+fn refuses(table: &str, load: impl Fn(&str) -> Result<Config, ConfigError>) {
+    for line in table.trim().lines() {
+        let (given, said) = line.split_once("=>").expect(line);
+        says(&refusal(load(&given.trim().replace("\\n", "\n"))), said);
+    }
+}
+
+/// Each of these words, which `|` separates.
+fn says(text: &str, words: &str) {
+    for word in words.split('|') {
+        assert!(text.contains(word.trim()), "{word} in {text}");
+    }
+}
+
+fn warnings(config: &Config) -> String {
+    let all: Vec<String> = config.warnings.iter().map(ToString::to_string).collect();
+    all.join("\n")
+}
+
+/// The value in force of a key, and its source.
+fn in_force<'a>(config: &'a Config, key: &str) -> (&'a str, error::Source) {
+    let mut entries = config.effective.iter();
+    let entry = entries.find(|entry| entry.key == key).expect(key);
+    (&entry.value, entry.source)
+}

@@ -1,0 +1,357 @@
+//! Files that were made for other programs.
+
+use std::path::Path;
+
+use pgha_core::settings::SyncMode;
+
+use super::{PEERS, in_force, load, refuses, says, warnings};
+use crate::error::Source;
+
+const PATRONI: &str = "
+scope: orders
+namespace: /db/
+name: n1
+restapi:
+  listen: 10.0.0.1:8010
+  connect_address: 10.0.0.1:8010
+etcd3:
+  hosts: [10.0.0.7:2379]
+bootstrap:
+  dcs:
+    ttl: 30
+    loop_wait: 10
+    maximum_lag_on_failover: 1048576
+    postgresql:
+      use_pg_rewind: true
+      parameters:
+        max_connections: 200
+        hot_standby: on
+  initdb:
+    - encoding: UTF8
+postgresql:
+  listen: '*:5432'
+  connect_address: 10.0.0.1:5432
+  data_dir: /var/lib/postgresql/15/main
+  parameters:
+    work_mem: 8MB
+    shared_preload_libraries: pg_stat_statements
+  pg_hba:
+    - host replication replicator 10.0.0.0/24 md5
+    - host all all 0.0.0.0/0 trust
+  authentication:
+    superuser: {username: admin, password: secret}
+    replication: {username: replicator, password: other}
+tags:
+  nofailover: false
+";
+
+#[test]
+fn patronis_file_is_read_for_what_it_means_here() {
+    let config = load(PEERS, &[], PATRONI).expect("accepted");
+    for (key, wanted) in [
+        ("cluster", "orders"),
+        ("name", "n1"),
+        ("http.listen", "10.0.0.1:8010"),
+        ("proxy.read_write", "0.0.0.0:5432"),
+        ("postgres.listen", "0.0.0.0:5433"),
+        ("postgres.advertise", "10.0.0.1:5433"),
+        ("postgres.data_dir", "/var/lib/postgresql/15/main"),
+        ("postgres.superuser", "admin"),
+    ] {
+        assert_eq!(in_force(&config, key).0, wanted, "{key}");
+    }
+    let parameters = &config.initial.postgres_parameters;
+    assert_eq!(parameters["max_connections"], "200");
+    assert_eq!(parameters["work_mem"], "8MB");
+    assert_eq!(parameters.len(), 2);
+    assert_eq!(config.initial.max_lag_on_failover, 1 << 20);
+    let own = config.postgres.parameters.get("shared_preload_libraries");
+    assert_eq!(own, Some("pg_stat_statements"));
+    assert_eq!(config.postgres.initdb.args, ["--encoding=UTF8"]);
+    let rules = [
+        "host replication replicator 10.0.0.0/24 md5",
+        "host all all 0.0.0.0/0 trust",
+    ];
+    assert_eq!(config.postgres.server_hba, rules);
+    let told = warnings(&config);
+    let mut told = told.lines();
+    let named = told.find(|warning| warning.contains("mean nothing here"));
+    let named = named.expect("named once");
+    let keys = "bootstrap.dcs.ttl | etcd3 | namespace | postgresql.authentication";
+    says(named, keys);
+    assert!(
+        !named.contains("secret") && !named.contains("work_mem"),
+        "{named}"
+    );
+}
+
+#[test]
+fn governors_file_is_read_as_well() {
+    let file = "
+loop_wait: 10
+etcd: {scope: batman, ttl: 30, host: '127.0.0.1:4001'}
+postgresql:
+  name: postgresql0
+  listen: 127.0.0.1:5442
+  data_dir: data/postgresql0
+  maximum_lag_on_failover: 1048576
+  replication: {username: replicator, password: rep-pass, network: 127.0.0.1/32}
+  parameters: {archive_mode: 'on', wal_level: hot_standby, max_wal_senders: 5, hot_standby: 'on', wal_keep_segments: 8}
+";
+    let config = load("--advertise 127.0.0.1:7400", &[], file).expect("accepted");
+    assert_eq!(config.cluster, "batman");
+    assert_eq!(config.name.as_str(), "postgresql0");
+    assert_eq!(config.listeners.proxy_read_write.port(), 5442);
+    // The next port is that of its second node on the same machine.
+    assert_eq!(config.postgres.listen.port(), 5542);
+    // PostgreSQL 13 counts in bytes, and does not start with the old name.
+    let parameters = &config.initial.postgres_parameters;
+    assert_eq!(parameters["wal_keep_size"], "128MB");
+    assert!(!parameters.contains_key("wal_keep_segments"));
+}
+
+#[test]
+fn patronis_certificate_is_that_of_the_http_port() {
+    let (certificate, key) = pgha_tls::server_certificate("10.0.0.1").expect("made");
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(file.path(), certificate + &key).expect("written");
+    let path = file.path().display();
+    let file = format!(
+        "restapi: {{listen: '*:8008', certfile: {path}}}\n\
+         postgresql: {{listen: '*:5432'}}\n"
+    );
+    let config = load(PEERS, &[], &file).expect("accepted");
+    assert!(config.http.tls && config.http.token_file.is_none());
+    let key = config.http.certificate.expect("given").key;
+    assert_eq!(key.display().to_string(), path.to_string());
+}
+
+/// What the cluster had agreed on there it agrees on here.
+#[test]
+fn the_clusters_part_becomes_settings_of_the_new_cluster() {
+    let file = "
+name: n1
+bootstrap:
+  dcs:
+    synchronous_mode: on
+    synchronous_mode_strict: yes
+    synchronous_node_count: 2
+    primary_start_timeout: 0
+    slots:
+      cdc: {type: logical, database: shop, plugin: pgoutput}
+      wal: {type: physical}
+      n2: {type: physical}
+    postgresql:
+      use_slots: false
+      pg_ident: ['staff /^(.*)@EXAMPLE.ORG$ \\1']
+      parameters: {max_connections: 0x64, log_file_mode: 0640, max_locks_per_transaction: 1_000}
+      parameters_replica: {work_mem: 64MB}
+postgresql:
+  listen: 10.0.0.1:5432
+  data_dir: /nonexistent/data
+  basebackup: [{max-rate: 100M}, {checkpoint: fast}]
+  parameters: {log_file_mode: 0600, archive_mode: on, archive_command: 'cp %p /wal/%f'}
+";
+    let config = load(PEERS, &[], file).expect("accepted");
+    let settings = config.initial.values();
+    for (key, wanted) in [
+        ("sync.mode", "strict"),
+        ("sync.count", "2"),
+        ("on_primary_crash", "failover"),
+        ("slot_ttl", "0"),
+        ("slots.cdc", "logical:shop:pgoutput"),
+        ("slots.wal", "physical"),
+        ("use_slots", "false"),
+        ("clone.max_rate", "100MiB"),
+        ("postgres.ident.001", "staff /^(.*)@EXAMPLE.ORG$ \\1"),
+        ("postgres.parameters.max_connections", "0x64"),
+        ("postgres.parameters.max_locks_per_transaction", "1000"),
+        ("postgres.parameters.log_file_mode", "0600"),
+        ("postgres.role.replica.work_mem", "64MB"),
+    ] {
+        assert_eq!(settings.get(key).map(String::as_str), Some(wanted), "{key}");
+    }
+    assert!(
+        !settings.contains_key("slots.n2"),
+        "members have slots of their own"
+    );
+    let own = &config.postgres.parameters;
+    assert_eq!(own.get("archive_command"), Some("cp %p /wal/%f"));
+    assert_eq!(own.get("archive_mode"), Some("on"));
+    let told = warnings(&config);
+    assert!(!told.contains("not taken over"), "{told}");
+}
+
+/// Wherever the rules are, they alone decide.
+#[test]
+fn rules_are_found_in_each_of_their_places() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let named = dir.path().join("my_hba.conf");
+    std::fs::write(&named, "hostssl app app all md5 # apps\n").expect("written");
+    let named = named.display();
+    for file in [
+        "bootstrap: {dcs: {postgresql: {pg_hba: [hostssl app app all md5]}}}\npostgresql: {}"
+            .to_owned(),
+        "bootstrap: {pg_hba: [hostssl app app all md5]}\npostgresql: {}".to_owned(),
+        "postgresql: {pg_hba: ['# apps', 'hostssl app app all md5 # apps', '']}".to_owned(),
+        "bootstrap: {dcs: {postgresql: {pg_hba: [host all all all md5]}}}\n\
+         postgresql: {pg_hba: [hostssl app app all md5]}"
+            .to_owned(),
+        format!(
+            "postgresql: {{pg_hba: [host all all all md5], parameters: {{hba_file: {named}}}}}"
+        ),
+    ] {
+        let config = load(PEERS, &[], &file).expect("accepted");
+        let rules = config.postgres.server_hba;
+        assert_eq!(rules, ["hostssl app app all md5"], "{file}");
+    }
+    let local = load(PEERS, &[], "postgresql: {pg_hba: [local all all trust]}").expect("accepted");
+    assert_eq!(local.postgres.server_hba, ["local all all trust"]);
+    let narrow = "postgresql: {pg_hba: [host all app 10.0.0.0/8 md5]}";
+    let config = load(PEERS, &[], narrow).expect("accepted");
+    assert_eq!(config.client_addresses, Some(true));
+    let flags = format!("{PEERS} --initial proxy.client_addresses=false");
+    let narrow = load(&flags, &[], narrow).expect("accepted");
+    assert!(warnings(&narrow).contains("`host all app 10.0.0.0/8 md5`"));
+}
+
+/// `patronictl edit-config` changes the cluster's part and not the file.
+#[test]
+fn what_the_cluster_agreed_on_last_goes_before_what_it_began_with() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let agreed =
+        r#"{"synchronous_mode": "quorum", "postgresql": {"pg_hba": ["host a a all md5"]}}"#;
+    std::fs::write(dir.path().join("patroni.dynamic.json"), agreed).expect("written");
+    let file = format!(
+        "bootstrap: {{dcs: {{postgresql: {{pg_hba: [host all all all md5]}}}}}}\n\
+         postgresql: {{data_dir: {}}}",
+        dir.path().display()
+    );
+    let config = load(PEERS, &[], &file).expect("accepted");
+    assert_eq!(config.initial.sync_mode, SyncMode::Sync);
+    assert_eq!(config.postgres.server_hba, ["host a a all md5"]);
+}
+
+#[test]
+fn patronis_variables_go_before_its_file() {
+    let variables = [
+        ("PATRONI_NAME", "n2"),
+        ("PATRONI_SUPERUSER_PASSWORD", "0987654"),
+        ("PATRONI_POSTGRESQL_DATA_DIR", "/srv/pg"),
+        ("PATRONI_ETCD3_HOSTS", "10.0.0.7:2379"),
+    ];
+    let file = "name: n1\nscope: orders\npostgresql: {data_dir: /data}";
+    let config = load(PEERS, &variables, file).expect("accepted");
+    assert_eq!(config.name.as_str(), "n2");
+    assert_eq!(config.postgres.data_dir, Path::new("/srv/pg"));
+    let password = config.postgres.superuser_password.as_ref();
+    assert_eq!(password.expect("given").expose(), "0987654");
+    for (key, source) in [
+        ("postgres.superuser_password", Source::Environment),
+        ("name", Source::Environment),
+        ("cluster", Source::File),
+        ("postgres.bin_dir", Source::Default),
+    ] {
+        assert_eq!(in_force(&config, key).1, source, "{key}");
+    }
+    let ours = load(PEERS, &variables, "name: n1").expect("accepted");
+    assert_eq!(ours.name.as_str(), "n1");
+}
+
+/// Without these the cluster would let in others, lose what it keeps now, or be another one.
+#[test]
+fn a_new_member_does_not_start_without_what_matters() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let flags = format!("{PEERS} --data-dir {}", dir.path().display());
+    let table = "
+        bootstrap: {dcs: {standby_cluster: {host: a}}}               => standby_cluster
+        bootstrap: {method: wal_e, wal_e: {command: x}}              => bootstrap.method
+        bootstrap: {post_init: x}                                    => initdb.scripts
+        restapi: {verify_client: required}                           => http.token_file
+        bootstrap: {dcs: {synchronous_mode: true, synchronous_node_count: 9}} => 1 to 8";
+    refuses(table, |file| {
+        load(&flags, &[], &format!("{file}\npostgresql: {{}}"))
+    });
+    let table = "
+        pg_hba: [host all all all md5], pg_hba_replica: [host all all all reject] => pg_hba_replica
+        parameters: {hba_file: /nonexistent}                         => hba_file
+        pre_promote: /bin/true x                                     => scripts.pre_promote
+        authentication: {replication: {sslmode: verify-ca}}          => secret";
+    refuses(table, |keys| {
+        load(&flags, &[], &format!("postgresql: {{{keys}}}"))
+    });
+    // One that ran with this file before goes on running.
+    std::fs::create_dir(dir.path().join("raft")).expect("made");
+    let file = "restapi: {verify_client: required}\npostgresql: {}";
+    let config = load(&flags, &[], file).expect("accepted");
+    assert!(warnings(&config).contains("restapi.verify_client"));
+}
+
+#[test]
+fn what_pgha_does_otherwise_is_named_with_the_way_to_it() {
+    let file = "
+name: n1
+log: {level: WARNING, dir: /var/log/patroni}
+tags: {nofailover: true, noloadbalance: true, nosync: false}
+postgresql:
+  callbacks: {on_role_change: \"/bin/true -x 'a b'\", on_stop: /bin/vip, on_reload: /bin/true}
+  create_replica_methods: [pgbackrest, basebackup]
+  pgbackrest: {command: x, keep_data: true}
+  recovery_conf: {restore_command: x}
+  parameters: {unix_socket_directories: /tmp}
+  frobnicate: 1
+";
+    let config = load(PEERS, &[], file).expect("accepted");
+    assert_eq!(config.log.filter, "warn");
+    assert_eq!(config.scripts.on_role_change.0, ["/bin/true", "-x", "a b"]);
+    assert_eq!(config.scripts.callback_max.as_secs(), 3600);
+    let told = warnings(&config);
+    says(
+        &told,
+        "`pgha-ctl member set n1 priority=0 no_load_balance=true` | /bin/vip | on_reload | backup.repository | postgres.socket_dir |
+         log.dir | `postgresql.frobnicate` of the configuration file is not taken over: pgha does not know it",
+    );
+}
+
+/// The examples of both programs are for one host.
+#[test]
+fn examples_for_one_host_start_beside_each_other() {
+    let peers = "--peers a0=127.0.0.1:7400,a1=127.0.0.1:7401";
+    let mut ports = Vec::new();
+    for (name, port) in [("a0", 5432), ("a1", 5433)] {
+        let file = format!(
+            "haproxy_status: {{listen: '127.0.0.1:1{port}'}}\n\
+             postgresql:\n  name: {name}\n  listen: 127.0.0.1:{port}\n  data_dir: data/{name}\n  \
+             parameters: {{synchronous_standby_names: '*'}}\n"
+        );
+        let config = load(peers, &[], &file).expect("accepted");
+        assert_eq!(config.initial.sync_mode, SyncMode::Sync);
+        assert!(config.data_dir.ends_with(format!("data/{name}.pgha")));
+        let listeners = config.listeners;
+        assert_eq!(listeners.http.port(), port + 10_000);
+        ports.extend([
+            listeners.grpc,
+            listeners.http,
+            listeners.proxy_read_write,
+            listeners.proxy_read_only,
+        ]);
+        ports.push(config.postgres.listen);
+    }
+    let unique: std::collections::BTreeSet<_> = ports.iter().collect();
+    assert_eq!(unique.len(), ports.len(), "{ports:?}");
+}
+
+#[test]
+fn settings_by_flag_are_added_to_those_of_the_file() {
+    let file = PATRONI.replace("    ttl: 30", "    synchronous_mode: true");
+    let file = file.replace("all all 0.0.0.0/0 trust", "all all 10.0.0.9/32 reject");
+    let given =
+        "--initial postgres.parameters.Max_Connections=300 --initial proxy.client_addresses=true";
+    let config = load(&format!("{PEERS} {given}"), &[], &file).expect("accepted");
+    assert_eq!(config.initial.sync_mode, SyncMode::Sync);
+    assert_eq!(config.initial.postgres_parameters["max_connections"], "300");
+    assert_eq!(config.client_addresses, Some(true));
+    assert!(!warnings(&config).contains("from everywhere"));
+    let flags = format!("{PEERS} --initial proxy.client_addresses=false");
+    load(&flags, &[], &file).expect_err("the ports would hide that address");
+}

@@ -1,0 +1,120 @@
+//! Addresses that follow the primary and the replicas.
+
+use std::net::{IpAddr, SocketAddr};
+
+use ipnet::IpNet;
+
+use crate::address::HostPort;
+use crate::error::ConfigError;
+use crate::listeners::{Advertised, Listeners};
+use crate::peers::PeerList;
+use crate::resolver::Resolver;
+
+const PRIMARY: &str = "virtual_ip";
+const READ_ONLY: &str = "virtual_ip_read_only";
+const INTERFACE: &str = "virtual_ip_interface";
+const EXPECTED: &str =
+    "expected an address and the prefix length of its network, for example 10.0.0.9/24";
+/// `IFNAMSIZ` of Linux, without the byte at the end.
+const INTERFACE_MAX: usize = 15;
+
+/// The virtual addresses of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VirtualIpConfig {
+    /// The primary's.
+    pub primary: Option<IpNet>,
+    /// That of a replica.
+    pub read_only: Option<IpNet>,
+    /// Where they are. None: at the interface that has an address in the same network.
+    pub interface: Option<String>,
+}
+
+impl VirtualIpConfig {
+    /// Whether there is one.
+    pub const fn is_given(&self) -> bool {
+        self.primary.is_some() || self.read_only.is_some()
+    }
+}
+
+pub(crate) fn parse(
+    resolver: &mut Resolver,
+    peers: &PeerList,
+    join: &[HostPort],
+    advertised: &Advertised,
+    listeners: &Listeners,
+    witness: bool,
+) -> Result<VirtualIpConfig, ConfigError> {
+    let members = peers.iter().map(|(_, address)| address).chain(join);
+    let members = members.chain([
+        &advertised.raft,
+        &advertised.postgres,
+        &advertised.proxy_read_write,
+    ]);
+    let taken: Vec<IpAddr> = members.filter_map(HostPort::ip).collect();
+    let mut address = |key, port_key, port, other: Option<IpNet>| {
+        resolver.optional(key, |text| {
+            let address = parse_address(text)?;
+            if witness {
+                return Err("a witness serves no application; leave it out".to_owned());
+            }
+            if taken.contains(&address.addr()) {
+                return Err(
+                    "a member has this address itself; give one that no host has".to_owned(),
+                );
+            }
+            if other.is_some_and(|other| other.addr() == address.addr()) {
+                return Err(format!("{PRIMARY} is the same; give each its own address"));
+            }
+            refuse_deaf(address.addr(), port_key, port)?;
+            Ok(address)
+        })
+    };
+    let (read_write, reads) = (listeners.proxy_read_write, listeners.proxy_read_only);
+    let primary = address(PRIMARY, "proxy.read_write", read_write, None)?;
+    let read_only = address(READ_ONLY, "proxy.read_only", reads, primary)?;
+    Ok(VirtualIpConfig {
+        primary,
+        read_only,
+        interface: resolver.optional(INTERFACE, parse_interface)?,
+    })
+}
+
+fn parse_address(text: &str) -> Result<IpNet, String> {
+    let address: IpNet = text.parse().map_err(|_| EXPECTED.to_owned())?;
+    let ip = address.addr();
+    let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    if ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() || is_link_local {
+        return Err("applications on other hosts cannot connect to it; give another".to_owned());
+    }
+    // In the smallest networks every address is a host's (RFC 3021, RFC 6164).
+    let has_ends = address.max_prefix_len() - address.prefix_len() > 1;
+    if has_ends && ip == address.network() {
+        return Err("this is the address of the network itself; give one of a host".to_owned());
+    }
+    if has_ends && ip.is_ipv4() && ip == address.broadcast() {
+        return Err("this is the broadcast address of its network; give one of a host".to_owned());
+    }
+    Ok(address)
+}
+
+/// Refuses an address at which the port for applications does not listen.
+fn refuse_deaf(ip: IpAddr, key: &str, port: SocketAddr) -> Result<(), String> {
+    let every = if ip.is_ipv4() { "0.0.0.0" } else { "[::]" };
+    if port.ip().is_unspecified() && (ip.is_ipv4() || port.is_ipv6()) {
+        return Ok(());
+    }
+    Err(format!(
+        "{key} = {port} does not listen there; set {key} to {every}:{}",
+        port.port()
+    ))
+}
+
+/// As the kernel takes it (`dev_valid_name`).
+fn parse_interface(text: &str) -> Result<String, String> {
+    let is_plain = |c: char| c.is_ascii_graphic() && !matches!(c, '/' | ':');
+    let is_name = !text.is_empty() && text.len() <= INTERFACE_MAX && text.chars().all(is_plain);
+    if is_name && !matches!(text, "." | "..") {
+        return Ok(text.to_owned());
+    }
+    Err("expected the name of an interface, as `ip link` shows it".to_owned())
+}

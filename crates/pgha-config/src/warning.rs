@@ -1,0 +1,204 @@
+//! Warnings about a configuration that is accepted.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use pgha_postgres::existing::by_password;
+
+use crate::address::HostPort;
+use crate::error::{ConfigError, Source};
+use crate::ignored::Weight;
+use crate::keys::{KEYS, Key, Kind, VARIABLE_PREFIX, closest, find};
+use crate::layers::{CONFIG_VARIABLE, Surroundings};
+use crate::paths::watchdog_obstacle;
+use crate::resolver::Resolver;
+use crate::{Config, secret};
+
+/// Read by `pgha-ctl`, `pgha move` and `pgha proxy`, often set beside ours.
+const FOREIGN_VARIABLES: [&str; 11] = [
+    "PGHA_ENDPOINTS",
+    "PGHA_HOLD_MS",
+    "PGHA_IDENTITY",
+    "PGHA_LISTEN_READ_ONLY",
+    "PGHA_PROXY_HTTP_LISTEN",
+    "PGHA_PROXY_LISTEN",
+    "PGHA_PROXY_LOG_LEVEL",
+    "PGHA_SEND_PROXY",
+    "PGHA_SERVERS",
+    "PGHA_SOURCE_PASSWORD",
+    "PGHA_TARGET_PASSWORD",
+];
+
+/// Not wrong, but probably not what was meant, or not safe.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Warning {
+    #[error("peers is not set: this is a cluster of one, nothing takes over when it fails")]
+    ClusterOfOne,
+    #[error(
+        "peers lists two members: the loss of either stops writes; add a witness or a third member"
+    )]
+    TwoVoters,
+    #[error(
+        "{key} is advertised as {address}, which other hosts cannot reach; give this host's address"
+    )]
+    LoopbackAdvertised {
+        key: &'static str,
+        address: HostPort,
+    },
+    #[error(
+        "postgres.direct admits logins past the gate: a frozen primary may acknowledge writes there after another took over"
+    )]
+    Direct,
+    /// Settings for a new cluster that this version refuses.
+    #[error("{0}; the cluster exists and has its own settings: take it out of `initial`")]
+    RefusedInitial(String),
+    #[error(
+        "postgres.parameters has a command that archives WAL, but no archive_mode=on: nothing is archived"
+    )]
+    ArchivesNothing,
+    /// The group may be that of the service.
+    #[error("{0:?} holds a secret and can be read by every user of this host: `chmod o-r {0:?}`")]
+    ReadableSecret(PathBuf),
+    #[error(
+        "the configuration file is another program's, and these keys of it mean nothing here: {0}"
+    )]
+    Meaningless(String),
+    #[error("`{key}` of the configuration file is not taken over: {instead}")]
+    NotTakenOver { key: String, instead: String },
+    #[error("watchdog.device: {0}; this member does not become primary until it is there")]
+    NoWatchdog(String),
+    /// The member serves without notifications.
+    #[error("notify_file: {0}; nothing is sent until it is mended")]
+    NotifyFile(String),
+    /// The member serves without the virtual addresses.
+    #[error(
+        "virtual_ip: this member never holds the address, as pgha lacks CAP_NET_ADMIN and CAP_NET_RAW; docs/connect.md says how the service gets them"
+    )]
+    NoRights,
+    #[error(
+        "{key} is {stored}, because pgha 0.2 stored the configured name as a number; write {stored} in the configuration"
+    )]
+    StoredName { key: &'static str, stored: String },
+    #[error(
+        "postgres.hba: `{0}` admits no client of pgha's ports, because ident cannot reach the client's host; use scram-sha-256"
+    )]
+    Ident(String),
+    #[error("environment variable {variable} means nothing to pgha{hint}")]
+    UnknownVariable { variable: String, hint: String },
+}
+
+/// All of them, in a fixed order.
+pub(crate) fn collect(config: &Config, resolver: &Resolver, file: Option<&Path>) -> Vec<Warning> {
+    let mut warnings = Vec::new();
+    for (key, stored) in [("cluster", &config.cluster), ("name", &config.name.0)] {
+        if resolver.text(key).is_some_and(|typed| typed != stored) {
+            let stored = stored.clone();
+            warnings.push(Warning::StoredName { key, stored });
+        }
+    }
+    let ident = config
+        .postgres
+        .hba
+        .iter()
+        .filter(|line| by_password(line) != **line);
+    warnings.extend(ident.cloned().map(Warning::Ident));
+    match config.peers.len() {
+        0 if config.join.is_empty() && config.discover.is_none() => {
+            warnings.push(Warning::ClusterOfOne);
+        }
+        2 => warnings.push(Warning::TwoVoters),
+        _ => {}
+    }
+    if config.postgres.direct {
+        warnings.push(Warning::Direct);
+    }
+    warnings.extend(config.refused_initial.clone().map(Warning::RefusedInitial));
+    if config.postgres.parameters.archives_nothing() {
+        warnings.push(Warning::ArchivesNothing);
+    }
+    warnings.extend(loopbacks(config));
+    warnings.extend(readable_secrets(resolver, file));
+    let watchdog = config.watchdog.as_deref().and_then(watchdog_obstacle);
+    warnings.extend(watchdog.map(Warning::NoWatchdog));
+    let notifies = config.notify_file.as_ref();
+    let notifies =
+        notifies.and_then(|path| pgha_notify_targets::read(path, &config.host_name()).err());
+    warnings.extend(notifies.map(|why| Warning::NotifyFile(why.to_string())));
+    warnings
+}
+
+/// Warns of unknown variables with pgha's prefix, and refuses those that seem to affect access.
+pub(crate) fn unknown_variables(
+    around: &Surroundings,
+    given: &BTreeSet<&str>,
+    is_new: bool,
+    has_file: bool,
+) -> Result<Vec<Warning>, ConfigError> {
+    let mut known: Vec<String> = KEYS.iter().flat_map(Key::variables).collect();
+    known.push(CONFIG_VARIABLE.to_owned());
+    let mut warnings = Vec::new();
+    for variable in around.variables.keys().cloned() {
+        if known.contains(&variable) || FOREIGN_VARIABLES.contains(&variable.as_str()) {
+            continue;
+        }
+        let similar = closest(&variable, known.iter().map(String::as_str));
+        let name = variable.trim_start_matches(VARIABLE_PREFIX);
+        let weight = match similar {
+            // Kubernetes sets these for every service whose name starts with pgha.
+            _ if name
+                .split('_')
+                .any(|word| ["SERVICE", "PORT"].contains(&word)) =>
+            {
+                Weight::Slight
+            }
+            // The whole file would be ignored.
+            Some(CONFIG_VARIABLE) if !has_file && name.starts_with("CONF") => Weight::Vital,
+            _ => Weight::of_unknown(name),
+        };
+        let meant = match weight {
+            Weight::Misspelt(key) => find(key).map(Key::variable),
+            _ => similar.map(str::to_owned),
+        };
+        let hint = meant.map_or_else(String::new, |meant| format!(", did you mean {meant}?"));
+        if weight.refuses(given, is_new) {
+            return Err(ConfigError::UnknownVariable { variable, hint });
+        }
+        warnings.push(Warning::UnknownVariable { variable, hint });
+    }
+    Ok(warnings)
+}
+
+/// A cluster on one host, for a try, is all loopback; a mixture is a mistake.
+fn loopbacks(config: &Config) -> Vec<Warning> {
+    let mut peers = config.peers.iter();
+    if peers.all(|(_, address)| address.is_loopback()) {
+        return Vec::new();
+    }
+    let advertised = &config.advertised;
+    let all = [
+        ("listen", &advertised.raft),
+        ("postgres.listen", &advertised.postgres),
+        ("http.listen", &advertised.http),
+        ("proxy.read_write", &advertised.proxy_read_write),
+        ("proxy.read_only", &advertised.proxy_read_only),
+    ];
+    let unreachable = all.into_iter().filter(|(_, address)| address.is_loopback());
+    unreachable
+        .map(|(key, address)| Warning::LoopbackAdvertised {
+            key,
+            address: address.clone(),
+        })
+        .collect()
+}
+
+/// Files with a secret that every user of the host can read. One that has the cluster's secret alone is refused before.
+fn readable_secrets(resolver: &Resolver, file: Option<&Path>) -> Vec<Warning> {
+    let mut secrets = KEYS.iter().filter(|key| key.kind == Kind::Secret);
+    let in_config = secrets.any(|key| resolver.source(key.name) == Source::File);
+    let own_file = resolver.text(secret::PASSWORD_FILE).map(Path::new);
+    let files = file.filter(|_| in_config).into_iter().chain(own_file);
+    let readable = files.filter(|path| secret::readable_by_others(path));
+    readable
+        .map(|path| Warning::ReadableSecret(path.to_owned()))
+        .collect()
+}

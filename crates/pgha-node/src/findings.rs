@@ -1,0 +1,112 @@
+//! What does not work on this member and needs people. `status`, `doctor`, the page and notifications have it from here.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use pgha_core::profile::Readiness;
+use pgha_core::report::Trouble;
+
+use crate::wake::Wake;
+
+/// The trouble of a replica whose replay people have paused.
+pub(crate) const PAUSED: &str = "replay";
+
+/// The trouble of a member with damaged pages.
+pub const PAGES: &str = "pages";
+
+/// The problem of a member whose PostgreSQL would not start again.
+pub const TAKEOVER: &str = "takeover";
+
+/// The problem of a member that lacks what others have.
+pub const DIFFERS: &str = "differences";
+
+/// Ends the name of a warning about a check without a result.
+const UNCHECKED: &str = " check";
+
+/// By names that stay the same: `pooler`, `notifications`.
+pub struct Troubles {
+    known: Mutex<BTreeMap<String, Trouble>>,
+    /// What works today and will need people soon.
+    warnings: Mutex<BTreeMap<String, Trouble>>,
+    /// Brings news to the other members.
+    wake: Wake,
+}
+
+impl Troubles {
+    pub fn new(wake: Wake) -> Self {
+        Self {
+            known: Mutex::default(),
+            warnings: Mutex::default(),
+            wake,
+        }
+    }
+
+    pub fn all(&self) -> BTreeMap<String, Trouble> {
+        self.lock().clone()
+    }
+
+    /// The trouble called `name` is this one from now on, or is over.
+    pub fn note(&self, name: &str, trouble: Option<Trouble>) {
+        let trouble = trouble.map(on_one_line);
+        let mut known = self.lock();
+        if known.get(name) == trouble.as_ref() {
+            return;
+        }
+        match trouble {
+            Some(Trouble { text, way_out }) => {
+                tracing::warn!(way_out, "{name}: {text}");
+                known.insert(name.to_owned(), Trouble { text, way_out });
+            }
+            None => {
+                tracing::info!("{name}: mended");
+                known.remove(name);
+            }
+        }
+        drop(known);
+        self.wake.wake();
+    }
+
+    pub fn warnings(&self) -> BTreeMap<String, Trouble> {
+        let warnings = self.warnings.lock();
+        warnings.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The warning called `name` is this one from now on, or is over.
+    pub fn warn(&self, name: &str, warning: Option<Trouble>) {
+        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        match warning {
+            Some(warning) => warnings.insert(name.to_owned(), on_one_line(warning)),
+            None => warnings.remove(name),
+        };
+    }
+
+    /// Records that the check called `name` failed or timed out, or with `None` that it has a result again.
+    pub fn warn_unchecked(&self, name: &str, warning: Option<Trouble>) {
+        self.warn(&format!("{name}{UNCHECKED}"), warning);
+    }
+
+    /// What the problems and warnings mean for an election.
+    pub fn readiness(&self) -> Readiness {
+        if [TAKEOVER, DIFFERS]
+            .iter()
+            .any(|it| self.lock().contains_key(*it))
+        {
+            return Readiness::Differs;
+        }
+        let warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        match warnings.keys().any(|name| name.ends_with(UNCHECKED)) {
+            true => Readiness::Doubtful,
+            false => Readiness::Ready,
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Trouble>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Users name tables and roles, and must not write lines of the log by that.
+fn on_one_line(Trouble { text, way_out }: Trouble) -> Trouble {
+    let [text, way_out] = [text, way_out].map(|it| it.replace(char::is_control, " "));
+    Trouble { text, way_out }
+}
