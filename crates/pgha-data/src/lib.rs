@@ -6,7 +6,6 @@ pub mod control;
 pub mod data_directory;
 pub mod existing;
 pub mod files;
-pub mod floor;
 pub mod flush_test;
 pub mod installation;
 pub mod layout;

@@ -11,8 +11,8 @@ use pgha_core::Lsn;
 use pgha_core::report::Disk;
 use pgha_core::room::{LAST_BYTES, Reserve, Room, WalRoom};
 use pgha_node::context::Context;
-use pgha_postgres::floor::free_space;
 use pgha_postgres::segment_number;
+use pgha_reserve::free_space;
 
 use super::ballast::Ballast;
 

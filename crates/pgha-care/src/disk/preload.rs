@@ -4,8 +4,8 @@ use std::path::Path;
 
 use pgha_core::report::{Facts, Trouble};
 use pgha_node::context::Context;
-use pgha_postgres::floor::{self, State};
 use pgha_postgres::postmaster::running_postmaster;
+use pgha_reserve::State;
 
 use crate::serves;
 
@@ -39,7 +39,7 @@ impl Preload {
         let state = match known {
             Some((of, state)) if of == pid => state,
             _ => {
-                let state = floor::state_in(pid)?;
+                let state = pgha_reserve::state_in(pid)?;
                 // A postmaster that has exited meanwhile has no mappings.
                 postmaster()?;
                 state

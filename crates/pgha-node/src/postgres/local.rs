@@ -17,7 +17,7 @@ use pgha_postgres::config::{
 use pgha_postgres::session::sorting::Compared;
 use pgha_postgres::session::{Identified, SessionOptions};
 use pgha_postgres::twin::major_in;
-use pgha_postgres::{Installation, InstallationError, Layout, floor, newer};
+use pgha_postgres::{Installation, InstallationError, Layout, newer};
 use pgha_runtime::scripts::Occasion;
 use tokio::sync::Notify;
 
@@ -164,12 +164,12 @@ impl LocalPostgres {
     }
 
     /// The variables by which PostgreSQL keeps off the reserve. It starts without them where they do not work.
-    pub(super) fn floor(&self) -> Option<floor::Variables> {
-        let provided = floor::provide(&self.layout.run_dir, self.config.reserve?);
+    pub(super) fn floor(&self) -> Option<pgha_reserve::Variables> {
+        let provided = pgha_reserve::provide(&self.layout.run_dir, self.config.reserve?);
         let known = lock(&self.known.loads_floor).clone();
         let tried = provided.and_then(|variables| {
             if known != Some(Ok(())) {
-                floor::try_out(&self.installation().program("postgres"), &variables)?;
+                pgha_reserve::try_out(&self.installation().program("postgres"), &variables)?;
             }
             Ok(variables)
         });

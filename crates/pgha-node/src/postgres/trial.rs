@@ -144,7 +144,7 @@ impl LocalPostgres {
 
 /// Bytes that are free there.
 pub fn room(directory: &Path) -> Option<u64> {
-    pgha_postgres::floor::free_space::free_bytes(directory)
+    pgha_reserve::free_space::free_bytes(directory)
 }
 
 impl ExclusiveSession {

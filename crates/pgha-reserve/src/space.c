@@ -1,6 +1,6 @@
 /* Measures the free space of PostgreSQL's disks. The working directory of every server process is the data directory. */
 
-#include "floor.h"
+#include "reserve.h"
 
 #include <dirent.h>
 #include <sys/mman.h>

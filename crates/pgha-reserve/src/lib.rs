@@ -1,4 +1,4 @@
-//! Gives PostgreSQL the library of `floor.c`, which keeps it off the last free space of its disks.
+//! Gives PostgreSQL the library of `reserve.c`, which keeps it off the last free space of its disks.
 
 pub mod free_space;
 
@@ -7,10 +7,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use pgha_core::room::{LAST_BYTES, Reserve};
+use pgha_data::files::write_atomically;
 
-use crate::files::write_atomically;
-
-const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/floor.so"));
+const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/reserve.so"));
 const FILE: &str = "pgha-floor.so";
 /// The name of the shared memory that the library maps once it is active.
 const ACTIVE_MAPPING: &str = "memfd:pgha-floor-active";
@@ -87,7 +86,7 @@ pub fn state_in(pid: u32) -> Result<State, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Installation;
+    use pgha_data::Installation;
 
     #[test]
     fn a_library_that_postgresql_cannot_load_is_noticed_and_a_damaged_one_replaced() {

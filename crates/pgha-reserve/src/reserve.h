@@ -1,4 +1,4 @@
-/* Declarations shared by the parts of the library. `floor.c` has the overview. */
+/* Declarations shared by the parts of the library. `reserve.c` has the overview. */
 
 #define _GNU_SOURCE
 #include <errno.h>

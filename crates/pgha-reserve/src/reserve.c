@@ -9,7 +9,7 @@
  * in glibc and musl, so it is linked against neither.
  */
 
-#include "floor.h"
+#include "reserve.h"
 
 #include <stdlib.h>
 #include <sys/uio.h>

@@ -2,14 +2,10 @@
 
 use std::path::PathBuf;
 
-const SOURCES: [&str; 3] = [
-    "src/floor/floor.c",
-    "src/floor/growth.c",
-    "src/floor/space.c",
-];
+const SOURCES: [&str; 3] = ["src/reserve.c", "src/growth.c", "src/space.c"];
 
 fn main() {
-    println!("cargo::rerun-if-changed=src/floor");
+    println!("cargo::rerun-if-changed=src");
     let out = PathBuf::from(std::env::var_os("OUT_DIR").expect("cargo names it"));
     let compiler = cc::Build::new().opt_level(2).debug(false).get_compiler();
     // Without the flags of the target, which may ask for a static program.
@@ -19,7 +15,7 @@ fn main() {
         .args(["-nostdlib", "-fno-stack-protector", "-U_FORTIFY_SOURCE"])
         .args(SOURCES)
         .args(["-Wl,-z,now,-z,relro,-z,noexecstack", "-o"])
-        .arg(out.join("floor.so"))
+        .arg(out.join("reserve.so"))
         .status();
     let is_built = status.is_ok_and(|status| status.success());
     assert!(is_built, "{:?} did not build {SOURCES:?}", compiler.path());

@@ -1,6 +1,6 @@
 /* Decides which files may grow on a full disk (PostgreSQL's manual, "Database File Layout"). */
 
-#include "floor.h"
+#include "reserve.h"
 
 /* Files with lower numbers belong to the catalog, which TRUNCATE, DROP and VACUUM have to change. */
 #define FIRST_USER_FILE 16384
