@@ -59,11 +59,11 @@ pub fn start(
     let (others, people) = mpsc::channel(WAITING_MAX);
     tokio::spawn(serve(routes.clone(), people));
     tokio::spawn(access::serve_this_host(
-        context.config.listeners.grpc,
-        Arc::clone(&context.access),
+        context.node.config.listeners.grpc,
+        Arc::clone(&context.node.access),
         others.clone(),
     ));
-    let access = Arc::clone(&context.access);
+    let access = Arc::clone(&context.node.access);
     let port = async move {
         let listener = tokio::net::TcpListener::from_std(listener)?;
         let (members, served) = mpsc::channel(WAITING_MAX);
@@ -91,7 +91,7 @@ fn routes(
     lease: LeaseSlot,
     main: &Handle,
 ) -> Routes {
-    let access = &context.access;
+    let access = &context.node.access;
     let member = MemberServer::new(MemberService(Arc::clone(context)));
     let admin = AdminServer::new(AdminService(Arc::clone(context)));
     let operate = OperateServer::new(OperateService(Arc::clone(context)));

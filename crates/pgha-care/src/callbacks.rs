@@ -22,7 +22,7 @@ pub struct Callbacks(watch::Sender<()>, JoinHandle<()>);
 impl Callbacks {
     /// None without such scripts.
     pub fn start(context: &Arc<Context>) -> Option<Self> {
-        let scripts = &context.config.scripts;
+        let scripts = &context.node.config.scripts;
         let all = [&scripts.on_start, &scripts.on_stop, &scripts.on_role_change];
         all.iter().any(|command| !command.0.is_empty()).then(|| {
             let (end, ended) = watch::channel(());
@@ -38,7 +38,7 @@ impl Callbacks {
 }
 
 async fn follow(context: Arc<Context>, mut ended: watch::Receiver<()>) {
-    let Some(joined) = context.joined() else {
+    let Some(joined) = context.node.joined() else {
         return;
     };
     let mut before = Roles::default();
@@ -128,7 +128,7 @@ impl Roles {
 
 /// Returns the current roles. A standby keeps its role until its promotion is over.
 fn observe(context: &Context, joined: &Joined, before: Roles) -> Roles {
-    let name = &context.config.name;
+    let name = &context.node.config.name;
     let (view, seen) = (joined.raft.state().borrow().clone(), joined.latest());
     let leads = standby_leader(&view.state, |name| seen.report(name)) == Some(name);
     let serves = seen
@@ -151,7 +151,7 @@ fn observe(context: &Context, joined: &Joined, before: Roles) -> Roles {
 }
 
 fn command<'a>(context: &'a Context, action: &str) -> &'a Callback {
-    let scripts = &context.config.scripts;
+    let scripts = &context.node.config.scripts;
     match action {
         "on_start" => &scripts.on_start,
         "on_stop" => &scripts.on_stop,
@@ -165,10 +165,10 @@ async fn run(
     role: Role,
     superseded: impl Future<Output = ()>,
 ) {
-    let (scripts, cluster) = (&context.config.scripts, &context.config.cluster);
+    let (scripts, cluster) = (&context.node.config.scripts, &context.node.config.cluster);
     let is_new_primary = role == Role::Primary && action != "on_stop";
     if !is_new_primary {
-        context.troubles.note(NAME, None);
+        context.node.troubles.note(NAME, None);
     }
     let word = match role {
         Role::Primary => &scripts.primary_role,
@@ -189,7 +189,7 @@ async fn run(
                 text: format!("it is the primary, and its script has failed: {error:#}"),
                 way_out: "do the script's work by hand, and mend it; this ends with the next change of role".to_owned(),
             };
-            context.troubles.note(NAME, Some(trouble));
+            context.node.troubles.note(NAME, Some(trouble));
         }
         // Scripts often fail to give back an address that the host does not have.
         Err(error) => tracing::warn!(error = format!("{error:#}"), "a script has failed"),

@@ -24,23 +24,6 @@ pub mod upgrade;
 pub mod upkeep;
 pub mod virtual_ip;
 
-use pgha_core::report::MemberState;
-use pgha_node::context::{Context, Event};
-
-/// Has the agent know it. False where there is none yet.
-fn tell(context: &Context, event: Event) -> bool {
-    context
-        .agent()
-        .is_some_and(|agent| agent.send(event).is_ok())
-}
-
-/// Whether PostgreSQL runs as the primary, or streams.
-fn serves(context: &Context) -> bool {
-    let serves = [MemberState::Running, MemberState::Streaming];
-    let joined = context.joined();
-    joined.is_some_and(|joined| serves.contains(&joined.published.borrow().why.state))
-}
-
 /// For tests: what a data member reports first.
 #[cfg(test)]
 fn begun(name: &str) -> pgha_core::report::MemberReport {

@@ -8,8 +8,6 @@ use pgha_core::report::OwnOrder;
 use pgha_node::context::{Context, Event};
 use pgha_postgres::write_atomically;
 
-use crate::tell;
-
 const FILE: &str = "orders.json";
 /// Each report has them.
 const KEPT_MAX: usize = 10;
@@ -21,16 +19,18 @@ static TURN: Mutex<()> = Mutex::new(());
 pub async fn note_order(context: &Context, order: OwnOrder) {
     let path = path(context);
     let noted = tokio::task::spawn_blocking(move || add(&path, order)).await;
-    tell(context, Event::OwnOrders(noted.unwrap_or_default()));
+    context
+        .node
+        .send(Event::OwnOrders(noted.unwrap_or_default()));
 }
 
 /// Has the other members know the orders of earlier sidecars.
 pub(crate) fn begin(context: &Context) {
-    tell(context, Event::OwnOrders(noted(&path(context))));
+    context.node.send(Event::OwnOrders(noted(&path(context))));
 }
 
 fn path(context: &Context) -> PathBuf {
-    context.config.data_dir.join(FILE)
+    context.node.config.data_dir.join(FILE)
 }
 
 fn noted(path: &Path) -> Vec<OwnOrder> {

@@ -35,7 +35,7 @@ pub fn standby_leader<'a, 'b>(
 
 /// Everything as seen from this member.
 pub fn status(context: &Context) -> v1::StatusReply {
-    let Some(joined) = context.joined() else {
+    let Some(joined) = context.node.joined() else {
         return unformed(context);
     };
     let view = joined.raft.state().borrow().clone();
@@ -44,7 +44,7 @@ pub fn status(context: &Context) -> v1::StatusReply {
     }
     let role = joined.raft.role().borrow().clone();
     let mut seen = joined.latest();
-    if context.holder.agent_age(clock::now()) > context.config.standstill() {
+    if context.holder.agent_age(clock::now()) > context.node.config.standstill() {
         // The others do not hear it either.
         seen.forget_own();
     }
@@ -69,7 +69,7 @@ pub fn status(context: &Context) -> v1::StatusReply {
         members: members(&seen, &view, &role),
         reason,
         detail,
-        answered_by: context.config.name.0.clone(),
+        answered_by: context.node.config.name.0.clone(),
         served_epoch: Some(view.state.last_primary.as_ref().map_or(0, |l| l.epoch.0)),
         feature_level: Some(view.state.level.0),
         pause_ends: view.state.pause_ends,
@@ -77,7 +77,7 @@ pub fn status(context: &Context) -> v1::StatusReply {
         switchover_to: scheduled.and_then(|plan| Some(plan.to.as_ref()?.0.clone())),
         admitted: admitted.map(|name| name.0.clone()).collect(),
         notices: view.state.taken_back().map(taken_back).collect(),
-        open: Some(context.access.is_open()),
+        open: Some(context.node.access.is_open()),
     }
 }
 
@@ -130,9 +130,9 @@ fn behind(state: &ClusterState, seen: &LatestReports, primary: &MemberReport) ->
 }
 
 fn unformed(context: &Context) -> v1::StatusReply {
-    let (reason, detail) = context.waiting.borrow().clone();
+    let (reason, detail) = context.node.waiting.borrow().clone();
     v1::StatusReply {
-        cluster: context.config.cluster.clone(),
+        cluster: context.node.config.cluster.clone(),
         raft: Some(v1::RaftStatus::default()),
         sync: Some(v1::SyncStatus {
             mode: "async".to_owned(),
@@ -141,8 +141,8 @@ fn unformed(context: &Context) -> v1::StatusReply {
         members: Vec::new(),
         reason: Some(reason.code().to_owned()),
         detail: Some(detail),
-        answered_by: context.config.name.0.clone(),
-        open: Some(context.access.is_open()),
+        answered_by: context.node.config.name.0.clone(),
+        open: Some(context.node.access.is_open()),
         ..v1::StatusReply::default()
     }
 }

@@ -21,11 +21,11 @@ pub async fn ask(
     name: &MemberName,
     mut request: v1::SurveyRequest,
 ) -> anyhow::Result<v1::SurveyReply> {
-    if *name == context.config.name {
+    if *name == context.node.config.name {
         return answer(context, &request).await;
     }
     let said = |status: tonic::Status| anyhow::anyhow!("{}", status.message());
-    let joined = context.joined().context("there is no cluster")?;
+    let joined = context.node.joined().context("there is no cluster")?;
     let member = joined.reach(name).await.map_err(said)?;
     request.identity = Some(member.identity);
     let reply = ReadinessClient::new(member.channel).survey(request).await;
@@ -40,7 +40,11 @@ pub async fn answer(
     if let Some(read) = request.read_profile {
         return crate::compare::answer(context, read).await;
     }
-    let server = context.server.as_ref().context("a witness has no data")?;
+    let server = context
+        .node
+        .server
+        .as_ref()
+        .context("a witness has no data")?;
     let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
     let programs = match context.gate.is_open() {
         true => session.programs(request.lasting, STATEMENT_MAX).await?,

@@ -11,7 +11,7 @@ use axum::{Json, Router};
 use pgha_core::sync::Method;
 use pgha_guard::clock;
 
-use super::Health;
+use super::HttpState;
 use super::asked::Asked;
 
 /// Whether a check succeeds.
@@ -24,7 +24,7 @@ const PLAIN: [(&[&str], Good); 4] = [
     (&["/standby-leader"], |it| it.leads_standbys()),
     // Succeeds while the agent's loop runs, and before there is an agent.
     (&["/liveness"], |it| {
-        it.joined().is_none() || !it.stands_still()
+        it.node.joined().is_none() || !it.stands_still()
     }),
 ];
 
@@ -52,16 +52,16 @@ const ASKING: [(&[&str], Good); 9] = [
 ];
 
 /// All of them. Load balancers know no token, so these alone are open.
-pub(super) fn routes() -> Router<Health> {
+pub(super) fn routes() -> Router<HttpState> {
     let mut router = Router::new();
     for (paths, good) in PLAIN {
         let handler =
-            async move |State(health): State<Health>| answer(&health, good, &Asked::default());
+            async move |State(http): State<HttpState>| answer(&http, good, &Asked::default());
         router = add(router, paths, handler);
     }
     for (paths, good) in ASKING {
         let handler =
-            async move |State(health): State<Health>, asked: Asked| answer(&health, good, &asked);
+            async move |State(http): State<HttpState>, asked: Asked| answer(&http, good, &asked);
         router = add(router, paths, handler);
     }
     router
@@ -69,21 +69,21 @@ pub(super) fn routes() -> Router<Health> {
 
 /// HAProxy uses OPTIONS unless it is configured otherwise.
 fn add<T: 'static>(
-    router: Router<Health>,
+    router: Router<HttpState>,
     paths: &[&str],
-    handler: impl Handler<T, Health>,
-) -> Router<Health> {
-    let add = |router: Router<Health>, path: &&str| {
+    handler: impl Handler<T, HttpState>,
+) -> Router<HttpState> {
+    let add = |router: Router<HttpState>, path: &&str| {
         router.route(path, get(handler.clone()).options(handler.clone()))
     };
     paths.iter().fold(router, add)
 }
 
-fn answer(health: &Health, good: Good, asked: &Asked) -> Response {
+fn answer(http: &HttpState, good: Good, asked: &Asked) -> Response {
     // Read once, as the body tells the same.
-    let open = health.gate.open_epoch();
+    let open = http.gate.open_epoch();
     let question = Question {
-        health,
+        http,
         is_primary: open.is_some(),
         asked,
     };
@@ -91,21 +91,21 @@ fn answer(health: &Health, good: Good, asked: &Asked) -> Response {
         true => StatusCode::OK,
         false => StatusCode::SERVICE_UNAVAILABLE,
     };
-    (code, Json(health.body(open))).into_response()
+    (code, Json(http.body(open))).into_response()
 }
 
 struct Question<'a> {
-    health: &'a Health,
+    http: &'a HttpState,
     /// Whether the gate is open, by the gate's own answer.
     is_primary: bool,
     asked: &'a Asked,
 }
 
 impl Deref for Question<'_> {
-    type Target = Health;
+    type Target = HttpState;
 
-    fn deref(&self) -> &Health {
-        self.health
+    fn deref(&self) -> &HttpState {
+        self.http
     }
 }
 
@@ -127,11 +127,11 @@ impl Question<'_> {
     }
 
     fn is_kept_from_readers(&self) -> bool {
-        let Some(joined) = self.joined() else {
+        let Some(joined) = self.node.joined() else {
             return true;
         };
         let view = joined.raft.state().borrow().clone();
-        let member = view.state.members.get(&self.config.name);
+        let member = view.state.members.get(&self.node.config.name);
         member.is_some_and(|member| member.tags.no_load_balance || member.tags.drained)
     }
 
@@ -146,7 +146,7 @@ impl Question<'_> {
     /// A replica that is not known to be as near as one that may be promoted is not ready, unless the request has a limit of
     /// its own.
     fn is_ready(&self) -> bool {
-        let usual = self.joined().map(|joined| {
+        let usual = self.node.joined().map(|joined| {
             let view = joined.raft.state().borrow().clone();
             view.state.settings.max_lag_on_failover
         });

@@ -10,12 +10,12 @@ use pgha_core::{ClusterState, Lsn, Member, MemberName};
 use pgha_node::lag::{end_of_primary, lag_of};
 use pgha_proto::json::patroni::{self, Behind, Cluster, Planned};
 
-use super::Health;
+use super::HttpState;
 use super::history::offset;
 
-pub(super) async fn cluster(State(health): State<Health>) -> Json<Cluster> {
-    let scope = health.config.cluster.clone();
-    let Some(joined) = health.joined() else {
+pub(super) async fn cluster(State(http): State<HttpState>) -> Json<Cluster> {
+    let scope = http.node.config.cluster.clone();
+    let Some(joined) = http.node.joined() else {
         return Json(Cluster {
             members: Vec::new(),
             pause: false,
@@ -27,7 +27,7 @@ pub(super) async fn cluster(State(health): State<Health>) -> Json<Cluster> {
     let seen = joined.latest();
     let primary = seen.primary(&view);
     // All members are taken for configured alike: none knows how the others answer.
-    let scheme = if health.config.http.tls {
+    let scheme = if http.node.config.http.tls {
         "https"
     } else {
         "http"

@@ -5,14 +5,14 @@ use axum::extract::State;
 use pgha_core::ClusterState;
 use pgha_proto::json::patroni::LeftTimeline;
 
-use super::Health;
+use super::HttpState;
 
 /// PostgreSQL's reason for each timeline that begins with a promotion. It stands in for a cause that the journal does
 /// not have any more.
 const PROMOTED: &str = "no recovery target specified";
 
-pub(super) async fn history(State(health): State<Health>) -> Json<Vec<LeftTimeline>> {
-    let joined = health.joined();
+pub(super) async fn history(State(http): State<HttpState>) -> Json<Vec<LeftTimeline>> {
+    let joined = http.node.joined();
     let left = joined.map(|joined| left(&joined.raft.state().borrow().state));
     Json(left.unwrap_or_default())
 }

@@ -39,17 +39,17 @@ pub use token::Tokens;
 
 /// What the answers are made from.
 #[derive(Clone)]
-struct Health {
+struct HttpState {
     context: Arc<Context>,
     /// What PostgreSQL tells about itself. None on a witness.
     statistics: Option<Arc<PostgresStatistics>>,
 }
 
-impl Health {
+impl HttpState {
     fn of(context: &Arc<Context>) -> Self {
-        let server = context.server.as_ref();
+        let server = context.node.server.as_ref();
         let server = server.map(|server| server.session_options());
-        let statistics = statistics(&context.config, server);
+        let statistics = statistics(&context.node.config, server);
         Self {
             context: Arc::clone(context),
             statistics: statistics.map(Arc::new),
@@ -57,7 +57,7 @@ impl Health {
     }
 }
 
-impl Deref for Health {
+impl Deref for HttpState {
     type Target = Context;
 
     fn deref(&self) -> &Context {
@@ -66,7 +66,7 @@ impl Deref for Health {
 }
 
 /// The routes. All but the health checks ask for a token where there is one.
-fn router(health: Health, tokens: Option<Arc<Tokens>>) -> Router {
+fn router(http: HttpState, tokens: Option<Arc<Tokens>>) -> Router {
     let closed = Router::new()
         .route("/metrics", get(metrics::metrics))
         .route("/cluster", get(cluster))
@@ -77,7 +77,7 @@ fn router(health: Health, tokens: Option<Arc<Tokens>>) -> Router {
         Some(tokens) => closed.layer(middleware::from_fn_with_state(tokens, token::ask)),
         None => closed,
     };
-    checks::routes().merge(closed).with_state(health)
+    checks::routes().merge(closed).with_state(http)
 }
 
 /// Every path of `router`, also by the names under which Patroni has it. What changes a path has to come before the router
@@ -87,11 +87,11 @@ fn as_patroni(router: Router) -> Router {
     outer.layer(middleware::map_request(paths::find))
 }
 
-impl Health {
+impl HttpState {
     /// What this member last published of itself, and how much of the primary's WAL it has not replayed, where that is
     /// known.
     fn role(&self) -> (Role, MemberState, Option<u64>) {
-        let Some(joined) = self.joined() else {
+        let Some(joined) = self.node.joined() else {
             return (Role::None, MemberState::Starting, None);
         };
         let why = joined.published.borrow().why.clone();
@@ -101,7 +101,7 @@ impl Health {
     /// How much of the primary's WAL this replica lacks by now. What it has received and not replayed is no lack where
     /// that `counts`.
     fn lag(&self, counts: bool) -> Option<u64> {
-        let joined = self.joined()?;
+        let joined = self.node.joined()?;
         let own = joined.published.borrow().report.clone();
         let own = own.filter(|own| own.role == Role::Replica)?;
         let end = end_now(joined, &own);
@@ -114,13 +114,13 @@ impl Health {
     /// The body of a health check, for one reading of the gate.
     fn body(&self, open: Option<Epoch>) -> Check {
         let (role, state, lag) = self.role();
-        let joined = self.joined();
+        let joined = self.node.joined();
         let applied = joined.map(|joined| joined.raft.state().borrow().state.epoch);
         Check {
             epoch: open.or(applied).map(|epoch| epoch.0),
             gate_open: open.is_some(),
             lag_bytes: lag,
-            name: self.config.name.0.clone(),
+            name: self.node.config.name.0.clone(),
             role: role.to_string(),
             state: state.to_string(),
         }
@@ -129,7 +129,7 @@ impl Health {
     /// Whether the agent's loop is stuck: what it published last is old then.
     fn stands_still(&self) -> bool {
         let age = self.holder.agent_age(clock::now());
-        age >= self.config.standstill()
+        age >= self.node.config.standstill()
     }
 
     fn is_healthy(&self) -> bool {
@@ -138,29 +138,30 @@ impl Health {
 
     /// How commits wait for this replica, if they do.
     fn awaited(&self) -> Option<Method> {
-        let view = self.joined()?.raft.state().borrow().clone();
-        awaited(&view.state, &self.config.name).filter(|_| self.streams())
+        let view = self.node.joined()?.raft.state().borrow().clone();
+        awaited(&view.state, &self.node.config.name).filter(|_| self.streams())
     }
 
     /// Whether this member of a standby cluster is the first by name of those that stream from its source: others would call
     /// it the leader.
     fn leads_standbys(&self) -> bool {
-        let Some(joined) = self.joined() else {
+        let Some(joined) = self.node.joined() else {
             return false;
         };
         let view = joined.raft.state().borrow().clone();
         let seen = joined.latest();
         let leader = pgha_care::status::standby_leader(&view.state, |name| seen.report(name));
-        leader == Some(&self.config.name)
+        leader == Some(&self.node.config.name)
     }
 
     /// What operators chose for this member, as Patroni would tell it.
     fn tags(&self) -> Tags {
         let view = self
+            .node
             .joined()
             .map(|joined| joined.raft.state().borrow().clone());
         let members = view.as_ref().map(|view| &view.state.members);
-        let member = members.and_then(|members| members.get(&self.config.name));
+        let member = members.and_then(|members| members.get(&self.node.config.name));
         member.map_or_else(Tags::new, |member| tags(&member.shown_tags()))
     }
 

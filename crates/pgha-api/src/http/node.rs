@@ -10,17 +10,17 @@ use pgha_core::report::{MemberReport, MemberState, Role};
 use pgha_core::sync::Method;
 use pgha_proto::json::patroni::{Node, Program, Tags, VERSION, Xlog};
 
-use super::Health;
+use super::HttpState;
 use super::cluster::postgres_state;
 
-pub(super) async fn node(State(health): State<Health>) -> Json<Node> {
-    let config = &health.config;
+pub(super) async fn node(State(http): State<HttpState>) -> Json<Node> {
+    let config = &http.node.config;
     let program = Program {
         version: VERSION,
         scope: config.cluster.clone(),
         name: config.name.0.clone(),
     };
-    let Some(joined) = health.joined() else {
+    let Some(joined) = http.node.joined() else {
         return Json(told(None, program));
     };
     let view = joined.raft.state().borrow().clone();
@@ -28,7 +28,7 @@ pub(super) async fn node(State(health): State<Health>) -> Json<Node> {
     let report = joined.published.borrow().report.clone();
     let seen = joined.latest();
     let leader = standby_leader(&view.state, |name| seen.report(name));
-    let awaited = health.awaited();
+    let awaited = http.awaited();
     let told = told(report.as_ref(), program);
     Json(Node {
         role: match leader == Some(&config.name) {
@@ -40,7 +40,7 @@ pub(super) async fn node(State(health): State<Health>) -> Json<Node> {
         pause: view.state.paused,
         cluster_unlocked: seen.primary(&view).is_none() && leader.is_none(),
         dcs_last_seen: seconds_before(Duration::from_millis(age)),
-        tags: health.tags(),
+        tags: http.tags(),
         ..told
     })
 }

@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::{Health, Tokens, as_patroni, router, ui};
+use super::{HttpState, Tokens, as_patroni, router, ui};
 
 /// Clients at the same time. The next ones wait to be accepted.
 const CLIENTS_MAX: usize = 128;
@@ -101,10 +101,10 @@ impl Port {
 
 /// Answers on the port for as long as this process lives.
 pub fn start(listener: TcpListener, context: &Arc<Context>) -> anyhow::Result<()> {
-    let tokens = tokens(&context.config.http)?;
+    let tokens = tokens(&context.node.config.http)?;
     let page = ui::open(context, tokens.clone());
     // The other way round, paths that are not there would be answered without the token.
-    let router = page.merge(router(Health::of(context), tokens));
+    let router = page.merge(router(HttpState::of(context), tokens));
     serve(listener, as_patroni(router), https(context)?)
 }
 
@@ -124,12 +124,12 @@ fn tokens(config: &HttpConfig) -> anyhow::Result<Option<Arc<Tokens>>> {
 }
 
 fn https(context: &Context) -> anyhow::Result<Option<Https>> {
-    let config = &context.config;
+    let config = &context.node.config;
     if !config.http.tls {
         return Ok(None);
     }
     let Some(files) = config.http.certificate.clone() else {
-        return Ok(Some(match context.access.certificate() {
+        return Ok(Some(match context.node.access.certificate() {
             Some(certificate) => Https::showing(Arc::clone(certificate)),
             None => Https::self_signed(config.advertised.http.host())?,
         }));

@@ -9,13 +9,13 @@ use pgha_core::ClusterState;
 use pgha_core::settings::HBA_PREFIX;
 use pgha_proto::json::patroni::{Configuration, Postgresql};
 
-use super::Health;
+use super::HttpState;
 
 /// As with Patroni there is nothing to answer before there is a cluster: 502.
 pub(super) async fn settings(
-    State(health): State<Health>,
+    State(http): State<HttpState>,
 ) -> Result<Json<Configuration>, StatusCode> {
-    let joined = health.joined().ok_or(StatusCode::BAD_GATEWAY)?;
+    let joined = http.node.joined().ok_or(StatusCode::BAD_GATEWAY)?;
     let view = joined.raft.state().borrow().clone();
     if !view.state.is_created() {
         return Err(StatusCode::BAD_GATEWAY);

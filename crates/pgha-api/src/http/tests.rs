@@ -20,10 +20,10 @@ use pgha_raft::Store;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{Health, Tokens, as_patroni, router};
+use super::{HttpState, Tokens, as_patroni, router};
 
 fn member(dir: &TempDir, tokens: Option<Arc<Tokens>>) -> Router {
-    as_patroni(router(Health::of(&context(dir)), tokens))
+    as_patroni(router(HttpState::of(&context(dir)), tokens))
 }
 
 /// A member that waits for others.
@@ -52,7 +52,7 @@ pub(super) fn context(dir: &TempDir) -> Arc<Context> {
         None,
         ports.stats(),
     );
-    context.waiting.send_replace(waiting);
+    context.node.waiting.send_replace(waiting);
     Arc::new(context)
 }
 

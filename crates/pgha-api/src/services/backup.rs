@@ -41,7 +41,7 @@ impl BackupService {
     }
 
     fn backups(&self) -> Result<&Arc<Backups>, Status> {
-        let name = &self.context.config.name;
+        let name = &self.context.node.config.name;
         self.backups.as_ref().ok_or_else(|| {
             Status::failed_precondition(format!(
                 "{name} has no repository for backups: set backup.repository in the configuration of every member"
@@ -53,7 +53,7 @@ impl BackupService {
     async fn other(&self, request: &v1::RunBackupRequest) -> Result<Option<MemberName>, Status> {
         let admin = self.admin();
         let joined = admin.joined()?;
-        let me = &self.context.config.name;
+        let me = &self.context.node.config.name;
         if !request.member.is_empty() {
             let name = MemberName(request.member.clone());
             return Ok(Some(name).filter(|name| name != me));
@@ -173,7 +173,7 @@ impl Backup for BackupService {
         tokio::spawn(async move {
             if request.primary.is_none() {
                 // So that a caller that does not wait can leave.
-                let taken = format!("{} has taken the order", context.config.name);
+                let taken = format!("{} has taken the order", context.node.config.name);
                 progress(&sender, taken).await;
             }
             let (kind, text) = match run(context, backups, request, tell).await {

@@ -48,16 +48,16 @@ pub struct MemberService(pub Arc<Context>);
 impl MemberService {
     fn joined(&self) -> Result<&Joined, Status> {
         let absent = || {
-            let text = &self.0.waiting.borrow().1;
+            let text = &self.0.node.waiting.borrow().1;
             Status::unavailable(format!("this member does not report yet: {text}"))
         };
-        self.0.joined().ok_or_else(absent)
+        self.0.node.joined().ok_or_else(absent)
     }
 
     /// Whether a quorum confirms, within this call, that the cluster lives: by this member as its
     /// leader, or by the leader that it has just heard.
     async fn confirmed(&self) -> bool {
-        let Some(joined) = self.0.joined() else {
+        let Some(joined) = self.0.node.joined() else {
             return false;
         };
         let role = joined.raft.role().borrow().clone();
@@ -68,12 +68,12 @@ impl MemberService {
     }
 
     fn relay(&self, request: &v1::ReleaseRequest) {
-        let Some(joined) = self.0.joined() else {
+        let Some(joined) = self.0.node.joined() else {
             return;
         };
         let state = joined.raft.state().borrow().state.clone();
         for (name, member) in state.members {
-            if name == self.0.config.name || name.as_str() == request.holder {
+            if name == self.0.node.config.name || name.as_str() == request.holder {
                 continue;
             }
             let request = v1::ReleaseRequest {
@@ -112,7 +112,7 @@ impl Member for MemberService {
             let hash = tokio::task::spawn_blocking(move || context.formation.wal_hash(&range));
             reply.wal_hash = hash.await.unwrap_or_default();
         }
-        if let Some(joined) = self.0.joined() {
+        if let Some(joined) = self.0.node.joined() {
             reply.leader_address = joined.raft.leader().map(|l| l.address).unwrap_or_default();
             let name = MemberName(request.from_name);
             let view = joined.raft.state().borrow().clone();
@@ -127,7 +127,7 @@ impl Member for MemberService {
             reply.your_store_sequence =
                 store_rollback::wire(joined.peers.written(&asker).as_ref()).0;
         }
-        reply.detail = self.0.waiting.borrow().1.clone();
+        reply.detail = self.0.node.waiting.borrow().1.clone();
         Ok(Response::new(reply))
     }
 
@@ -162,7 +162,7 @@ impl Member for MemberService {
         let from_store = Some(parties.from_store);
         let identity = joined.raft.identity_to(parties.from, from_store);
         let mut published = joined.published.clone();
-        let (holder, stall) = (Arc::clone(&self.0.holder), self.0.config.standstill());
+        let (holder, stall) = (Arc::clone(&self.0.holder), self.0.node.config.standstill());
         let state = joined.raft.state();
         let (reports, receiver) = mpsc::channel(REPORTS_MAX);
         tokio::spawn(async move {
@@ -242,9 +242,12 @@ impl Member for MemberService {
         joined.raft.check_identity(request.identity.as_ref())?;
         let secrets: Result<Secrets, SecretError> = request.secrets.parse();
         let secrets = secrets.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let file = SecretFile::of(&self.0.config).map_err(Status::failed_precondition)?;
+        let file = SecretFile::of(&self.0.node.config).map_err(Status::failed_precondition)?;
         file.save(&secrets).map_err(Status::failed_precondition)?;
-        self.0.use_secrets(&secrets).map_err(Status::internal)?;
+        self.0
+            .node
+            .use_secrets(&secrets)
+            .map_err(Status::internal)?;
         Ok(Response::new(v1::TakeSecretsReply {}))
     }
 
@@ -261,7 +264,7 @@ impl Member for MemberService {
         let raft = &self.joined()?.raft;
         let names = ProvenNames::of(&request);
         raft.check_sender(&names, request.get_ref().identity.as_ref())?;
-        let server = self.0.server.as_ref();
+        let server = self.0.node.server.as_ref();
         let server = server.ok_or_else(|| Status::failed_precondition("a witness has no sizes"))?;
         let state = raft.state().borrow().state.clone();
         Ok(Response::new(server.sizes(&state)))

@@ -42,7 +42,8 @@ impl Objects for ObjectsService {
         let view = joined.raft.state().borrow().clone();
         let primary = view.state.primary().map(|record| &record.node);
         let is_first = request.passed_on_by.is_none();
-        let Some(primary) = primary.filter(|name| is_first && **name != self.0.config.name) else {
+        let Some(primary) = primary.filter(|name| is_first && **name != self.0.node.config.name)
+        else {
             let text = "no member takes writes: see `pgha-ctl status`";
             return Err(Refused::because("no_primary", text).into());
         };
@@ -56,7 +57,7 @@ async fn apply(
     admin: AdminService,
     request: v1::ApplyObjectsRequest,
 ) -> Answer<v1::ApplyObjectsReply> {
-    let server = admin.0.server.as_ref();
+    let server = admin.0.node.server.as_ref();
     let server = server.ok_or_else(|| Status::failed_precondition("a witness has no data"))?;
     let wanted = Wanted::parse(&request.objects, &server.config.postgres.replication_user);
     let wanted = wanted.map_err(Status::invalid_argument)?;

@@ -33,11 +33,15 @@ pub struct UpgradeService(pub Arc<Context>);
 
 /// Adds this member's rehearsal to the cluster's state.
 async fn register_rehearsal(context: &Arc<Context>, to: u32) -> anyhow::Result<()> {
-    let server = context.server.as_ref().context("a witness has no data")?;
+    let server = context
+        .node
+        .server
+        .as_ref()
+        .context("a witness has no data")?;
     let begin = v1::BeginUpgrade {
         from: server.installation().version.major,
         to,
-        lead: Some(context.config.name.to_string()),
+        lead: Some(context.node.config.name.to_string()),
         in_place: false,
         rehearsal: true,
     };
@@ -66,7 +70,7 @@ impl Upgrade for UpgradeService {
         let admin = AdminService(Arc::clone(&self.0));
         let (_, mut request) = admin.take(request, |request| &request.passed_on_by)?;
         let name = MemberName(request.member.clone());
-        if name != self.0.config.name {
+        if name != self.0.node.config.name {
             let member = admin.joined()?.reach(&name).await?;
             request.passed_on_by = Some(member.identity);
             let replies = UpgradeClient::new(member.channel).examine(request).await?;
@@ -106,7 +110,7 @@ impl Upgrade for UpgradeService {
         let lead = upgrade.map(|it| it.lead).ok_or_else(|| {
             Status::failed_precondition("no online upgrade is under way, so there is nothing to compare: see `pgha-ctl upgrade postgres`")
         })?;
-        if lead != self.0.config.name && request.passed_on_by.is_none() {
+        if lead != self.0.node.config.name && request.passed_on_by.is_none() {
             let member = admin.joined()?.reach(&lead).await?;
             request.passed_on_by = Some(member.identity);
             let replies = UpgradeClient::new(member.channel).compare(request).await?;
@@ -142,7 +146,7 @@ impl Upgrade for UpgradeService {
             .joined()?
             .raft
             .check_sender(sender.names(), first.identity.as_ref())?;
-        let server = self.0.server.as_ref();
+        let server = self.0.node.server.as_ref();
         let server = server.ok_or_else(|| Status::failed_precondition("a witness has no data"))?;
         upgrade::reach(server, &first.arguments, requests).await
     }

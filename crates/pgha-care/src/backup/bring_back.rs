@@ -201,7 +201,7 @@ pub fn copies(
 ) -> impl Fn(&MemberName) -> Option<RestoredCopy> + Send + 'static {
     let (context, backups) = (Arc::clone(context), Arc::clone(backups));
     move |from| {
-        let state = context.joined()?.raft.state().borrow().state.clone();
+        let state = context.node.joined()?.raft.state().borrow().state.clone();
         state.primary().filter(|record| record.node == *from)?;
         let (context, backups, from) = (Arc::clone(&context), Arc::clone(&backups), from.clone());
         Some(RestoredCopy::new(move |directory| {
@@ -223,8 +223,12 @@ async fn restore(
     if last.bytes < backups.config.clone_min {
         return Err("the data is smaller than backup.clone_min".to_owned());
     }
-    let joined = context.joined().ok_or("there is no cluster")?;
-    let server = context.server.as_ref().ok_or("a witness has no data")?;
+    let joined = context.node.joined().ok_or("there is no cluster")?;
+    let server = context
+        .node
+        .server
+        .as_ref()
+        .ok_or("a witness has no data")?;
     // The primary keeps WAL for this member from here on, and the archive has to reach as far.
     let end = end_of(joined, from).ok_or("how far the primary is is not known")?;
     archive_all(context, from).await?;

@@ -46,7 +46,7 @@ pub fn catch_up(context: &Arc<Context>, backups: &Arc<Backups>) -> CatchUp {
 async fn start(context: &Context, backups: &Backups, job: &JobContext) -> Result<Running, String> {
     tracing::info!("the data only lacks WAL: trying the repository before a copy");
     let record = job.state.primary().ok_or("there is no primary")?;
-    let seen = context.joined().ok_or("there is no cluster")?.latest();
+    let seen = context.node.joined().ok_or("there is no cluster")?.latest();
     // The primary keeps WAL for this member from here on, and the archive has to reach as far.
     let end = seen.report(&record.node).and_then(|report| report.received);
     let end = end.ok_or("the primary has not reported its position")?;

@@ -107,7 +107,7 @@ async fn here(
     work: &Work,
     tell: &Tell,
 ) -> Result<String, String> {
-    let name = &context.config.name;
+    let name = &context.node.config.name;
     let began = Instant::now();
     let mut arguments = vec![format!("--type={}", kind.word())];
     if let Some(OfReplica { primary, data_dir }) = of {
@@ -151,7 +151,7 @@ fn maker(context: &Context, backups: &Backups) -> Option<MemberName> {
     // pgBackRest makes backups only where their directory is.
     match &backups.config.repository.member {
         Some(keeper) => {
-            Some(MemberName(keeper.clone())).filter(|name| *name != context.config.name)
+            Some(MemberName(keeper.clone())).filter(|name| *name != context.node.config.name)
         }
         None => spare(context),
     }
@@ -164,13 +164,13 @@ fn keeps_repository(backups: &Backups, name: &MemberName) -> bool {
 
 /// A replica that can make the backup. Only members of a closed cluster run pgBackRest for each other.
 pub(super) fn spare(context: &Context) -> Option<MemberName> {
-    let joined = context.joined()?;
-    if context.access.is_open() {
+    let joined = context.node.joined()?;
+    if context.node.access.is_open() {
         return None;
     }
     let seen = joined.latest();
     let state = joined.raft.state().borrow().state.clone();
-    let end = seen.report(&context.config.name)?.received;
+    let end = seen.report(&context.node.config.name)?.received;
     let mut members = state.data_members();
     let (name, _) = members.find(|(name, member)| {
         let report = seen.report(name);
@@ -197,8 +197,8 @@ async fn ask(
     let request = v1::RunBackupRequest {
         what: What::Backup.into(),
         kind: kind.to_string(),
-        primary: Some(context.config.name.to_string()),
-        primary_data_dir: Some(context.config.postgres.data_dir.display().to_string()),
+        primary: Some(context.node.config.name.to_string()),
+        primary_data_dir: Some(context.node.config.postgres.data_dir.display().to_string()),
         ..v1::RunBackupRequest::default()
     };
     run_on(context, name, request, tell).await
@@ -227,7 +227,7 @@ pub(super) async fn run_on(
 ) -> Result<String, String> {
     /// A member that says nothing for so long is gone.
     const SILENT_MAX: Duration = Duration::from_secs(3600);
-    let joined = context.joined().ok_or("there is no cluster yet")?;
+    let joined = context.node.joined().ok_or("there is no cluster yet")?;
     let said = |status: Status| status.message().to_owned();
     let mut stream = begin_on(joined, name, request).await.map_err(said)?;
     loop {

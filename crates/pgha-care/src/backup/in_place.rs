@@ -80,7 +80,7 @@ fn recovery(server: &LocalPostgres, backups: &Backups) -> Recovery {
 }
 
 fn server(context: &Context) -> Result<&Arc<LocalPostgres>, String> {
-    let server = context.server.as_ref();
+    let server = context.node.server.as_ref();
     server.ok_or_else(|| "a witness has no data".to_owned())
 }
 
@@ -104,8 +104,8 @@ pub async fn restore_beside(
         let why = "the cluster has newer data than any backup: name the time to go back to";
         return Err(why.to_owned());
     }
-    let (name, server) = (&context.config.name, server(context)?);
-    let joined = context.joined().ok_or("there is no cluster yet")?;
+    let (name, server) = (&context.node.config.name, server(context)?);
+    let joined = context.node.joined().ok_or("there is no cluster yet")?;
     let state = joined.raft.state().borrow().state.clone();
     if state.primary().is_some_and(|record| record.node == *name) {
         return Err(format!(
@@ -174,14 +174,14 @@ pub async fn restore_beside(
         "{name} has the data as of {} beside its own. Look at it there, as pgha's user: `psql -h {} -p {PORT} -U {} DATABASE`. Then \
          `pgha-ctl restore accept` makes it the cluster's, or `pgha-ctl restore cancel` gives it up",
         note.until,
-        context.config.run_dir().display(),
+        context.node.config.run_dir().display(),
         recovery.superuser_there().await,
     ))
 }
 
 /// Puts the restored data in place. PostgreSQL of this member has been stopped by an order.
 pub async fn place(context: &Arc<Context>, backups: &Arc<Backups>) -> Result<String, String> {
-    let (name, server) = (&context.config.name, server(context)?);
+    let (name, server) = (&context.node.config.name, server(context)?);
     let mut note = noted(&backups.config.directory).ok_or_else(|| nothing(name.as_str()))?;
     if note.former.is_some() {
         return Ok(format!("{name} has the restored data"));
@@ -214,7 +214,7 @@ pub async fn place(context: &Arc<Context>, backups: &Arc<Backups>) -> Result<Str
 
 /// Gives up what was restored, and puts the former data back where it was replaced.
 pub async fn give_up(context: &Arc<Context>, backups: &Arc<Backups>) -> Result<String, String> {
-    let (name, server) = (&context.config.name, server(context)?);
+    let (name, server) = (&context.node.config.name, server(context)?);
     let note = noted(&backups.config.directory).ok_or_else(|| nothing(name.as_str()))?;
     backups.shown.lock().await.take();
     let is_placed = note.former.is_some();
@@ -235,8 +235,8 @@ fn nothing(name: &str) -> String {
 }
 
 fn must_be_stopped(context: &Context) -> Result<(), String> {
-    let name = &context.config.name;
-    let joined = context.joined();
+    let name = &context.node.config.name;
+    let joined = context.node.joined();
     let report = joined.and_then(|joined| joined.published.borrow().report.clone());
     let is_stopped = report.is_some_and(|report| {
         report.reason == Some(Reason::StoppedByOperator) && report.state == MemberState::Stopped

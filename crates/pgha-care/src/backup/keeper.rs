@@ -13,7 +13,6 @@ use pgha_runtime::beat;
 use tokio::time::Instant;
 
 use super::{BACKUP_RUNS, Backups, copy, in_place, list, now, proof};
-use crate::tell;
 
 const LOOK: Duration = Duration::from_secs(1);
 /// After a backup that failed, and a trial of a restore that could not begin.
@@ -24,11 +23,11 @@ const FIRST_SEGMENT_DELAY: Duration = Duration::from_secs(15);
 pub(super) async fn run(context: Arc<Context>, backups: Arc<Backups>) {
     let mut told = None;
     loop {
-        if let Some(joined) = context.joined() {
+        if let Some(joined) = context.node.joined() {
             let leads = look(&context, joined, &backups);
             let report = backups.report(leads);
             if told.as_ref() != Some(&report)
-                && tell(&context, Event::Backup(Box::new(report.clone())))
+                && context.node.send(Event::Backup(Box::new(report.clone())))
             {
                 list::tell_troubles(&context, told.as_ref(), &report.troubles);
                 told = Some(report);
@@ -47,7 +46,7 @@ fn look(context: &Arc<Context>, joined: &Joined, backups: &Arc<Backups>) -> bool
     let view = joined.raft.state().borrow().clone();
     backups.belong_to(&view.state);
     let primary = seen.primary(&view);
-    let leads = primary.as_ref() == Some(&context.config.name);
+    let leads = primary.as_ref() == Some(&context.node.config.name);
     if std::mem::replace(&mut backups.known().leads, leads) != leads {
         // What it knew as a replica may be ten minutes old, and would show a backup as due that was made since.
         backups.known().stanza = None;
@@ -131,7 +130,7 @@ fn begin_due(
     // A backup would fail before PostgreSQL archives, and the next try would come ten minutes later.
     let awaits_restart = |report: &&MemberReport| {
         let mut pending = report.restart_pending.iter();
-        report.name == context.config.name && pending.any(|name| name == "archive_mode")
+        report.name == context.node.config.name && pending.any(|name| name == "archive_mode")
     };
     if is_busy || reports.iter().any(|it| works(it) || awaits_restart(it)) {
         return;

@@ -199,10 +199,10 @@ pub(super) fn tell_troubles(
         let (text, way_out) = (text.clone(), way_out.clone());
         let trouble = Trouble { text, way_out };
         let name = format!("backup {name}");
-        context.troubles.note(&name, Some(trouble));
+        context.node.troubles.note(&name, Some(trouble));
     }
     let before = before.iter().flat_map(|report| report.troubles.keys());
     for name in before.filter(|name| !now.contains_key(*name)) {
-        context.troubles.note(&format!("backup {name}"), None);
+        context.node.troubles.note(&format!("backup {name}"), None);
     }
 }

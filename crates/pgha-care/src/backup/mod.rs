@@ -337,10 +337,10 @@ fn take_credentials(config: &Config, backups: &Backups) {
 
 /// Does this member's part from now on.
 pub fn start(context: &Arc<Context>, backups: &Arc<Backups>) -> anyhow::Result<()> {
-    let written = conf(&context.config, &backups.config).write();
+    let written = conf(&context.node.config, &backups.config).write();
     written.with_context(|| format!("{} cannot be written", backups.config.directory.display()))?;
     remote::listen(context)?;
-    if context.server.is_some() {
+    if context.node.server.is_some() {
         tokio::spawn(place::watch(Arc::clone(context), Arc::clone(backups)));
         tokio::spawn(keeper::run(Arc::clone(context), Arc::clone(backups)));
     }

@@ -19,14 +19,16 @@ const SOON: Duration = Duration::from_secs(1);
 
 pub(super) async fn watch(context: Arc<Context>, backups: Arc<Backups>) {
     loop {
-        take_credentials(&context.config, &backups);
-        if let Some(joined) = context.joined() {
+        take_credentials(&context.node.config, &backups);
+        if let Some(joined) = context.node.joined() {
             backups.belong_to(&joined.raft.state().borrow().state);
         }
-        let joined = context.joined();
+        let joined = context.node.joined();
         let pause = match joined.and_then(|joined| Some((joined, primary(joined)?))) {
             None => SOON,
-            Some((_, primary)) if primary == context.config.name.as_str() => lead(&backups).await,
+            Some((_, primary)) if primary == context.node.config.name.as_str() => {
+                lead(&backups).await
+            }
             Some((joined, _)) => follow(joined, &backups).await,
         };
         let until = Instant::now() + pause;

@@ -83,7 +83,7 @@ pub async fn prove(
     backups.known().proof = Some(proof);
     match outcome {
         Ok(()) => {
-            let name = &context.config.name;
+            let name = &context.node.config.name;
             let text = format!("{label} was restored on {name} and read in {seconds} s");
             tracing::info!("{text}");
             Ok(text)
@@ -102,7 +102,7 @@ async fn try_it(
     work: &Work,
     tell: &Tell,
 ) -> Result<(), String> {
-    let server = context.server.as_ref();
+    let server = context.node.server.as_ref();
     let server = server.ok_or("a witness has no PostgreSQL")?;
     let directory = backups.config.directory.join("proof");
     let recovery = Recovery::beside(server, backups, directory, Purpose::Trial);

@@ -92,7 +92,7 @@ fn pass_on(from: &mut impl Read, to: &mut impl Write) -> std::io::Result<()> {
 
 /// Takes the calls of `pgha backup-remote`.
 pub(super) fn listen(context: &Arc<Context>) -> anyhow::Result<()> {
-    let path = socket(&context.config);
+    let path = socket(&context.node.config);
     let _ = std::fs::remove_file(&path);
     let listener = UnixListener::bind(&path).with_context(|| path.display().to_string())?;
     let context = Arc::clone(context);
@@ -138,8 +138,8 @@ async fn call(
     name: &str,
     command: &str,
 ) -> Result<(mpsc::Sender<v1::RemoteBytes>, Streaming<v1::RemoteBytes>), String> {
-    let joined = context.joined().ok_or("there is no cluster yet")?;
-    if context.access.is_open() {
+    let joined = context.node.joined().ok_or("there is no cluster yet")?;
+    if context.node.access.is_open() {
         return Err("members run pgBackRest for each other only where the cluster has a secret: docs/security.md".to_owned());
     }
     let mut arguments = shlex::split(command).ok_or("its command line cannot be read")?;

@@ -65,18 +65,18 @@ pub(super) async fn watch(
             "an outdated pgha_commits.status() can answer `committed` before a replica has the commit, in databases",
             "run `pgha-ctl commit-status-sql | psql DATABASE` as the owner of each",
         );
-        context.troubles.warn(NAME, warning);
+        context.node.troubles.warn(NAME, warning);
     }
 }
 
 pub(super) fn clear(context: &Context) {
-    context.troubles.warn(NAME, None);
+    context.node.troubles.warn(NAME, None);
 }
 
 fn is_synchronous_primary(context: &Context) -> bool {
-    context.joined().is_some_and(|joined| {
+    context.node.joined().is_some_and(|joined| {
         let view = joined.raft.state();
         let state = &view.borrow().state;
-        state.synchronous.is_some() && opened_here(state, &context.config.name).is_some()
+        state.synchronous.is_some() && opened_here(state, &context.node.config.name).is_some()
     })
 }

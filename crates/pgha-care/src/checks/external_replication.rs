@@ -31,11 +31,11 @@ pub(super) async fn watch(
     let mut reported = Epoch::NONE;
     loop {
         beat::next(GLANCE).await;
-        let Some(joined) = context.joined() else {
+        let Some(joined) = context.node.joined() else {
             continue;
         };
         let view = Arc::clone(&joined.raft.state().borrow());
-        let (state, member) = (&view.state, &context.config.name);
+        let (state, member) = (&view.state, &context.node.config.name);
         let mut found = session.external_replication(STATEMENT_MAX).await?;
         if let Some(primary) = state.primary().filter(|it| it.opened && it.node == *member) {
             // An earlier session may have reported this epoch.
@@ -53,14 +53,14 @@ pub(super) async fn watch(
             }
         }
         for (name, warning) in WARNINGS.into_iter().zip(warnings(state, member, &found)) {
-            context.troubles.warn(name, warning);
+            context.node.troubles.warn(name, warning);
         }
     }
 }
 
 pub(super) fn clear(context: &Context) {
     for name in WARNINGS {
-        context.troubles.warn(name, None);
+        context.node.troubles.warn(name, None);
     }
 }
 

@@ -67,7 +67,7 @@ impl Queues {
                 seen.queue.pid
             ),
         });
-        context.troubles.note(NAME, trouble);
+        context.node.troubles.note(NAME, trouble);
     }
 }
 

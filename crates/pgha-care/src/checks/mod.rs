@@ -33,7 +33,7 @@ const NAMED_MAX: usize = 10;
 
 /// Works until the process ends.
 pub(crate) fn start(context: &Arc<Context>) {
-    if let Some(server) = &context.server {
+    if let Some(server) = &context.node.server {
         tokio::spawn(sorting::watch(Arc::clone(context), Arc::clone(server)));
         pages::start(context, server);
     }
@@ -92,7 +92,7 @@ async fn look_on(
 }
 
 fn settings(context: &Context) -> Settings {
-    let joined = context.joined();
+    let joined = context.node.joined();
     joined.map_or_else(Settings::default, |it| {
         it.raft.state().borrow().state.settings.clone()
     })
@@ -102,7 +102,7 @@ fn settings(context: &Context) -> Settings {
 pub(crate) async fn note_event(context: &Context, kind: &str, text: &str) {
     let text = text.replace(char::is_control, " ");
     tracing::warn!("{text}");
-    let joined = context.joined();
+    let joined = context.node.joined();
     let order = OwnOrder {
         index: joined.map_or(0, |joined| joined.raft.state().borrow().applied_index()),
         at: wall_clock(),

@@ -53,7 +53,7 @@ fn part(published: &Published) -> Part {
 /// Works until the process ends.
 pub(super) async fn watch(context: Arc<Context>, server: Arc<LocalPostgres>) {
     let mut published = loop {
-        match context.joined() {
+        match context.node.joined() {
             Some(joined) => break joined.published.clone(),
             None => sleep(Duration::from_secs(1)).await,
         }
@@ -72,7 +72,7 @@ pub(super) async fn watch(context: Arc<Context>, server: Arc<LocalPostgres>) {
         if std::mem::replace(&mut look.part, now) != now {
             look.stale_versions = None;
             has_failed = false;
-            context.troubles.warn_unchecked(AMCHECK, None);
+            context.node.troubles.warn_unchecked(AMCHECK, None);
         }
         let result = look.run().await;
         let again = AGAIN_MIN.max(began.elapsed() * AGAIN_FACTOR);
@@ -84,7 +84,7 @@ pub(super) async fn watch(context: Arc<Context>, server: Arc<LocalPostgres>) {
             Err(error) => {
                 tracing::debug!(%error, "the order of text indexes is not known");
                 server.set_collations_unchecked(error);
-                context.wake.wake();
+                context.node.wake.wake();
                 again.min(PAUSE_MIN)
             }
         };
@@ -138,12 +138,12 @@ impl Look<'_> {
 text: format!("amcheck could not verify that indexes built without pgha match this host's collations: {error}"),
 way_out: "install PostgreSQL's contrib modules if amcheck is missing; pgha retries automatically".to_owned(),
 });
-            context.troubles.warn_unchecked(AMCHECK, warning);
+            context.node.troubles.warn_unchecked(AMCHECK, warning);
         }
         let stale = indexes.0.values().map(|names| names.len() as u64).sum();
         context.checks.stale_indexes.store(stale, Relaxed);
         server.compare_sorting(&session).await?;
-        context.wake.wake();
+        context.node.wake.wake();
         let differing = server.differing_collations();
         if self.part == Part::Replica && !differing.is_empty() {
             // Without the locale it cannot even open the database.
@@ -153,14 +153,14 @@ way_out: "install PostgreSQL's contrib modules if amcheck is missing; pgha retri
         let trouble = self.trouble(&differing, &indexes);
         // A replica is mended by a restart, and may differ for weeks.
         let is_being_mended = trouble.is_some() && self.part != Part::Replica;
-        context.troubles.note(NAME, trouble);
+        context.node.troubles.note(NAME, trouble);
         // Without a locale it cannot visit every database.
         let versions_are_well = !differing.is_empty() || self.versions(&session).await?;
         Ok(versions_are_well && !is_being_mended)
     }
 
     fn trouble(&self, differing: &[String], indexes: &Indexes) -> Option<Trouble> {
-        let name = &self.context.config.name;
+        let name = &self.context.node.config.name;
         let (rebuild, accept) = (
             rebuild(indexes),
             format!("`pgha-ctl accept-sorting {name}`"),
@@ -206,6 +206,7 @@ way_out: "install PostgreSQL's contrib modules if amcheck is missing; pgha retri
             .stale_collation_versions(writes, among, STATEMENT_MAX)
             .await?;
         self.context
+            .node
             .troubles
             .warn(VERSIONS, versions_warning(&found, writes));
         let is_well = found.is_empty() || !writes;
@@ -216,7 +217,7 @@ way_out: "install PostgreSQL's contrib modules if amcheck is missing; pgha retri
 
 fn moves_in(context: &Context) -> bool {
     let kind = |joined: &Joined| Some(joined.raft.state().borrow().state.primary()?.kind);
-    context.joined().and_then(kind) == Some(StartKind::Initial)
+    context.node.joined().and_then(kind) == Some(StartKind::Initial)
 }
 
 /// The statements, by database. Many indexes are rebuilt together.
@@ -266,8 +267,8 @@ pub async fn accept(context: &Context, server: &LocalPostgres) -> String {
     };
     let indexes = listed.await.unwrap_or_default();
     let minutes = server.accept_sorting().as_secs() / 60;
-    context.wake.wake();
-    let name = &context.config.name;
+    context.node.wake.wake();
+    let name = &context.node.config.name;
     format!(
         "{name} may become primary within {minutes} minutes. As soon as it is: {}",
         rebuild(&indexes)

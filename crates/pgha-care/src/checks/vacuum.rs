@@ -68,7 +68,7 @@ async fn end(context: &Context, session: &Session, holder: &Holder, settings: &S
         return false;
     }
     context.checks.holders_ended.fetch_add(1, Relaxed);
-    let (max, name) = (settings.vacuum_hold_max, &context.config.name);
+    let (max, name) = (settings.vacuum_hold_max, &context.node.config.name);
     let text = format!("vacuum.hold_max of {max} ended on {name}: {what}");
     note_event(context, "vacuum_holder", &text).await;
     true
@@ -87,8 +87,8 @@ pub(super) fn tell(context: &Context, holders: &[Holder], unfrozen: Option<Troub
         Some(oldest) if oldest.age >= PROBLEM_AT => (held, None),
         _ => (unfrozen, held),
     };
-    context.troubles.note(NAME, problem);
-    context.troubles.warn(NAME, warning);
+    context.node.troubles.note(NAME, problem);
+    context.node.troubles.warn(NAME, warning);
 }
 
 async fn too_old(session: &Session) -> Result<Option<Trouble>, SessionError> {

@@ -51,7 +51,7 @@ pub async fn profile_of(
 
 /// Names the unlogged tables of the primary, if it has any with rows. `read` has it read its catalogs first.
 pub async fn unlogged_tables(context: &Context, read: bool) -> anyhow::Result<Option<String>> {
-    let joined = context.joined().context("there is no cluster")?;
+    let joined = context.node.joined().context("there is no cluster")?;
     let view = joined.raft.state().borrow().clone();
     match joined.latest().primary(&view) {
         Some(primary) => Ok(ask(context, &primary, read).await?.unlogged),
@@ -61,11 +61,11 @@ pub async fn unlogged_tables(context: &Context, read: bool) -> anyhow::Result<Op
 
 async fn ask(context: &Context, name: &MemberName, read: bool) -> anyhow::Result<v1::SurveyReply> {
     let reply = async {
-        if *name == context.config.name {
+        if *name == context.node.config.name {
             return answer(context, read).await;
         }
         let message = |status: tonic::Status| anyhow::anyhow!("{}", status.message());
-        let joined = context.joined().context("there is no cluster")?;
+        let joined = context.node.joined().context("there is no cluster")?;
         let member = joined.reach(name).await.map_err(message)?;
         let request = v1::SurveyRequest {
             identity: Some(member.identity),
@@ -86,7 +86,7 @@ type Known = BTreeMap<MemberName, (u64, Profile)>;
 
 async fn compare_continuously(context: Arc<Context>) {
     let (context, mut known) = (&*context, Known::new());
-    while let Some(joined) = context.joined() {
+    while let Some(joined) = context.node.joined() {
         let (view, seen) = (joined.raft.state().borrow().clone(), joined.latest());
         known.retain(|name, _| view.state.members.contains_key(name));
         let changed: Vec<_> = view
@@ -107,8 +107,9 @@ async fn compare_continuously(context: Arc<Context>) {
         }));
         known.extend(fetched.await.into_iter().flatten());
         context
+            .node
             .troubles
-            .note(DIFFERS, problem(joined, &context.config.name, &known));
+            .note(DIFFERS, problem(joined, &context.node.config.name, &known));
         beat::next(POLL_INTERVAL).await;
     }
 }
@@ -133,7 +134,7 @@ fn problem(joined: &Joined, me: &MemberName, known: &Known) -> Option<Trouble> {
 
 /// Records what a handover empties. No operator is asked before one that a shutdown, a schedule or a repair begins.
 async fn log_handovers(context: Arc<Context>) {
-    let Some(joined) = context.joined() else {
+    let Some(joined) = context.node.joined() else {
         return;
     };
     let (mut views, mut logged) = (joined.raft.state().clone(), None);
@@ -142,7 +143,7 @@ async fn log_handovers(context: Arc<Context>) {
         let Some(handover) = &view.state.handover else {
             continue;
         };
-        let me = Some(&context.config.name);
+        let me = Some(&context.node.config.name);
         let leaves = view.state.primary().map(|record| &record.node) == me
             && handover.target.as_ref() != me
             && view.state.data_members().count() > 1;

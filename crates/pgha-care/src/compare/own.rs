@@ -18,7 +18,6 @@ use tokio::time::Instant;
 
 use super::profile::{self, Server};
 use crate::checks::some_of;
-use crate::{serves, tell};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The catalogs are read again after this many times as long as the last reading took, within the next two bounds.
@@ -41,7 +40,10 @@ struct Reading {
 pub(super) async fn watch(context: Arc<Context>, session: watch::Receiver<Option<Arc<Session>>>) {
     let (mut server, mut last, mut failures) = (Server::default(), None, 0);
     loop {
-        let session = session.borrow().clone().filter(|_| serves(&context));
+        let session = session
+            .borrow()
+            .clone()
+            .filter(|_| context.node.is_serving());
         if let Some(session) = session {
             let error = refresh(&context, &session, &mut server, &mut last)
                 .await
@@ -51,12 +53,12 @@ pub(super) async fn watch(context: Arc<Context>, session: watch::Receiver<Option
                 text: format!("it is unknown whether this host has the files that the databases need: {error:#}"),
                 way_out: "check that a superuser can connect to each database; until then this member is the last choice as primary".to_owned(),
             });
-            context.troubles.warn_unchecked("catalog", warning);
+            context.node.troubles.warn_unchecked("catalog", warning);
         }
         if let Ok(profile) = profile::read(&context, server.clone()).await {
             let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&profile);
             context.checks.profile.send_replace(profile);
-            tell(&context, Event::Profile(hash));
+            context.node.send(Event::Profile(hash));
         }
         context
             .checks
@@ -74,7 +76,7 @@ async fn refresh(
 ) -> anyhow::Result<()> {
     server.parameters = session.takeover_parameters(STATEMENT_MAX).await?;
     server.version = Some(session.version());
-    let joined = context.joined().context("there is no cluster")?;
+    let joined = context.node.joined().context("there is no cluster")?;
     let position = (joined.published.borrow().report.as_ref()).and_then(|it| it.replayed);
     let is_due = last.as_ref().is_none_or(|last| {
         let pause = if last.position == position {
@@ -103,7 +105,7 @@ async fn refresh(
 
 /// This member's profile and unlogged tables. `read` reads the catalogs first.
 pub(crate) async fn answer(context: &Context, read: bool) -> anyhow::Result<v1::SurveyReply> {
-    let (profile, unlogged) = match context.server.as_ref().filter(|_| read) {
+    let (profile, unlogged) = match context.node.server.as_ref().filter(|_| read) {
         Some(local) => {
             let session = Session::connect(&local.session_options(), STATEMENT_MAX).await?;
             let mut server = Server::default();

@@ -44,10 +44,10 @@ pub(super) async fn read(context: &Context, server: Server) -> anyhow::Result<Pr
         "notify_file".to_owned(),
         notifications(&context.notified.borrow()),
     );
-    let (Some(local), Some(joined)) = (context.server.clone(), context.joined()) else {
+    let (Some(local), Some(joined)) = (context.node.server.clone(), context.node.joined()) else {
         return Ok(profile);
     };
-    let settings = settings(&context.config).into_iter();
+    let settings = settings(&context.node.config).into_iter();
     profile
         .items
         .extend(settings.map(|(key, value)| (key.to_owned(), value)));

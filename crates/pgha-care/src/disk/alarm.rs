@@ -15,7 +15,6 @@ use super::leftovers;
 use super::places::{self, DATA, Measured, STORE, TEMPORARY, bytes_below, has_postgres, holds};
 use super::preload::Preload;
 use super::trend::{Trend, about};
-use crate::serves;
 
 const GIB: u64 = 1 << 30;
 const HOUR: u64 = 3600;
@@ -110,19 +109,19 @@ fn look(
             }
             told => told.map(|(_, problem)| problem),
         };
-        context.troubles.note(&name, problem);
+        context.node.troubles.note(&name, problem);
         watched.insert(name, known);
         facts.disks.push(disk);
     }
     for name in gone.keys() {
-        context.troubles.note(name, None);
+        context.node.troubles.note(name, None);
     }
     facts
 }
 
 impl Watched {
     fn tidy(&mut self, context: &Context, disk: &Disk) {
-        if let Some(server) = context.server.as_ref().filter(|_| holds(disk, STORE))
+        if let Some(server) = context.node.server.as_ref().filter(|_| holds(disk, STORE))
             && let Err(error) =
                 leftovers::shorten_log(&server.log_path(), leftovers::log_limit(disk))
         {
@@ -131,7 +130,7 @@ impl Watched {
         let since = self.short_since.unwrap_or_else(Instant::now);
         self.short_since = is_short(disk).then_some(since);
         // Until a copy has proved itself, the data before it may be all that this member has.
-        if since.elapsed() >= DELETES_AFTER && serves(context) {
+        if since.elapsed() >= DELETES_AFTER && context.node.is_serving() {
             leftovers::delete(context, disk);
             self.short_since = None;
         }
@@ -159,7 +158,7 @@ fn describe(context: &Context, disk: &Disk, level: Level) -> Trouble {
     let (path, total) = (&disk.path, human_bytes(disk.total_bytes));
     let state = match level {
         Level::Exhausted => "is full, and so is its reserve: PostgreSQL waits for room".to_owned(),
-        Level::Full if has_postgres(disk) && context.config.reserve.is_some() => {
+        Level::Full if has_postgres(disk) && context.node.config.reserve.is_some() => {
             "is full: tables cannot grow, while reads, DELETE, TRUNCATE, DROP and VACUUM go on; a statement that writes too much WAL is cancelled"
                 .to_owned()
         }
@@ -210,7 +209,7 @@ fn takes(context: &Context, disk: &Disk, aside: &[PathBuf]) -> Vec<(u64, String)
             }
             STORE => add(
                 "the log",
-                bytes_below(&context.config.run_dir()).saturating_sub(disk.held_bytes),
+                bytes_below(&context.node.config.run_dir()).saturating_sub(disk.held_bytes),
             ),
             _ => add(&what, bytes_below(&path)),
         }

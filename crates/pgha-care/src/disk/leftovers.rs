@@ -43,12 +43,12 @@ pub(super) fn shorten_log(log: &Path, limit: u64) -> io::Result<()> {
 /// What was moved aside on this disk, and may be deleted for room.
 pub(super) fn set_aside(context: &Context, disk: &Disk) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    if let Some(server) = context.server.as_ref().filter(|_| holds(disk, DATA)) {
+    if let Some(server) = context.node.server.as_ref().filter(|_| holds(disk, DATA)) {
         let asides = asides(&server.layout.data_dir).unwrap_or_default();
         found.extend(asides.into_iter().map(|(_, path)| path));
     }
     if holds(disk, STORE) {
-        found.extend(Store::spare_quarantines(&context.config.raft_dir()));
+        found.extend(Store::spare_quarantines(&context.node.config.raft_dir()));
     }
     found
 }
@@ -58,11 +58,11 @@ pub(super) fn delete(context: &Context, disk: &Disk) {
     for path in set_aside(context, disk) {
         tracing::warn!(path = %path.display(), "deleting what was moved aside: the disk is nearly full");
     }
-    if let Some(server) = context.server.as_ref().filter(|_| holds(disk, DATA)) {
+    if let Some(server) = context.node.server.as_ref().filter(|_| holds(disk, DATA)) {
         discard_asides(&server.layout.data_dir, 0);
     }
     if holds(disk, STORE) {
-        for path in Store::spare_quarantines(&context.config.raft_dir()) {
+        for path in Store::spare_quarantines(&context.node.config.raft_dir()) {
             // The next warning names a store that stays.
             let _ = fs::remove_dir_all(path);
         }

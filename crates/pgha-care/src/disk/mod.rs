@@ -20,7 +20,6 @@ use pgha_node::context::{Context, Event};
 use pgha_runtime::beat;
 use tokio::sync::watch;
 
-use crate::tell;
 use places::{Measured, Places};
 
 pub use ballast::make_room_to_start;
@@ -57,7 +56,7 @@ async fn measure(context: Arc<Context>, measures: watch::Sender<Measured>) {
             measured.room,
             absent_wal_max.filter(|limit| wal::lowers_slots(&context, *limit)),
         );
-        if now != told && tell(&context, Event::Room(now.0, now.1)) {
+        if now != told && context.node.send(Event::Room(now.0, now.1)) {
             told = now;
         }
         let spare = measured.disks.iter().map(|disk| disk.spare_bytes).min();

@@ -61,14 +61,14 @@ struct Place {
 impl Place {
     fn new(context: &Context, disk: &Disk) -> Self {
         let ballast = match holds(disk, STORE) {
-            true => Ballast::of_sidecar(&context.config),
+            true => Ballast::of_sidecar(&context.node.config),
             false => Ballast::Nameless(None),
         };
         let is_tmpfs =
             statfs(disk.path.as_str()).is_ok_and(|it| it.filesystem_type() == TMPFS_MAGIC);
         Self {
             ballast,
-            saves_memory: is_tmpfs && context.config.reserve == Some(Reserve::AUTO),
+            saves_memory: is_tmpfs && context.node.config.reserve == Some(Reserve::AUTO),
             is_full: false,
             free: 0,
         }
@@ -109,7 +109,7 @@ impl Places {
         context: &Context,
         repository: Option<(u64, Disk)>,
     ) -> Measured {
-        let data_dir = context.server.as_ref().map(|it| &it.layout.data_dir);
+        let data_dir = context.node.server.as_ref().map(|it| &it.layout.data_dir);
         let (used, segment) = data_dir.map_or((0, USUAL_SEGMENT), |at| wal_files(at));
         let mut found = disks(directories(context));
         if let Some((device, disk)) = repository {
@@ -164,7 +164,7 @@ pub(super) fn has_postgres(disk: &Disk) -> bool {
 }
 
 fn floor(context: &Context, disk: &Disk) -> u64 {
-    let reserve = context.config.reserve;
+    let reserve = context.node.config.reserve;
     match reserve.map_or(0, |reserve| reserve.floor(disk.total_bytes)) {
         floor if has_postgres(disk) => floor,
         floor if holds(disk, STORE) => floor.min(STORE_FLOOR),
@@ -175,7 +175,7 @@ fn floor(context: &Context, disk: &Disk) -> u64 {
 /// What this member and its PostgreSQL write, and where.
 pub(super) fn directories(context: &Context) -> Vec<(String, PathBuf)> {
     let mut all = Vec::new();
-    if let Some(server) = &context.server {
+    if let Some(server) = &context.node.server {
         let data_dir = &server.layout.data_dir;
         all.push((DATA.to_owned(), data_dir.clone()));
         all.push((WAL.to_owned(), data_dir.join("pg_wal")));
@@ -187,13 +187,19 @@ pub(super) fn directories(context: &Context) -> Vec<(String, PathBuf)> {
             |(oid, path): (std::ffi::OsString, _)| (format!("tablespace {}", oid.display()), path);
         all.extend(links.into_iter().map(named));
     }
-    all.push((STORE.to_owned(), context.config.data_dir.clone()));
+    all.push((STORE.to_owned(), context.node.config.data_dir.clone()));
     all
 }
 
 /// The repository for backups, if it is a directory.
 pub(super) fn repository(context: &Context) -> Option<(String, PathBuf)> {
-    let directory = context.config.backup.as_ref()?.repository.directory()?;
+    let directory = context
+        .node
+        .config
+        .backup
+        .as_ref()?
+        .repository
+        .directory()?;
     Some((BACKUPS.to_owned(), directory.into()))
 }
 

@@ -7,8 +7,6 @@ use pgha_node::context::Context;
 use pgha_postgres::postmaster::running_postmaster;
 use pgha_reserve::State;
 
-use crate::serves;
-
 /// The state of the library in the last postmaster that was inspected, by its process id. It cannot change while that runs.
 #[derive(Default)]
 pub(super) struct Preload(Option<(u32, State)>);
@@ -16,16 +14,16 @@ pub(super) struct Preload(Option<(u32, State)>);
 impl Preload {
     /// Adds the result to `facts`, with a warning unless the library is active exactly if it is configured.
     pub(super) fn report(&mut self, context: &Context, facts: &mut Facts) {
-        let Some(server) = &context.server else {
+        let Some(server) = &context.node.server else {
             return;
         };
         let state = self.inspect(&server.layout.data_dir);
-        if state.is_err() && !serves(context) {
+        if state.is_err() && !context.node.is_serving() {
             return;
         }
         facts.is_preloaded = state == Ok(State::Active);
-        let restart = format!("`pgha-ctl restart {}`", context.config.name);
-        let is_wanted = context.config.reserve.is_some();
+        let restart = format!("`pgha-ctl restart {}`", context.node.config.name);
+        let is_wanted = context.node.config.reserve.is_some();
         let warning = warning(&state, is_wanted, server.lacks_floor(), &restart);
         let named = warning.map(|warning| ("disk.reserve".to_owned(), warning));
         facts.warnings.extend(named);

@@ -20,7 +20,6 @@ use pgha_postgres::{Session, remove_old_wal};
 use tokio::sync::watch;
 
 use super::places::Measured;
-use crate::tell;
 
 const TROUBLE: &str = "kept WAL";
 /// `max_wal_size` as PostgreSQL has it, and `wal_keep_size` with slots and without.
@@ -37,8 +36,8 @@ const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 pub(super) fn lowers_slots(context: &Context, limit: u64) -> bool {
     let usual = Settings::default().max_slot_wal;
     let is_usual = || {
-        let state = context.joined()?.raft.state().borrow().state.clone();
-        let given = context.server.as_ref()?.given_parameters(&state);
+        let state = context.node.joined()?.raft.state().borrow().state.clone();
+        let given = context.node.server.as_ref()?.given_parameters(&state);
         Some(state.settings.max_slot_wal == usual && given.get("max_slot_wal_keep_size").is_none())
     };
     limit < usual && is_usual() == Some(true)
@@ -60,7 +59,7 @@ struct Watch {
 
 /// Works until the process ends.
 pub(super) async fn watch(context: Arc<Context>, mut measured: watch::Receiver<Measured>) {
-    let Some(server) = context.server.clone() else {
+    let Some(server) = context.node.server.clone() else {
         return;
     };
     let mut watch = Watch {
@@ -152,7 +151,7 @@ impl Watch {
 
     /// Tells the archiver its limit.
     fn limit_archive(&self, room: WalRoom, waiting: u64) -> Option<Held> {
-        let backup = self.context.config.backup.as_ref()?;
+        let backup = self.context.node.config.backup.as_ref()?;
         let lowers = |limit: &u64| *limit < backup.wal_max && !backup.is_wal_max_given;
         let limit = room.limit(Keeper::Archive).filter(lowers);
         on_disk(|| archive::note_room(&backup.directory, limit));
@@ -199,12 +198,12 @@ impl Watch {
                 max_slot_wal_keep_size = shown(bounds.for_slots),
                 "the limits for WAL follow the room on its disk"
             );
-            tell(&self.context, Event::ApplyParameters);
+            self.context.node.send(Event::ApplyParameters);
         }
     }
 
     fn bounds(&self, room: WalRoom) -> WalBounds {
-        let state = self.context.joined().map(|joined| joined.raft.state());
+        let state = self.context.node.joined().map(|joined| joined.raft.state());
         let uses_slots = state.is_none_or(|state| state.borrow().state.settings.use_slots);
         let usual_kept = if uses_slots {
             USUAL_KEPT
@@ -227,6 +226,7 @@ impl Watch {
         if self.warned != name {
             self.warned = name;
             self.context
+                .node
                 .troubles
                 .note(TROUBLE, first.map(Held::trouble));
         }
@@ -235,12 +235,12 @@ impl Watch {
     /// Only its owner can make up for a gap in another archive, so none of its WAL is given up.
     fn warn_of_own_archiver(&self, room: WalRoom, waiting: u64) {
         let half = room.limit(Keeper::Archive).unwrap_or_default() / 2;
-        let piles_up = self.context.config.backup.is_none() && waiting > half;
+        let piles_up = self.context.node.config.backup.is_none() && waiting > half;
         let trouble = piles_up.then(|| Trouble {
             text: "WAL that waits for archive_command takes a third of its room, and will fill the disk".to_owned(),
             way_out: "mend the command: run/postgres.log has what it says".to_owned(),
         });
-        self.context.troubles.note("archive_command", trouble);
+        self.context.node.troubles.note("archive_command", trouble);
     }
 
     /// A checkpoint has to write WAL before it removes any. Without this a mended archive would not end the wait.

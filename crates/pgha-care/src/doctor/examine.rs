@@ -29,7 +29,7 @@ pub async fn all(
     context: &Context,
     changed: Option<&Settings>,
 ) -> BTreeMap<MemberName, v1::ExamineReply> {
-    let Some(joined) = context.joined() else {
+    let Some(joined) = context.node.joined() else {
         return BTreeMap::new();
     };
     let state = joined.raft.state().borrow().state.clone();
@@ -39,7 +39,7 @@ pub async fn all(
     // Where nothing is to change, a member that is silent already is not waited for.
     let is_silent = |name: &MemberName| changed.is_none() && seen.report(name).is_none();
     let answers = members.map(|(name, member)| async move {
-        let found = if *name == context.config.name {
+        let found = if *name == context.node.config.name {
             own(context, changed).await
         } else if is_silent(name) {
             v1::ExamineReply::default()
@@ -69,7 +69,7 @@ pub fn obstacles(examined: BTreeMap<MemberName, v1::ExamineReply>) -> Vec<(Membe
 
 /// This member's own answer. A witness has none, and neither has a member without a cluster.
 pub async fn own(context: &Context, changed: Option<&Settings>) -> v1::ExamineReply {
-    let (Some(joined), Some(server)) = (context.joined(), &context.server) else {
+    let (Some(joined), Some(server)) = (context.node.joined(), &context.node.server) else {
         return v1::ExamineReply::default();
     };
     let mut state = joined.raft.state().borrow().state.clone();

@@ -52,7 +52,7 @@ fn look(joined: &Joined, findings: &mut Findings) {
 }
 
 async fn links(context: &Context, before: Option<&Links>) -> Links {
-    match context.joined() {
+    match context.node.joined() {
         Some(joined) => Links::ask(joined, before).await,
         None => Links::default(),
     }
@@ -64,7 +64,7 @@ pub type Problem = (String, String);
 /// The problems that this member sees by itself, by their names.
 pub fn problems(context: &Context) -> BTreeMap<String, Problem> {
     let mut findings = Findings::default();
-    if let Some(joined) = context.joined() {
+    if let Some(joined) = context.node.joined() {
         look(joined, &mut findings);
     }
     findings.problems()
@@ -79,9 +79,9 @@ pub async fn obstacles(context: &Context) -> BTreeMap<String, Problem> {
 
 fn judge(context: &Context, takeover: &Takeover, links: &Links) -> v1::DoctorReply {
     let mut findings = Findings::default();
-    match context.joined() {
+    match context.node.joined() {
         None => {
-            let (reason, text) = context.waiting.borrow().clone();
+            let (reason, text) = context.node.waiting.borrow().clone();
             findings.add(level(reason), "formation", &text, reason.sentence());
         }
         Some(joined) => {
@@ -89,10 +89,10 @@ fn judge(context: &Context, takeover: &Takeover, links: &Links) -> v1::DoctorRep
             links.judge(&mut findings);
             timing::judge(joined, &mut findings);
             takeover.judge(context, &mut findings);
-            access(&context.access, &mut findings);
+            access(&context.node.access, &mut findings);
             preload(context, joined, &mut findings);
             let state = joined.raft.state().borrow().state.clone();
-            let server = context.server.as_ref();
+            let server = context.node.server.as_ref();
             let hidden = server.and_then(|server| server.hidden_clients(&state));
             if let Some(Trouble { text, way_out }) = hidden {
                 findings.add("warning", "addresses of clients", &text, &way_out);
@@ -100,6 +100,7 @@ fn judge(context: &Context, takeover: &Takeover, links: &Links) -> v1::DoctorRep
         }
     }
     let members = context
+        .node
         .joined()
         .map(|joined| joined.raft.state().borrow().state.members.len());
     let has_others = members.is_some_and(|members| members > 1);
@@ -110,7 +111,7 @@ fn judge(context: &Context, takeover: &Takeover, links: &Links) -> v1::DoctorRep
             Warning::NotifyFile { .. } | Warning::NoWatchdog { .. }
         ) || matches!(warning, Warning::ClusterOfOne) && has_others
     };
-    let warnings = context.config.warnings.iter();
+    let warnings = context.node.config.warnings.iter();
     for warning in warnings.filter(|warning| !may_be_over(warning)) {
         let way_out = "see docs/configuration.md";
         findings.add("warning", "configuration", &warning.to_string(), way_out);
@@ -173,7 +174,7 @@ fn preload(context: &Context, joined: &Joined, findings: &mut Findings) {
         .map(MemberName::as_str)
         .collect();
     let members = match names.is_empty() {
-        true if context.config.reserve.is_none() => return,
+        true if context.node.config.reserve.is_none() => return,
         true => "no member yet".to_owned(),
         false => names.join(", "),
     };

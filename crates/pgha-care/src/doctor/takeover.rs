@@ -27,7 +27,7 @@ impl Takeover {
     }
 
     pub(super) fn judge(&self, context: &Context, findings: &mut Findings) {
-        let Some(joined) = context.joined() else {
+        let Some(joined) = context.node.joined() else {
             return;
         };
         let seen = joined.latest();

@@ -29,7 +29,7 @@ fn note(context: &Context, target: &str, failure: Option<String>) {
             .to_owned(),
     });
     let name = format!("notifications to {target}");
-    context.troubles.note(&name, trouble);
+    context.node.troubles.note(&name, trouble);
 }
 
 /// Reads the file. What became of messages to the targets of the earlier one says nothing of these.
@@ -40,7 +40,7 @@ fn read(context: &Context, path: &Path, host: &str) -> Result<(), String> {
         text: text.clone(),
         way_out: "mend the file: it is read again within ten seconds".to_owned(),
     });
-    context.troubles.note("notify_file", trouble);
+    context.node.troubles.note("notify_file", trouble);
     let targets = read?;
     let names: Vec<&str> = targets.iter().map(|target| target.name.as_str()).collect();
     tracing::info!("notifications go to {}", names.join(", "));
@@ -54,11 +54,11 @@ fn read(context: &Context, path: &Path, host: &str) -> Result<(), String> {
 /// Begins to notify, where the configuration names a file. A file that cannot be used keeps no member from serving: it is logged,
 /// shown by `doctor`, and read once it is mended.
 pub fn start(context: &Arc<Context>) -> std::io::Result<()> {
-    let Some(path) = context.config.notify_file.clone() else {
+    let Some(path) = context.node.config.notify_file.clone() else {
         return Ok(());
     };
     let files = WatchedFiles::new(vec![path.clone()]);
-    let name = context.config.host_name();
+    let name = context.node.config.host_name();
     // `status` and `doctor` have what is wrong.
     let _ = read(context, &path, &name);
     let shared = Arc::clone(context);

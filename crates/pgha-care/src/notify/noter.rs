@@ -33,7 +33,7 @@ pub(super) async fn run(context: Arc<Context>) {
     let mut examined: Option<(Instant, Found)> = None;
     loop {
         beat::next(LOOK).await;
-        let Some(joined) = context.joined() else {
+        let Some(joined) = context.node.joined() else {
             continue;
         };
         let view = leading(joined).filter(|view| !view.state.notices.sent.is_empty());

@@ -76,13 +76,13 @@ pub(super) async fn run(context: Arc<Context>, target: Target, changes: watch::R
 
 /// How far the target has got, by what the members have agreed on.
 fn position(context: &Context, target: &Target) -> Option<u64> {
-    let view = context.joined()?.raft.state().borrow().clone();
+    let view = context.node.joined()?.raft.state().borrow().clone();
     view.state.notices.sent.get(&target.name).copied()
 }
 
 /// Whether another member has sent to the target since it was at `at`.
 fn is_passed_on(context: &Context, target: &Target, at: u64) -> bool {
-    let joined = context.joined();
+    let joined = context.node.joined();
     let leads = joined.is_none_or(|joined| leading(joined).is_some());
     !leads && position(context, target).is_some_and(|now| now > at)
 }
@@ -104,12 +104,12 @@ impl From<SendError> for Unsent {
 
 /// Sends the next notices that the target wants.
 async fn news(context: &Context, target: &Target) -> Result<(), Unsent> {
-    let joined = context.joined().ok_or(Unsent::Nothing)?;
+    let joined = context.node.joined().ok_or(Unsent::Nothing)?;
     let view = leading(joined).ok_or(Unsent::Nothing)?;
     let notices = &view.state.notices;
     let mut refusal = None;
     let (upto, sent) = if notices.sent.contains_key(&target.name) {
-        let (cluster, id) = (&context.config.cluster, view.state.cluster_id.as_str());
+        let (cluster, id) = (&context.node.config.cluster, view.state.cluster_id.as_str());
         let due = due(notices, target, cluster, id);
         if due.is_empty() {
             return Err(Unsent::Nothing);
@@ -177,12 +177,12 @@ async fn test_one(context: &Context, target: &Target) -> Result<(), SendError> {
     let at = jiff::Timestamp::now();
     let message = |stage| Message {
         id: format!("test/{}/{stage}", at.as_millisecond()),
-        cluster: context.config.cluster.clone(),
+        cluster: context.node.config.cluster.clone(),
         kind: NoticeKind::Problem,
         subject: "test".to_owned(),
         stage,
         at: at.to_string(),
-        text: format!("this is a test, sent from {}", context.config.name),
+        text: format!("this is a test, sent from {}", context.node.config.name),
         way_out: String::new(),
     };
     // The second one closes the incident that the first one opens in a pager.
@@ -208,7 +208,7 @@ impl Outage {
     /// The message that is due.
     fn message(&mut self, context: &Context, target: &Target) -> Option<Message> {
         let is_wanted = target.events.contains(&NoticeKind::Problem);
-        let joined = context.joined().filter(|_| is_wanted)?;
+        let joined = context.node.joined().filter(|_| is_wanted)?;
         let has_quorum = joined.raft.role().borrow().quorum_fresh;
         if has_quorum && !self.is_told {
             self.since = None;
@@ -236,7 +236,7 @@ fn speaks(context: &Context, joined: &Joined) -> bool {
     let heard = joined.peers.heard();
     let others = heard.iter();
     let mut others = others.filter(|(_, heard)| heard.lives(now));
-    others.all(|(name, _)| *name > context.config.name)
+    others.all(|(name, _)| *name > context.node.config.name)
 }
 
 fn outage(context: &Context, since: &str, is_over: bool) -> Message {
@@ -248,13 +248,13 @@ fn outage(context: &Context, since: &str, is_over: bool) -> Message {
         }
     };
     Message {
-        id: format!("{}/{since}/{stage}", context.config.name),
-        cluster: context.config.cluster.clone(),
+        id: format!("{}/{since}/{stage}", context.node.config.name),
+        cluster: context.node.config.cluster.clone(),
         kind: NoticeKind::Problem,
         subject: "quorum".to_owned(),
         stage,
         at: jiff::Timestamp::now().to_string(),
-        text: format!("{text}, says {}", context.config.name),
+        text: format!("{text}, says {}", context.node.config.name),
         way_out: way_out.to_owned(),
     }
 }

@@ -24,7 +24,10 @@ pub(super) struct FailoverWatch {
 impl FailoverWatch {
     /// Call this before the process starts. Returns `None` outside of a cluster.
     pub(super) fn new(context: &Context) -> Option<Self> {
-        let (state, routes) = (context.joined()?.raft.state(), context.routes.subscribe());
+        let (state, routes) = (
+            context.node.joined()?.raft.state(),
+            context.routes.subscribe(),
+        );
         let decided = state.borrow().state.decided_epoch();
         let epoch = decided.max(routes.borrow().primary_epoch());
         Some(Self {

@@ -23,7 +23,6 @@ use pgha_proxy::{PoolerFence, PortKind};
 use pgha_runtime::net::reachable;
 use tokio::sync::watch;
 
-use crate::tell;
 use failover::FailoverWatch;
 use process::Process;
 
@@ -51,10 +50,10 @@ fn directory(config: &Config, port: PortKind) -> PathBuf {
 
 /// Starts the poolers that the configuration asks for. They end with the returned task.
 pub fn start(context: &Arc<Context>, fence: &Arc<PoolerFence>) {
-    let Some(config) = &context.config.pooler else {
+    let Some(config) = &context.node.config.pooler else {
         return;
     };
-    let listeners = &context.config.listeners;
+    let listeners = &context.node.config.listeners;
     let ports = [
         (
             PortKind::ReadWrite,
@@ -88,14 +87,14 @@ fn files(
     (listen, target): (SocketAddr, SocketAddr),
 ) -> PoolerFiles {
     PoolerFiles {
-        directory: directory(&context.config, port),
+        directory: directory(&context.node.config, port),
         listen,
         // By this address the ports know the clients of a pooler.
         target: SocketAddr::new(POOLED, target.port()),
         mode: config.mode,
         size: config.size,
         clients: config.clients,
-        auth: context.config.postgres.client_auth,
+        auth: context.node.config.postgres.client_auth,
         parameters: config.parameters.clone(),
         held: Duration::ZERO,
         version: None,
@@ -203,7 +202,7 @@ impl Pooler {
             true => "read-only pooler",
             false => "pooler",
         };
-        self.context.troubles.note(name, trouble);
+        self.context.node.troubles.note(name, trouble);
     }
 
     /// PgBouncer goes on without what it refuses: users or databases of late may be missing.
@@ -265,20 +264,20 @@ impl Pooler {
 
     /// True where anything has changed.
     async fn take_clients(&mut self) -> anyhow::Result<bool> {
-        if let Some(joined) = self.context.joined() {
+        if let Some(joined) = self.context.node.joined() {
             let hold = joined.raft.state().borrow().state.hold_ms();
             self.files.held = Duration::from_millis(hold);
         }
-        let server = self.context.server.as_ref();
+        let server = self.context.node.server.as_ref();
         let server = server.context("a witness has no users")?;
         let session = Session::connect(&server.session_options(), ANSWER_MAX).await?;
-        let joined = self.context.joined();
+        let joined = self.context.node.joined();
         let state = joined.map(|joined| joined.raft.state().borrow().state.clone());
         let rules = state.and_then(|state| server.pooler_rules(&state));
         let seen_at = reachable(server.config.postgres.listen).ip();
         let mut clients = session.pooler_clients(rules, seen_at, ANSWER_MAX).await?;
         // It gets another verifier at each change of primary, and PgBouncer would read its files again for nothing.
-        let own = &self.context.config.postgres.replication_user;
+        let own = &self.context.node.config.postgres.replication_user;
         clients.logins.retain(|(name, _)| name != own);
         Ok(self.files.write(&clients)?)
     }
@@ -297,6 +296,6 @@ impl Pooler {
     }
 
     fn tell(&self, event: Event) {
-        tell(&self.context, event);
+        self.context.node.send(event);
     }
 }

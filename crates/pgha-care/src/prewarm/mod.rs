@@ -44,7 +44,7 @@ fn path(server: &LocalPostgres) -> PathBuf {
 
 /// Works until the process ends.
 pub(crate) async fn keep(context: Arc<Context>) {
-    let (Some(server), Some(joined)) = (&context.server, context.joined()) else {
+    let (Some(server), Some(joined)) = (&context.node.server, context.node.joined()) else {
         return;
     };
     let mut primary = Primary::default();
@@ -54,7 +54,7 @@ pub(crate) async fn keep(context: Arc<Context>) {
         let view = joined.raft.state().borrow().clone();
         let every = Duration::from_millis(view.state.settings.prewarm_every_ms);
         let Some(record) = view.state.primary().filter(|_| !every.is_zero()) else {
-            context.troubles.warn(NAME, None);
+            context.node.troubles.warn(NAME, None);
             continue;
         };
         if since.elapsed() < every.max(took * SHARE) {
@@ -70,7 +70,7 @@ pub(crate) async fn keep(context: Arc<Context>) {
             .as_ref()
             .err()
             .filter(|error| error.to_string().contains("pg_buffercache"));
-        context.troubles.warn(NAME, lacks.map(|error| Trouble {
+        context.node.troubles.warn(NAME, lacks.map(|error| Trouble {
             text: format!("replicas do not know which pages to keep in memory: {error}"),
             way_out: "install PostgreSQL's contrib package, or `pgha-ctl settings set prewarm.every=0`".to_owned(),
         }));

@@ -19,15 +19,15 @@ use super::site::{ANSWER_MAX, Site, place, task};
 
 /// Reserves the directories of the twin, unless they are in use or may hold data that is needed.
 pub(super) async fn free_site(context: &Arc<Context>) -> anyhow::Result<Site<'_>> {
-    ensure!(context.server.is_some(), "a witness has no data");
-    let joined = context.joined().context("it is no member yet")?;
+    ensure!(context.node.server.is_some(), "a witness has no data");
+    let joined = context.node.joined().context("it is no member yet")?;
     let state = || joined.raft.state().borrow().state.clone();
     ensure!(
         state().upgrade.is_none(),
         "a change of version is under way: see `pgha-ctl upgrade postgres`"
     );
     // A member that restarts is back in a moment.
-    let is_ready = || task(joined, &state()) == TwinTask::Remove && crate::serves(context);
+    let is_ready = || task(joined, &state()) == TwinTask::Remove && context.node.is_serving();
     let until = Instant::now() + ANSWER_MAX;
     let site = loop {
         let is_late = Instant::now() > until;
@@ -86,8 +86,9 @@ pub(super) async fn fits(site: &Site<'_>, own: &Session) -> anyhow::Result<u64> 
 /// Changes nothing.
 pub async fn check(context: &Arc<Context>, major: u32) -> v1::VersionCheck {
     let mut found = v1::VersionCheck {
-        member: context.config.name.to_string(),
+        member: context.node.config.name.to_string(),
         major: context
+            .node
             .server
             .as_ref()
             .map_or(0, |server| server.installation().version.major),
@@ -116,7 +117,7 @@ async fn examine(site: &Site<'_>, major: u32, found: &mut v1::VersionCheck) -> a
         of_primary(site, &own, found).await?;
     }
     let to = programs(site, major)?;
-    if site.context.access.is_open() && state.data_members().count() > 1 {
+    if site.context.node.access.is_open() && state.data_members().count() > 1 {
         found.obstacles.push("members reach each other's twins only where the cluster has a secret: see docs/security.md".to_owned());
     }
     let data_dir = site.data_dir();

@@ -141,8 +141,12 @@ async fn pass(
     let asks = async {
         let _ended = relay.requests(read, sender.clone()).await;
     };
-    if *member == context.config.name {
-        let server = context.server.as_ref().context("a witness has no data")?;
+    if *member == context.node.config.name {
+        let server = context
+            .node
+            .server
+            .as_ref()
+            .context("a witness has no data")?;
         let (answers, mut requests) = UnixStream::connect(behind.socket(server))
             .await?
             .into_split();
@@ -188,7 +192,7 @@ async fn reach(
     sender: &mpsc::Sender<v1::RemoteBytes>,
     receiver: mpsc::Receiver<v1::RemoteBytes>,
 ) -> anyhow::Result<Streaming<v1::RemoteBytes>> {
-    let joined = context.joined().context("there is no cluster yet")?;
+    let joined = context.node.joined().context("there is no cluster yet")?;
     let other = joined.reach(member).await?;
     let first = v1::RemoteBytes {
         identity: Some(other.identity),

@@ -15,7 +15,6 @@ use pgha_postgres::{Session, SessionError};
 use super::door::{Behind, Door};
 use super::policy;
 use super::site::Site;
-use crate::tell;
 
 /// Between two looks at a twin that is to take over.
 const LOOK: Duration = Duration::from_millis(250);
@@ -93,7 +92,10 @@ impl<'a> Duty<'a> {
         // Users name tables and roles, and must not write lines of the log by that.
         report.text = report.text.replace(char::is_control, " ");
         if *report != before {
-            tell(self.site.context, Event::Twin(Some(report.clone())));
+            self.site
+                .context
+                .node
+                .send(Event::Twin(Some(report.clone())));
         }
     }
 
@@ -279,6 +281,7 @@ impl<'a> Duty<'a> {
         let way_out = way_out.to_owned();
         self.site
             .context
+            .node
             .troubles
             .warn(UPGRADE, Some(Trouble { text, way_out }));
     }

@@ -75,7 +75,7 @@ async fn copy(
     role: &Role,
 ) -> anyhow::Result<Twin> {
     let (site, say) = (duty.site, |text| duty.say(text));
-    let own = site.state().members.remove(&site.context.config.name);
+    let own = site.state().members.remove(&site.context.node.config.name);
     if own.is_some_and(|own| own.tags.apply_delay_ms > 0 || own.tags.stopped) {
         let programs = site.server.installation();
         standby::copy_through(duty, door, &programs, &site.copy_directory()).await?;

@@ -57,7 +57,7 @@ pub fn start(context: &Arc<Context>) {
 
 /// Ends the twin with the sidecar. The next one goes on with it.
 pub async fn end(context: &Context) {
-    if let Some(server) = &context.server
+    if let Some(server) = &context.node.server
         && let Err(error) = end_processes(&server.layout.data_dir).await
     {
         tracing::warn!(%error, "the twin goes on without a sidecar");
@@ -65,7 +65,7 @@ pub async fn end(context: &Context) {
 }
 
 async fn keep(context: Arc<Context>) {
-    let (Some(server), Some(joined)) = (&context.server, context.joined()) else {
+    let (Some(server), Some(joined)) = (&context.node.server, context.node.joined()) else {
         return;
     };
     // An earlier sidecar may have been killed.
@@ -74,9 +74,9 @@ async fn keep(context: Arc<Context>) {
     let mut tidy = Tidy::default();
     loop {
         let state = states.borrow_and_update().state.clone();
-        context.troubles.note(
+        context.node.troubles.note(
             "rollback",
-            status::lost_rollback(&state, &context.config.name),
+            status::lost_rollback(&state, &context.node.config.name),
         );
         let task = site::task(joined, &state);
         let site = Site::reserve(&context).filter(|_| task != TwinTask::Wait);
@@ -113,9 +113,10 @@ async fn work(duty: Duty<'_>, task: TwinTask) {
         () = duty.until(is_over) => {}
         () = run(&duty, task, &mut twin) => {}
     }
-    duty.site.context.troubles.warn(UPGRADE, None);
+    duty.site.context.node.troubles.warn(UPGRADE, None);
     duty.site
         .context
+        .node
         .troubles
         .note(verify::ROLLBACK_BLOCKED, None);
     if task == TwinTask::Follow {

@@ -66,7 +66,7 @@ pub async fn rehearse(
     let mut states = site.joined.raft.state();
     drop(site);
     say("cleaning up".to_owned());
-    let is_own = |it: &Upgrade| it.rehearsal && it.lead == context.config.name;
+    let is_own = |it: &Upgrade| it.rehearsal && it.lead == context.node.config.name;
     states
         .wait_for(|view| !view.state.upgrade.as_ref().is_some_and(is_own))
         .await?;
@@ -137,7 +137,7 @@ impl Rehearsal<'_> {
         if self.options.follow.is_zero() || state.level < Level::FOURTH {
             return Ok(false);
         }
-        let own = state.members.get(&site.context.config.name);
+        let own = state.members.get(&site.context.node.config.name);
         ensure!(
             own.is_none_or(|it| it.tags.apply_delay_ms == 0),
             "it has an apply_delay, and cannot follow the primary: choose another member with --on"

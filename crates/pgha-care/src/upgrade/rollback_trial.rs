@@ -40,7 +40,7 @@ pub(super) async fn run(
     let door = Door::open(
         site.context,
         site.server,
-        (&site.context.config.name, Behind::Twin),
+        (&site.context.node.config.name, Behind::Twin),
         new.version().major,
     )?;
     let mut trial = v1::RollbackTrial::default();

@@ -76,10 +76,10 @@ pub(super) struct Site<'a> {
 impl<'a> Site<'a> {
     /// None while a rehearsal, the twin or an exchange has them.
     pub(super) fn reserve(context: &'a Arc<Context>) -> Option<Self> {
-        let server = context.server.as_deref()?;
+        let server = context.node.server.as_deref()?;
         Some(Self {
             context,
-            joined: context.joined()?,
+            joined: context.node.joined()?,
             server,
             has_copied: AtomicBool::default(),
             _reserved: server.twin.try_lock().ok()?,

@@ -15,6 +15,7 @@ pub fn status(context: &Context, joined: &Joined) -> v1::UpgradeState {
     let mut steps = state.events.iter().rev();
     let last = steps.find(|event| matches!(event.order.change, Change::Upgrade(_)));
     let own = context
+        .node
         .server
         .as_ref()
         .map(|server| server.installation().version.major);

@@ -9,7 +9,6 @@ use pgha_postgres::session::logical::is_own_slot;
 use tokio::time::sleep;
 
 use super::site::Site;
-use crate::tell;
 
 /// PostgreSQL is looked at once in each epoch too: a failover or a restore may bring back what was removed.
 #[derive(Default)]
@@ -33,7 +32,7 @@ impl Tidy {
                 verdict: None,
                 text: text.replace(char::is_control, " "),
             });
-            tell(site.context, Event::Twin(report));
+            site.context.node.send(Event::Twin(report));
         };
         match self
             .remove(site, state, &|text| say(TwinState::Building, text))

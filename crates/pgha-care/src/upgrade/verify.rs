@@ -119,6 +119,7 @@ impl Verifier<'_> {
         self.duty
             .site
             .context
+            .node
             .troubles
             .note(ROLLBACK_BLOCKED, problem);
     }

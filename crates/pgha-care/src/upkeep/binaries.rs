@@ -15,8 +15,6 @@ use pgha_postgres::{Session, Version};
 use pgha_runtime::beat;
 use tokio::sync::watch;
 
-use crate::tell;
-
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The installed version, with the inode and change time of the binary that reported it.
@@ -24,7 +22,7 @@ type Installed = Option<((u64, i64), Version)>;
 
 /// Polls until the process ends. Users who have just installed a package get an answer at once by `pgha-ctl doctor`.
 pub(super) async fn watch(context: Arc<Context>, session: watch::Receiver<Option<Arc<Session>>>) {
-    let Some(server) = &context.server else {
+    let Some(server) = &context.node.server else {
         return;
     };
     let mut installed = None;
@@ -43,7 +41,7 @@ pub(super) async fn watch(context: Arc<Context>, session: watch::Receiver<Option
         };
         installed = known;
         if let Some(binaries) = binaries.filter(|_| !session.is_closed()) {
-            tell(&context, Event::Binaries(binaries));
+            context.node.send(Event::Binaries(binaries));
         }
     }
 }

@@ -9,8 +9,6 @@ use pgha_node::context::{Context, Event};
 use pgha_runtime::beat;
 use tokio::sync::watch;
 
-use crate::tell;
-
 const LOOK: Duration = Duration::from_secs(5);
 /// A change by less than this part of a disk is no news: each report wakes every member.
 const NEWS: u64 = 1000;
@@ -27,8 +25,8 @@ pub(super) async fn watch(context: Arc<Context>, of_disks: watch::Receiver<Facts
         let Ok(warnings) = looked.await else { return };
         let mut facts = of_disks.borrow().clone();
         facts.warnings.extend(warnings);
-        facts.warnings.extend(context.troubles.warnings());
-        if is_news(&told, &facts) && tell(&context, Event::Facts(facts.clone())) {
+        facts.warnings.extend(context.node.troubles.warnings());
+        if is_news(&told, &facts) && context.node.send(Event::Facts(facts.clone())) {
             told = facts;
         }
     }
@@ -36,7 +34,7 @@ pub(super) async fn watch(context: Arc<Context>, of_disks: watch::Receiver<Facts
 
 /// Keeps the fsync time current while the Raft store is idle.
 async fn probe_store(context: Arc<Context>) {
-    while let Some(joined) = context.joined() {
+    while let Some(joined) = context.node.joined() {
         joined.raft.store().probe();
         beat::next(LOOK).await;
     }
@@ -45,11 +43,11 @@ async fn probe_store(context: Arc<Context>) {
 /// Those that clients check, and that end soon.
 fn certificates(context: &Context) -> impl Iterator<Item = (String, Trouble)> {
     let of_postgres = || {
-        let (server, joined) = (context.server.as_ref()?, context.joined()?);
+        let (server, joined) = (context.node.server.as_ref()?, context.node.joined()?);
         let state = joined.raft.state().borrow().state.clone();
         server.users_certificate(&server.given_parameters(&state))
     };
-    let of_http = context.config.http.certificate.as_ref();
+    let of_http = context.node.config.http.certificate.as_ref();
     let of_http = of_http.map(|files| files.certificate.clone());
     let renew = "renew the file";
     let all = [

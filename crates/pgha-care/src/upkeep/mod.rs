@@ -17,7 +17,7 @@ use pgha_runtime::beat;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::{checks, compare, disk, own_orders, prewarm, serves, tell};
+use crate::{checks, compare, disk, own_orders, prewarm};
 
 pub use takeover::refused_lines;
 
@@ -46,7 +46,7 @@ const TOGETHER_MAX: usize = 500;
 /// Works until the process ends. One session does for all lasting watches: users count their connections, and a failover
 /// waits for each process of the old primary to end. `latest` keeps a session open until another replaces it.
 async fn keep_session(context: Arc<Context>, latest: watch::Sender<Option<Arc<Session>>>) {
-    let (Some(server), Some(visits)) = (context.server.clone(), context.visits.get()) else {
+    let (Some(server), Some(visits)) = (context.node.server.clone(), context.visits.get()) else {
         return;
     };
     loop {
@@ -102,18 +102,18 @@ const RULES: &str = "new rules for logins";
 
 /// Works until the process ends.
 async fn watch_rules(context: Arc<Context>) {
-    let Some(server) = context.server.clone() else {
+    let Some(server) = context.node.server.clone() else {
         return;
     };
     loop {
         // A PostgreSQL that does not serve has another trouble, and this one would hide it.
         let note = |is_late: bool| {
-            let trouble = (is_late && serves(&context)).then(unread);
-            context.troubles.note(RULES, trouble);
+            let trouble = (is_late && context.node.is_serving()).then(unread);
+            context.node.troubles.note(RULES, trouble);
         };
         server.has_read_rules(note).await;
         // What was in force before is left out of the file, and the ports let clients in.
-        tell(&context, Event::WriteAccess);
+        context.node.send(Event::WriteAccess);
     }
 }
 

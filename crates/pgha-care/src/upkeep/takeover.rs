@@ -18,9 +18,6 @@ use pgha_runtime::beat;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::serves;
-use crate::tell;
-
 const LOOK: Duration = Duration::from_secs(5);
 /// A start is tried once more after this time, or once a file has changed: a port, memory or a disk may be the cause as well.
 const TRIED_FOR: Duration = Duration::from_secs(600);
@@ -50,7 +47,7 @@ struct Watch {
 
 /// Looks until the process ends.
 pub(super) async fn watch(context: Arc<Context>, session: watch::Receiver<Option<Arc<Session>>>) {
-    let Some(server) = context.server.clone() else {
+    let Some(server) = context.node.server.clone() else {
         return;
     };
     let mut watch = Watch {
@@ -120,10 +117,10 @@ impl InData {
 
 impl Watch {
     async fn look(&mut self) {
-        let Some(joined) = self.context.joined() else {
+        let Some(joined) = self.context.node.joined() else {
             return;
         };
-        let (server, serves) = (Arc::clone(&self.server), serves(&self.context));
+        let (server, serves) = (Arc::clone(&self.server), self.context.node.is_serving());
         let state = joined.raft.state().borrow().state.clone();
         let found = tokio::task::spawn_blocking(move || Found::read(&server, &state, serves));
         let Ok(found) = found.await else { return };
@@ -154,7 +151,7 @@ impl Watch {
     }
 
     fn tell(&self, event: Event) {
-        tell(&self.context, event);
+        self.context.node.send(event);
     }
 
     /// What people changed in PostgreSQL's own files, and what does not go as far as they may think.
@@ -163,7 +160,7 @@ impl Watch {
             text: "pg_hba.conf in the data directory was edited, and PostgreSQL does not read it".to_owned(),
             way_out: "`pgha-ctl settings set postgres.hba.NAME=LINE` for each rule, then put the file back as it was, or delete its first line".to_owned(),
         });
-        self.context.troubles.note("pg_hba.conf", unread);
+        self.context.node.troubles.note("pg_hba.conf", unread);
         let altered = altered.into_iter().map(|(name, value)| {
             let mut hasher = DefaultHasher::new();
             value.hash(&mut hasher);
@@ -206,7 +203,7 @@ impl Watch {
     async fn try_start(&mut self, parameters: &UserParameters, fingerprint: u64) {
         if self.tried.as_ref().map(|tried| tried.fingerprint) != Some(fingerprint) {
             let refused = refused_lines(&self.server).await;
-            self.context.troubles.note("configuration", refused);
+            self.context.node.troubles.note("configuration", refused);
         }
         let holds = |tried: &Tried| {
             let limit = match tried.has_passed {
@@ -220,10 +217,10 @@ impl Watch {
         }
         let (obstacles, untried) = self.server.obstacles(parameters).await;
         // A server that was stopped meanwhile refused the login for that.
-        if !serves(&self.context) {
+        if !self.context.node.is_serving() {
             return;
         }
-        self.context.troubles.note(TAKEOVER, keeps(&obstacles));
+        self.context.node.troubles.note(TAKEOVER, keeps(&obstacles));
         self.tried = Some(Tried {
             at: Instant::now(),
             fingerprint,
@@ -233,7 +230,7 @@ impl Watch {
             text: format!("it is unknown whether PostgreSQL would start again: {why}"),
             way_out: "check its installation and the load of its host; until then this member is the last choice as primary".to_owned(),
         });
-        self.context.troubles.warn_unchecked("start", warning);
+        self.context.node.troubles.warn_unchecked("start", warning);
     }
 }
 

@@ -50,7 +50,7 @@ impl Drop for Following {
 /// Follows with the addresses that are configured, if any, on a thread of its own: the kernel drops an address that is not
 /// extended in time.
 pub fn start(context: &Arc<Context>) -> anyhow::Result<Option<Following>> {
-    if !context.config.virtual_ip.is_given() || !rights::are_there() {
+    if !context.node.config.virtual_ip.is_given() || !rights::are_there() {
         return Ok(None);
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -69,7 +69,7 @@ pub fn start(context: &Arc<Context>) -> anyhow::Result<Option<Following>> {
 }
 
 async fn follow(context: &Context, mut ended: oneshot::Receiver<()>) {
-    let config = &context.config.virtual_ip;
+    let config = &context.node.config.virtual_ip;
     let both = [
         (config.primary, holds_writes as fn(&Context) -> bool),
         (config.read_only, holds_reads),
@@ -148,13 +148,13 @@ fn holds_writes(context: &Context) -> bool {
 
 /// Each member decides by what it hears. Where two differ, the newer announcement wins.
 fn holds_reads(context: &Context) -> bool {
-    let Some(joined) = context.joined() else {
+    let Some(joined) = context.node.joined() else {
         return false;
     };
     let view = joined.raft.state().borrow().clone();
     let seen = joined.latest();
     match reader(view.state.members.keys(), |name| seen.report(name)) {
-        Some(name) => *name == context.config.name,
+        Some(name) => *name == context.node.config.name,
         None => context.gate.is_open() && context.routes.borrow().fallback_to_primary,
     }
 }

@@ -44,7 +44,7 @@ impl Agent {
             self.seen.members = members;
             self.joined.peers.follow_members(&view.state);
             self.write_access(&view.state);
-            let (config, state) = (Arc::clone(&self.context.config), view.state.clone());
+            let (config, state) = (Arc::clone(&self.context.node.config), view.state.clone());
             tokio::task::spawn_blocking(move || {
                 join::note(&config.data_dir, &config.name, &state);
             });
@@ -129,7 +129,7 @@ impl Agent {
         let (reloading, runtime) = (Arc::clone(&self.reloading), Handle::current());
         // Not in the loop: the lease is not renewed while that waits for a slow disk.
         worker.write_in_turn(move |server| {
-            let troubles = &context.troubles;
+            let troubles = &context.node.troubles;
             troubles.note("rules for logins", idle_lines(&state));
             troubles.note("postgres.hba", server.refused_own(&state));
             warn_of_samehost(&context, &state);
@@ -146,7 +146,7 @@ impl Agent {
                 }
             }
             drop(reloading);
-            context.wake.wake();
+            context.node.wake.wake();
         });
     }
 
@@ -162,7 +162,7 @@ impl Agent {
             worker.access_written().await;
             let mut exclusive = worker.exclusive().await;
             let idle = exclusive.set_parameters(&state).await;
-            context.troubles.note("settings", idle);
+            context.node.troubles.note("settings", idle);
             if !running {
                 return;
             }
@@ -195,7 +195,7 @@ impl Agent {
 /// can admit clients that the other rejects, so warn unless the configuration states which one it was written for.
 fn warn_of_samehost(context: &Context, state: &ClusterState) {
     const NAME: &str = "samehost rules";
-    let config = &context.config;
+    let config = &context.node.config;
     let is_implicit = state.settings.client_addresses && config.client_addresses != Some(true);
     let is_affected = |line: &&str| {
         let place = HbaLine::read(line).ok().flatten().map(|rule| rule.place());
@@ -213,11 +213,11 @@ fn warn_of_samehost(context: &Context, state: &ClusterState) {
             .to_owned(),
     });
     if let Some(new) = &warning
-        && context.troubles.warnings().get(NAME) != Some(new)
+        && context.node.troubles.warnings().get(NAME) != Some(new)
     {
         tracing::warn!(way_out = new.way_out, "{}", new.text);
     }
-    context.troubles.warn(NAME, warning);
+    context.node.troubles.warn(NAME, warning);
 }
 
 fn hash(text: &str) -> u64 {

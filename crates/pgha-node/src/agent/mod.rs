@@ -171,10 +171,10 @@ impl Agent {
     ) -> Self {
         let mut state = joined.raft.state();
         state.mark_changed();
-        let config = &context.config;
+        let config = &context.node.config;
         let me = Me {
             name: config.name.clone(),
-            nonce: context.nonce,
+            nonce: context.node.nonce,
             kind: if config.witness {
                 MemberKind::Witness
             } else {
@@ -191,12 +191,12 @@ impl Agent {
             ..Local::default()
         };
         let interval = Health::interval(config.primary_hang);
-        let disks = context.server.as_ref();
+        let disks = context.node.server.as_ref();
         let disks = disks.map(|it| DiskMonitor::start(it.layout.data_dir.clone(), interval));
         Self {
             me,
             lease,
-            worker: context.server.clone().map(Worker::new),
+            worker: context.node.server.clone().map(Worker::new),
             shutdown,
             role: joined.raft.role(),
             state,
@@ -339,7 +339,7 @@ impl Agent {
     async fn sleep(&mut self, until: Mono) {
         let rest = until.since(clock::now()).max(Duration::from_micros(500));
         tokio::select! {
-            () = self.context.wake.woken() => {}
+            () = self.context.node.wake.woken() => {}
             Ok(()) = self.state.changed() => {}
             Ok(()) = self.role.changed() => {}
             Some(event) = self.events.1.recv() => self.take(event),

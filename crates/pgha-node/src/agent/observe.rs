@@ -37,15 +37,16 @@ impl Agent {
         if local.lease.hold == Hold::Over {
             local.given_up = local.given_up.max(local.lease.epoch);
         }
-        if let Some(server) = &self.context.server {
+        if let Some(server) = &self.context.node.server {
             local.flaws.sorts_differently = !server.differing_collations().is_empty();
             local.flaws.sorting_accepted = server.is_sorting_accepted();
             self.context
+                .node
                 .troubles
                 .warn_unchecked("collation", server.collations_unchecked());
         }
         local.readiness = match self.left_out.is_empty() {
-            true => self.context.troubles.readiness(),
+            true => self.context.node.troubles.readiness(),
             false => Readiness::Differs,
         };
         local.adopted = self.joined.grants.adopted();

@@ -57,14 +57,14 @@ impl Agent {
         let probe = self.local.probe.as_ref().filter(|probe| !probe.in_recovery);
         let slots = probe
             .and_then(|probe| troubled_slots(&view.state, probe, self.seen.declared.as_deref()));
-        self.context.troubles.note("slots", slots);
+        self.context.node.troubles.note("slots", slots);
         let paused = self.local.probe.as_ref().is_some_and(|probe| probe.paused);
         let paused = paused.then(|| Trouble {
             text: "replay is paused by hand, so the data gets older: new readers are led to others"
                 .to_owned(),
             way_out: "`SELECT pg_wal_replay_resume()` there".to_owned(),
         });
-        self.context.troubles.note(PAUSED, paused);
+        self.context.node.troubles.note(PAUSED, paused);
         let facts = self.publish.borrow().facts.clone();
         let facts = self.joined.measured(facts);
         let mut pending = self.restart_pending.clone();
@@ -76,10 +76,10 @@ impl Agent {
             // As of the reload. The next answer of PostgreSQL would bring the names later than their values.
             restart_pending: pending.keys().cloned().collect(),
             restart_values: pending,
-            secrets: self.context.access.marks(),
+            secrets: self.context.node.access.marks(),
             profile: self.profile,
             altered: self.altered.clone(),
-            troubles: self.context.troubles.all(),
+            troubles: self.context.node.troubles.all(),
             is_busy: self.is_busy(decision),
             own_orders: self.publish.borrow().own_orders.clone(),
             facts: Facts {
@@ -92,7 +92,7 @@ impl Agent {
                 .clone()
                 .or_else(|| self.refused())
                 .or_else(|| self.left_out())
-                .or_else(|| self.context.access.certificate_trouble()),
+                .or_else(|| self.context.node.access.certificate_trouble()),
             ..report
         });
         self.set_routes(view, peers, report.as_ref());

@@ -240,7 +240,7 @@ impl Agent {
 
     /// The address at which the ports connect to the local PostgreSQL.
     fn dial(&self) -> SocketAddr {
-        reachable(self.context.config.postgres.listen)
+        reachable(self.context.node.config.postgres.listen)
     }
 }
 

@@ -3,6 +3,7 @@
 mod agent;
 mod checks;
 mod measured;
+mod node;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -10,28 +11,26 @@ use std::time::Duration;
 use pgha_config::Config;
 use pgha_core::rehearsal::Rehearsal;
 use pgha_core::upgrade::RowCheck;
-use pgha_core::{MemberName, Mono, Nonce, RaftId, Reason};
+use pgha_core::{MemberName, Mono, RaftId};
 use pgha_notify_targets::Target;
 use pgha_proto::v1;
 use pgha_proxy::{Gate, ReadOnlyAdmission, Routes, Stats, Visits};
 use pgha_raft::{RaftNode, RoleView};
 use pgha_runtime::net;
-use pgha_tls::Secrets;
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::access::Access;
-use crate::findings::Troubles;
 use crate::formation::Formation;
 use crate::lease::{Grants, HolderShared};
 use crate::peers::{LatestReports, Peers};
 use crate::postgres::LocalPostgres;
 use crate::store_rollback::OwnStore;
-use crate::wake::Wake;
 
 pub use agent::{Binaries, Event, Published, StandbysApplied};
 pub use checks::{Checks, Verifying};
+pub use node::Node;
 
 /// Limit for a proposal, and for the proof that a quorum is there.
 pub const PROPOSE_MAX: Duration = Duration::from_secs(5);
@@ -46,21 +45,13 @@ pub fn wall_clock() -> String {
         .to_string()
 }
 
-/// This member, whether it belongs to a cluster or not. Built once, when the ports are bound; every service, page
-/// and task gets the whole.
+/// The state that the agent, the ports and the API share. Built once, when the ports are bound. Features get only [`Node`], and
+/// the few other fields that they need.
 pub struct Context {
-    pub config: Arc<Config>,
+    pub node: Arc<Node>,
     /// When this process began. Promises of an earlier process may last for a while from then on.
     pub started: Mono,
-    /// Who may call this member.
-    pub access: Arc<Access>,
-    /// The identity of this process.
-    pub nonce: Nonce,
     pub formation: Formation,
-    /// What this member waits for before it belongs to a cluster.
-    pub waiting: watch::Sender<(Reason, String)>,
-    /// None on a witness.
-    pub server: Option<Arc<LocalPostgres>>,
     pub gate: Arc<Gate>,
     pub admission: Arc<ReadOnlyAdmission>,
     /// Where the ports send their clients.
@@ -69,18 +60,12 @@ pub struct Context {
     pub stats: Arc<Stats>,
     /// Shows whether the agent still runs.
     pub holder: Arc<HolderShared>,
-    /// Wakes the agent.
-    pub wake: Wake,
     /// The handover, by its Raft index, for which the pooler holds its clients.
     pub pools_paused: watch::Sender<Option<u64>>,
-    /// What does not work here and needs people.
-    pub troubles: Troubles,
     /// What the checks of the data and of the sessions have found.
     pub checks: Checks,
     /// Who hears of what happens.
     pub notified: watch::Sender<Arc<Vec<Target>>>,
-    joined: OnceLock<Arc<Joined>>,
-    agent: OnceLock<mpsc::UnboundedSender<Event>>,
     /// Which client each session belongs to.
     pub visits: OnceLock<Arc<Visits>>,
     /// Passes `upgrade postgres compare` to the task that runs the subscriber of a major upgrade.
@@ -117,10 +102,10 @@ impl Joined {
         published: watch::Receiver<Arc<Published>>,
     ) -> Self {
         let peers = Peers::new(
-            context.config.name.clone(),
+            context.node.config.name.clone(),
             Arc::clone(&raft),
             Arc::clone(&own_store),
-            context.wake.clone(),
+            context.node.wake.clone(),
         );
         Self {
             raft,
@@ -190,62 +175,25 @@ impl Context {
         server: Option<Arc<LocalPostgres>>,
         stats: Arc<Stats>,
     ) -> Self {
-        let forming = (Reason::Forming, "asking the listed peers".to_owned());
-        let wake = Wake::default();
         let admission = server
             .as_ref()
             .map_or_else(ReadOnlyAdmission::new, |server| {
                 ReadOnlyAdmission::while_there_is(&server.layout.data_dir.join("standby.signal"))
             });
         Self {
-            config,
+            node: Arc::new(Node::new(config, access, server)),
             started,
-            access,
-            nonce: Nonce(rand::random()),
             formation,
-            waiting: watch::Sender::new(forming),
-            server,
             gate: Arc::new(Gate::new()),
             admission: Arc::new(admission),
             routes: watch::Sender::new(Arc::new(Routes::hold("the cluster is starting"))),
             stats,
             holder: Arc::new(HolderShared::default()),
-            troubles: Troubles::new(wake.clone()),
             checks: Checks::default(),
-            wake,
             pools_paused: watch::Sender::new(None),
             notified: watch::Sender::default(),
-            joined: OnceLock::new(),
-            agent: OnceLock::new(),
             visits: OnceLock::new(),
             comparisons: watch::Sender::new(None),
         }
-    }
-
-    /// `None` until this member belongs to a cluster and its agent is there.
-    pub fn joined(&self) -> Option<&Joined> {
-        self.joined.get().map(Arc::as_ref)
-    }
-
-    /// Brings orders to the agent, once it is there.
-    pub fn agent(&self) -> Option<&mpsc::UnboundedSender<Event>> {
-        self.agent.get()
-    }
-
-    /// From now on the agent takes orders.
-    pub fn obeys(&self, agent: mpsc::UnboundedSender<Event>) {
-        let _ = self.agent.set(agent);
-    }
-
-    /// From now on this member belongs to a cluster.
-    pub fn join(&self, joined: Arc<Joined>) {
-        let _ = self.joined.set(joined);
-    }
-
-    /// Goes on with these secrets, and reports that: `pgha-ctl secret status` would show the old ones for a while.
-    pub fn use_secrets(&self, secrets: &Secrets) -> Result<(), String> {
-        self.access.use_secrets(secrets)?;
-        self.wake.wake();
-        Ok(())
     }
 }

@@ -38,7 +38,7 @@ pub async fn follow_members(raft: Arc<RaftNode>, context: Arc<Context>) {
         }
         let change = now_role
             .is_leader
-            .then(|| memory.next_change(&view.state, &now_role, context.joined()))
+            .then(|| memory.next_change(&view.state, &now_role, context.node.joined()))
             .flatten();
         if let Some((name, change)) = change {
             tracing::info!(?change, "changing the Raft membership");
@@ -50,7 +50,7 @@ pub async fn follow_members(raft: Arc<RaftNode>, context: Arc<Context>) {
             tokio::time::sleep(CHECK_PAUSE).await;
             continue;
         }
-        if let Some(change) = memory.overdue(&view.state, &now_role, context.joined()) {
+        if let Some(change) = memory.overdue(&view.state, &now_role, context.node.joined()) {
             take_out(&raft, change).await;
             continue;
         }

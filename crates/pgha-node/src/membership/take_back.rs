@@ -193,7 +193,7 @@ fn slot(name: &MemberName) -> String {
 
 /// Whether the name by which the members of this cluster find each other leads to the address.
 async fn is_discovered(context: &Context, address: &str) -> bool {
-    let Some(name) = &context.config.discover else {
+    let Some(name) = &context.node.config.discover else {
         return false;
     };
     let found = resolve(&name.to_string()).await.unwrap_or_default();
@@ -251,7 +251,7 @@ fn next_id(joined: &Joined, state: &ClusterState) -> RaftId {
 /// the Raft group knows.
 pub async fn watch(raft: Arc<RaftNode>, context: Arc<Context>) {
     let request = v1::HelloRequest {
-        from_name: context.config.name.0.clone(),
+        from_name: context.node.config.name.0.clone(),
         ..v1::HelloRequest::default()
     };
     let mut role = raft.role();
@@ -273,20 +273,20 @@ pub async fn watch(raft: Arc<RaftNode>, context: Arc<Context>) {
 /// The addresses in `peers`, `join` and `discover`, which may be newer than the stored ones.
 async fn configured(context: &Context) -> Doors {
     let mut addresses = context.formation.all_doors().await;
-    let peers = context.config.peers.iter();
+    let peers = context.node.config.peers.iter();
     addresses.extend(peers.map(|(name, address)| (name.clone(), address.to_string())));
-    addresses.remove(&context.config.name);
+    addresses.remove(&context.node.config.name);
     addresses
 }
 
 /// Tells the cluster that this member is reached at other addresses by now: asks one member after the other, until the Raft leader has taken the addresses.
 pub async fn tell(context: &Context, state: &ClusterState) {
-    let config = &context.config;
+    let config = &context.node.config;
     let (member, store) = (context.formation.as_member(), &context.formation.store);
     tracing::info!(addresses = ?config.addresses(), "this member has other addresses by now: telling the others");
     loop {
         // A Raft leader is known to the others by its old address, so it takes its own word.
-        if let Some(joined) = context.joined()
+        if let Some(joined) = context.node.joined()
             && joined.raft.role().borrow().is_leader
         {
             let reply = answer(context, joined, join::request(&state.cluster_id, &member)).await;

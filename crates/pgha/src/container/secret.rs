@@ -70,8 +70,9 @@ pub(crate) fn watch(context: &Arc<Context>) {
     tokio::spawn(async move {
         loop {
             context
+                .node
                 .troubles
-                .note(NAME, trouble(&context.access.marks()));
+                .note(NAME, trouble(&context.node.access.marks()));
             tokio::time::sleep(LOOK).await;
         }
     });

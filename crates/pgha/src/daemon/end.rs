@@ -112,7 +112,11 @@ pub(super) fn hangups() -> anyhow::Result<Signal> {
 /// This member's PostgreSQL reads its files again, as after `pgha-ctl reload`.
 pub(super) async fn reload(mut requests: Signal, context: Arc<Context>) {
     while requests.recv().await.is_some() {
-        match context.agent().filter(|_| context.server.is_some()) {
+        match context
+            .node
+            .agent()
+            .filter(|_| context.node.server.is_some())
+        {
             Some(agent) => {
                 tracing::info!(
                     "SIGHUP: PostgreSQL reads its files again; the sidecar's own configuration acts from its next start on"

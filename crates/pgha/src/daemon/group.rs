@@ -81,13 +81,13 @@ pub(super) async fn found(raft: Arc<RaftNode>, context: Arc<Context>) {
         if let (true, Some(agreed)) = (leads, context.formation.agreed()) {
             let binding = raft.store().binding();
             let Some(binding) = binding else { return };
-            let mut settings = context.config.initial.clone();
-            settings.require_secret = context.access.has_secret();
+            let mut settings = context.node.config.initial.clone();
+            settings.require_secret = context.node.access.has_secret();
             let knows = agreed.level >= Level::THIRD;
-            settings.client_addresses = context.config.client_addresses.unwrap_or(knows);
+            settings.client_addresses = context.node.config.client_addresses.unwrap_or(knows);
             // A server that moves in keeps what it runs with.
             if knows && agreed.adopted.is_none() {
-                settings.sizes = context.config.sizes.unwrap_or_else(usual_sizes);
+                settings.sizes = context.node.config.sizes.unwrap_or_else(usual_sizes);
             }
             keep(&mut settings, agreed.parameters);
             let create = Create {
@@ -130,7 +130,7 @@ impl Lease {
             store.clone(),
             electorate,
             context.started,
-            context.wake.clone(),
+            context.node.wake.clone(),
             (Arc::clone(&context.holder), Arc::clone(&context.gate)),
         );
         let grants = Arc::new(grants);
@@ -140,13 +140,13 @@ impl Lease {
             raft: Arc::clone(&group.raft),
         });
         let thread = HolderThread {
-            name: context.config.name.clone(),
-            nonce: context.nonce,
+            name: context.node.config.name.clone(),
+            nonce: context.node.nonce,
             raft_id: binding.raft_id,
             store_id: store.store_id(),
             cluster_id: binding.cluster_id.clone(),
             generation: binding.generation,
-            agent_stall: context.config.agent_stall,
+            agent_stall: context.node.config.agent_stall,
             grants: Arc::clone(&grants),
         };
         let (me, own) = (binding.raft_id, Arc::clone(&grants));

@@ -43,7 +43,7 @@ pub(super) fn check(config: &Config, binding: &Binding) -> anyhow::Result<()> {
 /// Waits for the cluster's state, and returns how this process differs from the member in it, if it cannot be that
 /// member. Other addresses are passed on to the cluster.
 pub(super) async fn differs(raft: &RaftNode, context: &Context, raft_id: RaftId) -> String {
-    let config = &context.config;
+    let config = &context.node.config;
     let mut state = raft.state();
     loop {
         let known = state.borrow_and_update().state.clone();

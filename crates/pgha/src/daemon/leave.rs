@@ -26,7 +26,7 @@ pub(super) const STARTING_MAX: Duration = Duration::from_secs(30);
 async fn stop(why: Outcome, context: &Context, lease: &HolderHandle) {
     context.gate.close();
     lease.drop_lease();
-    leave_as(why, context.config.raft_dir(), RUNNING_MAX).await;
+    leave_as(why, context.node.config.raft_dir(), RUNNING_MAX).await;
 }
 
 /// Returns how this member begins, if it may keep its store. Otherwise says why it may not, moves the store aside and starts

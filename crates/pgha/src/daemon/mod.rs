@@ -116,7 +116,7 @@ async fn take_part(
     if *shutdown.borrow() {
         return Ok(());
     }
-    let config = &context.config;
+    let config = &context.node.config;
     let is_new = claimed.is_new();
     let backups = Backups::new(config);
     let pooler_fence = claimed.bound.ports.pooler_fence();
@@ -129,13 +129,13 @@ async fn take_part(
     );
     if let Ok(file) = SecretFile::of(config) {
         let context = Arc::clone(context);
-        file.follow(move |secrets| context.use_secrets(secrets))?;
+        file.follow(move |secrets| context.node.use_secrets(secrets))?;
     }
     if let Some(why) = config.refused_initial.as_ref().filter(|_| is_new) {
         bail!("{why}; no cluster is formed with it");
     }
     let outcome = tokio::select! {
-        outcome = context.formation.run(&context.waiting) => outcome?,
+        outcome = context.formation.run(&context.node.waiting) => outcome?,
         () = end::ended(shutdown.clone()) => {
             front.clients.dismiss().await;
             return Ok(());
@@ -144,11 +144,11 @@ async fn take_part(
     let entry = leave::leave_as(outcome, config.raft_dir(), leave::STARTING_MAX).await;
     note_name(&config.data_dir, &config.name);
     let group = Group::start(&claimed.store, &front.raft, entry).await?;
-    let waits = |reason, text: &str| context.waiting.send_replace((reason, text.to_owned()));
+    let waits = |reason, text: &str| context.node.waiting.send_replace((reason, text.to_owned()));
     waits(Reason::Forming, "the Raft group is starting");
     let (raft, binding) = (&group.raft, &group.binding);
     let (own_raft, own_context) = (|| Arc::clone(raft), || Arc::clone(context));
-    access::follow(&context.access, raft, &config.data_dir);
+    access::follow(&context.node.access, raft, &config.data_dir);
     tokio::spawn(group::found(own_raft(), own_context()));
     tokio::spawn(follow_members(own_raft(), own_context()));
     tokio::spawn(take_back::watch(own_raft(), own_context()));
@@ -160,7 +160,7 @@ async fn take_part(
     tokio::spawn(next);
     let asked = leave::leave_when_replaced(own_raft(), own_context(), holder(), entry.is_known);
     tokio::spawn(asked);
-    let own_store = Arc::new(OwnStore::new(own_raft(), context.nonce));
+    let own_store = Arc::new(OwnStore::new(own_raft(), context.node.nonce));
     let proved = leave::leave_when_rolled_back(own_store.proof(), own_context(), holder());
     tokio::spawn(proved);
     front.clients.belong_to(&binding.cluster_id);
@@ -174,7 +174,7 @@ async fn take_part(
         let catch_up = backup::catch_up(context, backups);
         agent.spares_the_primary(backup::copies(context, backups), catch_up);
     }
-    context.obeys(agent.events());
+    context.node.obeys(agent.events());
     tell_what_cannot_be_copied(context);
     notify::start(context)?;
     upkeep::start(context);
@@ -226,6 +226,6 @@ fn assemble(
     if let Some(running) = running {
         agent.go_on_with(running)?;
     }
-    context.join(joined);
+    context.node.join(joined);
     Ok(agent)
 }

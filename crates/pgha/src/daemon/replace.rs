@@ -46,10 +46,10 @@ pub(super) async fn watch(mut requests: Signal, context: Arc<Context>) {
 }
 
 async fn make_room(context: &Arc<Context>) -> anyhow::Result<()> {
-    let joined = context.joined().context("it has no cluster yet")?;
+    let joined = context.node.joined().context("it has no cluster yet")?;
     let level = joined.raft.state().borrow().state.level;
     restart::check(level).await?;
-    let me = &context.config.name;
+    let me = &context.node.config.name;
     let was_primary = serves(joined, me).is_some();
     if was_primary {
         // Check the other voters before the handover as well: the next primary needs their support.
@@ -84,7 +84,7 @@ async fn hand_over(context: &Arc<Context>, joined: &Joined) -> anyhow::Result<()
     let mut refused = "no replica streams".to_owned();
     for replica in replicas {
         // Another member has taken over by itself.
-        let Some(epoch) = serves(joined, &context.config.name) else {
+        let Some(epoch) = serves(joined, &context.node.config.name) else {
             return Ok(());
         };
         let outcome = switch(context, &replica.name, epoch).await?;

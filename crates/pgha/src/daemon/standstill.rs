@@ -20,11 +20,11 @@ const TRANSFER_MAX: Duration = Duration::from_secs(1);
 /// Hands the leadership over whenever this member is the Raft leader and its agent does not run yet, or has
 /// stood still for longer than `agent_stall_ms`.
 pub(super) async fn watch(raft: Arc<RaftNode>, me: RaftId, context: Arc<Context>) {
-    let stall = context.config.standstill();
+    let stall = context.node.config.standstill();
     let mut role = raft.role();
     while role.wait_for(|role| role.is_leader).await.is_ok() {
         tokio::time::sleep(LOOK).await;
-        let runs = context.joined();
+        let runs = context.node.joined();
         if runs.is_some() && context.holder.agent_age(clock::now()) <= stall {
             continue;
         }

@@ -24,9 +24,9 @@ pub(super) async fn service_manager(context: Arc<Context>, shutdown: watch::Rece
     manager.is_ready();
     let (mut shown, mut ending) = (String::new(), false);
     loop {
-        let status = match context.joined() {
+        let status = match context.node.joined() {
             Some(joined) => status_line(&joined.published.borrow().why),
-            None => context.waiting.borrow().1.clone(),
+            None => context.node.waiting.borrow().1.clone(),
         };
         if status != shown {
             manager.shows(&status);
@@ -34,7 +34,7 @@ pub(super) async fn service_manager(context: Arc<Context>, shutdown: watch::Rece
         }
         // Before there is an agent, this task shows that the process is not frozen.
         let agent_age = || context.holder.agent_age(clock::now());
-        if context.joined().is_none() || agent_age() <= context.config.standstill() {
+        if context.node.joined().is_none() || agent_age() <= context.node.config.standstill() {
             manager.lives();
         }
         if ending {
@@ -53,7 +53,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// Tells of a watchdog device that is missing. The guard lets no primary run without it.
 pub(super) async fn watchdog(context: Arc<Context>) {
-    let Some(device) = &context.config.watchdog else {
+    let Some(device) = &context.node.config.watchdog else {
         return;
     };
     loop {
@@ -65,7 +65,7 @@ pub(super) async fn watchdog(context: Arc<Context>) {
             way_out: "load the module of the device, for example `modprobe softdog`, and let this user write to it"
                 .to_owned(),
         });
-        context.troubles.note("watchdog", trouble);
+        context.node.troubles.note("watchdog", trouble);
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }

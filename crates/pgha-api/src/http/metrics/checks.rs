@@ -9,7 +9,7 @@ use super::{family, gauge};
 
 /// None on a witness.
 pub(super) fn of_the_checks(context: &Context) -> Vec<MetricFamily> {
-    let Some(server) = &context.server else {
+    let Some(server) = &context.node.server else {
         return Vec::new();
     };
     let checks = &context.checks;

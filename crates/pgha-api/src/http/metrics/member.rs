@@ -7,15 +7,15 @@ use pgha_proxy::Stats;
 use prometheus::proto::{MetricFamily, MetricType};
 
 use super::{family, gauge, labelled};
-use crate::http::Health;
+use crate::http::HttpState;
 
-pub(super) fn of_the_member(health: &Health) -> Vec<MetricFamily> {
-    let (role, _, lag) = health.role();
+pub(super) fn of_the_member(http: &HttpState) -> Vec<MetricFamily> {
+    let (role, _, lag) = http.role();
     let mut families = vec![
         gauge(
             "pgha_gate_open",
             "1 while read-write bytes pass here.",
-            health.gate.is_open().into(),
+            http.gate.is_open().into(),
         ),
         gauge(
             "pgha_is_primary",
@@ -30,14 +30,14 @@ pub(super) fn of_the_member(health: &Health) -> Vec<MetricFamily> {
         gauge(
             "pgha_is_healthy",
             "1 where PostgreSQL serves what it may, as /health tells.",
-            health.is_healthy().into(),
+            http.is_healthy().into(),
         ),
     ];
     families.extend(lag.map(|lag| {
         let help = "Bytes of WAL not replayed here.";
         gauge("pgha_replay_lag_bytes", help, lag)
     }));
-    if let Some(own) = health.access.certificate() {
+    if let Some(own) = http.node.access.certificate() {
         let valid = own.valid();
         families.extend([
             gauge(
@@ -52,7 +52,7 @@ pub(super) fn of_the_member(health: &Health) -> Vec<MetricFamily> {
             ),
         ]);
     }
-    if let Some(joined) = health.joined() {
+    if let Some(joined) = http.node.joined() {
         let epoch = joined.raft.state().borrow().state.epoch;
         let raft = joined.raft.role().borrow().clone();
         let store = joined.raft.store();
@@ -105,11 +105,8 @@ pub(super) fn of_the_member(health: &Health) -> Vec<MetricFamily> {
 const CLIENTS_MAX: usize = 10;
 
 /// Who has the most sessions with this member's PostgreSQL.
-pub(super) fn of_the_clients(health: &Health) -> MetricFamily {
-    let busiest = health
-        .visits
-        .get()
-        .map(|visits| visits.busiest(CLIENTS_MAX));
+pub(super) fn of_the_clients(http: &HttpState) -> MetricFamily {
+    let busiest = http.visits.get().map(|visits| visits.busiest(CLIENTS_MAX));
     let busiest = busiest.unwrap_or_default().into_iter();
     let samples = busiest.map(|(client, count)| (vec![client.to_string()], count as f64));
     labelled(
@@ -122,8 +119,9 @@ pub(super) fn of_the_clients(health: &Health) -> MetricFamily {
 }
 
 /// None where no pooler runs.
-pub(super) fn of_the_pools(health: &Health) -> Vec<MetricFamily> {
-    let report = health
+pub(super) fn of_the_pools(http: &HttpState) -> Vec<MetricFamily> {
+    let report = http
+        .node
         .joined()
         .and_then(|joined| joined.published.borrow().report.clone());
     let pools = report.map(|report| report.pools).unwrap_or_default();
@@ -158,8 +156,9 @@ pub(super) fn of_the_pools(health: &Health) -> Vec<MetricFamily> {
 }
 
 /// None in the first seconds of a sidecar.
-pub(super) fn of_the_disks(health: &Health) -> Vec<MetricFamily> {
-    let published = health
+pub(super) fn of_the_disks(http: &HttpState) -> Vec<MetricFamily> {
+    let published = http
+        .node
         .joined()
         .map(|joined| joined.published.borrow().clone());
     let disks = published.iter().flat_map(|it| &it.facts.disks);
@@ -208,8 +207,9 @@ pub(super) fn of_the_ports(stats: &Stats) -> impl Iterator<Item = MetricFamily> 
 }
 
 /// None without a repository.
-pub(super) fn of_the_backups(health: &Context) -> Vec<MetricFamily> {
-    let report = health
+pub(super) fn of_the_backups(http: &Context) -> Vec<MetricFamily> {
+    let report = http
+        .node
         .joined()
         .and_then(|joined| joined.published.borrow().report.clone());
     let Some(report) = report.and_then(|report| report.backup) else {
@@ -241,7 +241,7 @@ pub(super) fn of_the_backups(health: &Context) -> Vec<MetricFamily> {
             proven.then_some(seconds.max(1)),
         );
     }
-    let own = health.config.backup.as_ref();
+    let own = http.node.config.backup.as_ref();
     let directory = own.and_then(|own| own.repository.directory());
     add(
         "pgha_backup_free_bytes",

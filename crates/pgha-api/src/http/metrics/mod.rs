@@ -14,7 +14,7 @@ use prometheus::core::Collector as _;
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use prometheus::{TEXT_FORMAT, TextEncoder};
 
-use super::Health;
+use super::HttpState;
 use cluster::of_the_cluster;
 use member::{
     of_the_backups, of_the_clients, of_the_disks, of_the_member, of_the_pools, of_the_ports,
@@ -23,12 +23,12 @@ use postgres::of_postgresql;
 
 pub(super) use postgres::{PostgresStatistics, statistics};
 
-pub(super) async fn metrics(State(health): State<Health>) -> Response {
-    let postgresql = match &health.statistics {
+pub(super) async fn metrics(State(http): State<HttpState>) -> Response {
+    let postgresql = match &http.statistics {
         Some(statistics) => of_postgresql(statistics).await,
         None => Vec::new(),
     };
-    let mut families = families(&health);
+    let mut families = families(&http);
     families.extend(postgresql);
     // The library refuses a metric that has no value now.
     families.retain(|family| !family.get_metric().is_empty());
@@ -47,17 +47,17 @@ fn answer(families: &[MetricFamily]) -> Response {
     }
 }
 
-fn families(health: &Health) -> Vec<MetricFamily> {
-    let mut families = of_the_member(health);
-    families.extend(health.joined().into_iter().flat_map(of_the_cluster));
-    families.push(of_the_clients(health));
-    families.extend(of_the_pools(health));
-    families.extend(of_the_disks(health));
-    families.extend(checks::of_the_checks(health));
-    families.extend(of_the_backups(health));
-    families.extend(of_the_ports(&health.stats));
-    families.extend(health.holder.renewal_times.collect());
-    families.extend(health.holder.gap_times.collect());
+fn families(http: &HttpState) -> Vec<MetricFamily> {
+    let mut families = of_the_member(http);
+    families.extend(http.node.joined().into_iter().flat_map(of_the_cluster));
+    families.push(of_the_clients(http));
+    families.extend(of_the_pools(http));
+    families.extend(of_the_disks(http));
+    families.extend(checks::of_the_checks(http));
+    families.extend(of_the_backups(http));
+    families.extend(of_the_ports(&http.stats));
+    families.extend(http.holder.renewal_times.collect());
+    families.extend(http.holder.gap_times.collect());
     families
 }
 

@@ -70,7 +70,7 @@ impl Page {
 
     async fn changes(&self) -> Vec<Change> {
         let reply = self.service.history(Request::new(v1::HistoryRequest {}));
-        let (Ok(reply), Some(joined)) = (reply.await, self.context.joined()) else {
+        let (Ok(reply), Some(joined)) = (reply.await, self.context.node.joined()) else {
             return Vec::new();
         };
         let view = joined.raft.state().borrow().clone();
@@ -103,7 +103,7 @@ impl Data {
             changes: page.changes().await,
             settings: page.settings().await,
             backups: Backups::of(&page.context),
-            rehearsal: page.context.joined().and_then(|joined| {
+            rehearsal: page.context.node.joined().and_then(|joined| {
                 let last = joined.rehearsal()?;
                 Some((last.at, last.sentence()))
             }),
@@ -128,7 +128,7 @@ struct Backups {
 impl Backups {
     /// None where no member has a repository.
     fn of(context: &Context) -> Option<Self> {
-        let joined = context.joined()?;
+        let joined = context.node.joined()?;
         let (seen, view) = (joined.latest(), joined.raft.state().borrow().clone());
         let members = view.state.members.keys();
         let reports = members.filter_map(|name| seen.report(name)?.backup.as_ref());

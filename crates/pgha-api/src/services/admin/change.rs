@@ -158,7 +158,7 @@ impl AdminService {
                 target: target.clone(),
                 allow_data_loss: request.allow_data_loss,
             },
-            leader: self.0.config.name.clone(),
+            leader: self.0.node.config.name.clone(),
             at: wall_clock(),
             steps: vec![Step {
                 name: "seen".to_owned(),

@@ -45,8 +45,8 @@ pub struct AdminService(pub Arc<Context>);
 
 impl AdminService {
     pub(in crate::services) fn joined(&self) -> Result<&Joined, Status> {
-        self.0.joined().ok_or_else(|| {
-            let (reason, text) = self.0.waiting.borrow().clone();
+        self.0.node.joined().ok_or_else(|| {
+            let (reason, text) = self.0.node.waiting.borrow().clone();
             Status::failed_precondition(format!("no cluster yet ({reason}): {text}"))
         })
     }
@@ -94,10 +94,10 @@ impl AdminService {
             return Ok(reply);
         }
         let state = settings::current(joined, request.expected_version).await?;
-        let server = self.0.server.as_deref();
+        let server = self.0.node.server.as_deref();
         let changed = settings::resolve(server, &state, &request).await?;
         if changed.require_secret && !state.settings.require_secret {
-            access::closing::check(&self.0.access, &state).await?;
+            access::closing::check(&self.0.node.access, &state).await?;
         }
         let restarts = settings::try_on_members(&self.0, &state.settings, &changed).await?;
         let command = settings::command(&state, &changed, &request.by)?;
@@ -268,7 +268,7 @@ impl Admin for AdminService {
             return AdminClient::new(leader.channel).try_settings(request).await;
         }
         let state = settings::current(self.joined()?, request.expected_version).await?;
-        let changed = settings::resolve(self.0.server.as_deref(), &state, &request).await?;
+        let changed = settings::resolve(self.0.node.server.as_deref(), &state, &request).await?;
         let restarts = settings::try_on_members(&self.0, &state.settings, &changed).await?;
         let restarts = settings::all_of(&restarts).into_iter().collect();
         Ok(Response::new(v1::TrySettingsReply { restarts }))

@@ -52,8 +52,8 @@ pub(super) async fn own(
 ) -> Answer<Progressing> {
     let refused = |text: String| Err(Refused::from(text).into());
     let is_primary = |text: String| Err(Refused::because("is_primary", text).into());
-    let name = &context.config.name;
-    let Some(server) = &context.server else {
+    let name = &context.node.config.name;
+    let Some(server) = &context.node.server else {
         let text = format!("{name} is a witness and has no PostgreSQL");
         return Err(Refused::because("witness", text).into());
     };
@@ -125,7 +125,7 @@ pub(super) async fn own(
         outcome(&sender, Kind::Done, text, None).await;
         return Ok(events(receiver));
     }
-    if context.agent().is_none() {
+    if context.node.agent().is_none() {
         return Err(Status::unavailable("the agent is starting"));
     }
     let order = OwnOrder {
@@ -185,13 +185,13 @@ struct Here {
 
 impl Here {
     fn name(&self) -> &MemberName {
-        &self.context.config.name
+        &self.context.node.config.name
     }
 
     /// Has the agent do it. Returns how many orders it had taken before.
     fn order(&self, event: Event) -> u64 {
         let before = self.published.borrow().orders;
-        if let Some(agent) = self.context.agent() {
+        if let Some(agent) = self.context.node.agent() {
             let _ = agent.send(event);
         }
         before

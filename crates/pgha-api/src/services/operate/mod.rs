@@ -68,7 +68,7 @@ impl OperateService {
             error: result.err(),
         });
         Ok(Response::new(v1::TestNotifyReply {
-            member: self.0.config.name.to_string(),
+            member: self.0.node.config.name.to_string(),
             results: results.collect(),
         }))
     }
@@ -136,7 +136,7 @@ impl Operate for OperateService {
         request.by = sender.signature(&request.by);
         let joined = admin.joined()?;
         let name = MemberName(request.name.clone());
-        if name == self.0.config.name {
+        if name == self.0.node.config.name {
             return maintain::own(&self.0, joined, &request).await;
         }
         maintain::pass_on(joined, &name, request).await

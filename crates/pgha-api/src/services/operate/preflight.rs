@@ -84,7 +84,7 @@ async fn cannot_copy(server: &LocalPostgres, state: &ClusterState) -> Option<Str
 
 /// Lets people know of a member that could not be copied again before it has to be.
 pub fn tell_what_cannot_be_copied(context: &Context) {
-    let Some(server) = &context.server else {
+    let Some(server) = &context.node.server else {
         return;
     };
     let checked = check_replaceable(&server.layout.data_dir);
@@ -94,5 +94,5 @@ pub fn tell_what_cannot_be_copied(context: &Context) {
         ),
         way_out: "make that link, and restart the sidecar".to_owned(),
     });
-    context.troubles.note(COPY, trouble);
+    context.node.troubles.note(COPY, trouble);
 }

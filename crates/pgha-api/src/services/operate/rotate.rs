@@ -39,7 +39,7 @@ pub(super) async fn rotate(
     let admin = service.admin();
     let joined = admin.joined()?;
     let state = joined.raft.state().borrow().state.clone();
-    if context.access.marks().is_empty() {
+    if context.node.access.marks().is_empty() {
         let why = "this member has no secret: see `pgha secret new`";
         return Err(refused(why.to_owned()));
     }
@@ -47,14 +47,14 @@ pub(super) async fn rotate(
     for name in &without {
         known(&state, name.to_string())?;
     }
-    if without.contains(&context.config.name) {
-        let me = &context.config.name;
+    if without.contains(&context.node.config.name) {
+        let me = &context.node.config.name;
         return Err(refused(format!(
             "{me} answers this call: ask another member"
         )));
     }
     let found = survey(service, joined, &state, &without).map_err(refused)?;
-    let file = SecretFile::of(&context.config).map_err(refused)?;
+    let file = SecretFile::of(&context.node.config).map_err(refused)?;
     let secrets = file.read().map_err(refused)?;
     let new = match found.stage(state.next_secret.as_ref()) {
         Stage::Settled => ClusterSecret::draw(),
@@ -134,7 +134,7 @@ struct Rotation {
 impl Rotation {
     fn use_file(&self) {
         let secrets = self.file.read();
-        let used = secrets.and_then(|secrets| self.service.0.use_secrets(&secrets));
+        let used = secrets.and_then(|secrets| self.service.0.node.use_secrets(&secrets));
         used.unwrap_or_else(|why| tracing::warn!("the secret before stays in use: {why}"));
     }
 
@@ -142,7 +142,7 @@ impl Rotation {
         let admin = self.service.admin();
         let joined = admin.joined();
         let joined = joined.map_err(|refusal| refusal.message().to_owned())?;
-        let me = &self.service.0.config.name;
+        let me = &self.service.0.node.config.name;
         let mark = self.new.mark();
         for step in Step::ALL {
             let state = joined.raft.state().borrow().state.clone();
@@ -159,7 +159,7 @@ impl Rotation {
                 if name == *me {
                     self.file.save(&secrets)?;
                     if step != Step::Drop {
-                        self.service.0.use_secrets(&secrets)?;
+                        self.service.0.node.use_secrets(&secrets)?;
                     }
                 } else {
                     let given = self.give(joined, &state, &name, &secrets).await;
@@ -190,7 +190,13 @@ impl Rotation {
         secrets: &Secrets,
     ) -> Result<(), String> {
         let member = state.members.get(name).ok_or("it is no member any more")?;
-        let dialer = self.service.0.access.strict_dialer().ok_or("no secret")?;
+        let dialer = self
+            .service
+            .0
+            .node
+            .access
+            .strict_dialer()
+            .ok_or("no secret")?;
         let store_id = Some(member.store_id.clone());
         let request = v1::TakeSecretsRequest {
             identity: Some(joined.raft.identity_to(member.raft_id, store_id)),
@@ -209,7 +215,7 @@ impl Rotation {
 
     /// What an operator can do where a member cannot write its file.
     fn by_hand(&self, step: Step, name: &MemberName, why: &str) -> String {
-        let (me, file) = (&self.service.0.config.name, self.file.path().display());
+        let (me, file) = (&self.service.0.node.config.name, self.file.path().display());
         let do_so = match step {
             Step::Accept | Step::Use => format!("put what {file} of {me} has into its secret file"),
             Step::Drop => "delete the second line of its secret file".to_owned(),

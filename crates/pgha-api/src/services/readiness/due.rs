@@ -34,7 +34,7 @@ async fn keep(admin: AdminService) {
         let view = joined.raft.state().borrow().clone();
         if !context.gate.is_open() || !is_due(&view.state) {
             waits_since = None;
-            context.troubles.warn(NAME, None);
+            context.node.troubles.warn(NAME, None);
             sleep(QUIET_FOR / 10).await;
             continue;
         }
@@ -44,7 +44,7 @@ async fn keep(admin: AdminService) {
                 text: format!("the scheduled rehearsal does not run: {unlogged}"),
                 way_out: "use ALTER TABLE ... SET LOGGED, or run `pgha-ctl rehearse` when their rows may be lost".to_owned(),
             };
-            context.troubles.warn(NAME, Some(warning));
+            context.node.troubles.warn(NAME, Some(warning));
             sleep(QUIET_FOR / 10).await;
             continue;
         }
@@ -61,6 +61,7 @@ async fn keep(admin: AdminService) {
             };
             tracing::debug!("the rehearsal waits: {error:#}");
             context
+                .node
                 .troubles
                 .warn(NAME, (since.elapsed() > WARNS_AFTER).then_some(trouble));
         }
@@ -94,7 +95,11 @@ async fn rehearse_if_quiet(admin: &AdminService, writes_max: u64) -> anyhow::Res
 }
 
 async fn transactions(context: &Context) -> anyhow::Result<u64> {
-    let server = context.server.as_ref().context("a witness has no data")?;
+    let server = context
+        .node
+        .server
+        .as_ref()
+        .context("a witness has no data")?;
     let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
     Ok(session.transactions(STATEMENT_MAX).await?)
 }

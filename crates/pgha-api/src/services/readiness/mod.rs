@@ -59,7 +59,7 @@ impl Readiness for ReadinessService {
         request.by = sender.signature(&request.by);
         let joined = admin.joined()?;
         let primary = obstacle::primary(joined)?;
-        if primary != self.0.config.name {
+        if primary != self.0.node.config.name {
             if request.passed_on_by.is_some() {
                 return Err(Refused::because(
                     "changed_meanwhile",
@@ -121,7 +121,7 @@ impl Readiness for ReadinessService {
 
     async fn hot_pages(&self, request: Request<v1::HotPagesRequest>) -> Answer<RemoteStream> {
         self.admin().take(request, |request| &request.identity)?;
-        let server = self.0.server.as_ref();
+        let server = self.0.node.server.as_ref();
         let server = server.ok_or_else(|| Status::failed_precondition("a witness has no data"))?;
         Ok(Response::new(prewarm::serve(server).await?))
     }

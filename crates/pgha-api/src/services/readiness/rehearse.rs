@@ -56,8 +56,8 @@ pub(super) async fn run(
         epoch: joined.raft.state().borrow().state.epoch.0,
         report: Rehearsal {
             at: now(),
-            primary: admin.0.config.name.clone(),
-            runs_in: Some(admin.0.nonce),
+            primary: admin.0.node.config.name.clone(),
+            runs_in: Some(admin.0.node.nonce),
             ..Rehearsal::default()
         },
     };

@@ -24,7 +24,6 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{note_event, settings};
-use crate::{serves, tell};
 use inventory::Inventory;
 use known::Known;
 use pass::{Finding, Pass};
@@ -52,7 +51,7 @@ pub(super) fn start(context: &Arc<Context>, server: &Arc<LocalPostgres>) {
     let mut pages = Pages {
         context: Arc::clone(context),
         server: Arc::clone(server),
-        known: Known::read(&context.config.data_dir),
+        known: Known::read(&context.node.config.data_dir),
         saved: Instant::now(),
         flaws: Flaws::default(),
         inventory: Inventory::default(),
@@ -102,7 +101,7 @@ impl Pages {
                     }
                 };
                 let _ = listener.send(outcome).await;
-            } else if !serves(&self.context) {
+            } else if !self.context.node.is_serving() {
                 // The files may be others by the time that PostgreSQL is back.
                 (self.slow, self.format) = (None, None);
             } else {
@@ -147,7 +146,7 @@ impl Pages {
     }
 
     fn has_role(&self) -> bool {
-        let joined = self.context.joined();
+        let joined = self.context.node.joined();
         joined.is_some_and(|joined| joined.published.borrow().why.role != Role::None)
     }
 
@@ -353,7 +352,7 @@ impl Pages {
 
     async fn note(&mut self, finding: Finding) -> anyhow::Result<()> {
         // Until recovery is over, a page may be half written.
-        ensure!(serves(&self.context), "PostgreSQL does not serve");
+        ensure!(self.context.node.is_serving(), "PostgreSQL does not serve");
         let was_damaged = self.known.damage.is_some();
         let is_known = self.known.files.contains_key(&finding.path);
         let tells = finding.is_whole || (finding.damage.is_some() && !is_known);
@@ -365,7 +364,7 @@ impl Pages {
 
     /// Publishes and stores a change of the known corruption.
     async fn announce(&mut self, was_damaged: bool) {
-        let name = &self.context.config.name;
+        let name = &self.context.node.config.name;
         let event = match self.known.text() {
             Some(_) if was_damaged => None,
             Some(text) => {
@@ -402,7 +401,7 @@ impl Pages {
     }
 
     fn save(&mut self) {
-        self.known.write(&self.context.config.data_dir);
+        self.known.write(&self.context.node.config.data_dir);
         self.saved = Instant::now();
     }
 
@@ -412,12 +411,12 @@ impl Pages {
         let mut flaws = self.flaws.clone();
         // A re-clone would fill the disk below the empty mount point.
         flaws.lacks_room_for_copy |= known.may_be_unmounted();
-        tell(context, Event::Pages(flaws));
+        context.node.send(Event::Pages(flaws));
         let count =
             known.files.values().map(|file| file.count).sum::<u64>() + known.missing.len() as u64;
         context.checks.damaged_pages.store(count, Relaxed);
         context.checks.verified_at.store(known.verified_at, Relaxed);
-        context.troubles.note(PAGES, self.trouble());
+        context.node.troubles.note(PAGES, self.trouble());
         let failure = self
             .inventory
             .failure
@@ -427,12 +426,12 @@ impl Pages {
             text: format!("not all files and pages are checked: {why}"),
             way_out: "fix that, then run `pgha-ctl verify`".to_owned(),
         });
-        context.troubles.warn_unchecked(PAGES, warning);
+        context.node.troubles.warn_unchecked(PAGES, warning);
     }
 
     fn trouble(&self) -> Option<Trouble> {
         let (name, lacks_room) = (
-            self.context.config.name.as_str(),
+            self.context.node.config.name.as_str(),
             self.flaws.lacks_room_for_copy,
         );
         let sound = self.backups().and_then(|kept| kept.sound);
@@ -456,6 +455,7 @@ impl Pages {
         let kept = |report: &MemberReport| report.backup.as_ref()?.kept.clone();
         let own = self
             .context
+            .node
             .joined()?
             .published
             .borrow()
@@ -467,7 +467,11 @@ impl Pages {
 
     /// Something of each other data member that answers.
     fn of_others<T>(&self, read: impl Fn(&MemberReport) -> Option<T>) -> Vec<T> {
-        let heard = self.context.joined().map(|joined| joined.peers.heard());
+        let heard = self
+            .context
+            .node
+            .joined()
+            .map(|joined| joined.peers.heard());
         let now = pgha_guard::clock::now();
         let living = heard.iter().flatten().filter(|(_, heard)| heard.lives(now));
         let reports = living.map(|(_, heard)| &heard.report);

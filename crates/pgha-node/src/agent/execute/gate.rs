@@ -59,7 +59,7 @@ impl Agent {
                 self.local.gate_open = Some(epoch);
                 self.busy.unconfirmed = self.unconfirmed();
                 self.local.gate_opened_at = Some(clock::now());
-                self.context.wake.wake();
+                self.context.node.wake.wake();
                 self.mark_data();
             }
             Err(error) => {

@@ -66,7 +66,7 @@ impl Agent {
                     "the data has damaged pages, and is copied anew from a clean member"
                 );
                 self.local.repairs(*damage);
-                self.context.wake.wake();
+                self.context.node.wake.wake();
             }
             Action::OrderFetch(fetch) => self.local.orders_fetch(fetch.clone(), clock::now()),
             Action::PausePools(index) => self.local.pausing = Some((*index, clock::now())),

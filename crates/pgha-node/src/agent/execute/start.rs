@@ -119,7 +119,7 @@ impl Agent {
             let state = Arc::clone(&newest.borrow());
             let mut exclusive = worker.exclusive().await;
             let idle = exclusive.set_parameters(&state.state).await;
-            context.troubles.note("settings", idle);
+            context.node.troubles.note("settings", idle);
             set_standbys(&mut exclusive.settings);
             drop(exclusive);
             on_disk(|| worker.server().renew_access(&state.state));

@@ -197,7 +197,7 @@ async fn what_has_started_without_a_hurry_is_left_to_the_next_decision() {
 impl Rig {
     /// Nothing was answered for a little longer, or shorter, than a primary may take.
     fn is_silent(&mut self, for_too_long: bool) {
-        let hang = self.agent.context.config.primary_hang;
+        let hang = self.agent.context.node.config.primary_hang;
         let silent = if for_too_long { hang * 2 } else { hang / 2 };
         self.hears(ProbeReport::Silent {
             since: clock::now() - silent,

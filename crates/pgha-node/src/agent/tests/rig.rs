@@ -153,10 +153,10 @@ async fn agent(dir: &TempDir) -> Agent {
         ports.stats(),
     );
     let own = (Arc::clone(&context.holder), Arc::clone(&context.gate));
-    let grants = grants(&lone, Mono::ZERO, context.wake.clone(), own);
+    let grants = grants(&lone, Mono::ZERO, context.node.wake.clone(), own);
     let raft = lone.raft;
-    let holder = holder(&raft, &grants, context.nonce);
-    let own_store = Arc::new(OwnStore::new(Arc::clone(&raft), context.nonce));
+    let holder = holder(&raft, &grants, context.node.nonce);
+    let own_store = Arc::new(OwnStore::new(Arc::clone(&raft), context.node.nonce));
     let (publish, published) = watch::channel(Arc::default());
     let joined = Joined::new(&context, raft, grants, own_store, published);
     Agent::new(

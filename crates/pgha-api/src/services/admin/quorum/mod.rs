@@ -76,7 +76,7 @@ pub(super) async fn recover(
     request: v1::RecoverQuorumRequest,
 ) -> Result<v1::RecoverQuorumReply, Status> {
     let (view, role) = seen(joined);
-    let (state, me) = (&view.state, &context.config.name);
+    let (state, me) = (&view.state, &context.node.config.name);
     let refused = |text: String| Err(Status::failed_precondition(text));
     if request.cluster_id != state.cluster_id.0 {
         return refused(format!(

@@ -20,8 +20,8 @@ pub(super) fn obstacle(
     answers: &Answers,
 ) -> Option<String> {
     let facts = Facts {
-        me: &context.config.name,
-        is_witness: context.config.witness,
+        me: &context.node.config.name,
+        is_witness: context.node.config.witness,
         state: &view.state,
         role,
         answers,

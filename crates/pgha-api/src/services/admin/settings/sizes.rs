@@ -19,7 +19,7 @@ pub(in crate::services::admin) async fn sizes(
     let state = joined.raft.state().borrow().state.clone();
     let seen = joined.latest();
     let members = state.members.iter().filter(|(name, member)| {
-        member.has_data() && (**name == context.config.name || seen.report(name).is_some())
+        member.has_data() && (**name == context.node.config.name || seen.report(name).is_some())
     });
     let ask = |(name, _)| tokio::time::timeout(ANSWER_MAX, ask(context, joined, &state, name));
     let answers = join_all(members.map(ask)).await.into_iter();
@@ -32,8 +32,8 @@ async fn ask(
     state: &ClusterState,
     name: &MemberName,
 ) -> Option<v1::MemberSizes> {
-    if *name == context.config.name {
-        let (server, state) = (context.server.clone()?, state.clone());
+    if *name == context.node.config.name {
+        let (server, state) = (context.node.server.clone()?, state.clone());
         return tokio::task::spawn_blocking(move || server.sizes(&state))
             .await
             .ok();

@@ -93,11 +93,11 @@ pub(super) fn survey(
     without: &BTreeSet<MemberName>,
 ) -> Result<Survey, String> {
     let context = &service.0;
-    let me = &context.config.name;
+    let me = &context.node.config.name;
     let heard = joined.peers.heard();
     let now = clock::now();
     // This member is the first one, so that the new secret is on disk here before it leaves.
-    let mut members = vec![(me.clone(), context.access.marks())];
+    let mut members = vec![(me.clone(), context.node.access.marks())];
     let others = state.members.keys();
     for name in others.filter(|name| *name != me && !without.contains(*name)) {
         let report = heard.get(name).filter(|heard| heard.lives(now));

@@ -1,0 +1,95 @@
+//! The part of a member that every feature needs: its configuration, its PostgreSQL, its view of the cluster and its findings.
+
+use std::sync::{Arc, OnceLock};
+
+use pgha_config::Config;
+use pgha_core::report::MemberState;
+use pgha_core::{Nonce, Reason};
+use pgha_tls::Secrets;
+use tokio::sync::{mpsc, watch};
+
+use super::{Event, Joined};
+use crate::access::Access;
+use crate::findings::Troubles;
+use crate::postgres::LocalPostgres;
+use crate::wake::Wake;
+
+/// This member, whether or not it has joined a cluster.
+pub struct Node {
+    pub config: Arc<Config>,
+    /// Who may call this member.
+    pub access: Arc<Access>,
+    /// The identity of this process.
+    pub nonce: Nonce,
+    /// What this member waits for before it belongs to a cluster.
+    pub waiting: watch::Sender<(Reason, String)>,
+    /// None on a witness.
+    pub server: Option<Arc<LocalPostgres>>,
+    /// Wakes the agent.
+    pub wake: Wake,
+    /// What does not work here and needs people.
+    pub troubles: Troubles,
+    joined: OnceLock<Arc<Joined>>,
+    agent: OnceLock<mpsc::UnboundedSender<Event>>,
+}
+
+impl Node {
+    pub(super) fn new(
+        config: Arc<Config>,
+        access: Arc<Access>,
+        server: Option<Arc<LocalPostgres>>,
+    ) -> Self {
+        let forming = (Reason::Forming, "asking the listed peers".to_owned());
+        let wake = Wake::default();
+        Self {
+            config,
+            access,
+            nonce: Nonce(rand::random()),
+            waiting: watch::Sender::new(forming),
+            server,
+            troubles: Troubles::new(wake.clone()),
+            wake,
+            joined: OnceLock::new(),
+            agent: OnceLock::new(),
+        }
+    }
+
+    /// `None` until this member belongs to a cluster and its agent is there.
+    pub fn joined(&self) -> Option<&Joined> {
+        self.joined.get().map(Arc::as_ref)
+    }
+
+    /// Brings orders to the agent, once it is there.
+    pub fn agent(&self) -> Option<&mpsc::UnboundedSender<Event>> {
+        self.agent.get()
+    }
+
+    /// From now on the agent takes orders.
+    pub fn obeys(&self, agent: mpsc::UnboundedSender<Event>) {
+        let _ = self.agent.set(agent);
+    }
+
+    /// From now on this member belongs to a cluster.
+    pub fn join(&self, joined: Arc<Joined>) {
+        let _ = self.joined.set(joined);
+    }
+
+    /// Goes on with these secrets, and reports that: `pgha-ctl secret status` would show the old ones for a while.
+    pub fn use_secrets(&self, secrets: &Secrets) -> Result<(), String> {
+        self.access.use_secrets(secrets)?;
+        self.wake.wake();
+        Ok(())
+    }
+
+    /// Sends an event to the agent. Returns false if the agent is not running.
+    pub fn send(&self, event: Event) -> bool {
+        self.agent().is_some_and(|agent| agent.send(event).is_ok())
+    }
+
+    /// Returns true if PostgreSQL runs as the primary or as a streaming replica.
+    pub fn is_serving(&self) -> bool {
+        let serving = [MemberState::Running, MemberState::Streaming];
+        self.joined()
+            .is_some_and(|joined| serving.contains(&joined.published.borrow().why.state))
+    }
+}
