@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use pgha_core::report::{self, MemberState, Trouble};
 use pgha_node::context::{Context, Joined};
+use pgha_node::status::standby_leader;
 use pgha_runtime::scripts::Callback;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-
-use crate::status::standby_leader;
 
 const NAME: &str = "scripts";
 /// The standby leader also depends on the reports of other members.

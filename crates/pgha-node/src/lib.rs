@@ -12,16 +12,21 @@ pub mod context;
 pub mod findings;
 pub mod formation;
 pub mod lag;
+pub mod latency;
 pub mod lease;
 pub mod membership;
+pub mod operations;
 pub mod peers;
 pub mod postgres;
+pub mod prewarm;
 pub mod release;
 #[cfg(test)]
 mod rig;
+pub mod rpc;
 pub mod rundir;
 #[cfg(test)]
 mod single_member;
+pub mod status;
 pub mod store_rollback;
 mod wake;
 

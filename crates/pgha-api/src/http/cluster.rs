@@ -3,11 +3,11 @@
 use axum::Json;
 use axum::extract::State;
 use jiff::Timestamp;
-use pgha_care::status::standby_leader;
 use pgha_core::report::{MemberReport, MemberState, Role};
 use pgha_core::sync::Method;
 use pgha_core::{ClusterState, Lsn, Member, MemberName};
 use pgha_node::lag::{end_of_primary, lag_of};
+use pgha_node::status::standby_leader;
 use pgha_proto::json::patroni::{self, Behind, Cluster, Planned};
 
 use super::HttpState;

@@ -150,7 +150,7 @@ impl HttpState {
         };
         let view = joined.raft.state().borrow().clone();
         let seen = joined.latest();
-        let leader = pgha_care::status::standby_leader(&view.state, |name| seen.report(name));
+        let leader = pgha_node::status::standby_leader(&view.state, |name| seen.report(name));
         leader == Some(&self.node.config.name)
     }
 

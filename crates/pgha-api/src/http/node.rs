@@ -4,10 +4,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::Json;
 use axum::extract::State;
-use pgha_care::status::stale_ms;
-use pgha_care::status::standby_leader;
 use pgha_core::report::{MemberReport, MemberState, Role};
 use pgha_core::sync::Method;
+use pgha_node::status::{stale_ms, standby_leader};
 use pgha_proto::json::patroni::{Node, Program, Tags, VERSION, Xlog};
 
 use super::HttpState;

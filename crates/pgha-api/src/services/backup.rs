@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_care::backup::{self, Backups, OfReplica, Tell};
-use pgha_care::tunnel::RemoteStream;
 use pgha_core::{MemberName, TimelineId};
 use pgha_node::access;
 use pgha_node::context::Context;
+use pgha_node::rpc::Answer;
+use pgha_node::rpc::progress::{Progressing, events, outcome, progress};
+use pgha_node::rpc::tunnel::RemoteStream;
 use pgha_proto::v1;
 use pgha_proto::v1::backup_server::Backup;
 use pgha_proto::v1::outcome::Kind;
@@ -17,8 +19,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::Answer;
-use super::admin::{AdminService, Progressing, events, outcome, progress};
+use super::admin::AdminService;
 
 /// More than a person reads while a message is on its way.
 const PROGRESS_MAX: usize = 256;

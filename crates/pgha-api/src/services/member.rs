@@ -13,8 +13,8 @@ use pgha_guard::clock;
 use pgha_node::access::{SecretFile, Sender};
 use pgha_node::context::{Context, Joined};
 use pgha_node::membership::take_back;
-use pgha_node::release;
-use pgha_node::store_rollback;
+use pgha_node::rpc::Answer;
+use pgha_node::{release, store_rollback};
 use pgha_proto::v1;
 use pgha_proto::v1::member_server::Member;
 use pgha_runtime::beat;
@@ -22,8 +22,6 @@ use pgha_tls::{ProvenNames, SecretError, Secrets};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-
-use super::Answer;
 
 /// How many reports a member sends per lease while nothing changes. A report counts for half a lease.
 const BEATS_PER_LEASE: u32 = 4;

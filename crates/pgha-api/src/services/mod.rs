@@ -2,16 +2,11 @@
 
 mod admin;
 mod backup;
-mod explain;
 mod member;
 mod objects;
 mod operate;
-mod orders;
 mod readiness;
-mod target;
 mod upgrade;
-
-use tonic::{Response, Status};
 
 pub use admin::AdminService;
 pub use backup::BackupService;
@@ -20,6 +15,3 @@ pub use objects::ObjectsService;
 pub use operate::{OperateService, tell_what_cannot_be_copied};
 pub use readiness::{ReadinessService, rehearse_when_due};
 pub use upgrade::UpgradeService;
-
-/// What a call is answered with.
-type Answer<T> = Result<Response<T>, Status>;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use pgha_node::context::Context;
 use pgha_node::postgres::STATEMENT_MAX;
+use pgha_node::rpc::{Answer, Refused};
 use pgha_postgres::Session;
 use pgha_postgres::session::objects::{Objects as Wanted, Run};
 use pgha_proto::v1;
@@ -12,9 +13,7 @@ use pgha_proto::v1::objects_server::Objects;
 use tokio::sync::Mutex;
 use tonic::{Request, Response, Status};
 
-use super::Answer;
 use super::admin::AdminService;
-use super::orders::Refused;
 
 /// Two callers with the same file would both make the same role.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());

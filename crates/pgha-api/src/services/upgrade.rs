@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::Stream;
-use pgha_care::tunnel::RemoteStream;
 use pgha_care::upgrade::{self, RehearsalOptions, send_progress, send_result};
 use pgha_core::MemberName;
 use pgha_node::access;
 use pgha_node::context::Context;
+use pgha_node::rpc::Answer;
+use pgha_node::rpc::tunnel::RemoteStream;
 use pgha_proto::v1;
 use pgha_proto::v1::upgrade_client::UpgradeClient;
 use pgha_proto::v1::upgrade_server::Upgrade;
@@ -18,7 +19,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::Answer;
 use super::admin::{AdminService, with_leader};
 use super::operate::{OperateService, row_check};
 

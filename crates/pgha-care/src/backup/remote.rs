@@ -12,6 +12,7 @@ use anyhow::Context as _;
 use clap::Args;
 use pgha_config::Config;
 use pgha_node::context::Context;
+use pgha_node::rpc::tunnel::{CHUNK_BYTES, CHUNKS, RemoteStream, bytes, receive, send};
 use pgha_proto::v1;
 use pgha_proto::v1::backup_client::BackupClient;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -21,7 +22,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 use super::Backups;
-use crate::tunnel::{CHUNK_BYTES, CHUNKS, RemoteStream, bytes, receive, send};
 
 const LINE_BYTES_MAX: u64 = 64 << 10;
 const ACCEPT_AGAIN: Duration = Duration::from_millis(100);

@@ -15,12 +15,11 @@ use std::time::Duration;
 use pgha_core::Settings;
 use pgha_core::report::{OwnOrder, Trouble};
 use pgha_node::context::{Context, wall_clock};
+use pgha_node::operations::own_orders::note_order;
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::beat;
 use tokio::time::Instant;
-
-use crate::own_orders::note_order;
 
 pub use sorting::accept as accept_sorting;
 
@@ -110,7 +109,7 @@ pub(crate) async fn note_event(context: &Context, kind: &str, text: &str) {
         kind: kind.to_owned(),
         text,
     };
-    note_order(context, order).await;
+    note_order(&context.node, order).await;
 }
 
 /// The first `most` of `items`, and how many more there are.

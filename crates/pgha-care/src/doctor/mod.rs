@@ -16,9 +16,9 @@ use pgha_core::report::Trouble;
 use pgha_core::{MemberName, Reason, Severity};
 use pgha_node::access::Access;
 use pgha_node::context::{Context, Joined};
+use pgha_node::latency::slow_disks;
 use pgha_proto::v1;
 
-use crate::measured::slow_disks;
 use links::Links;
 use takeover::Takeover;
 

@@ -7,11 +7,11 @@ use pgha_core::settings::SyncMode;
 use pgha_core::{ClusterState, MemberName, Reason};
 use pgha_node::context::Joined;
 use pgha_node::peers::LatestReports;
+use pgha_node::status;
 use pgha_proto::v1;
 use pgha_raft::StateView;
 
 use super::{Findings, PROBLEM, hiccups, level, promises};
-use crate::status;
 
 /// Long enough for people to see the warning.
 const LOSS_WARNS_FOR: SignedDuration = SignedDuration::from_hours(24);
@@ -109,7 +109,11 @@ fn rehearsal(joined: &Joined, findings: &mut Findings) {
     let Some(last) = joined.rehearsal() else {
         return;
     };
-    let text = format!("{}: {}", crate::describe::time(last.at), last.sentence());
+    let text = format!(
+        "{}: {}",
+        pgha_node::operations::describe::time(last.at),
+        last.sentence()
+    );
     let way_out = "mend that, and run `pgha-ctl rehearse`";
     let bad = (!last.faults().is_empty()).then(|| ("problem", text.clone(), way_out));
     findings.check("rehearsal", Some(&text), bad);

@@ -2,9 +2,9 @@
 
 use pgha_core::report::{Residence, human_micros};
 use pgha_node::context::Joined;
+use pgha_node::latency::{Measured, of_voters, slow};
 
 use super::Findings;
-use crate::measured::{Measured, of_voters, slow};
 
 /// Shorter round trips fit any `lease_ms` that is accepted.
 const NEAR_US: u64 = 20_000;

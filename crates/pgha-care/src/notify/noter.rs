@@ -10,11 +10,11 @@ use pgha_core::notice::{About, Notice, Notices};
 use pgha_core::{ClusterState, Command, MemberName, StartKind};
 use pgha_node::context::{Context, Joined, PROPOSE_MAX};
 use pgha_node::findings::PAGES;
+use pgha_node::operations::describe;
 use pgha_runtime::beat;
 use tokio::time::Instant;
 
 use super::leading;
-use crate::describe;
 use crate::doctor::{Problem, obstacles, problems};
 
 const LOOK: Duration = Duration::from_secs(2);

@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use pgha_core::MemberName;
 use pgha_node::context::Context;
 use pgha_node::postgres::LocalPostgres;
+use pgha_node::rpc::tunnel::{CHUNK_BYTES, CHUNKS, RemoteStream, bytes, receive, send};
 use pgha_postgres::config::{Conninfo, replication_options};
 use pgha_postgres::session::OWN_ROLE;
 use pgha_postgres::session::logical::sender_options;
@@ -23,7 +24,6 @@ use tonic::{Response, Status, Streaming};
 
 use super::relay::{Relay, Streams};
 use super::site::{ANSWER_MAX, parcel_of, place};
-use crate::tunnel::{CHUNK_BYTES, CHUNKS, RemoteStream, bytes, receive, send};
 
 /// Names the socket, beside that of the twin.
 pub(super) const PORT: u16 = 3;

@@ -5,9 +5,8 @@ use pgha_core::report::Trouble;
 use pgha_core::upgrade::{Stage, Step, TwinState, Upgrade};
 use pgha_core::{ClusterState, MemberName};
 use pgha_node::context::{Context, Joined};
+use pgha_node::operations::describe;
 use pgha_proto::v1;
-
-use crate::describe;
 
 pub fn status(context: &Context, joined: &Joined) -> v1::UpgradeState {
     let view = joined.raft.state().borrow().clone();

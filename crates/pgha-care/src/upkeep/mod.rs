@@ -10,20 +10,22 @@ use std::time::Duration;
 
 use pgha_core::report::Trouble;
 use pgha_node::context::{Context, Event};
+use pgha_node::operations::own_orders;
 use pgha_node::postgres::STATEMENT_MAX;
+use pgha_node::prewarm;
 use pgha_postgres::Session;
 use pgha_proxy::Visits;
 use pgha_runtime::beat;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::{checks, compare, disk, own_orders, prewarm};
+use crate::{checks, compare, disk};
 
 pub use takeover::refused_lines;
 
 /// Works until the process ends.
 pub fn start(context: &Arc<Context>) {
-    own_orders::begin(context);
+    own_orders::begin(&context.node);
     tokio::spawn(facts::watch(Arc::clone(context), disk::start(context)));
     let (latest, session) = watch::channel(None);
     tokio::spawn(binaries::watch(Arc::clone(context), session.clone()));

@@ -8,15 +8,16 @@ use pgha_core::order::Change;
 use pgha_core::{ClusterState, Command, Epoch, Level, MemberName};
 use pgha_guard::clock;
 use pgha_node::context::{Joined, PROPOSE_MAX, wall_clock};
+use pgha_node::operations::target::Targets;
+use pgha_node::operations::{explain, ordered, within_ms};
+use pgha_node::rpc::Refused;
+use pgha_node::rpc::progress::{Sender, outcome, progress};
 use pgha_proto::v1;
 use pgha_proto::v1::outcome::Kind;
 use pgha_raft::ProposeError;
 use tonic::Status;
 
-use super::{AdminService, Targets, explain};
-use crate::services::orders::Refused;
-use crate::services::orders::ordered;
-use crate::services::orders::{Sender, outcome, progress, within_ms};
+use super::AdminService;
 
 const HANDOVER_MAX_MS: u64 = 30_000;
 

@@ -9,11 +9,14 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_care::{doctor, status};
+use pgha_care::doctor;
 use pgha_core::{Epoch, MemberName};
 use pgha_guard::clock;
-use pgha_node::access;
 use pgha_node::context::{Context, Joined, OtherMember};
+use pgha_node::operations::explain;
+use pgha_node::rpc::progress::Progressing;
+use pgha_node::rpc::{Answer, Refused};
+use pgha_node::{access, status};
 use pgha_proto::v1;
 use pgha_proto::v1::admin_client::AdminClient;
 use pgha_proto::v1::admin_server::Admin;
@@ -21,12 +24,6 @@ use pgha_raft::RoleView;
 use pgha_tls::Role;
 use tonic::{Code, Request, Response, Status};
 
-use super::orders::Refused;
-pub(in crate::services) use super::orders::{
-    Progressing, Sender, events, outcome, progress, within_ms,
-};
-use super::target::Targets;
-use super::{Answer, explain};
 use order::PrimaryChange;
 
 /// An election is over within this.

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use pgha_node::context::OtherMember;
+use pgha_node::rpc::Answer;
+use pgha_node::rpc::progress::{Progressing, Sender, events, outcome, refused};
 use pgha_proto::v1;
 use pgha_proto::v1::admin_client::AdminClient;
 use pgha_proto::v1::outcome::Kind;
@@ -11,8 +13,6 @@ use tonic::{Response, Status, Streaming};
 
 use super::AdminService;
 use super::change::NotDone;
-use crate::services::Answer;
-use crate::services::orders::{Progressing, Sender, events, outcome, refused};
 
 /// The Raft leadership moves once after a change of primary. If it goes on moving, an operator has to look
 /// first.

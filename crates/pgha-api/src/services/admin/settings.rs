@@ -13,12 +13,11 @@ use pgha_core::settings::{KEYS, MEMBER_PREFIX, PARAMETER_PREFIX};
 use pgha_core::{ClusterState, Command, Level, MemberName, Refusal, Settings};
 use pgha_guard::clock;
 use pgha_node::context::{Context, Joined, PROPOSE_MAX};
+use pgha_node::operations::ordered;
 use pgha_node::peers::LatestReports;
 use pgha_proto::v1;
 use pgha_raft::{COMMAND_BYTES_MAX, ProposeError, RaftNode};
 use tonic::Status;
-
-use crate::services::orders::ordered;
 
 pub(super) use resolve::resolve;
 pub(super) use sizes::sizes;

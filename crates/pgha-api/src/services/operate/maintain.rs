@@ -4,12 +4,15 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_care::{checks, own_orders, upkeep};
+use pgha_care::{checks, upkeep};
 use pgha_core::decide::Maintenance;
 use pgha_core::report::{MemberState, OwnOrder, Role, Trouble};
 use pgha_core::{ClusterState, MemberName, Reason};
 use pgha_node::context::{Context, Event, Joined, Published, Verifying, wall_clock};
+use pgha_node::operations::{own_orders, signed, within_ms};
 use pgha_node::postgres::LocalPostgres;
+use pgha_node::rpc::progress::{Progressing, Sender, events, outcome, progress};
+use pgha_node::rpc::{Answer, Refused};
 use pgha_postgres::{Session, SessionError};
 use pgha_proto::v1;
 use pgha_proto::v1::maintain_request::What;
@@ -20,10 +23,6 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Response, Status};
 
 use super::{known, preflight};
-use crate::services::Answer;
-use crate::services::admin::{Progressing, Sender, events, outcome, progress, within_ms};
-use crate::services::orders::Refused;
-use crate::services::orders::signed;
 
 const PROGRESS_MAX: usize = 32;
 /// PostgreSQL reads its files within this, if it can.
@@ -136,7 +135,7 @@ pub(super) async fn own(
         text: format!("PostgreSQL of {name} {does}"),
     };
     tracing::info!(by = order.by, "an operator ordered: {}", order.text);
-    own_orders::note_order(context, order).await;
+    own_orders::note_order(&context.node, order).await;
     tokio::spawn(async move {
         let ended = timeout(within, work).await;
         let (kind, text) = ended.unwrap_or_else(|_| {

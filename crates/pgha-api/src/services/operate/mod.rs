@@ -10,21 +10,22 @@ mod upgrade;
 
 use std::sync::Arc;
 
-use pgha_care::status::status;
-use pgha_care::{describe, notify};
+use pgha_care::notify;
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, Level, MemberName};
 use pgha_node::access;
 use pgha_node::context::{Context, Joined, PROPOSE_MAX};
+use pgha_node::operations::describe;
+use pgha_node::rpc::progress::Progressing;
+use pgha_node::rpc::{Answer, Refused};
+use pgha_node::status::status;
 use pgha_proto::v1;
 use pgha_proto::v1::operate_client::OperateClient;
 use pgha_proto::v1::operate_server::Operate;
 use pgha_raft::StateView;
 use tonic::{Request, Response, Status};
 
-use super::admin::{AdminService, Progressing, with_leader};
-use super::orders::Refused;
-use crate::services::Answer;
+use super::admin::{AdminService, with_leader};
 
 pub use preflight::tell_what_cannot_be_copied;
 pub(super) use upgrade::row_check;

@@ -3,19 +3,19 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pgha_care::describe;
 use pgha_core::order::{Change, Scheduled};
 use pgha_core::settings::SyncMode;
 use pgha_core::{ClusterState, Command, Member, MemberName, RaftId, Refusal};
 use pgha_node::context::{Joined, PROPOSE_MAX};
 use pgha_node::membership::leave_the_lead;
+use pgha_node::operations::{describe, ordered};
+use pgha_node::rpc::Refused;
 use pgha_proto::v1;
 use pgha_proto::v1::order_request::Change as Wanted;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::{known, standby_cluster, upgrade};
-use crate::services::orders::{Refused, ordered};
 
 /// Carries the order out, and says what is so then.
 pub(super) async fn carry_out(

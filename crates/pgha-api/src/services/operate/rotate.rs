@@ -9,6 +9,8 @@ use std::time::Duration;
 use pgha_core::{ClusterState, MemberName};
 use pgha_node::access::SecretFile;
 use pgha_node::context::Joined;
+use pgha_node::rpc::Answer;
+use pgha_node::rpc::progress::{Progressing, Sender, events, outcome, progress};
 use pgha_proto::v1;
 use pgha_proto::v1::member_client::MemberClient;
 use pgha_proto::v1::operate_client::OperateClient;
@@ -20,8 +22,7 @@ use tokio::time::timeout;
 use tonic::{Response, Status};
 
 use super::{OperateService, known};
-use crate::services::Answer;
-use crate::services::admin::{Progressing, Sender, events, outcome, progress, with_leader};
+use crate::services::admin::with_leader;
 use survey::{Stage, Step, Survey, survey};
 
 const PROGRESS_MAX: usize = 32;

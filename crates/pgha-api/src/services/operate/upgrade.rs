@@ -3,11 +3,10 @@
 use pgha_core::upgrade::{RowCheck, Stage, Step, Upgrade};
 use pgha_core::{ClusterState, Level, MemberName};
 use pgha_node::context::Joined;
+use pgha_node::operations::target::Targets;
+use pgha_node::rpc::Refused;
 use pgha_proto::v1;
 use pgha_proto::v1::upgrade_postgres::Step as Wanted;
-
-use crate::services::orders::Refused;
-use crate::services::target::Targets;
 
 /// The step, or what speaks against it and the way out.
 pub(super) fn resolve(

@@ -9,10 +9,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::Stream;
-use pgha_care::tunnel::RemoteStream;
-use pgha_care::{compare, prewarm, survey};
+use pgha_care::{compare, survey};
 use pgha_core::rehearsal::Rehearsal;
 use pgha_node::context::Context;
+use pgha_node::prewarm;
+use pgha_node::rpc::tunnel::RemoteStream;
+use pgha_node::rpc::{Answer, Refused};
 use pgha_proto::v1;
 use pgha_proto::v1::readiness_client::ReadinessClient;
 use pgha_proto::v1::readiness_server::Readiness;
@@ -20,9 +22,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::Answer;
 use super::admin::AdminService;
-use super::orders::Refused;
 
 pub use due::rehearse_when_due;
 

@@ -2,9 +2,8 @@
 
 use pgha_core::{Level, MemberName};
 use pgha_node::context::Joined;
-
-use crate::services::orders::Refused;
-use crate::services::target::Targets;
+use pgha_node::operations::target::Targets;
+use pgha_node::rpc::Refused;
 
 /// The member that takes writes.
 pub(super) fn primary(joined: &Joined) -> Result<MemberName, Refused> {

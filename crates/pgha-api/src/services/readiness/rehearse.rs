@@ -11,6 +11,7 @@ use pgha_core::MemberName;
 use pgha_core::profile::differences;
 use pgha_core::rehearsal::{Program, Rehearsal, Switchover};
 use pgha_node::context::Joined;
+use pgha_node::rpc::Refused;
 use pgha_proto::v1;
 use pgha_proto::v1::outcome::Kind;
 use tokio::sync::Mutex;
@@ -19,7 +20,6 @@ use tonic::Status;
 
 use super::{obstacle, report};
 use crate::services::admin::AdminService;
-use crate::services::orders::Refused;
 
 const LOOK: Duration = Duration::from_millis(250);
 /// For the former primary to stream again.

@@ -4,13 +4,13 @@ use pgha_core::order::Change;
 use pgha_core::rehearsal::Rehearsal;
 use pgha_core::{Command, Refusal};
 use pgha_node::context::{Joined, PROPOSE_MAX};
+use pgha_node::operations::ordered;
+use pgha_node::rpc::Answer;
 use pgha_proto::v1;
 use pgha_proto::v1::readiness_client::ReadinessClient;
 use tonic::{Response, Status};
 
-use crate::services::Answer;
 use crate::services::admin::{AdminService, with_leader};
-use crate::services::orders::ordered;
 
 /// Has the Raft leader commit it.
 pub(super) async fn note(admin: &AdminService, by: &str, report: &Rehearsal) -> Result<(), Status> {

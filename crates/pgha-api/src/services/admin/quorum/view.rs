@@ -1,9 +1,9 @@
 //! What an operator sees before the order to go on with one member.
 
-use pgha_care::status;
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, Fitness, Lsn, MemberKind, TimelineId};
 use pgha_node::context::{Context, Joined};
+use pgha_node::status;
 use pgha_proto::v1;
 use pgha_raft::{RoleView, StateView};
 

@@ -8,14 +8,14 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
-pub(crate) const CHUNK_BYTES: usize = 64 << 10;
+pub const CHUNK_BYTES: usize = 64 << 10;
 /// Chunks on their way.
-pub(crate) const CHUNKS: usize = 16;
+pub const CHUNKS: usize = 16;
 
 /// What the other member hears.
 pub type RemoteStream = Pin<Box<dyn Stream<Item = Result<v1::RemoteBytes, Status>> + Send>>;
 
-pub(crate) fn bytes(data: Vec<u8>) -> v1::RemoteBytes {
+pub fn bytes(data: Vec<u8>) -> v1::RemoteBytes {
     v1::RemoteBytes {
         data,
         ..v1::RemoteBytes::default()
@@ -23,7 +23,7 @@ pub(crate) fn bytes(data: Vec<u8>) -> v1::RemoteBytes {
 }
 
 /// Ends with what is read, or when the receiver is gone.
-pub(crate) async fn send<T>(
+pub async fn send<T>(
     mut from: impl AsyncRead + Unpin,
     to: &mpsc::Sender<T>,
     message: impl Fn(Vec<u8>) -> T,
@@ -36,7 +36,7 @@ pub(crate) async fn send<T>(
     }
 }
 
-pub(crate) async fn receive(mut from: Streaming<v1::RemoteBytes>, mut to: impl AsyncWrite + Unpin) {
+pub async fn receive(mut from: Streaming<v1::RemoteBytes>, mut to: impl AsyncWrite + Unpin) {
     while let Ok(Some(message)) = from.message().await {
         if to.write_all(&message.data).await.is_err() {
             return;

@@ -3,21 +3,21 @@
 
 use pgha_core::report::{MemberReport, MemberState, Role};
 use pgha_core::{ClusterState, Lsn, Member, MemberName};
-use pgha_node::peers::LatestReports;
 
-use super::orders::Refused;
+use crate::peers::LatestReports;
+use crate::rpc::Refused;
 
 /// The members that an operator may name in the place of `primary`.
-pub(super) struct Targets<'a> {
-    pub(super) state: &'a ClusterState,
-    pub(super) seen: &'a LatestReports,
-    pub(super) primary: Option<&'a MemberName>,
+pub struct Targets<'a> {
+    pub state: &'a ClusterState,
+    pub seen: &'a LatestReports,
+    pub primary: Option<&'a MemberName>,
 }
 
 impl Targets<'_> {
     /// Accepts a data member that answers and is not the primary. That is enough for a failover, which judges
     /// the rest by the members' reports for it.
-    pub(super) fn answering(&self, target: &MemberName) -> Result<&MemberReport, Refused> {
+    pub fn answering(&self, target: &MemberName) -> Result<&MemberReport, Refused> {
         let member = self.data_member(target)?;
         if Some(target) == self.primary {
             let text = format!("{target} is the primary already: {}", self.others());
@@ -35,7 +35,7 @@ impl Targets<'_> {
 
     /// Accepts a replica that can take over with nothing lost and without a long wait. `told` is the position
     /// that the primary has reported to its grantors.
-    pub(super) fn ready(&self, target: &MemberName, told: Option<Lsn>) -> Result<(), Refused> {
+    pub fn ready(&self, target: &MemberName, told: Option<Lsn>) -> Result<(), Refused> {
         let report = self.answering(target)?;
         let member = self.state.members.get(target);
         if let Some(why) = member.and_then(Member::kept_from_leading) {
@@ -90,7 +90,7 @@ impl Targets<'_> {
     }
 
     /// Succeeds if any replica is ready. Otherwise the error has the reason for each.
-    pub(super) fn any_ready(&self, told: Option<Lsn>) -> Result<(), Refused> {
+    pub fn any_ready(&self, told: Option<Lsn>) -> Result<(), Refused> {
         let others = self.state.data_members().map(|(name, _)| name);
         let mut refusals = Vec::new();
         for name in others.filter(|name| Some(*name) != self.primary) {

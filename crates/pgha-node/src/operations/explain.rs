@@ -7,7 +7,7 @@ use pgha_core::{ClusterState, StartKind};
 use pgha_proto::v1;
 
 /// One change of primary for the wire. Epochs that ended without a primary are part of the next.
-pub(crate) fn entry(entry: &JournalEntry) -> v1::HistoryEntry {
+pub fn entry(entry: &JournalEntry) -> v1::HistoryEntry {
     v1::HistoryEntry {
         epoch: entry.epoch.0,
         timeline: entry.timeline.map_or(0, |timeline| timeline.0),
@@ -39,7 +39,7 @@ fn step(step: &Step) -> v1::Step {
 }
 
 /// Every change that named a primary, oldest first.
-pub(crate) fn history(state: &ClusterState) -> Vec<v1::HistoryEntry> {
+pub fn history(state: &ClusterState) -> Vec<v1::HistoryEntry> {
     let changes = state.journal.iter().filter(|entry| entry.primary.is_some());
     changes.map(entry).collect()
 }
@@ -85,7 +85,7 @@ fn cause(entry: &JournalEntry, hiccups: &[Hiccup]) -> String {
 }
 
 /// Why an epoch began and how it went, a line each. `hiccups` are those of the previous primary.
-pub(crate) fn lines(entry: &JournalEntry, hiccups: &[Hiccup]) -> Vec<String> {
+pub fn lines(entry: &JournalEntry, hiccups: &[Hiccup]) -> Vec<String> {
     let cause = cause(entry, hiccups);
     let mut lines = vec![format!(
         "{}: epoch {} began: {cause}",

@@ -8,14 +8,14 @@ use pgha_core::report::{MemberReport, MemberState, Role};
 use pgha_core::settings::waits_for_replicas;
 use pgha_core::{ClusterState, Lsn, MemberKind, MemberName, Phase, RaftId, Reason};
 use pgha_guard::clock;
-use pgha_node::context::{Context, Joined};
-use pgha_node::lag::lag_of;
-use pgha_node::peers::{HEARD_MAX, LatestReports};
 use pgha_proto::v1;
 use pgha_raft::{RoleView, StateView};
 
-use crate::describe::taken_back;
-use crate::measured::slow_disks;
+use crate::context::{Context, Joined};
+use crate::lag::lag_of;
+use crate::latency::slow_disks;
+use crate::operations::describe::taken_back;
+use crate::peers::{HEARD_MAX, LatestReports};
 
 /// The member of a standby cluster that Patroni would call its leader: the first by name of those that stream from the
 /// source.

@@ -12,8 +12,6 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use pgha_core::report::{MemberState, Trouble};
 use pgha_core::{ClusterState, Epoch, MemberName};
-use pgha_node::context::{Context, Joined};
-use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
 use pgha_postgres::Session;
 use pgha_proto::v1;
 use pgha_proto::v1::readiness_client::ReadinessClient;
@@ -25,7 +23,9 @@ use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::tunnel::{CHUNKS, RemoteStream, bytes, send};
+use crate::context::{Context, Joined};
+use crate::postgres::{LocalPostgres, STATEMENT_MAX};
+use crate::rpc::tunnel::{CHUNKS, RemoteStream, bytes, send};
 
 const NAME: &str = "prewarm";
 /// How soon a change of `prewarm.every` counts.
@@ -43,7 +43,7 @@ fn path(server: &LocalPostgres) -> PathBuf {
 }
 
 /// Works until the process ends.
-pub(crate) async fn keep(context: Arc<Context>) {
+pub async fn keep(context: Arc<Context>) {
     let (Some(server), Some(joined)) = (&context.node.server, context.node.joined()) else {
         return;
     };

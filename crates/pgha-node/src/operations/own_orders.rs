@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use pgha_core::report::OwnOrder;
-use pgha_node::context::{Context, Event};
 use pgha_postgres::write_atomically;
+
+use crate::context::{Event, Node};
 
 const FILE: &str = "orders.json";
 /// Each report has them.
@@ -16,21 +17,19 @@ const KEPT_MAX: usize = 10;
 static TURN: Mutex<()> = Mutex::new(());
 
 /// Adds an order, and has the other members know it.
-pub async fn note_order(context: &Context, order: OwnOrder) {
-    let path = path(context);
+pub async fn note_order(node: &Node, order: OwnOrder) {
+    let path = path(node);
     let noted = tokio::task::spawn_blocking(move || add(&path, order)).await;
-    context
-        .node
-        .send(Event::OwnOrders(noted.unwrap_or_default()));
+    node.send(Event::OwnOrders(noted.unwrap_or_default()));
 }
 
 /// Has the other members know the orders of earlier sidecars.
-pub(crate) fn begin(context: &Context) {
-    context.node.send(Event::OwnOrders(noted(&path(context))));
+pub fn begin(node: &Node) {
+    node.send(Event::OwnOrders(noted(&path(node))));
 }
 
-fn path(context: &Context) -> PathBuf {
-    context.node.config.data_dir.join(FILE)
+fn path(node: &Node) -> PathBuf {
+    node.config.data_dir.join(FILE)
 }
 
 fn noted(path: &Path) -> Vec<OwnOrder> {

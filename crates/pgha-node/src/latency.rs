@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 
 use pgha_core::report::{Facts, human_micros};
-use pgha_node::context::Joined;
 use pgha_proto::json::status::SLOW_DISKS;
+
+use crate::context::Joined;
 
 /// From this fsync time on, a failover takes several times as long as on a fast disk.
 const SLOW_FSYNC_US: u64 = 100_000;
 
 /// The facts of each member that reports, by name.
-pub(crate) type Measured = BTreeMap<String, Facts>;
+pub type Measured = BTreeMap<String, Facts>;
 
-pub(crate) fn of_voters(joined: &Joined) -> Measured {
+pub fn of_voters(joined: &Joined) -> Measured {
     let (role, seen) = (joined.raft.role().borrow().clone(), joined.latest());
     let voters = role.voters.iter().filter_map(|id| role.members.get(id));
     let reports = voters.filter_map(|peer| seen.report(&peer.name));
@@ -22,7 +23,7 @@ pub(crate) fn of_voters(joined: &Joined) -> Measured {
 }
 
 /// Explains a missing quorum by slow disks, if a majority of the voters is running and reachable.
-pub(crate) fn slow_disks(joined: &Joined) -> Option<String> {
+pub fn slow_disks(joined: &Joined) -> Option<String> {
     let count = joined.raft.role().borrow().voters.len();
     let voters = of_voters(joined);
     let cause = slow(&voters).filter(|_| voters.len() > count / 2)?;
@@ -30,7 +31,7 @@ pub(crate) fn slow_disks(joined: &Joined) -> Option<String> {
 }
 
 /// Names the members whose fsync is slow.
-pub(crate) fn slow(members: &Measured) -> Option<String> {
+pub fn slow(members: &Measured) -> Option<String> {
     let slow = members.iter().filter_map(|(name, facts)| {
         let time = facts.fsync_us.filter(|us| *us >= SLOW_FSYNC_US)?;
         Some(format!("{} on {name}", human_micros(time)))

@@ -1,0 +1,33 @@
+//! Operations that operators request: their descriptions, their log, and manual switchover and failover.
+
+pub mod describe;
+pub mod explain;
+pub mod own_orders;
+pub mod target;
+
+use pgha_core::order::{Change, Order};
+
+use crate::context::wall_clock;
+
+const BY_CHARS_MAX: usize = 100;
+
+/// `by` is what the operator's program says.
+pub fn ordered(by: &str, change: Change) -> Order {
+    Order {
+        by: signed(by),
+        at: wall_clock(),
+        change,
+    }
+}
+
+/// Who ordered it, as far as it fits into a line.
+pub fn signed(by: &str) -> String {
+    let by = by.chars().filter(|c| !c.is_control()).take(BY_CHARS_MAX);
+    by.collect()
+}
+
+/// How long an order may take, in milliseconds. An operator's program may leave that open.
+pub fn within_ms(given: u64) -> u64 {
+    const DEFAULT_MS: u64 = 60_000;
+    if given == 0 { DEFAULT_MS } else { given }
+}
