@@ -10,7 +10,6 @@ use pgha_node::context::Context;
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::Session;
 use pgha_proto::v1;
-use pgha_proto::v1::readiness_client::ReadinessClient;
 
 /// Of PostgreSQL's log.
 const READ_BYTES_MAX: u64 = 256 << 20;
@@ -19,16 +18,14 @@ const READ_BYTES_MAX: u64 = 256 << 20;
 pub async fn ask(
     context: &Context,
     name: &MemberName,
-    mut request: v1::SurveyRequest,
+    request: v1::SurveyRequest,
 ) -> anyhow::Result<v1::SurveyReply> {
     if *name == context.node.config.name {
         return answer(context, &request).await;
     }
     let said = |status: tonic::Status| anyhow::anyhow!("{}", status.message());
     let joined = context.node.joined().context("there is no cluster")?;
-    let member = joined.reach(name).await.map_err(said)?;
-    request.identity = Some(member.identity);
-    let reply = ReadinessClient::new(member.channel).survey(request).await;
+    let reply = joined.forward(name, request).await;
     Ok(reply.map_err(said)?.into_inner())
 }
 

@@ -19,8 +19,6 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::admin::AdminService;
-
 /// More than a person reads while a message is on its way.
 const PROGRESS_MAX: usize = 256;
 
@@ -37,10 +35,6 @@ pub struct BackupService {
 }
 
 impl BackupService {
-    fn admin(&self) -> AdminService {
-        AdminService(Arc::clone(&self.context))
-    }
-
     fn backups(&self) -> Result<&Arc<Backups>, Status> {
         let name = &self.context.node.config.name;
         self.backups.as_ref().ok_or_else(|| {
@@ -52,8 +46,7 @@ impl BackupService {
 
     /// The member that is to do it, if that is not this one.
     async fn other(&self, request: &v1::RunBackupRequest) -> Result<Option<MemberName>, Status> {
-        let admin = self.admin();
-        let joined = admin.joined()?;
+        let joined = self.context.node.require_joined()?;
         let me = &self.context.node.config.name;
         if !request.member.is_empty() {
             let name = MemberName(request.member.clone());
@@ -87,8 +80,11 @@ impl BackupService {
             let why = "the primary has changed: try again in a moment";
             return Err(Status::unavailable(why));
         }
-        let stream = backup::begin_on(self.admin().joined()?, name, request).await?;
-        Ok(Response::new(Box::pin(stream)))
+        self.context
+            .node
+            .require_joined()?
+            .relay(name, request)
+            .await
     }
 }
 
@@ -133,14 +129,12 @@ impl Backup for BackupService {
         &self,
         _request: Request<v1::ListBackupsRequest>,
     ) -> Answer<v1::ListBackupsReply> {
-        let admin = self.admin();
-        let listed = backup::list(self.backups()?, admin.joined()?).await;
+        let listed = backup::list(self.backups()?, self.context.node.require_joined()?).await;
         Ok(Response::new(listed.map_err(Status::failed_precondition)?))
     }
 
     async fn run(&self, request: Request<v1::RunBackupRequest>) -> Answer<Progressing> {
-        let admin = self.admin();
-        let (sender, request) = admin.take(request, |request| &request.passed_on_by)?;
+        let (sender, request) = self.context.node.accept(request)?;
         if request.primary.is_some() {
             sender.must_be_member()?;
         }
@@ -192,8 +186,7 @@ impl Backup for BackupService {
         let mut requests = request.into_inner();
         let first = requests.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("no command was sent"))?;
-        let admin = self.admin();
-        let raft = &admin.joined()?.raft;
+        let raft = &self.context.node.require_joined()?.raft;
         raft.check_sender(sender.names(), first.identity.as_ref())?;
         backup::serve_remote(self.backups()?, &first.arguments, requests)
     }

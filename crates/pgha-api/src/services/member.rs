@@ -1,10 +1,8 @@
 //! What sidecars ask each other, apart from Raft and leases.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::Stream;
 use pgha_care::doctor::examine;
 use pgha_core::lease::Release;
 use pgha_core::membership::may_leave;
@@ -13,7 +11,7 @@ use pgha_guard::clock;
 use pgha_node::access::{SecretFile, Sender};
 use pgha_node::context::{Context, Joined};
 use pgha_node::membership::take_back;
-use pgha_node::rpc::Answer;
+use pgha_node::rpc::{Answer, ReplyStream};
 use pgha_node::{release, store_rollback};
 use pgha_proto::v1;
 use pgha_proto::v1::member_server::Member;
@@ -98,7 +96,7 @@ impl MemberService {
 
 #[tonic::async_trait]
 impl Member for MemberService {
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::Report, Status>> + Send>>;
+    type WatchStream = ReplyStream<v1::Report>;
 
     async fn hello(&self, request: Request<v1::HelloRequest>) -> Answer<v1::HelloReply> {
         ProvenNames::of(&request).check(&request.get_ref().from_name)?;

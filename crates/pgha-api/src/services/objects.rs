@@ -2,18 +2,15 @@
 
 use std::sync::Arc;
 
-use pgha_node::context::Context;
+use pgha_node::context::{Context, Node};
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_node::rpc::{Answer, Refused};
 use pgha_postgres::Session;
 use pgha_postgres::session::objects::{Objects as Wanted, Run};
 use pgha_proto::v1;
-use pgha_proto::v1::objects_client::ObjectsClient;
 use pgha_proto::v1::objects_server::Objects;
 use tokio::sync::Mutex;
 use tonic::{Request, Response, Status};
-
-use super::admin::AdminService;
 
 /// Two callers with the same file would both make the same role.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
@@ -28,16 +25,15 @@ impl Objects for ObjectsService {
         &self,
         request: Request<v1::ApplyObjectsRequest>,
     ) -> Answer<v1::ApplyObjectsReply> {
-        let admin = AdminService(Arc::clone(&self.0));
-        let (sender, mut request) = admin.take(request, |request| &request.passed_on_by)?;
+        let (sender, mut request) = self.0.node.accept(request)?;
         sender.must_be_known()?;
         request.by = sender.signature(&request.by);
         if self.0.gate.is_open() {
             // It goes on if the caller leaves: a statement that is cut off has no known outcome.
-            let applied = tokio::spawn(apply(admin, request)).await;
+            let applied = tokio::spawn(apply(Arc::clone(&self.0.node), request)).await;
             return applied.map_err(|error| Status::unavailable(error.to_string()))?;
         }
-        let joined = admin.joined()?;
+        let joined = self.0.node.require_joined()?;
         let view = joined.raft.state().borrow().clone();
         let primary = view.state.primary().map(|record| &record.node);
         let is_first = request.passed_on_by.is_none();
@@ -46,22 +42,17 @@ impl Objects for ObjectsService {
             let text = "no member takes writes: see `pgha-ctl status`";
             return Err(Refused::because("no_primary", text).into());
         };
-        let member = joined.reach(primary).await?;
-        request.passed_on_by = Some(member.identity);
-        ObjectsClient::new(member.channel).apply(request).await
+        joined.forward(primary, request).await
     }
 }
 
-async fn apply(
-    admin: AdminService,
-    request: v1::ApplyObjectsRequest,
-) -> Answer<v1::ApplyObjectsReply> {
-    let server = admin.0.node.server.as_ref();
+async fn apply(node: Arc<Node>, request: v1::ApplyObjectsRequest) -> Answer<v1::ApplyObjectsReply> {
+    let server = node.server.as_ref();
     let server = server.ok_or_else(|| Status::failed_precondition("a witness has no data"))?;
     let wanted = Wanted::parse(&request.objects, &server.config.postgres.replication_user);
     let wanted = wanted.map_err(Status::invalid_argument)?;
     let _alone = ONE_AT_A_TIME.lock().await;
-    let view = admin.joined()?.raft.state().borrow().clone();
+    let view = node.require_joined()?.raft.state().borrow().clone();
     // pgha's own sessions pass the guard that refuses changes of the schema.
     if !request.dry_run && view.state.upgrade.is_some() {
         let text = "the major version of PostgreSQL changes: apply the file after `pgha-ctl upgrade postgres accept`";

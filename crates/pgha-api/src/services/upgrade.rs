@@ -1,31 +1,27 @@
 //! Answers what operators ask about a change of PostgreSQL's major version, and leads other members to a PostgreSQL here.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use futures_util::Stream;
 use pgha_care::upgrade::{self, RehearsalOptions, send_progress, send_result};
 use pgha_core::MemberName;
 use pgha_node::access;
 use pgha_node::context::Context;
-use pgha_node::rpc::Answer;
 use pgha_node::rpc::tunnel::RemoteStream;
+use pgha_node::rpc::{Answer, ReplyStream, with_leader};
 use pgha_proto::v1;
-use pgha_proto::v1::upgrade_client::UpgradeClient;
 use pgha_proto::v1::upgrade_server::Upgrade;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::admin::{AdminService, with_leader};
 use super::operate::{OperateService, row_check};
 
 /// More than a person reads while a message is on its way.
 const PROGRESS_MAX: usize = 256;
 
-type Replies = Pin<Box<dyn Stream<Item = Result<v1::ExamineVersionReply, Status>> + Send>>;
+type Replies = ReplyStream<v1::ExamineVersionReply>;
 
 /// Serves `Upgrade`.
 #[derive(Clone)]
@@ -67,14 +63,10 @@ impl Upgrade for UpgradeService {
     type ReachStream = RemoteStream;
 
     async fn examine(&self, request: Request<v1::ExamineVersionRequest>) -> Answer<Replies> {
-        let admin = AdminService(Arc::clone(&self.0));
-        let (_, mut request) = admin.take(request, |request| &request.passed_on_by)?;
+        let (_, request) = self.0.node.accept(request)?;
         let name = MemberName(request.member.clone());
         if name != self.0.node.config.name {
-            let member = admin.joined()?.reach(&name).await?;
-            request.passed_on_by = Some(member.identity);
-            let replies = UpgradeClient::new(member.channel).examine(request).await?;
-            return Ok(Response::new(Box::pin(replies.into_inner())));
+            return self.0.node.require_joined()?.relay(&name, request).await;
         }
         let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
         let context = Arc::clone(&self.0);
@@ -103,18 +95,23 @@ impl Upgrade for UpgradeService {
     }
 
     async fn compare(&self, request: Request<v1::CompareVersionsRequest>) -> Answer<Replies> {
-        let admin = AdminService(Arc::clone(&self.0));
-        let (_, mut request) = admin.take(request, |request| &request.passed_on_by)?;
-        let upgrade = admin.joined()?.raft.state().borrow().state.upgrade.clone();
+        let (_, request) = self.0.node.accept(request)?;
+        let upgrade = self
+            .0
+            .node
+            .require_joined()?
+            .raft
+            .state()
+            .borrow()
+            .state
+            .upgrade
+            .clone();
         let upgrade = upgrade.filter(|it| it.has_twins() && !it.in_place && !it.rehearsal);
         let lead = upgrade.map(|it| it.lead).ok_or_else(|| {
             Status::failed_precondition("no online upgrade is under way, so there is nothing to compare: see `pgha-ctl upgrade postgres`")
         })?;
         if lead != self.0.node.config.name && request.passed_on_by.is_none() {
-            let member = admin.joined()?.reach(&lead).await?;
-            request.passed_on_by = Some(member.identity);
-            let replies = UpgradeClient::new(member.channel).compare(request).await?;
-            return Ok(Response::new(Box::pin(replies.into_inner())));
+            return self.0.node.require_joined()?.relay(&lead, request).await;
         }
         let ((sender, receiver), rows) = (mpsc::channel(PROGRESS_MAX), row_check(request.rows)?);
         let queue = self.0.comparisons.borrow().clone();
@@ -130,8 +127,10 @@ impl Upgrade for UpgradeService {
     }
 
     async fn state(&self, _request: Request<v1::UpgradeStateRequest>) -> Answer<v1::UpgradeState> {
-        let admin = AdminService(Arc::clone(&self.0));
-        Ok(Response::new(upgrade::status(&self.0, admin.joined()?)))
+        Ok(Response::new(upgrade::status(
+            &self.0,
+            self.0.node.require_joined()?,
+        )))
     }
 
     async fn reach(&self, request: Request<Streaming<v1::RemoteBytes>>) -> Answer<RemoteStream> {
@@ -141,9 +140,9 @@ impl Upgrade for UpgradeService {
         let mut requests = request.into_inner();
         let first = requests.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("no server was named"))?;
-        let admin = AdminService(Arc::clone(&self.0));
-        admin
-            .joined()?
+        self.0
+            .node
+            .require_joined()?
             .raft
             .check_sender(sender.names(), first.identity.as_ref())?;
         let server = self.0.node.server.as_ref();

@@ -5,16 +5,15 @@ use std::time::Duration;
 
 use pgha_core::report::{MemberReport, MemberState, Role};
 use pgha_core::{Lsn, MemberName};
-use pgha_node::context::{Context, Joined};
+use pgha_node::context::Context;
 use pgha_node::lag::lag_of;
 use pgha_pgbackrest::archive::{close_gap, gap};
 use pgha_pgbackrest::{Kind, ToolOutput};
 use pgha_proto::v1;
-use pgha_proto::v1::backup_client::BackupClient;
 use pgha_proto::v1::outcome::Kind as Outcome;
 use pgha_proto::v1::run_backup_request::What;
 use tokio::time::Instant;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use super::{BACKUP_RUNS, Backups, Tell, Work, now};
 
@@ -229,7 +228,11 @@ pub(super) async fn run_on(
     const SILENT_MAX: Duration = Duration::from_secs(3600);
     let joined = context.node.joined().ok_or("there is no cluster yet")?;
     let said = |status: Status| status.message().to_owned();
-    let mut stream = begin_on(joined, name, request).await.map_err(said)?;
+    let mut stream = joined
+        .forward(name, request)
+        .await
+        .map_err(said)?
+        .into_inner();
     loop {
         let next = tokio::time::timeout(SILENT_MAX, stream.message()).await;
         let progress = next
@@ -246,16 +249,4 @@ pub(super) async fn run_on(
             };
         }
     }
-}
-
-/// Has another member begin something.
-pub async fn begin_on(
-    joined: &Joined,
-    name: &MemberName,
-    mut request: v1::RunBackupRequest,
-) -> Result<Streaming<v1::Progress>, Status> {
-    let member = joined.reach(name).await?;
-    request.passed_on_by = Some(member.identity);
-    let mut client = BackupClient::new(member.channel);
-    Ok(client.run(request).await?.into_inner())
 }

@@ -43,7 +43,7 @@ use recovery::Running;
 
 pub use bring_back::copies;
 pub use catch_up::catch_up;
-pub use copy::{OfReplica, begin_on, copy, copy_here};
+pub use copy::{OfReplica, copy, copy_here};
 pub use in_place::{give_up, place, restore_beside};
 pub use list::{check, list};
 pub use place::begin_anew;

@@ -16,7 +16,6 @@ use pgha_node::context::{Context, Joined};
 use pgha_node::findings::DIFFERS;
 use pgha_postgres::Session;
 use pgha_proto::v1;
-use pgha_proto::v1::readiness_client::ReadinessClient;
 use pgha_runtime::beat;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -66,13 +65,11 @@ async fn ask(context: &Context, name: &MemberName, read: bool) -> anyhow::Result
         }
         let message = |status: tonic::Status| anyhow::anyhow!("{}", status.message());
         let joined = context.node.joined().context("there is no cluster")?;
-        let member = joined.reach(name).await.map_err(message)?;
         let request = v1::SurveyRequest {
-            identity: Some(member.identity),
             read_profile: Some(read),
             ..Default::default()
         };
-        let reply = ReadinessClient::new(member.channel).survey(request).await;
+        let reply = joined.forward(name, request).await;
         Ok(reply.map_err(message)?.into_inner())
     };
     let limit = if read { READ_TIMEOUT } else { ANSWER_TIMEOUT };

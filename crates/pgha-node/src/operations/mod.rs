@@ -3,6 +3,8 @@
 pub mod describe;
 pub mod explain;
 pub mod own_orders;
+pub mod primary_change;
+mod switchover;
 pub mod target;
 
 use pgha_core::order::{Change, Order};

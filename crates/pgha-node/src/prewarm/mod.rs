@@ -14,7 +14,6 @@ use pgha_core::report::{MemberState, Trouble};
 use pgha_core::{ClusterState, Epoch, MemberName};
 use pgha_postgres::Session;
 use pgha_proto::v1;
-use pgha_proto::v1::readiness_client::ReadinessClient;
 use pgha_runtime::beat;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
@@ -170,11 +169,8 @@ async fn warm(
 
 async fn fetch(joined: &Joined, primary: &MemberName, path: &Path) -> anyhow::Result<()> {
     let member = joined.reach(primary).await?;
-    let request = v1::HotPagesRequest {
-        identity: Some(member.identity),
-    };
-    let mut client = ReadinessClient::new(member.channel);
-    let mut chunks = timeout(CHUNK_MAX, client.hot_pages(request))
+    let request = v1::HotPagesRequest::default();
+    let mut chunks = timeout(CHUNK_MAX, member.forward(request))
         .await??
         .into_inner();
     let (new, mut length) = (path.with_extension("new"), 0);

@@ -1,8 +1,5 @@
 //! The progress messages and the outcome of a long operation.
 
-use std::pin::Pin;
-
-use futures_util::Stream;
 use pgha_proto::v1;
 use pgha_proto::v1::outcome::Kind;
 use tokio::sync::mpsc;
@@ -10,8 +7,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
 use super::Refused;
+use crate::rpc::ReplyStream;
 
-pub type Progressing = Pin<Box<dyn Stream<Item = Result<v1::Progress, Status>> + Send>>;
+pub type Progressing = ReplyStream<v1::Progress>;
 pub type Sender = mpsc::Sender<Result<v1::Progress, Status>>;
 
 pub fn events(receiver: mpsc::Receiver<Result<v1::Progress, Status>>) -> Response<Progressing> {

@@ -1,19 +1,18 @@
 //! Carries the bytes of a program or of a socket in a gRPC stream between members.
 
-use std::pin::Pin;
-
-use futures_util::Stream;
 use pgha_proto::v1;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
-use tonic::{Status, Streaming};
+use tonic::Streaming;
+
+use crate::rpc::ReplyStream;
 
 pub const CHUNK_BYTES: usize = 64 << 10;
 /// Chunks on their way.
 pub const CHUNKS: usize = 16;
 
 /// What the other member hears.
-pub type RemoteStream = Pin<Box<dyn Stream<Item = Result<v1::RemoteBytes, Status>> + Send>>;
+pub type RemoteStream = ReplyStream<v1::RemoteBytes>;
 
 pub fn bytes(data: Vec<u8>) -> v1::RemoteBytes {
     v1::RemoteBytes {

@@ -16,13 +16,12 @@ use pgha_node::rpc::{Answer, Refused};
 use pgha_postgres::{Session, SessionError};
 use pgha_proto::v1;
 use pgha_proto::v1::maintain_request::What;
-use pgha_proto::v1::operate_client::OperateClient;
 use pgha_proto::v1::outcome::Kind;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Response, Status};
+use tonic::Status;
 
-use super::{known, preflight};
+use super::preflight;
 
 const PROGRESS_MAX: usize = 32;
 /// PostgreSQL reads its files within this, if it can.
@@ -322,19 +321,6 @@ async fn write_all(server: &LocalPostgres, within: Duration) -> Result<(), Sessi
         sleep(LOOK).await;
     }
     session.checkpoint(within).await
-}
-
-/// Asks the member that is named.
-pub(super) async fn pass_on(
-    joined: &Joined,
-    name: &MemberName,
-    mut request: v1::MaintainRequest,
-) -> Answer<Progressing> {
-    let state = joined.raft.state().borrow().state.clone();
-    let member = joined.reach(&known(&state, name.to_string())?).await?;
-    request.passed_on_by = Some(member.identity);
-    let stream = OperateClient::new(member.channel).maintain(request).await?;
-    Ok(Response::new(Box::pin(stream.into_inner())))
 }
 
 #[cfg(test)]

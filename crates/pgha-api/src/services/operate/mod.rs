@@ -17,15 +17,12 @@ use pgha_node::access;
 use pgha_node::context::{Context, Joined, PROPOSE_MAX};
 use pgha_node::operations::describe;
 use pgha_node::rpc::progress::Progressing;
-use pgha_node::rpc::{Answer, Refused};
+use pgha_node::rpc::{Answer, Refused, with_leader};
 use pgha_node::status::status;
 use pgha_proto::v1;
-use pgha_proto::v1::operate_client::OperateClient;
 use pgha_proto::v1::operate_server::Operate;
 use pgha_raft::StateView;
 use tonic::{Request, Response, Status};
-
-use super::admin::{AdminService, with_leader};
 
 pub use preflight::tell_what_cannot_be_copied;
 pub(super) use upgrade::row_check;
@@ -35,21 +32,15 @@ pub(super) use upgrade::row_check;
 pub struct OperateService(pub Arc<Context>);
 
 impl OperateService {
-    fn admin(&self) -> AdminService {
-        AdminService(Arc::clone(&self.0))
-    }
-
     /// Has the present Raft leader carry the order out.
     pub(super) async fn order_by_leader(
         &self,
-        mut request: v1::OrderRequest,
+        request: v1::OrderRequest,
     ) -> Answer<v1::OrderReply> {
-        let admin = self.admin();
-        if let Some(leader) = admin.leader().await? {
-            request.passed_on_by = Some(leader.identity);
-            return OperateClient::new(leader.channel).order(request).await;
+        if let Some(leader) = self.0.node.leader().await? {
+            return leader.forward(request).await;
         }
-        let joined = admin.joined()?;
+        let joined = self.0.node.require_joined()?;
         check_level(joined)?;
         let text = order::carry_out(joined, request).await?;
         Ok(Response::new(v1::OrderReply { text }))
@@ -57,11 +48,8 @@ impl OperateService {
 
     /// Has the present Raft leader send the test, as it sends everything else.
     async fn notify_by_leader(&self) -> Answer<v1::TestNotifyReply> {
-        if let Some(leader) = self.admin().leader().await? {
-            let passed_on_by = Some(leader.identity);
-            let request = v1::TestNotifyRequest { passed_on_by };
-            let mut client = OperateClient::new(leader.channel);
-            return client.test_notify(request).await;
+        if let Some(leader) = self.0.node.leader().await? {
+            return leader.forward(v1::TestNotifyRequest::default()).await;
         }
         let sent = notify::test(&self.0).await.into_iter();
         let results = sent.map(|(target, result)| v1::Notified {
@@ -122,8 +110,7 @@ impl Operate for OperateService {
     type RotateSecretStream = Progressing;
 
     async fn order(&self, request: Request<v1::OrderRequest>) -> Answer<v1::OrderReply> {
-        let admin = self.admin();
-        let (sender, mut request) = admin.take(request, |request| &request.passed_on_by)?;
+        let (sender, mut request) = self.0.node.accept(request)?;
         if let Some(change) = &request.change {
             sender.must_be(access::needed_for(change))?;
         }
@@ -132,24 +119,23 @@ impl Operate for OperateService {
     }
 
     async fn maintain(&self, request: Request<v1::MaintainRequest>) -> Answer<Progressing> {
-        let admin = self.admin();
-        let (sender, mut request) = admin.take(request, |request| &request.passed_on_by)?;
+        let (sender, mut request) = self.0.node.accept(request)?;
         request.by = sender.signature(&request.by);
-        let joined = admin.joined()?;
+        let joined = self.0.node.require_joined()?;
         let name = MemberName(request.name.clone());
         if name == self.0.node.config.name {
             return maintain::own(&self.0, joined, &request).await;
         }
-        maintain::pass_on(joined, &name, request).await
+        let name = known(&joined.raft.state().borrow().state, name.0)?;
+        joined.relay(&name, request).await
     }
 
     async fn rotate_secret(
         &self,
         request: Request<v1::RotateSecretRequest>,
     ) -> Answer<Progressing> {
-        let admin = self.admin();
-        let (sender, mut request) = admin.take(request, |request| &request.passed_on_by)?;
-        check_level(admin.joined()?)?;
+        let (sender, mut request) = self.0.node.accept(request)?;
+        check_level(self.0.node.require_joined()?)?;
         request.by = sender.signature(&request.by);
         rotate::rotate(self, request).await
     }
@@ -158,21 +144,17 @@ impl Operate for OperateService {
         &self,
         request: Request<v1::TestNotifyRequest>,
     ) -> Answer<v1::TestNotifyReply> {
-        self.admin()
-            .take(request, |request| &request.passed_on_by)?;
+        self.0.node.accept(request)?;
         with_leader(|| self.notify_by_leader()).await
     }
 
     async fn settled(&self, request: Request<v1::SettledRequest>) -> Answer<v1::SettledReply> {
-        let (_, request) = self
-            .admin()
-            .take(request, |request| &request.passed_on_by)?;
+        let (_, request) = self.0.node.accept(request)?;
         settled(self, request).await
     }
 
     async fn events(&self, _request: Request<v1::EventsRequest>) -> Answer<v1::EventsReply> {
-        let admin = self.admin();
-        let joined = admin.joined()?;
+        let joined = self.0.node.require_joined()?;
         let view = joined.raft.state().borrow().clone();
         let events = view.state.events.iter().map(|event| v1::Event {
             index: event.index,
@@ -198,18 +180,14 @@ async fn settled(
     service: &OperateService,
     request: v1::SettledRequest,
 ) -> Answer<v1::SettledReply> {
-    let admin = service.admin();
-    let awaits = match admin.leader().await {
+    let node = &service.0.node;
+    let awaits = match node.leader().await {
         Ok(Some(_)) if request.passed_on_by.is_some() => {
             return Err(Status::unavailable("the Raft lead has moved"));
         }
-        Ok(Some(leader)) => {
-            let passed_on_by = Some(leader.identity);
-            let request = v1::SettledRequest { passed_on_by };
-            return OperateClient::new(leader.channel).settled(request).await;
-        }
+        Ok(Some(leader)) => return leader.forward(request).await,
         Ok(None) => {
-            let joined = admin.joined()?;
+            let joined = node.require_joined()?;
             let view = joined.raft.confirm_quorum(PROPOSE_MAX).await;
             let view = view.map_err(|error| Status::unavailable(error.to_string()))?;
             awaited(joined, &view)

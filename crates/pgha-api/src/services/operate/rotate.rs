@@ -9,20 +9,18 @@ use std::time::Duration;
 use pgha_core::{ClusterState, MemberName};
 use pgha_node::access::SecretFile;
 use pgha_node::context::Joined;
-use pgha_node::rpc::Answer;
 use pgha_node::rpc::progress::{Progressing, Sender, events, outcome, progress};
+use pgha_node::rpc::{Answer, with_leader};
 use pgha_proto::v1;
 use pgha_proto::v1::member_client::MemberClient;
-use pgha_proto::v1::operate_client::OperateClient;
 use pgha_proto::v1::order_request::Change;
 use pgha_proto::v1::outcome::Kind;
 use pgha_tls::{ClusterSecret, Secrets};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
-use tonic::{Response, Status};
+use tonic::Status;
 
 use super::{OperateService, known};
-use crate::services::admin::with_leader;
 use survey::{Stage, Step, Survey, survey};
 
 const PROGRESS_MAX: usize = 32;
@@ -37,8 +35,8 @@ pub(super) async fn rotate(
 ) -> Answer<Progressing> {
     let refused = Status::failed_precondition;
     let context = &service.0;
-    let admin = service.admin();
-    let joined = admin.joined()?;
+    let node = &service.0.node;
+    let joined = node.require_joined()?;
     let state = joined.raft.state().borrow().state.clone();
     if context.node.access.marks().is_empty() {
         let why = "this member has no secret: see `pgha secret new`";
@@ -113,15 +111,11 @@ async fn pass_on(
     joined: &Joined,
     found: &Survey,
     mark: &String,
-    mut request: v1::RotateSecretRequest,
+    request: v1::RotateSecretRequest,
 ) -> Answer<Progressing> {
     let has_it = found.members.iter().find(|(_, marks)| marks.contains(mark));
     let has_it = has_it.ok_or_else(|| Status::not_found("no member has the new secret"))?;
-    let member = joined.reach(&has_it.0).await?;
-    request.passed_on_by = Some(member.identity);
-    let mut client = OperateClient::new(member.channel);
-    let stream = client.rotate_secret(request).await?;
-    Ok(Response::new(Box::pin(stream.into_inner())))
+    joined.relay(&has_it.0, request).await
 }
 
 struct Rotation {
@@ -140,8 +134,8 @@ impl Rotation {
     }
 
     async fn run(&self, sender: &Sender) -> Result<String, String> {
-        let admin = self.service.admin();
-        let joined = admin.joined();
+        let node = &self.service.0.node;
+        let joined = node.require_joined();
         let joined = joined.map_err(|refusal| refusal.message().to_owned())?;
         let me = &self.service.0.node.config.name;
         let mark = self.new.mark();

@@ -13,7 +13,6 @@ use pgha_postgres::Session;
 use tokio::time::{Instant, sleep};
 
 use super::rehearse;
-use crate::services::admin::AdminService;
 
 const NAME: &str = "rehearsal";
 const QUIET_FOR: Duration = Duration::from_secs(60);
@@ -22,11 +21,11 @@ const WARNS_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Works until the process ends.
 pub fn rehearse_when_due(context: &Arc<Context>) {
-    tokio::spawn(keep(AdminService(Arc::clone(context))));
+    tokio::spawn(keep(Arc::clone(context)));
 }
 
-async fn keep(admin: AdminService) {
-    let (context, Ok(joined)) = (&admin.0, admin.joined()) else {
+async fn keep(context: Arc<Context>) {
+    let Some(joined) = context.node.joined() else {
         return;
     };
     let mut waits_since = None;
@@ -49,7 +48,8 @@ async fn keep(admin: AdminService) {
             continue;
         }
         let since = *waits_since.get_or_insert_with(Instant::now);
-        if let Err(error) = rehearse_if_quiet(&admin, view.state.settings.rehearse_max_writes).await
+        if let Err(error) =
+            rehearse_if_quiet(&context, view.state.settings.rehearse_max_writes).await
         {
             let trouble = Trouble {
                 text: format!(
@@ -74,8 +74,8 @@ fn is_due(state: &ClusterState) -> bool {
     every.is_some_and(|every| rehearse::now() >= last + every)
 }
 
-async fn rehearse_if_quiet(admin: &AdminService, writes_max: u64) -> anyhow::Result<()> {
-    let (context, epoch) = (&admin.0, admin.0.gate.open_epoch());
+async fn rehearse_if_quiet(context: &Context, writes_max: u64) -> anyhow::Result<()> {
+    let epoch = context.gate.open_epoch();
     let before = transactions(context).await;
     sleep(QUIET_FOR).await;
     let each_second = transactions(context).await?.saturating_sub(before?) / QUIET_FOR.as_secs();
@@ -86,9 +86,9 @@ async fn rehearse_if_quiet(admin: &AdminService, writes_max: u64) -> anyhow::Res
     if let Some(unlogged) = compare::unlogged_tables(context, true).await? {
         bail!(unlogged);
     }
-    let view = admin.joined()?.raft.state().borrow().clone();
+    let view = context.node.require_joined()?.raft.state().borrow().clone();
     if context.gate.open_epoch() == epoch && is_due(&view.state) {
-        let ran = rehearse::run(admin, "pgha", &|_| {}).await;
+        let ran = rehearse::run(context, "pgha", &|_| {}).await;
         ran.map_err(|status| anyhow::anyhow!("{}", status.message()))?;
     }
     Ok(())

@@ -5,41 +5,30 @@ mod obstacle;
 mod rehearse;
 mod report;
 
-use std::pin::Pin;
 use std::sync::Arc;
 
-use futures_util::Stream;
 use pgha_care::{compare, survey};
 use pgha_core::rehearsal::Rehearsal;
 use pgha_node::context::Context;
 use pgha_node::prewarm;
 use pgha_node::rpc::tunnel::RemoteStream;
-use pgha_node::rpc::{Answer, Refused};
+use pgha_node::rpc::{Answer, Refused, ReplyStream};
 use pgha_proto::v1;
-use pgha_proto::v1::readiness_client::ReadinessClient;
 use pgha_proto::v1::readiness_server::Readiness;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-
-use super::admin::AdminService;
 
 pub use due::rehearse_when_due;
 
 /// More than a person reads while a message is on its way.
 const PROGRESS_MAX: usize = 256;
 
-type Replies = Pin<Box<dyn Stream<Item = Result<v1::RehearseReply, Status>> + Send>>;
+type Replies = ReplyStream<v1::RehearseReply>;
 
 /// Serves `Readiness`.
 #[derive(Clone)]
 pub struct ReadinessService(pub Arc<Context>);
-
-impl ReadinessService {
-    fn admin(&self) -> AdminService {
-        AdminService(Arc::clone(&self.0))
-    }
-}
 
 fn reply(report: Option<&Rehearsal>) -> v1::RehearseReply {
     v1::RehearseReply {
@@ -54,10 +43,9 @@ impl Readiness for ReadinessService {
     type HotPagesStream = RemoteStream;
 
     async fn rehearse(&self, request: Request<v1::RehearseRequest>) -> Answer<Replies> {
-        let admin = self.admin();
-        let (sender, mut request) = admin.take(request, |request| &request.passed_on_by)?;
+        let (sender, mut request) = self.0.node.accept(request)?;
         request.by = sender.signature(&request.by);
-        let joined = admin.joined()?;
+        let joined = self.0.node.require_joined()?;
         let primary = obstacle::primary(joined)?;
         if primary != self.0.node.config.name {
             if request.passed_on_by.is_some() {
@@ -67,18 +55,14 @@ impl Readiness for ReadinessService {
                 )
                 .into());
             }
-            let member = joined.reach(&primary).await?;
-            request.passed_on_by = Some(member.identity);
-            let replies = ReadinessClient::new(member.channel)
-                .rehearse(request)
-                .await?;
-            return Ok(Response::new(Box::pin(replies.into_inner())));
+            return joined.relay(&primary, request).await;
         }
         let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
+        let context = Arc::clone(&self.0);
         tokio::spawn(async move {
             // A caller that does not read must not hold the rehearsal up.
             let say = |text| drop(sender.try_send(Ok(v1::RehearseReply { text, report: None })));
-            let last = rehearse::run(&admin, &request.by, &say).await;
+            let last = rehearse::run(&context, &request.by, &say).await;
             let _gone = sender.send(last.map(|report| reply(Some(&report)))).await;
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
@@ -88,7 +72,7 @@ impl Readiness for ReadinessService {
         &self,
         _request: Request<v1::LastRehearsalRequest>,
     ) -> Answer<v1::RehearseReply> {
-        let last = self.admin().joined()?.rehearsal();
+        let last = self.0.node.require_joined()?.rehearsal();
         Ok(Response::new(reply(last.as_ref())))
     }
 
@@ -105,22 +89,21 @@ impl Readiness for ReadinessService {
         &self,
         request: Request<v1::NoteRehearsalRequest>,
     ) -> Answer<v1::RehearseReply> {
-        let admin = self.admin();
-        let (_, request) = admin.take(request, |request| &request.identity)?;
+        let (_, request) = self.0.node.accept(request)?;
         let noted = serde_json::from_str(&request.report);
         let noted = noted.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        report::commit(admin.joined()?, &request.by, noted).await
+        report::commit(self.0.node.require_joined()?, &request.by, noted).await
     }
 
     async fn survey(&self, request: Request<v1::SurveyRequest>) -> Answer<v1::SurveyReply> {
-        let (_, request) = self.admin().take(request, |request| &request.identity)?;
+        let (_, request) = self.0.node.accept(request)?;
         let reply = survey::answer(&self.0, &request).await;
         let reply = reply.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
         Ok(Response::new(reply))
     }
 
     async fn hot_pages(&self, request: Request<v1::HotPagesRequest>) -> Answer<RemoteStream> {
-        self.admin().take(request, |request| &request.identity)?;
+        self.0.node.accept(request)?;
         let server = self.0.node.server.as_ref();
         let server = server.ok_or_else(|| Status::failed_precondition("a witness has no data"))?;
         Ok(Response::new(prewarm::serve(server).await?))

@@ -10,7 +10,8 @@ use pgha_care::{compare, survey};
 use pgha_core::MemberName;
 use pgha_core::profile::differences;
 use pgha_core::rehearsal::{Program, Rehearsal, Switchover};
-use pgha_node::context::Joined;
+use pgha_node::context::{Context, Joined};
+use pgha_node::operations::primary_change::PrimaryChange;
 use pgha_node::rpc::Refused;
 use pgha_proto::v1;
 use pgha_proto::v1::outcome::Kind;
@@ -19,7 +20,6 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use super::{obstacle, report};
-use crate::services::admin::AdminService;
 
 const LOOK: Duration = Duration::from_millis(250);
 /// For the former primary to stream again.
@@ -40,29 +40,25 @@ pub(super) fn now() -> u64 {
 }
 
 /// On the primary. An error means that nothing was changed.
-pub(super) async fn run(
-    admin: &AdminService,
-    by: &str,
-    say: &Say<'_>,
-) -> Result<Rehearsal, Status> {
+pub(super) async fn run(context: &Context, by: &str, say: &Say<'_>) -> Result<Rehearsal, Status> {
     let runs = RUNS.try_lock();
     let _runs = runs.map_err(|_| Refused::from("a rehearsal runs already: wait for its end"))?;
-    let joined = admin.joined()?;
+    let joined = context.node.require_joined()?;
     let candidates = obstacle::candidates(joined)?;
     let mut run = Run {
-        admin,
+        context,
         joined,
         say,
         epoch: joined.raft.state().borrow().state.epoch.0,
         report: Rehearsal {
             at: now(),
-            primary: admin.0.node.config.name.clone(),
-            runs_in: Some(admin.0.node.nonce),
+            primary: context.node.config.name.clone(),
+            runs_in: Some(context.node.nonce),
             ..Rehearsal::default()
         },
     };
     // Noted first: a rehearsal that ends a sidecar must not begin anew at once.
-    report::note(admin, by, &run.report).await?;
+    report::note(context, by, &run.report).await?;
     let stopped = run.visit(candidates).await.err();
     let report = Rehearsal {
         runs_in: None,
@@ -70,7 +66,7 @@ pub(super) async fn run(
         ..run.report
     };
     tracing::info!("{}", report.sentence());
-    if let Err(status) = report::note(admin, by, &report).await {
+    if let Err(status) = report::note(context, by, &report).await {
         tracing::warn!(
             why = status.message(),
             "the report of the rehearsal is not kept"
@@ -85,7 +81,7 @@ fn short(text: &str) -> String {
 }
 
 struct Run<'a> {
-    admin: &'a AdminService,
+    context: &'a Context,
     joined: &'a Joined,
     say: &'a Say<'a>,
     /// After a change of primary that it has not ordered, the rehearsal orders no other.
@@ -126,7 +122,7 @@ impl Run<'_> {
             "each member tries a start of PostgreSQL, is compared with the primary, and loads the libraries of its extensions"
                 .to_owned(),
         );
-        let obstacles = examine::obstacles(examine::all(&self.admin.0, None).await);
+        let obstacles = examine::obstacles(examine::all(self.context, None).await);
         let mut unfit = BTreeMap::new();
         for name in candidates {
             let of_start = obstacles
@@ -149,7 +145,7 @@ impl Run<'_> {
     async fn difference(&self, name: &MemberName) -> anyhow::Result<Option<String>> {
         let (primary, mut profiles) = (&self.report.primary, BTreeMap::new());
         for member in [primary, name] {
-            let profile = compare::profile_of(&self.admin.0, member, true).await?;
+            let profile = compare::profile_of(self.context, member, true).await?;
             profiles.insert(member.clone(), profile);
         }
         match &differences(name, &profiles, Some(primary))[..] {
@@ -227,9 +223,8 @@ impl Run<'_> {
             by: "rehearsal".to_owned(),
             ..Default::default()
         };
-        let mut progress = self
-            .admin
-            .hand_over(request)
+        let mut progress = PrimaryChange::Switchover(request)
+            .request(&self.context.node)
             .await
             .map_err(said)?
             .into_inner();
@@ -312,7 +307,7 @@ impl Run<'_> {
         name: &MemberName,
         request: v1::SurveyRequest,
     ) -> anyhow::Result<v1::SurveyReply> {
-        let asked = timeout(SURVEY_MAX, survey::ask(&self.admin.0, name, request)).await;
+        let asked = timeout(SURVEY_MAX, survey::ask(self.context, name, request)).await;
         asked.with_context(|| format!("{name} does not answer"))?
     }
 }

@@ -3,29 +3,24 @@
 use pgha_core::order::Change;
 use pgha_core::rehearsal::Rehearsal;
 use pgha_core::{Command, Refusal};
-use pgha_node::context::{Joined, PROPOSE_MAX};
+use pgha_node::context::{Context, Joined, PROPOSE_MAX};
 use pgha_node::operations::ordered;
-use pgha_node::rpc::Answer;
+use pgha_node::rpc::{Answer, with_leader};
 use pgha_proto::v1;
-use pgha_proto::v1::readiness_client::ReadinessClient;
 use tonic::{Response, Status};
 
-use crate::services::admin::{AdminService, with_leader};
-
 /// Has the Raft leader commit it.
-pub(super) async fn note(admin: &AdminService, by: &str, report: &Rehearsal) -> Result<(), Status> {
+pub(super) async fn note(context: &Context, by: &str, report: &Rehearsal) -> Result<(), Status> {
     let attempt = || async {
-        let Some(leader) = admin.leader().await? else {
-            return commit(admin.joined()?, by, report.clone()).await;
+        let Some(leader) = context.node.leader().await? else {
+            return commit(context.node.require_joined()?, by, report.clone()).await;
         };
         let request = v1::NoteRehearsalRequest {
-            identity: Some(leader.identity),
+            identity: None,
             by: by.to_owned(),
             report: serde_json::to_string(report).unwrap_or_default(),
         };
-        ReadinessClient::new(leader.channel)
-            .note_rehearsal(request)
-            .await
+        leader.forward(request).await
     };
     with_leader(attempt).await.map(drop)
 }

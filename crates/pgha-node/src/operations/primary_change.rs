@@ -1,18 +1,17 @@
 //! Brings an operator's order to the Raft leader, even if the leadership moves meanwhile.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_node::context::OtherMember;
-use pgha_node::rpc::Answer;
-use pgha_node::rpc::progress::{Progressing, Sender, events, outcome, refused};
 use pgha_proto::v1;
-use pgha_proto::v1::admin_client::AdminClient;
 use pgha_proto::v1::outcome::Kind;
 use tokio::sync::mpsc;
 use tonic::{Response, Status, Streaming};
 
-use super::AdminService;
-use super::change::NotDone;
+use super::switchover::{NotDone, fail_over, switch};
+use crate::context::{Node, OtherMember};
+use crate::rpc::Answer;
+use crate::rpc::progress::{Progressing, Sender, events, outcome, refused};
 
 /// The Raft leadership moves once after a change of primary. If it goes on moving, an operator has to look
 /// first.
@@ -23,31 +22,17 @@ const PROGRESS_MAX: usize = 32;
 
 /// A change of primary that an operator orders.
 #[derive(Clone, Debug)]
-pub(super) enum PrimaryChange {
+pub enum PrimaryChange {
     Failover(v1::FailoverRequest),
     Switchover(v1::SwitchoverRequest),
 }
 
 impl PrimaryChange {
     async fn submit(self, leader: OtherMember) -> Result<Streaming<v1::Progress>, Status> {
-        let passed_on_by = Some(leader.identity);
-        let mut client = AdminClient::new(leader.channel);
         let answer = async {
             match self {
-                Self::Failover(request) => {
-                    let request = v1::FailoverRequest {
-                        passed_on_by,
-                        ..request
-                    };
-                    client.failover(request).await
-                }
-                Self::Switchover(request) => {
-                    let request = v1::SwitchoverRequest {
-                        passed_on_by,
-                        ..request
-                    };
-                    client.switchover(request).await
-                }
+                Self::Failover(request) => leader.forward(request).await,
+                Self::Switchover(request) => leader.forward(request).await,
             }
         };
         let answer = tokio::time::timeout(ACCEPTED_MAX, answer).await;
@@ -60,26 +45,25 @@ impl PrimaryChange {
         });
         answer.map(Response::into_inner)
     }
-}
 
-impl AdminService {
-    pub(super) async fn order(&self, order: PrimaryChange) -> Answer<Progressing> {
-        if let Some(leader) = self.leader().await? {
-            let stream = order.submit(leader).await?;
+    /// Starts the change on the Raft leader, and returns its progress.
+    pub async fn request(self, node: &Arc<Node>) -> Answer<Progressing> {
+        if let Some(leader) = node.leader().await? {
+            let stream = self.submit(leader).await?;
             return Ok(Response::new(Box::pin(stream)));
         }
         let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
-        let service = self.clone();
-        tokio::spawn(async move { service.carry_out(order, &sender).await });
+        let node = Arc::clone(node);
+        tokio::spawn(async move { self.carry_out(&node, &sender).await });
         Ok(events(receiver))
     }
 
-    async fn carry_out(&self, order: PrimaryChange, sender: &Sender) {
+    async fn carry_out(self, node: &Node, sender: &Sender) {
         let mut moved = String::new();
         for _ in 0..LEADERS_MAX {
-            let done = match order.clone() {
-                PrimaryChange::Failover(request) => self.fail_over(request, sender).await,
-                PrimaryChange::Switchover(request) => self.switch(request, sender).await,
+            let done = match self.clone() {
+                Self::Failover(request) => fail_over(node, request, sender).await,
+                Self::Switchover(request) => switch(node, request, sender).await,
             };
             match done {
                 Ok(()) => return,
@@ -89,10 +73,10 @@ impl AdminService {
                     return outcome(sender, Kind::TimedOut, text, None).await;
                 }
             }
-            match self.leader().await {
+            match node.leader().await {
                 // The leadership moved back to this member.
                 Ok(None) => {}
-                Ok(Some(leader)) => return pass_on(order, leader, sender).await,
+                Ok(Some(leader)) => return pass_on(self, leader, sender).await,
                 Err(status) => moved = status.message().to_owned(),
             }
         }

@@ -7,17 +7,16 @@ use pgha_core::journal::{Cause, JournalEntry, Step};
 use pgha_core::order::Change;
 use pgha_core::{ClusterState, Command, Epoch, Level, MemberName};
 use pgha_guard::clock;
-use pgha_node::context::{Joined, PROPOSE_MAX, wall_clock};
-use pgha_node::operations::target::Targets;
-use pgha_node::operations::{explain, ordered, within_ms};
-use pgha_node::rpc::Refused;
-use pgha_node::rpc::progress::{Sender, outcome, progress};
 use pgha_proto::v1;
 use pgha_proto::v1::outcome::Kind;
 use pgha_raft::ProposeError;
 use tonic::Status;
 
-use super::AdminService;
+use super::target::Targets;
+use super::{explain, ordered, within_ms};
+use crate::context::{Joined, Node, PROPOSE_MAX, wall_clock};
+use crate::rpc::Refused;
+use crate::rpc::progress::{Sender, outcome, progress};
 
 const HANDOVER_MAX_MS: u64 = 30_000;
 
@@ -44,14 +43,13 @@ impl From<Status> for NotDone {
     }
 }
 
-impl AdminService {
     /// A planned change of primary. Refuses with the numbers that speak against it.
     pub(super) async fn switch(
-        &self,
+    node: &Node,
         request: v1::SwitchoverRequest,
         sender: &Sender,
     ) -> Result<(), NotDone> {
-        let joined = self.joined()?;
+    let joined = node.require_joined()?;
         // The primary reports its position with each renewal. Wait for one that was sent after the order came,
         // before the lag of any replica is judged.
         let lease = joined.raft.state().borrow().state.settings.lease();
@@ -115,18 +113,17 @@ impl AdminService {
             progress(sender, format!("{} hands over to {to}", record.node)).await;
         }
         let wanted = target.map_or_else(|| Wanted::AnyBut(record.node.clone()), Wanted::This);
-        self.follow_change(record.epoch, timeout_ms, &wanted, sender)
-            .await;
+    follow_change(node, record.epoch, timeout_ms, &wanted, sender).await;
         Ok(())
     }
 
     /// An ordered failover: ends the epoch whether its holder answers or not.
     pub(super) async fn fail_over(
-        &self,
+    node: &Node,
         request: v1::FailoverRequest,
         sender: &Sender,
     ) -> Result<(), NotDone> {
-        let joined = self.joined()?;
+    let joined = node.require_joined()?;
         let view = joined.raft.state().borrow().clone();
         as_seen(&view.state, request.seen_epoch)?;
         let seen = joined.latest();
@@ -159,7 +156,7 @@ impl AdminService {
                 target: target.clone(),
                 allow_data_loss: request.allow_data_loss,
             },
-            leader: self.0.node.config.name.clone(),
+        leader: node.config.name.clone(),
             at: wall_clock(),
             steps: vec![Step {
                 name: "seen".to_owned(),
@@ -172,15 +169,22 @@ impl AdminService {
         let text = format!("epoch {epoch} is revoked in favour of {target}");
         progress(sender, text).await;
         let timeout_ms = within_ms(request.timeout_ms);
-        self.follow_change(epoch, timeout_ms, &Wanted::This(target), sender)
-            .await;
+    follow_change(node, epoch, timeout_ms, &Wanted::This(target), sender).await;
         Ok(())
     }
 
     /// Reports progress until a later epoch than `from` has opened, the handover is given up, or the time is
     /// over.
-    async fn follow_change(&self, from: Epoch, timeout_ms: u64, wanted: &Wanted, sender: &Sender) {
-        let Ok(joined) = self.joined() else { return };
+async fn follow_change(
+    node: &Node,
+    from: Epoch,
+    timeout_ms: u64,
+    wanted: &Wanted,
+    sender: &Sender,
+) {
+    let Ok(joined) = node.require_joined() else {
+        return;
+    };
         let mut state = joined.raft.state();
         let deadline = clock::now() + Duration::from_millis(timeout_ms);
         let mut told = String::new();
@@ -214,7 +218,6 @@ impl AdminService {
                 return outcome(sender, Kind::TimedOut, text, None).await;
             }
             let _ = tokio::time::timeout(rest, state.changed()).await;
-        }
     }
 }
 
