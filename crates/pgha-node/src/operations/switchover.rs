@@ -43,138 +43,138 @@ impl From<Status> for NotDone {
     }
 }
 
-    /// A planned change of primary. Refuses with the numbers that speak against it.
-    pub(super) async fn switch(
+/// A planned change of primary. Refuses with the numbers that speak against it.
+pub(super) async fn switch(
     node: &Node,
-        request: v1::SwitchoverRequest,
-        sender: &Sender,
-    ) -> Result<(), NotDone> {
+    request: v1::SwitchoverRequest,
+    sender: &Sender,
+) -> Result<(), NotDone> {
     let joined = node.require_joined()?;
-        // The primary reports its position with each renewal. Wait for one that was sent after the order came,
-        // before the lag of any replica is judged.
-        let lease = joined.raft.state().borrow().state.settings.lease();
-        tokio::time::sleep(lease.renew_interval() * 3).await;
-        let view = joined.raft.state().borrow().clone();
-        as_seen(&view.state, request.seen_epoch)?;
-        let record = view.state.primary().filter(|record| record.opened);
-        let record = record.ok_or_else(|| {
-            let text = "there is no primary to switch from: wait for one, see `pgha-ctl status`, or order a failover";
-            Refused::because("no_primary", text)
-        })?;
-        let seen = joined.latest();
-        let timing = view.state.settings.lease();
-        let told = joined.grants.view(record.epoch, timing).flush_lsn;
-        let target = match request.restart {
-            true => Some(record.node.clone()),
-            false => request.to.map(MemberName),
+    // The primary reports its position with each renewal. Wait for one that was sent after the order came,
+    // before the lag of any replica is judged.
+    let lease = joined.raft.state().borrow().state.settings.lease();
+    tokio::time::sleep(lease.renew_interval() * 3).await;
+    let view = joined.raft.state().borrow().clone();
+    as_seen(&view.state, request.seen_epoch)?;
+    let record = view.state.primary().filter(|record| record.opened);
+    let record = record.ok_or_else(|| {
+        let text = "there is no primary to switch from: wait for one, see `pgha-ctl status`, or order a failover";
+        Refused::because("no_primary", text)
+    })?;
+    let seen = joined.latest();
+    let timing = view.state.settings.lease();
+    let told = joined.grants.view(record.epoch, timing).flush_lsn;
+    let target = match request.restart {
+        true => Some(record.node.clone()),
+        false => request.to.map(MemberName),
+    };
+    let targets = Targets {
+        state: &view.state,
+        seen: &seen,
+        primary: Some(&record.node),
+    };
+    if let Some(upgrade) = view
+        .state
+        .upgrade
+        .as_ref()
+        .filter(|it| it.has_twins() && !request.restart)
+    {
+        let text = format!(
+            "PostgreSQL {} follows {}, and could follow no other primary: `pgha-ctl upgrade postgres accept` or `cancel` first",
+            upgrade.other, record.node
+        );
+        return Err(Refused::from(text).into());
+    }
+    match &target {
+        // The primary is its own successor. Older ones would wait for a replica of that name.
+        Some(_) if request.restart && view.state.level >= Level::SECOND => {}
+        Some(target) => targets.ready(target, told)?,
+        None => targets.any_ready(told)?,
+    }
+    let timeout_ms = within_ms(request.timeout_ms);
+    let change = Change::Switchover {
+        epoch: record.epoch,
+        to: target.clone(),
+        deadline_ms: timeout_ms.min(HANDOVER_MAX_MS),
+    };
+    let command = ordered(&request.by, change).into_command(view.state.level);
+    let to = target.as_ref();
+    let to = to.map_or_else(|| "the best replica".to_owned(), ToString::to_string);
+    if request.dry_run {
+        let text = match request.restart {
+            true => format!("{} would restart in its place", record.node),
+            false => format!("{} would hand over to {to}", record.node),
         };
-        let targets = Targets {
-            state: &view.state,
-            seen: &seen,
-            primary: Some(&record.node),
-        };
-        if let Some(upgrade) = view
-            .state
-            .upgrade
-            .as_ref()
-            .filter(|it| it.has_twins() && !request.restart)
-        {
-            let text = format!(
-                "PostgreSQL {} follows {}, and could follow no other primary: `pgha-ctl upgrade postgres accept` or `cancel` first",
-                upgrade.other, record.node
-            );
-            return Err(Refused::from(text).into());
-        }
-        match &target {
-            // The primary is its own successor. Older ones would wait for a replica of that name.
-            Some(_) if request.restart && view.state.level >= Level::SECOND => {}
-            Some(target) => targets.ready(target, told)?,
-            None => targets.any_ready(told)?,
-        }
-        let timeout_ms = within_ms(request.timeout_ms);
-        let change = Change::Switchover {
-            epoch: record.epoch,
-            to: target.clone(),
-            deadline_ms: timeout_ms.min(HANDOVER_MAX_MS),
-        };
-        let command = ordered(&request.by, change).into_command(view.state.level);
-        let to = target.as_ref();
-        let to = to.map_or_else(|| "the best replica".to_owned(), ToString::to_string);
-        if request.dry_run {
-            let text = match request.restart {
-                true => format!("{} would restart in its place", record.node),
-                false => format!("{} would hand over to {to}", record.node),
-            };
-            outcome(sender, Kind::Done, text, None).await;
-            return Ok(());
-        }
-        propose(joined, command).await?;
-        if !request.restart {
-            progress(sender, format!("{} hands over to {to}", record.node)).await;
-        }
-        let wanted = target.map_or_else(|| Wanted::AnyBut(record.node.clone()), Wanted::This);
+        outcome(sender, Kind::Done, text, None).await;
+        return Ok(());
+    }
+    propose(joined, command).await?;
+    if !request.restart {
+        progress(sender, format!("{} hands over to {to}", record.node)).await;
+    }
+    let wanted = target.map_or_else(|| Wanted::AnyBut(record.node.clone()), Wanted::This);
     follow_change(node, record.epoch, timeout_ms, &wanted, sender).await;
-        Ok(())
-    }
+    Ok(())
+}
 
-    /// An ordered failover: ends the epoch whether its holder answers or not.
-    pub(super) async fn fail_over(
+/// An ordered failover: ends the epoch whether its holder answers or not.
+pub(super) async fn fail_over(
     node: &Node,
-        request: v1::FailoverRequest,
-        sender: &Sender,
-    ) -> Result<(), NotDone> {
+    request: v1::FailoverRequest,
+    sender: &Sender,
+) -> Result<(), NotDone> {
     let joined = node.require_joined()?;
-        let view = joined.raft.state().borrow().clone();
-        as_seen(&view.state, request.seen_epoch)?;
-        let seen = joined.latest();
-        let target = MemberName(request.to);
-        let record = view.state.primary().map(|record| record.node.clone());
-        // A primary whose PostgreSQL ended while the cluster is paused is started again by this order.
-        let serving = match view.state.paused {
-            true => seen.primary(&view),
-            false => record,
-        };
-        let targets = Targets {
-            state: &view.state,
-            seen: &seen,
-            primary: serving.as_ref(),
-        };
-        // The election would refuse it, after the epoch of a primary that may be well has ended.
-        if let Some(why) = targets.answering(&target)?.unable_to_lead() {
-            let text = format!("{target} cannot take over, {why}");
-            return Err(Refused::because("not_eligible", text).into());
-        }
-        let epoch = view.state.epoch;
-        if request.dry_run {
-            let text = format!("{target} would become primary, and epoch {epoch} would end");
-            outcome(sender, Kind::Done, text, None).await;
-            return Ok(());
-        }
-        let revoke = Revoke {
-            expected: epoch,
-            cause: Cause::OperatorFailover {
-                target: target.clone(),
-                allow_data_loss: request.allow_data_loss,
-            },
-        leader: node.config.name.clone(),
-            at: wall_clock(),
-            steps: vec![Step {
-                name: "seen".to_owned(),
-                ms: 0,
-            }],
-        };
-        let change = Change::Failover(Box::new(revoke));
-        let command = ordered(&request.by, change).into_command(view.state.level);
-        propose(joined, command).await?;
-        let text = format!("epoch {epoch} is revoked in favour of {target}");
-        progress(sender, text).await;
-        let timeout_ms = within_ms(request.timeout_ms);
-    follow_change(node, epoch, timeout_ms, &Wanted::This(target), sender).await;
-        Ok(())
+    let view = joined.raft.state().borrow().clone();
+    as_seen(&view.state, request.seen_epoch)?;
+    let seen = joined.latest();
+    let target = MemberName(request.to);
+    let record = view.state.primary().map(|record| record.node.clone());
+    // A primary whose PostgreSQL ended while the cluster is paused is started again by this order.
+    let serving = match view.state.paused {
+        true => seen.primary(&view),
+        false => record,
+    };
+    let targets = Targets {
+        state: &view.state,
+        seen: &seen,
+        primary: serving.as_ref(),
+    };
+    // The election would refuse it, after the epoch of a primary that may be well has ended.
+    if let Some(why) = targets.answering(&target)?.unable_to_lead() {
+        let text = format!("{target} cannot take over, {why}");
+        return Err(Refused::because("not_eligible", text).into());
     }
+    let epoch = view.state.epoch;
+    if request.dry_run {
+        let text = format!("{target} would become primary, and epoch {epoch} would end");
+        outcome(sender, Kind::Done, text, None).await;
+        return Ok(());
+    }
+    let revoke = Revoke {
+        expected: epoch,
+        cause: Cause::OperatorFailover {
+            target: target.clone(),
+            allow_data_loss: request.allow_data_loss,
+        },
+        leader: node.config.name.clone(),
+        at: wall_clock(),
+        steps: vec![Step {
+            name: "seen".to_owned(),
+            ms: 0,
+        }],
+    };
+    let change = Change::Failover(Box::new(revoke));
+    let command = ordered(&request.by, change).into_command(view.state.level);
+    propose(joined, command).await?;
+    let text = format!("epoch {epoch} is revoked in favour of {target}");
+    progress(sender, text).await;
+    let timeout_ms = within_ms(request.timeout_ms);
+    follow_change(node, epoch, timeout_ms, &Wanted::This(target), sender).await;
+    Ok(())
+}
 
-    /// Reports progress until a later epoch than `from` has opened, the handover is given up, or the time is
-    /// over.
+/// Reports progress until a later epoch than `from` has opened, the handover is given up, or the time is
+/// over.
 async fn follow_change(
     node: &Node,
     from: Epoch,
@@ -185,39 +185,39 @@ async fn follow_change(
     let Ok(joined) = node.require_joined() else {
         return;
     };
-        let mut state = joined.raft.state();
-        let deadline = clock::now() + Duration::from_millis(timeout_ms);
-        let mut told = String::new();
-        loop {
-            let view = state.borrow_and_update().clone();
-            let mut journal = view.state.journal.iter().rev();
-            let last = journal.find(|entry| entry.epoch > from);
-            if let Some(entry) = last.filter(|entry| entry.opened) {
-                return concluded(entry, wanted, sender).await;
-            }
-            if last.is_none() && view.state.epoch == from && view.state.handover.is_none() {
-                let text = "the handover was given up; the primary stays".to_owned();
-                return outcome(sender, Kind::Failed, text, None).await;
-            }
-            let text = last.map_or_else(
-                || "checkpoint, then the old primary stops".to_owned(),
-                |entry| match &entry.primary {
-                    Some(primary) => format!("{primary} becomes primary of epoch {}", entry.epoch),
-                    None => format!("epoch {}: positions are being reported", entry.epoch),
-                },
-            );
-            if text != told {
-                progress(sender, text.clone()).await;
-                told = text;
-            }
-            let rest = deadline.since(clock::now());
-            if rest.is_zero() {
-                let waiting = joined.published.borrow().why.cluster.clone();
-                let why = waiting.map_or(told, |(_, text)| text);
-                let text = format!("no outcome within {timeout_ms} ms: {why}");
-                return outcome(sender, Kind::TimedOut, text, None).await;
-            }
-            let _ = tokio::time::timeout(rest, state.changed()).await;
+    let mut state = joined.raft.state();
+    let deadline = clock::now() + Duration::from_millis(timeout_ms);
+    let mut told = String::new();
+    loop {
+        let view = state.borrow_and_update().clone();
+        let mut journal = view.state.journal.iter().rev();
+        let last = journal.find(|entry| entry.epoch > from);
+        if let Some(entry) = last.filter(|entry| entry.opened) {
+            return concluded(entry, wanted, sender).await;
+        }
+        if last.is_none() && view.state.epoch == from && view.state.handover.is_none() {
+            let text = "the handover was given up; the primary stays".to_owned();
+            return outcome(sender, Kind::Failed, text, None).await;
+        }
+        let text = last.map_or_else(
+            || "checkpoint, then the old primary stops".to_owned(),
+            |entry| match &entry.primary {
+                Some(primary) => format!("{primary} becomes primary of epoch {}", entry.epoch),
+                None => format!("epoch {}: positions are being reported", entry.epoch),
+            },
+        );
+        if text != told {
+            progress(sender, text.clone()).await;
+            told = text;
+        }
+        let rest = deadline.since(clock::now());
+        if rest.is_zero() {
+            let waiting = joined.published.borrow().why.cluster.clone();
+            let why = waiting.map_or(told, |(_, text)| text);
+            let text = format!("no outcome within {timeout_ms} ms: {why}");
+            return outcome(sender, Kind::TimedOut, text, None).await;
+        }
+        let _ = tokio::time::timeout(rest, state.changed()).await;
     }
 }
 
