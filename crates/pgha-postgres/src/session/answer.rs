@@ -48,11 +48,13 @@ pub enum SessionError {
 }
 
 impl SessionError {
-    pub(crate) fn unexpected(what: impl Into<String>) -> Self {
+    /// An answer that does not fit the query.
+    pub fn unexpected(what: impl Into<String>) -> Self {
         Self::Unexpected(what.into())
     }
 
-    pub(crate) fn of_connect(error: tokio_postgres::Error) -> Self {
+    /// Classifies an error of a connection attempt.
+    pub fn of_connect(error: tokio_postgres::Error) -> Self {
         if let Some(source) = io_cause(&error) {
             return match source.kind() {
                 io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
@@ -64,7 +66,8 @@ impl SessionError {
         Self::of_server(error)
     }
 
-    pub(crate) fn of_query(error: tokio_postgres::Error, closed: bool) -> Self {
+    /// Classifies an error of a statement. `closed` is true if the connection has closed.
+    pub fn of_query(error: tokio_postgres::Error, closed: bool) -> Self {
         match error.as_db_error() {
             Some(_) => Self::of_server(error),
             None if closed || error.is_closed() || io_cause(&error).is_some() => {
@@ -144,13 +147,13 @@ impl SessionError {
     }
 
     /// Whether the server answered with this SQLSTATE.
-    pub(crate) fn is_code(&self, state: &SqlState) -> bool {
+    pub fn is_code(&self, state: &SqlState) -> bool {
         matches!(self, Self::Server { code, .. } if code == state.code())
     }
 }
 
 /// Waits for an answer, but no longer than `limit`.
-pub(crate) async fn within<T, E: From<SessionError>>(
+pub async fn within<T, E: From<SessionError>>(
     limit: Duration,
     answer: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
@@ -164,28 +167,31 @@ fn io_cause(error: &tokio_postgres::Error) -> Option<&io::Error> {
 
 /// The rows of one statement.
 #[derive(Debug, Default)]
-pub(crate) struct Rows(Vec<Row>);
+pub struct Rows(Vec<Row>);
 
 /// One row.
 #[derive(Debug)]
-pub(crate) struct Row(SimpleQueryRow);
+pub struct Row(SimpleQueryRow);
 
 impl Rows {
-    pub(crate) fn first(&self) -> Option<&Row> {
+    /// The first row, if any.
+    pub fn first(&self) -> Option<&Row> {
         self.0.first()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Row> {
+    /// All rows.
+    pub fn iter(&self) -> impl Iterator<Item = &Row> {
         self.0.iter()
     }
 
-    pub(crate) fn one(&self) -> Result<&Row, SessionError> {
+    /// The first row, or an error if there is none.
+    pub fn one(&self) -> Result<&Row, SessionError> {
         self.first()
             .ok_or_else(|| SessionError::unexpected("no row where one was expected"))
     }
 
     /// The first column of every row.
-    pub(crate) fn first_column(&self) -> Vec<String> {
+    pub fn first_column(&self) -> Vec<String> {
         self.0
             .iter()
             .filter_map(|row| row.first_text().map(str::to_owned))
@@ -194,16 +200,18 @@ impl Rows {
 }
 
 impl Row {
-    pub(crate) fn first_text(&self) -> Option<&str> {
+    /// The first column, or `None` for NULL.
+    pub fn first_text(&self) -> Option<&str> {
         self.0.try_get(0).ok().flatten()
     }
 
-    pub(crate) fn text(&self, column: &str) -> Option<&str> {
+    /// The named column, or `None` for NULL.
+    pub fn text(&self, column: &str) -> Option<&str> {
         self.0.try_get(column).ok().flatten()
     }
 
     /// The names and values of all columns. NULL is an empty text.
-    pub(crate) fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
         let columns = self.0.columns().iter().enumerate();
         columns.map(|(at, column)| {
             (
@@ -214,7 +222,7 @@ impl Row {
     }
 
     /// `None` for NULL, an error for what does not parse.
-    pub(crate) fn optional<T: FromStr>(&self, column: &str) -> Result<Option<T>, SessionError> {
+    pub fn optional<T: FromStr>(&self, column: &str) -> Result<Option<T>, SessionError> {
         let Some(text) = self.text(column) else {
             return Ok(None);
         };
@@ -226,12 +234,14 @@ impl Row {
         }
     }
 
-    pub(crate) fn required<T: FromStr>(&self, column: &str) -> Result<T, SessionError> {
+    /// Parses a column that must not be NULL.
+    pub fn required<T: FromStr>(&self, column: &str) -> Result<T, SessionError> {
         let missing = || SessionError::unexpected(format!("column {column} is null"));
         self.optional(column)?.ok_or_else(missing)
     }
 
-    pub(crate) fn flag(&self, column: &str) -> bool {
+    /// Returns true if a boolean column is true.
+    pub fn flag(&self, column: &str) -> bool {
         self.text(column) == Some("t")
     }
 }

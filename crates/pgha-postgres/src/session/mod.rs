@@ -5,7 +5,7 @@
 //! Every query has a limit and is cancelled when it expires; the session itself stays open.
 
 mod actions;
-pub(crate) mod answer;
+pub mod answer;
 mod clients;
 mod connect;
 pub mod durability;
@@ -40,7 +40,7 @@ use std::time::Duration;
 
 pub use actions::SessionFilter;
 pub use answer::SessionError;
-pub(crate) use answer::within;
+pub use answer::within;
 pub use clients::CLIENTS_FILE;
 pub(crate) use connect::{DATABASES, remote_options, startup_options};
 pub(crate) use fork::{FORK_ROWS, parse_fork_row};
@@ -126,11 +126,7 @@ impl Session {
 
     /// Runs statements and returns the rows of each. On timeout the statement is cancelled and
     /// the session stays usable.
-    pub(crate) async fn query(
-        &self,
-        sql: &str,
-        limit: Duration,
-    ) -> Result<Vec<Rows>, SessionError> {
+    pub async fn query(&self, sql: &str, limit: Duration) -> Result<Vec<Rows>, SessionError> {
         match tokio::time::timeout(limit, self.send(sql)).await {
             Ok(Ok(messages)) => Ok(split(messages)),
             Ok(Err(error)) => Err(SessionError::of_query(error, self.is_closed())),
@@ -165,7 +161,8 @@ impl Session {
         self.query(&all, limit).await
     }
 
-    fn forget_prepared(&self) {
+    /// Call this after a statement that discards the prepared statements.
+    pub fn forget_prepared(&self) {
         self.prepared
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -173,7 +170,7 @@ impl Session {
     }
 
     /// One such statement, whose rows are returned.
-    async fn repeated_rows(
+    pub async fn repeated_rows(
         &self,
         statement: (&'static str, &str),
         limit: Duration,
@@ -206,16 +203,12 @@ impl Session {
     }
 
     /// One statement, whose rows are returned.
-    pub(crate) async fn rows(&self, sql: &str, limit: Duration) -> Result<Rows, SessionError> {
+    pub async fn rows(&self, sql: &str, limit: Duration) -> Result<Rows, SessionError> {
         last(self.query(sql, limit).await?)
     }
 
     /// One statement with one row and one column.
-    pub(crate) async fn value(
-        &self,
-        sql: &str,
-        limit: Duration,
-    ) -> Result<Option<String>, SessionError> {
+    pub async fn value(&self, sql: &str, limit: Duration) -> Result<Option<String>, SessionError> {
         let rows = self.rows(sql, limit).await?;
         let value = rows.first().and_then(|row| row.first_text());
         Ok(value.map(str::to_owned))
