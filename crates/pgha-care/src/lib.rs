@@ -9,7 +9,6 @@ pub mod backup;
 pub mod callbacks;
 pub mod checks;
 pub mod compare;
-pub mod disk;
 pub mod doctor;
 pub mod notify;
 pub mod pooler;

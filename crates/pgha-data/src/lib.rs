@@ -11,7 +11,6 @@ pub mod installation;
 pub mod layout;
 pub mod marker;
 pub mod newer;
-pub mod old_wal;
 pub mod pages;
 pub mod parcel;
 pub mod postmaster;
@@ -35,7 +34,7 @@ pub use files::{FileError, write_atomically};
 pub use installation::{Installation, InstallationError, PROGRAMS, ParseVersionError, Version};
 pub use layout::{Layout, effective_user_name, is_mount_point, mount_points};
 pub use marker::{JobKind, LeftoverError, Marker, MarkerError, MarkerGuard};
-pub use old_wal::remove_old_wal;
+
 pub use postmaster::{
     IGNORED_PID, dead_postmaster, end_consumers, recovery_activity, replayed_segment,
 };

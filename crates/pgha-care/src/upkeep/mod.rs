@@ -1,39 +1,31 @@
 //! Looks after the local PostgreSQL while it runs: what people change there must not cost a failover, rows or clients.
 
 mod binaries;
-mod facts;
 mod takeover;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::report::Trouble;
-use pgha_node::context::{Context, Event};
-use pgha_node::operations::own_orders;
+use pgha_node::context::Context;
 use pgha_node::postgres::STATEMENT_MAX;
-use pgha_node::prewarm;
 use pgha_postgres::Session;
 use pgha_proxy::Visits;
 use pgha_runtime::beat;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::{checks, compare, disk};
+use crate::{checks, compare};
 
 pub use takeover::refused_lines;
 
 /// Works until the process ends.
 pub fn start(context: &Arc<Context>) {
-    own_orders::begin(&context.node);
-    tokio::spawn(facts::watch(Arc::clone(context), disk::start(context)));
     let (latest, session) = watch::channel(None);
     tokio::spawn(binaries::watch(Arc::clone(context), session.clone()));
     compare::start(context, session.clone());
     tokio::spawn(takeover::watch(Arc::clone(context), session));
-    tokio::spawn(watch_rules(Arc::clone(context)));
     tokio::spawn(keep_session(Arc::clone(context), latest));
-    tokio::spawn(prewarm::keep(Arc::clone(context)));
     checks::start(context);
 }
 
@@ -97,31 +89,5 @@ async fn tell_log(session: &Session, visits: &Visits) -> anyhow::Result<()> {
         if heard.is_ok() {
             session.log_clients(&together, STATEMENT_MAX).await?;
         }
-    }
-}
-
-const RULES: &str = "new rules for logins";
-
-/// Works until the process ends.
-async fn watch_rules(context: Arc<Context>) {
-    let Some(server) = context.node.server.clone() else {
-        return;
-    };
-    loop {
-        // A PostgreSQL that does not serve has another trouble, and this one would hide it.
-        let note = |is_late: bool| {
-            let trouble = (is_late && context.node.is_serving()).then(unread);
-            context.node.troubles.note(RULES, trouble);
-        };
-        server.has_read_rules(note).await;
-        // What was in force before is left out of the file, and the ports let clients in.
-        context.node.send(Event::WriteAccess);
-    }
-}
-
-fn unread() -> Trouble {
-    Trouble {
-        text: "PostgreSQL has not read the present rules for logins: clients wait, or are judged by those before".to_owned(),
-        way_out: "look into run/postgres.log under data_dir, and start PostgreSQL again by `pgha-ctl restart`".to_owned(),
     }
 }

@@ -11,15 +11,6 @@ use pgha_data::control::StandbyFloor;
 
 const CHECKPOINTER: &str =
     "SELECT pid FROM pg_catalog.pg_stat_get_activity(NULL) WHERE backend_type = 'checkpointer'";
-/// A cancel request that arrives during a commit ends its wait for synchronous standbys, and the client sees success. With such
-/// standbys the session is therefore terminated. `TRUNCATE` and `DROP` are spared because they free space.
-const CANCEL_WAL_WRITERS: &str = r"SELECT pid, CASE current_setting('synchronous_standby_names')
-        WHEN '' THEN pg_cancel_backend(pid) ELSE pg_terminate_backend(pid) END
-    FROM (SELECT DISTINCT coalesce(leader_pid, pid) AS pid FROM pg_stat_get_activity(NULL)
-        WHERE datid IS NOT NULL AND backend_type <> 'walsender' AND application_name <> current_setting('application_name')
-        AND wait_event_type IN ('IO', 'LWLock') AND wait_event ~* '^wal(write|insert|bufmapping|init|sync)'
-        AND coalesce(query_start, xact_start, backend_start) < clock_timestamp() - interval '1 s'
-        AND query !~* '^\s*(commit|end|truncate|drop)\M') AS writers";
 
 /// Which sessions to end.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,11 +29,6 @@ impl Session {
     /// A checkpoint; on a standby a restartpoint.
     pub async fn checkpoint(&self, limit: Duration) -> Result<(), SessionError> {
         self.query("CHECKPOINT", limit).await.map(|_| ())
-    }
-
-    /// Cancels the statements that have run for more than a second and are writing WAL. Returns their process ids.
-    pub async fn cancel_wal_writers(&self, limit: Duration) -> Result<Vec<String>, SessionError> {
-        Ok(self.rows(CANCEL_WAL_WRITERS, limit).await?.first_column())
     }
 
     /// The size of the data without tablespaces of the users, which may be on other disks.

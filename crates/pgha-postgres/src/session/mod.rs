@@ -15,7 +15,6 @@ mod horizon;
 mod hot;
 mod identify;
 mod inventory;
-mod kept_wal;
 mod lock_queues;
 pub mod logical;
 mod login_probe;
@@ -49,7 +48,7 @@ pub use glance::Glance;
 pub use horizon::{Holder, Unfrozen};
 pub use identify::{Identified, Identity};
 pub use inventory::Inventory;
-pub use kept_wal::{KeepingSlot, KeptWal};
+
 pub use lock_queues::LockQueue;
 pub use login_probe::{LoginAnswer, asks_for_password, log_in, try_login};
 pub(crate) use probe::timeline_of_walfile;

@@ -7,8 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use pgha_core::{Lsn, TimelineId};
 use pgha_postgres::session::EndOfWal;
 use pgha_postgres::{
@@ -274,36 +273,4 @@ fn dumped(data_dir: &Path, from: Lsn, kind: &str) -> String {
         .output()
         .unwrap();
     String::from_utf8(listed.stdout).unwrap()
-}
-
-#[test]
-fn needed_wal_includes_wal_keep_size_and_the_summarizer() {
-    common::run(async {
-        let (node, session) = Node::primary("a").await;
-        let client = node.client().await;
-        let advance = "CREATE TABLE t (); DROP TABLE t; SELECT pg_switch_wal(); CHECKPOINT";
-        execute(&client, advance).await;
-        let kept = session.kept_wal(LIMIT).await.unwrap();
-        assert_eq!(kept.needed_from, Lsn(0), "{kept:?}");
-        if installation().version.major < 17 {
-            return;
-        }
-        execute(&client, "ALTER SYSTEM SET wal_keep_size = 0").await;
-        execute(&client, "ALTER SYSTEM SET summarize_wal = on").await;
-        execute(&client, "SELECT pg_reload_conf()").await;
-        let idle = "SELECT max(pid) FROM pg_stat_activity WHERE wait_event = 'WalSummarizerWal'";
-        let deadline = Instant::now() + LIMIT;
-        let summarizer = loop {
-            if let Some(pid) = common::value(&client, idle).await {
-                break Pid::from_raw(pid);
-            }
-            assert!(Instant::now() < deadline, "no summarizer");
-        };
-        kill(summarizer, Signal::SIGSTOP).unwrap();
-        let before = session.flush_lsn(LIMIT).await.unwrap();
-        execute(&client, advance).await;
-        let kept = session.kept_wal(LIMIT).await.unwrap();
-        kill(summarizer, Signal::SIGCONT).unwrap();
-        assert!(kept.needed_from <= before && before < kept.redo, "{kept:?}");
-    });
 }

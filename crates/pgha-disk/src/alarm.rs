@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 use pgha_core::report::{Disk, Facts, Trouble};
 use pgha_core::room::Room;
 use pgha_core::text::human_bytes;
-use pgha_node::context::Context;
+use pgha_node::context::Node;
 use tokio::sync::watch;
 
-use super::leftovers;
-use super::places::{self, DATA, Measured, STORE, TEMPORARY, bytes_below, has_postgres, holds};
-use super::preload::Preload;
-use super::trend::{Trend, about};
+use crate::leftovers;
+use crate::places::{self, DATA, Measured, STORE, TEMPORARY, bytes_below, has_postgres, holds};
+use crate::preload::Preload;
+use crate::trend::{Trend, about};
 
 const GIB: u64 = 1 << 30;
 const HOUR: u64 = 3600;
@@ -66,15 +66,15 @@ struct Watched {
 }
 
 /// Works until the process ends.
-pub(super) async fn watch(
-    context: Arc<Context>,
+pub(crate) async fn watch(
+    node: Arc<Node>,
     mut measured: watch::Receiver<Measured>,
     tells: watch::Sender<Facts>,
 ) {
     let began = Instant::now();
     let (mut watched, mut preload) = (BTreeMap::new(), Preload::default());
     while measured.changed().await.is_ok() {
-        let (now, of) = (measured.borrow_and_update().clone(), Arc::clone(&context));
+        let (now, of) = (measured.borrow_and_update().clone(), Arc::clone(&node));
         let work = move || {
             let mut facts = look(&of, now, &mut watched, began.elapsed());
             preload.report(&of, &mut facts);
@@ -89,7 +89,7 @@ pub(super) async fn watch(
 }
 
 fn look(
-    context: &Context,
+    node: &Node,
     measured: Measured,
     watched: &mut BTreeMap<String, Watched>,
     at: Duration,
@@ -101,27 +101,27 @@ fn look(
         let mut known = gone.remove(&name).unwrap_or_default();
         known.trend.note(at, disk.spare_bytes);
         disk.full_in_seconds = known.trend.full_in();
-        known.tidy(context, &disk);
-        let problem = match known.judge(context, &disk, measured.room) {
+        known.tidy(node, &disk);
+        let problem = match known.judge(node, &disk, measured.room) {
             Some((Level::Low, warning)) => {
                 facts.warnings.insert(name.clone(), warning);
                 None
             }
             told => told.map(|(_, problem)| problem),
         };
-        context.node.troubles.note(&name, problem);
+        node.troubles.note(&name, problem);
         watched.insert(name, known);
         facts.disks.push(disk);
     }
     for name in gone.keys() {
-        context.node.troubles.note(name, None);
+        node.troubles.note(name, None);
     }
     facts
 }
 
 impl Watched {
-    fn tidy(&mut self, context: &Context, disk: &Disk) {
-        if let Some(server) = context.node.server.as_ref().filter(|_| holds(disk, STORE))
+    fn tidy(&mut self, node: &Node, disk: &Disk) {
+        if let Some(server) = node.server.as_ref().filter(|_| holds(disk, STORE))
             && let Err(error) =
                 leftovers::shorten_log(&server.log_path(), leftovers::log_limit(disk))
         {
@@ -130,13 +130,13 @@ impl Watched {
         let since = self.short_since.unwrap_or_else(Instant::now);
         self.short_since = is_short(disk).then_some(since);
         // Until a copy has proved itself, the data before it may be all that this member has.
-        if since.elapsed() >= DELETES_AFTER && context.node.is_serving() {
-            leftovers::delete(context, disk);
+        if since.elapsed() >= DELETES_AFTER && node.is_serving() {
+            leftovers::delete(node, disk);
             self.short_since = None;
         }
     }
 
-    fn judge(&mut self, context: &Context, disk: &Disk, room: Room) -> Option<(Level, Trouble)> {
+    fn judge(&mut self, node: &Node, disk: &Disk, room: Room) -> Option<(Level, Trouble)> {
         let told = self.told.take();
         let (level, before) = (Level::of(disk, room), told.as_ref().map(|told| told.0));
         if level >= before {
@@ -149,16 +149,16 @@ impl Watched {
             Level::Full | Level::Exhausted => FULL_TEXT_LASTS,
         };
         let told = told.filter(|(told, at, _)| *told == level && at.elapsed() < lasts);
-        let told = told.unwrap_or_else(|| (level, Instant::now(), describe(context, disk, level)));
+        let told = told.unwrap_or_else(|| (level, Instant::now(), describe(node, disk, level)));
         Some((level, self.told.insert(told).2.clone()))
     }
 }
 
-fn describe(context: &Context, disk: &Disk, level: Level) -> Trouble {
+fn describe(node: &Node, disk: &Disk, level: Level) -> Trouble {
     let (path, total) = (&disk.path, human_bytes(disk.total_bytes));
     let state = match level {
         Level::Exhausted => "is full, and so is its reserve: PostgreSQL waits for room".to_owned(),
-        Level::Full if has_postgres(disk) && context.node.config.reserve.is_some() => {
+        Level::Full if has_postgres(disk) && node.config.reserve.is_some() => {
             "is full: tables cannot grow, while reads, DELETE, TRUNCATE, DROP and VACUUM go on; a statement that writes too much WAL is cancelled"
                 .to_owned()
         }
@@ -170,8 +170,8 @@ fn describe(context: &Context, disk: &Disk, level: Level) -> Trouble {
             format!("has {spare} left{}", soon.unwrap_or_default())
         }
     };
-    let aside = leftovers::set_aside(context, disk);
-    let takes = takes(context, disk, &aside).into_iter().take(3);
+    let aside = leftovers::set_aside(node, disk);
+    let takes = takes(node, disk, &aside).into_iter().take(3);
     let takes = takes.map(|(bytes, what)| format!("{what} {}", human_bytes(bytes)));
     let takes = takes.collect::<Vec<_>>().join(", ");
     let mut way_out =
@@ -190,11 +190,11 @@ fn describe(context: &Context, disk: &Disk, level: Level) -> Trouble {
 }
 
 /// What takes the room, the largest first.
-fn takes(context: &Context, disk: &Disk, aside: &[PathBuf]) -> Vec<(u64, String)> {
+fn takes(node: &Node, disk: &Disk, aside: &[PathBuf]) -> Vec<(u64, String)> {
     let mut takes = Vec::new();
     let mut add = |what: &str, bytes| takes.push((bytes, what.to_owned()));
-    let directories = places::directories(context).into_iter();
-    let directories = directories.chain(places::repository(context));
+    let directories = places::directories(node).into_iter();
+    let directories = directories.chain(places::repository(node));
     for (what, path) in directories.filter(|(what, _)| holds(disk, what)) {
         match what.as_str() {
             DATA => {
@@ -209,7 +209,7 @@ fn takes(context: &Context, disk: &Disk, aside: &[PathBuf]) -> Vec<(u64, String)
             }
             STORE => add(
                 "the log",
-                bytes_below(&context.node.config.run_dir()).saturating_sub(disk.held_bytes),
+                bytes_below(&node.config.run_dir()).saturating_sub(disk.held_bytes),
             ),
             _ => add(&what, bytes_below(&path)),
         }

@@ -15,7 +15,7 @@ const STEP_MIN: u64 = 1 << 20;
 
 /// A file that only takes room.
 #[derive(Debug)]
-pub(super) enum Ballast {
+pub(crate) enum Ballast {
     /// On the disk of the sidecar. It outlives the process, so that the next one can start on a full disk.
     Named(PathBuf),
     /// Among the files of PostgreSQL, where a backup would copy one with a name.
@@ -31,12 +31,12 @@ pub fn make_room_to_start(config: &Config) {
 }
 
 impl Ballast {
-    pub(super) fn of_sidecar(config: &Config) -> Self {
+    pub(crate) fn of_sidecar(config: &Config) -> Self {
         Self::Named(config.run_dir().join("reserve"))
     }
 
     /// Asks the file each time: people may have deleted it.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         let file = match self {
             Self::Named(path) => path.metadata().ok(),
             Self::Nameless(file) => file.as_ref().and_then(|file| file.metadata().ok()),
@@ -44,7 +44,7 @@ impl Ballast {
         file.map_or(0, |file| file.len())
     }
 
-    pub(super) fn releasable(&self) -> u64 {
+    pub(crate) fn releasable(&self) -> u64 {
         self.bytes().saturating_sub(KEPT)
     }
 
@@ -64,19 +64,19 @@ impl Ballast {
     }
 
     /// Returns how many bytes that freed.
-    pub(super) fn shrink_to(&self, bytes: u64) -> u64 {
+    pub(crate) fn shrink_to(&self, bytes: u64) -> u64 {
         let less = self.bytes().saturating_sub(bytes);
         let is_done = less > 0 && self.open().is_some_and(|file| file.set_len(bytes).is_ok());
         if is_done { less } else { 0 }
     }
 
     /// Gives up to `needed` bytes free. Returns how many.
-    pub(super) fn release(&self, needed: u64) -> u64 {
+    pub(crate) fn release(&self, needed: u64) -> u64 {
         self.shrink_to(self.bytes().saturating_sub(needed).max(KEPT))
     }
 
     /// Takes more room on the disk of `directory`, up to `wanted` in all, of the `spare` bytes that are there. Returns how much.
-    pub(super) fn fill(&mut self, directory: &Path, wanted: u64, spare: u64) -> u64 {
+    pub(crate) fn fill(&mut self, directory: &Path, wanted: u64, spare: u64) -> u64 {
         let held = self.bytes();
         let more = wanted.saturating_sub(held).min(spare);
         if more < STEP_MIN {

@@ -6,11 +6,11 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use pgha_core::report::Disk;
-use pgha_node::context::Context;
+use pgha_node::context::Node;
 use pgha_postgres::swap::{asides, discard_asides};
 use pgha_raft::Store;
 
-use super::places::{DATA, STORE, holds};
+use crate::places::{DATA, STORE, holds};
 
 /// The log may take this part of its disk, and its older half as much again.
 const LOG_PART: u64 = 50;
@@ -18,13 +18,13 @@ const LOG_MIN: u64 = 2 << 20;
 const LOG_MAX: u64 = 1 << 30;
 
 /// How long the log on this disk may get.
-pub(super) fn log_limit(disk: &Disk) -> u64 {
+pub(crate) fn log_limit(disk: &Disk) -> u64 {
     let part = (disk.total_bytes / LOG_PART).min(disk.spare_bytes / 4);
     part.clamp(LOG_MIN, LOG_MAX)
 }
 
 /// Moves the end of a log that is too long to `.log.old`, and empties it. PostgreSQL keeps the file open, so it cannot be renamed.
-pub(super) fn shorten_log(log: &Path, limit: u64) -> io::Result<()> {
+pub(crate) fn shorten_log(log: &Path, limit: u64) -> io::Result<()> {
     let length = log.metadata()?.len();
     if length <= limit {
         return Ok(());
@@ -41,28 +41,28 @@ pub(super) fn shorten_log(log: &Path, limit: u64) -> io::Result<()> {
 }
 
 /// What was moved aside on this disk, and may be deleted for room.
-pub(super) fn set_aside(context: &Context, disk: &Disk) -> Vec<PathBuf> {
+pub(crate) fn set_aside(node: &Node, disk: &Disk) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    if let Some(server) = context.node.server.as_ref().filter(|_| holds(disk, DATA)) {
+    if let Some(server) = node.server.as_ref().filter(|_| holds(disk, DATA)) {
         let asides = asides(&server.layout.data_dir).unwrap_or_default();
         found.extend(asides.into_iter().map(|(_, path)| path));
     }
     if holds(disk, STORE) {
-        found.extend(Store::spare_quarantines(&context.node.config.raft_dir()));
+        found.extend(Store::spare_quarantines(&node.config.raft_dir()));
     }
     found
 }
 
 /// Deletes what [`set_aside`] lists.
-pub(super) fn delete(context: &Context, disk: &Disk) {
-    for path in set_aside(context, disk) {
+pub(crate) fn delete(node: &Node, disk: &Disk) {
+    for path in set_aside(node, disk) {
         tracing::warn!(path = %path.display(), "deleting what was moved aside: the disk is nearly full");
     }
-    if let Some(server) = context.node.server.as_ref().filter(|_| holds(disk, DATA)) {
+    if let Some(server) = node.server.as_ref().filter(|_| holds(disk, DATA)) {
         discard_asides(&server.layout.data_dir, 0);
     }
     if holds(disk, STORE) {
-        for path in Store::spare_quarantines(&context.node.config.raft_dir()) {
+        for path in Store::spare_quarantines(&node.config.raft_dir()) {
             // The next warning names a store that stays.
             let _ = fs::remove_dir_all(path);
         }

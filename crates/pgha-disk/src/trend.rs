@@ -13,10 +13,10 @@ const FORESEEN_MAX: f64 = 7.0 * 86_400.0;
 
 /// The spare bytes of one disk over time.
 #[derive(Debug, Default)]
-pub(super) struct Trend(VecDeque<(Duration, u64)>);
+pub(crate) struct Trend(VecDeque<(Duration, u64)>);
 
 impl Trend {
-    pub(super) fn note(&mut self, at: Duration, spare: u64) {
+    pub(crate) fn note(&mut self, at: Duration, spare: u64) {
         if self
             .0
             .back()
@@ -30,7 +30,7 @@ impl Trend {
     }
 
     /// Seconds until nothing is spare, at the pace of the slowest quarter of the time seen: one large file is no trend.
-    pub(super) fn full_in(&self) -> Option<u64> {
+    pub(crate) fn full_in(&self) -> Option<u64> {
         let last = self.0.len().checked_sub(1)?;
         if self.0.len() < SAMPLES_MIN {
             return None;
@@ -49,7 +49,7 @@ impl Trend {
 }
 
 /// A span as exact as a forecast is.
-pub(super) fn about(seconds: u64) -> String {
+pub(crate) fn about(seconds: u64) -> String {
     let rounded = |unit: u64| (seconds + unit / 2) / unit;
     match seconds {
         0..90 => "about a minute".to_owned(),

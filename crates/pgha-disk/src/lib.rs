@@ -3,11 +3,18 @@
 //! Three tasks, so that a slow one holds up no other: this one measures and gives the reserve free, `wal` limits what is kept,
 //! and `alarm` tidies up and warns.
 
+#![allow(
+    missing_docs,
+    reason = "only the sidecar uses this crate, and most names explain themselves"
+)]
+
 mod alarm;
 mod ballast;
 mod leftovers;
+pub mod old_wal;
 mod places;
 mod preload;
+pub mod sql;
 mod trend;
 mod wal;
 
@@ -16,7 +23,7 @@ use std::time::Duration;
 
 use pgha_core::report::{Disk, Facts};
 use pgha_core::room::{Keeper, Room};
-use pgha_node::context::{Context, Event};
+use pgha_node::context::{Event, Node};
 use pgha_runtime::beat;
 use tokio::sync::watch;
 
@@ -30,21 +37,21 @@ const LOOK_MIN: Duration = Duration::from_millis(250);
 const LOOK_MAX: Duration = Duration::from_secs(2);
 
 /// Works until the process ends. Returns what people read of the disks.
-pub(crate) fn start(context: &Arc<Context>) -> watch::Receiver<Facts> {
+pub fn start(node: &Arc<Node>) -> watch::Receiver<Facts> {
     let (measures, measured) = watch::channel(Measured::default());
     let (tells, facts) = watch::channel(Facts::default());
-    tokio::spawn(measure(Arc::clone(context), measures));
-    tokio::spawn(wal::watch(Arc::clone(context), measured.clone()));
-    tokio::spawn(alarm::watch(Arc::clone(context), measured, tells));
+    tokio::spawn(measure(Arc::clone(node), measures));
+    tokio::spawn(wal::watch(Arc::clone(node), measured.clone()));
+    tokio::spawn(alarm::watch(Arc::clone(node), measured, tells));
     facts
 }
 
-async fn measure(context: Arc<Context>, measures: watch::Sender<Measured>) {
+async fn measure(node: Arc<Node>, measures: watch::Sender<Measured>) {
     let mut places = Places::default();
     let mut told = (Room::Enough, None);
-    let repository = watch_repository(&context);
+    let repository = watch_repository(&node);
     loop {
-        let (of, repository) = (Arc::clone(&context), repository.borrow().clone());
+        let (of, repository) = (Arc::clone(&node), repository.borrow().clone());
         // A disk that hangs keeps this task, and no other.
         let looked = tokio::task::spawn_blocking(move || (places.measure(&of, repository), places));
         let Ok((measured, kept)) = looked.await else {
@@ -54,9 +61,9 @@ async fn measure(context: Arc<Context>, measures: watch::Sender<Measured>) {
         let absent_wal_max = measured.wal.limit(Keeper::AbsentMember);
         let now = (
             measured.room,
-            absent_wal_max.filter(|limit| wal::lowers_slots(&context, *limit)),
+            absent_wal_max.filter(|limit| wal::lowers_slots(&node, *limit)),
         );
-        if now != told && context.node.send(Event::Room(now.0, now.1)) {
+        if now != told && node.send(Event::Room(now.0, now.1)) {
             told = now;
         }
         let spare = measured.disks.iter().map(|disk| disk.spare_bytes).min();
@@ -67,9 +74,9 @@ async fn measure(context: Arc<Context>, measures: watch::Sender<Measured>) {
 }
 
 /// A repository is often a mount of another host. If it hangs, the reserves must be kept all the same.
-fn watch_repository(context: &Context) -> watch::Receiver<Option<(u64, Disk)>> {
+fn watch_repository(node: &Node) -> watch::Receiver<Option<(u64, Disk)>> {
     let (tells, told) = watch::channel(None);
-    if let Some(repository) = places::repository(context) {
+    if let Some(repository) = places::repository(node) {
         tokio::spawn(async move {
             loop {
                 let directories = vec![repository.clone()];

@@ -3,8 +3,17 @@
 use std::time::Duration;
 
 use pgha_core::Lsn;
+use pgha_postgres::session::{Session, SessionError};
 
-use super::{Session, SessionError};
+/// A cancel request that arrives during a commit ends its wait for synchronous standbys, and the client sees success. With such
+/// standbys the session is therefore terminated. `TRUNCATE` and `DROP` are spared because they free space.
+const CANCEL_WAL_WRITERS: &str = r"SELECT pid, CASE current_setting('synchronous_standby_names')
+        WHEN '' THEN pg_cancel_backend(pid) ELSE pg_terminate_backend(pid) END
+    FROM (SELECT DISTINCT coalesce(leader_pid, pid) AS pid FROM pg_stat_get_activity(NULL)
+        WHERE datid IS NOT NULL AND backend_type <> 'walsender' AND application_name <> current_setting('application_name')
+        AND wait_event_type IN ('IO', 'LWLock') AND wait_event ~* '^wal(write|insert|bufmapping|init|sync)'
+        AND coalesce(query_start, xact_start, backend_start) < clock_timestamp() - interval '1 s'
+        AND query !~* '^\s*(commit|end|truncate|drop)\M') AS writers";
 
 /// On a replica WAL counts up to the position of replay: no checkpoint removes what comes after it.
 const POSITION: &str = "SELECT pg_catalog.pg_is_in_recovery() AS is_replica,
@@ -49,10 +58,20 @@ pub struct KeepingSlot {
     pub bytes: u64,
 }
 
-impl Session {
+/// Cancels the statements that have run for more than a second and are writing WAL. Returns their process ids.
+pub async fn cancel_wal_writers(
+    session: &Session,
+    limit: Duration,
+) -> Result<Vec<String>, SessionError> {
+    Ok(session
+        .rows(CANCEL_WAL_WRITERS, limit)
+        .await?
+        .first_column())
+}
+
     /// Asks what keeps WAL.
-    pub async fn kept_wal(&self, limit: Duration) -> Result<KeptWal, SessionError> {
-        let position = self.rows(POSITION, limit).await?;
+pub async fn kept_wal(session: &Session, limit: Duration) -> Result<KeptWal, SessionError> {
+    let position = session.rows(POSITION, limit).await?;
         let position = position.one()?;
         let (end, redo): (Lsn, Lsn) = (position.required("lsn")?, position.required("redo_lsn")?);
         let is_replica = position.flag("is_replica");
@@ -67,11 +86,11 @@ impl Session {
             slots: Vec::new(),
         };
         if position.flag("summarizes") {
-            let summarizer = self.rows(SUMMARIZED, limit).await?;
+        let summarizer = session.rows(SUMMARIZED, limit).await?;
             let summarized = summarizer.one()?.required("summarized_lsn")?;
             kept.needed_from = kept.needed_from.min(summarized);
         }
-        for row in self.rows(SLOTS, limit).await?.iter() {
+    for row in session.rows(SLOTS, limit).await?.iter() {
             let from: Lsn = row.required("restart_lsn")?;
             kept.needed_from = kept.needed_from.min(from);
             kept.slots.push(KeepingSlot {
@@ -82,4 +101,3 @@ impl Session {
         }
         Ok(kept)
     }
-}

@@ -3,27 +3,27 @@
 use std::path::Path;
 
 use pgha_core::report::{Facts, Trouble};
-use pgha_node::context::Context;
+use pgha_node::context::Node;
 use pgha_postgres::postmaster::running_postmaster;
 use pgha_reserve::State;
 
 /// The state of the library in the last postmaster that was inspected, by its process id. It cannot change while that runs.
 #[derive(Default)]
-pub(super) struct Preload(Option<(u32, State)>);
+pub(crate) struct Preload(Option<(u32, State)>);
 
 impl Preload {
     /// Adds the result to `facts`, with a warning unless the library is active exactly if it is configured.
-    pub(super) fn report(&mut self, context: &Context, facts: &mut Facts) {
-        let Some(server) = &context.node.server else {
+    pub(crate) fn report(&mut self, node: &Node, facts: &mut Facts) {
+        let Some(server) = &node.server else {
             return;
         };
         let state = self.inspect(&server.layout.data_dir);
-        if state.is_err() && !context.node.is_serving() {
+        if state.is_err() && !node.is_serving() {
             return;
         }
         facts.is_preloaded = state == Ok(State::Active);
-        let restart = format!("`pgha-ctl restart {}`", context.node.config.name);
-        let is_wanted = context.node.config.reserve.is_some();
+        let restart = format!("`pgha-ctl restart {}`", node.config.name);
+        let is_wanted = node.config.reserve.is_some();
         let warning = warning(&state, is_wanted, server.lacks_floor(), &restart);
         let named = warning.map(|warning| ("disk.reserve".to_owned(), warning));
         facts.warnings.extend(named);

@@ -4,50 +4,51 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::report::{Disk, Facts, Trouble};
-use pgha_node::access::certificate_end;
-use pgha_node::context::{Context, Event};
 use pgha_runtime::beat;
 use tokio::sync::watch;
+
+use crate::access::certificate_end;
+use crate::context::{Event, Node};
 
 const LOOK: Duration = Duration::from_secs(5);
 /// A change by less than this part of a disk is no news: each report wakes every member.
 const NEWS: u64 = 1000;
 
 /// Looks until the process ends.
-pub(super) async fn watch(context: Arc<Context>, of_disks: watch::Receiver<Facts>) {
-    tokio::spawn(probe_store(Arc::clone(&context)));
+pub async fn watch(node: Arc<Node>, of_disks: watch::Receiver<Facts>) {
+    tokio::spawn(probe_store(Arc::clone(&node)));
     let mut told = Facts::default();
     loop {
         beat::next(LOOK).await;
-        let of = Arc::clone(&context);
+        let of = Arc::clone(&node);
         // A disk that hangs keeps this task, and no other.
         let looked = tokio::task::spawn_blocking(move || certificates(&of).collect::<Vec<_>>());
         let Ok(warnings) = looked.await else { return };
         let mut facts = of_disks.borrow().clone();
         facts.warnings.extend(warnings);
-        facts.warnings.extend(context.node.troubles.warnings());
-        if is_news(&told, &facts) && context.node.send(Event::Facts(facts.clone())) {
+        facts.warnings.extend(node.troubles.warnings());
+        if is_news(&told, &facts) && node.send(Event::Facts(facts.clone())) {
             told = facts;
         }
     }
 }
 
 /// Keeps the fsync time current while the Raft store is idle.
-async fn probe_store(context: Arc<Context>) {
-    while let Some(joined) = context.node.joined() {
+async fn probe_store(node: Arc<Node>) {
+    while let Some(joined) = node.joined() {
         joined.raft.store().probe();
         beat::next(LOOK).await;
     }
 }
 
 /// Those that clients check, and that end soon.
-fn certificates(context: &Context) -> impl Iterator<Item = (String, Trouble)> {
+fn certificates(node: &Node) -> impl Iterator<Item = (String, Trouble)> {
     let of_postgres = || {
-        let (server, joined) = (context.node.server.as_ref()?, context.node.joined()?);
+        let (server, joined) = (node.server.as_ref()?, node.joined()?);
         let state = joined.raft.state().borrow().state.clone();
         server.users_certificate(&server.given_parameters(&state))
     };
-    let of_http = context.node.config.http.certificate.as_ref();
+    let of_http = node.config.http.certificate.as_ref();
     let of_http = of_http.map(|files| files.certificate.clone());
     let renew = "renew the file";
     let all = [

@@ -10,18 +10,18 @@ use nix::sys::statvfs::statvfs;
 use pgha_core::Lsn;
 use pgha_core::report::Disk;
 use pgha_core::room::{LAST_BYTES, Reserve, Room, WalRoom};
-use pgha_node::context::Context;
+use pgha_node::context::Node;
 use pgha_postgres::segment_number;
 use pgha_reserve::free_space;
 
-use super::ballast::Ballast;
+use crate::ballast::Ballast;
 
-pub(super) const DATA: &str = "data";
-pub(super) const WAL: &str = "WAL";
-pub(super) const STORE: &str = "Raft store";
-pub(super) const BACKUPS: &str = "backups";
+pub(crate) const DATA: &str = "data";
+pub(crate) const WAL: &str = "WAL";
+pub(crate) const STORE: &str = "Raft store";
+pub(crate) const BACKUPS: &str = "backups";
 /// Below the data directory.
-pub(super) const TEMPORARY: &str = "base/pgsql_tmp";
+pub(crate) const TEMPORARY: &str = "base/pgsql_tmp";
 
 /// The floor of a disk without PostgreSQL's files: the Raft store takes a few MiB.
 const STORE_FLOOR: u64 = 32 << 20;
@@ -35,19 +35,19 @@ const TMPFS_LOW_BYTES: u64 = 1 << 30;
 
 /// The disks at one moment.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Measured {
-    pub(super) disks: Vec<Disk>,
+pub(crate) struct Measured {
+    pub(crate) disks: Vec<Disk>,
     /// Of the fullest disk with files of PostgreSQL.
-    pub(super) room: Room,
+    pub(crate) room: Room,
     /// All zero where there is no WAL.
-    pub(super) wal: WalRoom,
+    pub(crate) wal: WalRoom,
     /// If the disk of the WAL is full: the position at which the recycled files and the reserve are used up.
-    pub(super) wal_limit: Option<Lsn>,
+    pub(crate) wal_limit: Option<Lsn>,
 }
 
 /// Each disk by its device.
 #[derive(Debug, Default)]
-pub(super) struct Places(BTreeMap<u64, Place>);
+pub(crate) struct Places(BTreeMap<u64, Place>);
 
 #[derive(Debug)]
 struct Place {
@@ -59,16 +59,16 @@ struct Place {
 }
 
 impl Place {
-    fn new(context: &Context, disk: &Disk) -> Self {
+    fn new(node: &Node, disk: &Disk) -> Self {
         let ballast = match holds(disk, STORE) {
-            true => Ballast::of_sidecar(&context.node.config),
+            true => Ballast::of_sidecar(&node.config),
             false => Ballast::Nameless(None),
         };
         let is_tmpfs =
             statfs(disk.path.as_str()).is_ok_and(|it| it.filesystem_type() == TMPFS_MAGIC);
         Self {
             ballast,
-            saves_memory: is_tmpfs && context.node.config.reserve == Some(Reserve::AUTO),
+            saves_memory: is_tmpfs && node.config.reserve == Some(Reserve::AUTO),
             is_full: false,
             free: 0,
         }
@@ -104,14 +104,10 @@ impl Place {
 }
 
 impl Places {
-    pub(super) fn measure(
-        &mut self,
-        context: &Context,
-        repository: Option<(u64, Disk)>,
-    ) -> Measured {
-        let data_dir = context.node.server.as_ref().map(|it| &it.layout.data_dir);
+    pub(crate) fn measure(&mut self, node: &Node, repository: Option<(u64, Disk)>) -> Measured {
+        let data_dir = node.server.as_ref().map(|it| &it.layout.data_dir);
         let (used, segment) = data_dir.map_or((0, USUAL_SEGMENT), |at| wal_files(at));
-        let mut found = disks(directories(context));
+        let mut found = disks(directories(node));
         if let Some((device, disk)) = repository {
             match found.iter_mut().find(|(id, _)| *id == device) {
                 Some((_, shared)) => shared.holds.extend(disk.holds),
@@ -124,11 +120,11 @@ impl Places {
             let free = data_dir.filter(|_| has_postgres(&disk));
             let free = free.and_then(|at| free_space::measure(disk.path.as_ref(), at));
             disk.free_bytes = free.unwrap_or(disk.free_bytes);
-            let floor = floor(context, &disk);
+            let floor = floor(node, &disk);
             let place = self
                 .0
                 .entry(device)
-                .or_insert_with(|| Place::new(context, &disk));
+                .or_insert_with(|| Place::new(node, &disk));
             let room = place.keep_reserve(&mut disk, floor, segment);
             if has_postgres(&disk) {
                 measured.room = measured.room.max(room);
@@ -154,17 +150,17 @@ impl Places {
     }
 }
 
-pub(super) fn holds(disk: &Disk, what: &str) -> bool {
+pub(crate) fn holds(disk: &Disk, what: &str) -> bool {
     disk.holds.iter().any(|held| held == what)
 }
 
-pub(super) fn has_postgres(disk: &Disk) -> bool {
+pub(crate) fn has_postgres(disk: &Disk) -> bool {
     let is_other = |held: &String| held == STORE || held == BACKUPS;
     !disk.holds.iter().all(is_other)
 }
 
-fn floor(context: &Context, disk: &Disk) -> u64 {
-    let reserve = context.node.config.reserve;
+fn floor(node: &Node, disk: &Disk) -> u64 {
+    let reserve = node.config.reserve;
     match reserve.map_or(0, |reserve| reserve.floor(disk.total_bytes)) {
         floor if has_postgres(disk) => floor,
         floor if holds(disk, STORE) => floor.min(STORE_FLOOR),
@@ -173,9 +169,9 @@ fn floor(context: &Context, disk: &Disk) -> u64 {
 }
 
 /// What this member and its PostgreSQL write, and where.
-pub(super) fn directories(context: &Context) -> Vec<(String, PathBuf)> {
+pub(crate) fn directories(node: &Node) -> Vec<(String, PathBuf)> {
     let mut all = Vec::new();
-    if let Some(server) = &context.node.server {
+    if let Some(server) = &node.server {
         let data_dir = &server.layout.data_dir;
         all.push((DATA.to_owned(), data_dir.clone()));
         all.push((WAL.to_owned(), data_dir.join("pg_wal")));
@@ -187,24 +183,18 @@ pub(super) fn directories(context: &Context) -> Vec<(String, PathBuf)> {
             |(oid, path): (std::ffi::OsString, _)| (format!("tablespace {}", oid.display()), path);
         all.extend(links.into_iter().map(named));
     }
-    all.push((STORE.to_owned(), context.node.config.data_dir.clone()));
+    all.push((STORE.to_owned(), node.config.data_dir.clone()));
     all
 }
 
 /// The repository for backups, if it is a directory.
-pub(super) fn repository(context: &Context) -> Option<(String, PathBuf)> {
-    let directory = context
-        .node
-        .config
-        .backup
-        .as_ref()?
-        .repository
-        .directory()?;
+pub(crate) fn repository(node: &Node) -> Option<(String, PathBuf)> {
+    let directory = node.config.backup.as_ref()?.repository.directory()?;
     Some((BACKUPS.to_owned(), directory.into()))
 }
 
 /// Each disk once, with its device. Leaves out what is missing, and file systems that do not tell their size.
-pub(super) fn disks(directories: Vec<(String, PathBuf)>) -> Vec<(u64, Disk)> {
+pub(crate) fn disks(directories: Vec<(String, PathBuf)>) -> Vec<(u64, Disk)> {
     let mut found: Vec<(u64, Disk)> = Vec::new();
     for (what, directory) in directories {
         let Ok(device) = directory.metadata().map(|file| file.dev()) else {
@@ -253,7 +243,7 @@ fn wal_limit(data_dir: &Path, segment: u64, usable: u64) -> Option<Lsn> {
 }
 
 /// What `path` and all below it take of their disk. Links, other disks and preallocated space do not count.
-pub(super) fn bytes_below(path: &Path) -> u64 {
+pub(crate) fn bytes_below(path: &Path) -> u64 {
     fn walk(path: &Path, device: u64) -> u64 {
         let entries = fs::read_dir(path).into_iter().flatten().flatten();
         let bytes = |entry: fs::DirEntry| match entry.metadata() {

@@ -4,9 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use pgha_core::Lsn;
-
-use crate::files::{At as _, FileError, names_in};
-use crate::segment_number;
+use pgha_data::files::{At as _, FileError, names_in};
+use pgha_data::segment_number;
 
 /// Enough for what waits to go on, and for a checkpoint after it.
 const FILES_MAX: usize = 3;
@@ -45,7 +44,7 @@ mod tests {
     use pgha_core::TimelineId;
 
     use super::*;
-    use crate::segment_name;
+    use pgha_data::segment_name;
 
     const SEGMENT: u64 = 16 << 20;
 

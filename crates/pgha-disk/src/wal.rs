@@ -9,17 +9,18 @@ use pgha_core::report::Trouble;
 use pgha_core::room::{Keeper, Room, WalRoom};
 use pgha_core::text::human_bytes;
 use pgha_core::{Lsn, Settings};
-use pgha_node::context::{Context, Event};
+use pgha_node::context::{Event, Node};
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
 use pgha_pgbackrest::archive;
+use pgha_postgres::Session;
 use pgha_postgres::config::conf::read_conf;
 use pgha_postgres::config::{INCLUDE_FILE, WalBounds, altered};
 use pgha_postgres::files::on_disk;
-use pgha_postgres::session::{KeepingSlot, KeptWal};
-use pgha_postgres::{Session, remove_old_wal};
 use tokio::sync::watch;
 
-use super::places::Measured;
+use crate::old_wal::remove_old_wal;
+use crate::places::Measured;
+use crate::sql::{self, KeepingSlot, KeptWal};
 
 const TROUBLE: &str = "kept WAL";
 /// `max_wal_size` as PostgreSQL has it, and `wal_keep_size` with slots and without.
@@ -33,18 +34,18 @@ const CHECKPOINT_PAUSE: Duration = Duration::from_secs(3);
 const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 
 /// Whether `limit` replaces that of slots. One that was set by hand counts.
-pub(super) fn lowers_slots(context: &Context, limit: u64) -> bool {
+pub(crate) fn lowers_slots(node: &Node, limit: u64) -> bool {
     let usual = Settings::default().max_slot_wal;
     let is_usual = || {
-        let state = context.node.joined()?.raft.state().borrow().state.clone();
-        let given = context.node.server.as_ref()?.given_parameters(&state);
+        let state = node.joined()?.raft.state().borrow().state.clone();
+        let given = node.server.as_ref()?.given_parameters(&state);
         Some(state.settings.max_slot_wal == usual && given.get("max_slot_wal_keep_size").is_none())
     };
     limit < usual && is_usual() == Some(true)
 }
 
 struct Watch {
-    context: Arc<Context>,
+    node: Arc<Node>,
     server: Arc<LocalPostgres>,
     /// Open only while WAL takes much of its room.
     session: Option<Session>,
@@ -58,12 +59,12 @@ struct Watch {
 }
 
 /// Works until the process ends.
-pub(super) async fn watch(context: Arc<Context>, mut measured: watch::Receiver<Measured>) {
-    let Some(server) = context.node.server.clone() else {
+pub(crate) async fn watch(node: Arc<Node>, mut measured: watch::Receiver<Measured>) {
+    let Some(server) = node.server.clone() else {
         return;
     };
     let mut watch = Watch {
-        context,
+        node,
         server,
         session: None,
         bounded: None,
@@ -127,7 +128,7 @@ impl Watch {
 
     async fn cancel_writers(&self) {
         let Some(session) = &self.session else { return };
-        match session.cancel_wal_writers(STATEMENT_MAX).await {
+        match sql::cancel_wal_writers(session, STATEMENT_MAX).await {
             Ok(pids) if pids.is_empty() => {}
             Ok(pids) => tracing::warn!(
                 pids = pids.join(","),
@@ -146,12 +147,14 @@ impl Watch {
             let options = self.server.session_options();
             self.session = Session::connect(&options, STATEMENT_MAX).await.ok();
         }
-        self.session.as_ref()?.kept_wal(STATEMENT_MAX).await.ok()
+        sql::kept_wal(self.session.as_ref()?, STATEMENT_MAX)
+            .await
+            .ok()
     }
 
     /// Tells the archiver its limit.
     fn limit_archive(&self, room: WalRoom, waiting: u64) -> Option<Held> {
-        let backup = self.context.node.config.backup.as_ref()?;
+        let backup = self.node.config.backup.as_ref()?;
         let lowers = |limit: &u64| *limit < backup.wal_max && !backup.is_wal_max_given;
         let limit = room.limit(Keeper::Archive).filter(lowers);
         on_disk(|| archive::note_room(&backup.directory, limit));
@@ -172,7 +175,7 @@ impl Watch {
             false => Keeper::IdleSlot,
         };
         let limit = room.limit(keeper)?;
-        lowers_slots(&self.context, limit).then(|| Held {
+        lowers_slots(&self.node, limit).then(|| Held {
             keeper,
             name: format!("the slot {}", slot.name),
             bytes: slot.bytes,
@@ -198,12 +201,12 @@ impl Watch {
                 max_slot_wal_keep_size = shown(bounds.for_slots),
                 "the limits for WAL follow the room on its disk"
             );
-            self.context.node.send(Event::ApplyParameters);
+            self.node.send(Event::ApplyParameters);
         }
     }
 
     fn bounds(&self, room: WalRoom) -> WalBounds {
-        let state = self.context.node.joined().map(|joined| joined.raft.state());
+        let state = self.node.joined().map(|joined| joined.raft.state());
         let uses_slots = state.is_none_or(|state| state.borrow().state.settings.use_slots);
         let usual_kept = if uses_slots {
             USUAL_KEPT
@@ -225,22 +228,19 @@ impl Watch {
         let name = first.map(|held| held.name.clone());
         if self.warned != name {
             self.warned = name;
-            self.context
-                .node
-                .troubles
-                .note(TROUBLE, first.map(Held::trouble));
+            self.node.troubles.note(TROUBLE, first.map(Held::trouble));
         }
     }
 
     /// Only its owner can make up for a gap in another archive, so none of its WAL is given up.
     fn warn_of_own_archiver(&self, room: WalRoom, waiting: u64) {
         let half = room.limit(Keeper::Archive).unwrap_or_default() / 2;
-        let piles_up = self.context.node.config.backup.is_none() && waiting > half;
+        let piles_up = self.node.config.backup.is_none() && waiting > half;
         let trouble = piles_up.then(|| Trouble {
             text: "WAL that waits for archive_command takes a third of its room, and will fill the disk".to_owned(),
             way_out: "mend the command: run/postgres.log has what it says".to_owned(),
         });
-        self.context.node.troubles.note("archive_command", trouble);
+        self.node.troubles.note("archive_command", trouble);
     }
 
     /// A checkpoint has to write WAL before it removes any. Without this a mended archive would not end the wait.

@@ -1,0 +1,33 @@
+//! Watches whether PostgreSQL has loaded the current `pg_hba.conf`.
+
+use std::sync::Arc;
+
+use pgha_core::report::Trouble;
+
+use crate::context::{Event, Node};
+
+const RULES: &str = "new rules for logins";
+
+/// Works until the process ends.
+pub async fn watch_rules(node: Arc<Node>) {
+    let Some(server) = node.server.clone() else {
+        return;
+    };
+    loop {
+        // A PostgreSQL that does not serve has another trouble, and this one would hide it.
+        let note = |is_late: bool| {
+            let trouble = (is_late && node.is_serving()).then(unread);
+            node.troubles.note(RULES, trouble);
+        };
+        server.has_read_rules(note).await;
+        // What was in force before is left out of the file, and the ports let clients in.
+        node.send(Event::WriteAccess);
+    }
+}
+
+fn unread() -> Trouble {
+    Trouble {
+        text: "PostgreSQL has not read the present rules for logins: clients wait, or are judged by those before".to_owned(),
+        way_out: "look into run/postgres.log under data_dir, and start PostgreSQL again by `pgha-ctl restart`".to_owned(),
+    }
+}
