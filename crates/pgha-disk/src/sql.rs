@@ -69,35 +69,35 @@ pub async fn cancel_wal_writers(
         .first_column())
 }
 
-    /// Asks what keeps WAL.
+/// Asks what keeps WAL.
 pub async fn kept_wal(session: &Session, limit: Duration) -> Result<KeptWal, SessionError> {
     let position = session.rows(POSITION, limit).await?;
-        let position = position.one()?;
-        let (end, redo): (Lsn, Lsn) = (position.required("lsn")?, position.required("redo_lsn")?);
-        let is_replica = position.flag("is_replica");
-        let mode = position.text("archive_mode");
-        let mut kept = KeptWal {
-            is_replica,
-            end,
-            redo,
-            inserted: position.optional("inserted")?,
-            needed_from: redo.min(Lsn(end.0.saturating_sub(position.required("keep_bytes")?))),
-            archives: mode == Some("always") || mode == Some("on") && !is_replica,
-            slots: Vec::new(),
-        };
-        if position.flag("summarizes") {
+    let position = position.one()?;
+    let (end, redo): (Lsn, Lsn) = (position.required("lsn")?, position.required("redo_lsn")?);
+    let is_replica = position.flag("is_replica");
+    let mode = position.text("archive_mode");
+    let mut kept = KeptWal {
+        is_replica,
+        end,
+        redo,
+        inserted: position.optional("inserted")?,
+        needed_from: redo.min(Lsn(end.0.saturating_sub(position.required("keep_bytes")?))),
+        archives: mode == Some("always") || mode == Some("on") && !is_replica,
+        slots: Vec::new(),
+    };
+    if position.flag("summarizes") {
         let summarizer = session.rows(SUMMARIZED, limit).await?;
-            let summarized = summarizer.one()?.required("summarized_lsn")?;
-            kept.needed_from = kept.needed_from.min(summarized);
-        }
-    for row in session.rows(SLOTS, limit).await?.iter() {
-            let from: Lsn = row.required("restart_lsn")?;
-            kept.needed_from = kept.needed_from.min(from);
-            kept.slots.push(KeepingSlot {
-                name: row.required("slot_name")?,
-                is_read: row.flag("active"),
-                bytes: from.bytes_behind(end),
-            });
-        }
-        Ok(kept)
+        let summarized = summarizer.one()?.required("summarized_lsn")?;
+        kept.needed_from = kept.needed_from.min(summarized);
     }
+    for row in session.rows(SLOTS, limit).await?.iter() {
+        let from: Lsn = row.required("restart_lsn")?;
+        kept.needed_from = kept.needed_from.min(from);
+        kept.slots.push(KeepingSlot {
+            name: row.required("slot_name")?,
+            is_read: row.flag("active"),
+            bytes: from.bytes_behind(end),
+        });
+    }
+    Ok(kept)
+}
