@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::Response;
-use pgha_care::backup::Backups;
+use pgha_backup::{BackupService, Backups};
 use pgha_node::access::{self, Checked, Link};
 use pgha_node::context::Context;
 use pgha_node::lease::LeaseSlot;
@@ -30,8 +30,7 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 use crate::services::{
-    AdminService, BackupService, MemberService, ObjectsService, OperateService, ReadinessService,
-    UpgradeService,
+    AdminService, MemberService, ObjectsService, OperateService, ReadinessService, UpgradeService,
 };
 
 /// Finds connections of hosts that are gone, to close them; nothing waits for that.
@@ -99,7 +98,7 @@ fn routes(
     let readiness = ReadinessServer::new(ReadinessService(Arc::clone(context)));
     let objects = ObjectsServer::new(ObjectsService(Arc::clone(context)));
     let backup = BackupServer::new(BackupService {
-        context: Arc::clone(context),
+        node: Arc::clone(&context.node),
         backups,
     });
     let member = member.max_decoding_message_size(MESSAGE_BYTES_MAX);

@@ -5,7 +5,6 @@
     reason = "the sidecar alone uses this, and most names say all there is to say"
 )]
 
-pub mod backup;
 pub mod callbacks;
 pub mod checks;
 pub mod compare;

@@ -13,7 +13,6 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use pgha_care::backup;
 use pgha_config::{Config, ConfigArgs, ConfigError, ReportFormat, Surroundings};
 use pgha_core::Level;
 use pgha_node::{adopt, postgres, release};
@@ -66,9 +65,9 @@ enum Command {
     /// Start three members on this machine to try things out; Ctrl-C ends and removes them.
     Demo(demo::DemoArgs),
     /// Bring data back from a backup, on a host without a running sidecar.
-    Restore(Box<backup::RestoreArgs>),
+    Restore(Box<pgha_backup::RestoreArgs>),
     /// Keep the cluster's WAL on another host, up to the last commit.
-    Receive(backup::ReceiveArgs),
+    Receive(pgha_backup::ReceiveArgs),
     /// Run the cluster's ports on the host of an application, which then connects to localhost.
     Proxy(proxy::ProxyArgs),
     /// Make the secret by which the members of a cluster prove themselves.
@@ -89,10 +88,10 @@ enum Command {
     },
     /// Bring a WAL file into the repository; started by PostgreSQL.
     #[command(hide = true)]
-    ArchiveWal(backup::ArchiveArgs),
+    ArchiveWal(pgha_backup::ArchiveArgs),
     /// Run pgBackRest on another member; started by pgBackRest in the place of ssh.
     #[command(hide = true)]
-    BackupRemote(backup::RemoteArgs),
+    BackupRemote(pgha_backup::RemoteArgs),
     /// Say by the exit code whether this program may run in a cluster at this feature level. A sidecar asks the program
     /// that is to take its place, which may be of any version: this has to stay as it is.
     #[command(hide = true)]
@@ -142,10 +141,10 @@ fn main() -> ExitCode {
         }
         Command::Container { command } => container::main(&command),
         Command::Demo(args) => demo::main(&args),
-        Command::Restore(args) => backup::restore(&args),
-        Command::Receive(args) => backup::receive(&args),
-        Command::ArchiveWal(args) => backup::archive(args),
-        Command::BackupRemote(args) => backup::connect_remote(&args),
+        Command::Restore(args) => pgha_backup::restore(&args),
+        Command::Receive(args) => pgha_backup::receive(&args),
+        Command::ArchiveWal(args) => pgha_backup::archive(args),
+        Command::BackupRemote(args) => pgha_backup::connect_remote(&args),
         Command::Proxy(args) => proxy::main(&args),
         Command::Secret {
             command: SecretCommand::New,

@@ -1,7 +1,6 @@
 //! The gRPC services beside Raft's own.
 
 mod admin;
-mod backup;
 mod member;
 mod objects;
 mod operate;
@@ -9,7 +8,7 @@ mod readiness;
 mod upgrade;
 
 pub use admin::AdminService;
-pub use backup::BackupService;
+
 pub use member::MemberService;
 pub use objects::ObjectsService;
 pub use operate::{OperateService, tell_what_cannot_be_copied};

@@ -76,19 +76,6 @@ impl Session {
         self.checkpoint(limit).await
     }
 
-    /// When the last transaction that this standby replayed was committed.
-    pub async fn last_replayed(&self, limit: Duration) -> Result<Option<String>, SessionError> {
-        let sql = "SELECT pg_catalog.pg_last_xact_replay_timestamp()::pg_catalog.timestamptz(0)";
-        self.value(sql, limit).await
-    }
-
-    /// Whether this standby keeps a table locked for a transaction that has not ended. Nobody can read the table then.
-    pub async fn has_locked_tables(&self, limit: Duration) -> Result<bool, SessionError> {
-        let sql = "SELECT count(*) > 0 FROM pg_catalog.pg_locks \
-                   WHERE locktype = 'relation' AND mode = 'AccessExclusiveLock' AND granted";
-        Ok(self.value(sql, limit).await?.as_deref() == Some("t"))
-    }
-
     /// PostgreSQL's clock, in microseconds since 1970.
     pub async fn clock_micros(&self, limit: Duration) -> Result<i64, SessionError> {
         let sql = "SELECT (extract(epoch FROM pg_catalog.clock_timestamp()) * 1000000)::pg_catalog.int8 AS now";

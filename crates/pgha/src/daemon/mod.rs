@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use pgha_api::services::{rehearse_when_due, tell_what_cannot_be_copied};
-use pgha_care::backup::{self, Backups};
+use pgha_backup::Backups;
 use pgha_care::callbacks::Callbacks;
 use pgha_care::{notify, pooler, upgrade, upkeep, virtual_ip};
 use pgha_config::Config;
@@ -172,8 +172,8 @@ async fn take_part(
     let running = claimed.leftovers.settled().await?;
     let mut agent = assemble(context, raft, own_store, lease, running, shutdown.clone())?;
     if let Some(backups) = &backups {
-        let catch_up = backup::catch_up(context, backups);
-        agent.spares_the_primary(backup::copies(context, backups), catch_up);
+        let catch_up = pgha_backup::catch_up(&context.node, backups);
+        agent.spares_the_primary(pgha_backup::copies(&context.node, backups), catch_up);
     }
     context.node.obeys(agent.events());
     tell_what_cannot_be_copied(context);
@@ -187,7 +187,7 @@ async fn take_part(
     upgrade::start(context);
     pooler::start(context, &pooler_fence);
     if let Some(backups) = &backups {
-        backup::start(context, backups)?;
+        pgha_backup::start(&context.node, backups)?;
     }
     secret::watch(context);
     rehearse_when_due(context);

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use pgha_api::{grpc, http};
-use pgha_care::backup::Backups;
+use pgha_backup::Backups;
 use pgha_config::Config;
 use pgha_core::ClusterId;
 use pgha_node::context::Context;

@@ -2,6 +2,11 @@
 //!
 //! What there is stands in the repository, so a new primary goes on where the former one was.
 
+#![allow(
+    missing_docs,
+    reason = "only the sidecar uses this crate, and most names explain themselves"
+)]
+
 mod bring_back;
 mod catch_up;
 mod copy;
@@ -17,6 +22,8 @@ mod recovery;
 mod remote;
 mod replay;
 mod restore;
+mod service;
+mod sql;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -31,7 +38,7 @@ use nix::sys::signal::Signal;
 use pgha_config::{BackupConfig, Config};
 use pgha_core::report::{BackupReport, KeptBackups, Proof, Restored};
 use pgha_core::{ClusterState, SystemIdentifier, TimelineId};
-use pgha_node::context::Context;
+use pgha_node::context::Node;
 use pgha_pgbackrest::archive::Archiving;
 use pgha_pgbackrest::{Backup, Conf, Options, Pgbackrest, Server, Stanza, find_program, read_file};
 use pgha_postgres::session::OWN_ROLE;
@@ -51,6 +58,7 @@ pub use proof::prove;
 pub use receive::{ReceiveArgs, main as receive};
 pub use remote::{RemoteArgs, main as connect_remote, serve as serve_remote};
 pub use restore::{RestoreArgs, main as restore};
+pub use service::BackupService;
 
 const BACKUP_RUNS: &str = "a backup runs";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -336,13 +344,13 @@ fn take_credentials(config: &Config, backups: &Backups) {
 }
 
 /// Does this member's part from now on.
-pub fn start(context: &Arc<Context>, backups: &Arc<Backups>) -> anyhow::Result<()> {
-    let written = conf(&context.node.config, &backups.config).write();
+pub fn start(node: &Arc<Node>, backups: &Arc<Backups>) -> anyhow::Result<()> {
+    let written = conf(&node.config, &backups.config).write();
     written.with_context(|| format!("{} cannot be written", backups.config.directory.display()))?;
-    remote::listen(context)?;
-    if context.node.server.is_some() {
-        tokio::spawn(place::watch(Arc::clone(context), Arc::clone(backups)));
-        tokio::spawn(keeper::run(Arc::clone(context), Arc::clone(backups)));
+    remote::listen(node)?;
+    if node.server.is_some() {
+        tokio::spawn(place::watch(Arc::clone(node), Arc::clone(backups)));
+        tokio::spawn(keeper::run(Arc::clone(node), Arc::clone(backups)));
     }
     Ok(())
 }

@@ -15,28 +15,28 @@ const ANSWER_MAX: Duration = Duration::from_secs(60);
 
 /// A timeline with those that it grew out of.
 #[derive(Clone, Debug)]
-pub(super) struct Line {
-    pub(super) timeline: TimelineId,
+pub(crate) struct Line {
+    pub(crate) timeline: TimelineId,
     ancestors: Vec<Ancestor>,
     /// The highest number in the repository. New data needs a higher one.
-    pub(super) highest: TimelineId,
+    pub(crate) highest: TimelineId,
 }
 
 /// The backup to begin with, and where it goes on.
 #[derive(Clone, Debug)]
-pub(super) struct Start {
-    pub(super) backup: Backup,
-    pub(super) line: Line,
+pub(crate) struct Start {
+    pub(crate) backup: Backup,
+    pub(crate) line: Line,
     /// The end of the oldest backup on the line.
-    pub(super) oldest: Lsn,
+    pub(crate) oldest: Lsn,
     /// The newest WAL file on the line. None if the newest one that is known is not on it.
-    pub(super) newest: Option<String>,
+    pub(crate) newest: Option<String>,
 }
 
 impl Start {
     /// The last backup on the line before the target. The line is that of `timeline`, or else the newest one, also where only the
     /// directory `more_wal` has it.
-    pub(super) async fn find(
+    pub(crate) async fn find(
         tool: &Pgbackrest,
         target: &Target,
         timeline: Option<TimelineId>,
@@ -86,7 +86,7 @@ impl Start {
     }
 }
 
-pub(super) fn last_before<'a>(
+pub(crate) fn last_before<'a>(
     mut backups: impl DoubleEndedIterator<Item = &'a Backup>,
     target: &Target,
 ) -> Option<&'a Backup> {
@@ -156,7 +156,7 @@ impl Line {
     }
 
     /// The timeline on which data ends that was replayed up to there. PostgreSQL itself names that of its last checkpoint.
-    pub(super) fn at(&self, end: Lsn) -> TimelineId {
+    pub(crate) fn at(&self, end: Lsn) -> TimelineId {
         let left = self
             .ancestors
             .iter()
@@ -165,7 +165,7 @@ impl Line {
     }
 
     /// Those that have WAL between two positions, the newest first.
-    pub(super) fn between(&self, begin: Lsn, end: Lsn) -> Vec<TimelineId> {
+    pub(crate) fn between(&self, begin: Lsn, end: Lsn) -> Vec<TimelineId> {
         let mut found = Vec::new();
         let mut began = Lsn::default();
         let last = (self.timeline, Lsn(u64::MAX));

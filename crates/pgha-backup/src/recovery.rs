@@ -16,29 +16,29 @@ use pgha_postgres::session::OWN_ROLE;
 use pgha_postgres::{Installation, Session, SessionOptions};
 use tokio::process::{Child, Command};
 
-use super::Backups;
+use crate::Backups;
 
 /// Between two messages about progress.
-pub(super) const TELL: Duration = Duration::from_secs(5);
+pub(crate) const TELL: Duration = Duration::from_secs(5);
 
 /// Brings data back into one directory.
 #[derive(Clone)]
-pub(super) struct Recovery {
-    pub(super) tool: Pgbackrest,
-    pub(super) installation: Installation,
-    pub(super) data_dir: PathBuf,
-    pub(super) socket_dir: PathBuf,
-    pub(super) superuser: String,
-    pub(super) purpose: Purpose,
+pub(crate) struct Recovery {
+    pub(crate) tool: Pgbackrest,
+    pub(crate) installation: Installation,
+    pub(crate) data_dir: PathBuf,
+    pub(crate) socket_dir: PathBuf,
+    pub(crate) superuser: String,
+    pub(crate) purpose: Purpose,
     /// The data of this host's PostgreSQL, which goes on. None: there is none.
-    pub(super) beside: Option<PathBuf>,
+    pub(crate) beside: Option<PathBuf>,
     /// A directory with WAL that the repository may lack.
-    pub(super) more_wal: Option<PathBuf>,
+    pub(crate) more_wal: Option<PathBuf>,
 }
 
 impl Recovery {
     /// Leaves the data of this host's PostgreSQL alone.
-    pub(super) fn beside(
+    pub(crate) fn beside(
         server: &LocalPostgres,
         backups: &Backups,
         data_dir: PathBuf,
@@ -59,7 +59,7 @@ impl Recovery {
 
 /// What the data is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(crate) enum Purpose {
     /// It is thrown away, and must not touch the real tablespaces.
     Trial,
     /// A new cluster begins with it.
@@ -74,7 +74,7 @@ pub(super) enum Purpose {
 
 /// Where replay ends.
 #[derive(Clone, Debug)]
-pub(super) enum Stop {
+pub(crate) enum Stop {
     /// With the last WAL.
     Never,
     /// With the backup.
@@ -88,7 +88,7 @@ pub(super) enum Stop {
 }
 
 impl Stop {
-    pub(super) fn settings(&self) -> Vec<(&'static str, String)> {
+    pub(crate) fn settings(&self) -> Vec<(&'static str, String)> {
         match self {
             Self::Never => Vec::new(),
             Self::Consistent => vec![("recovery_target", "immediate".to_owned())],
@@ -106,32 +106,32 @@ impl Stop {
 }
 
 /// Its socket is beside that of the real one.
-pub(super) const PORT: u16 = 1;
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(5);
+pub(crate) const PORT: u16 = 1;
+pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(5);
 const STOPS_WITHIN: Duration = Duration::from_secs(120);
 const TAIL_BYTES: i64 = 4096;
 
 /// PostgreSQL with the recovered data.
-pub(super) struct Running {
-    pub(super) of: Recovery,
-    pub(super) server: Child,
+pub(crate) struct Running {
+    pub(crate) of: Recovery,
+    pub(crate) server: Child,
     /// Where it has paused for people to look.
-    pub(super) end: Option<End>,
+    pub(crate) end: Option<End>,
 }
 
 /// Where the data ends.
 #[derive(Clone, Debug)]
-pub(super) struct End {
-    pub(super) lsn: Lsn,
+pub(crate) struct End {
+    pub(crate) lsn: Lsn,
     /// The time of the last commit, where replay has seen one.
-    pub(super) until: Option<String>,
+    pub(crate) until: Option<String>,
     /// A table cannot be read, as a transaction was about to change it.
-    pub(super) is_locked: bool,
+    pub(crate) is_locked: bool,
 }
 
 impl Running {
     /// Reads every table and index.
-    pub(super) async fn read_all(&self) -> Result<(), String> {
+    pub(crate) async fn read_all(&self) -> Result<(), String> {
         let check = self.of.installation.program("pg_amcheck");
         let lacks = ["amcheck.control", "\"amcheck\" is not available"];
         if check.exists() {
@@ -177,7 +177,7 @@ impl Running {
         Err(format!("{name}: {}", first.join("; ")))
     }
 
-    pub(super) async fn stop(mut self) -> Result<(), String> {
+    pub(crate) async fn stop(mut self) -> Result<(), String> {
         match self.end_it().await {
             true => Ok(()),
             false => Err(self.of.last_words()),
@@ -185,7 +185,7 @@ impl Running {
     }
 
     /// Whether it has ended in good order.
-    pub(super) async fn end_it(&mut self) -> bool {
+    pub(crate) async fn end_it(&mut self) -> bool {
         if let Some(pid) = self.server.id().and_then(|pid| i32::try_from(pid).ok()) {
             let _ = kill(Pid::from_raw(pid), Signal::SIGINT);
         }
@@ -196,7 +196,7 @@ impl Running {
 
 impl Recovery {
     /// A superuser who can log in where the restored data runs. People may have locked or renamed their own.
-    pub(super) async fn superuser_there(&self) -> String {
+    pub(crate) async fn superuser_there(&self) -> String {
         let session = Session::connect(&self.session_options(), ANSWER_MAX).await;
         let Ok(session) = session else {
             return self.superuser.clone();
@@ -205,7 +205,7 @@ impl Recovery {
         found.ok().flatten().unwrap_or_else(|| OWN_ROLE.to_owned())
     }
 
-    pub(super) fn session_options(&self) -> SessionOptions {
+    pub(crate) fn session_options(&self) -> SessionOptions {
         SessionOptions {
             socket_dir: self.socket_dir.clone(),
             port: PORT,
@@ -216,11 +216,11 @@ impl Recovery {
         }
     }
 
-    pub(super) fn log(&self) -> PathBuf {
+    pub(crate) fn log(&self) -> PathBuf {
         self.socket_dir.join("restore.log")
     }
 
-    pub(super) fn tail(&self) -> String {
+    pub(crate) fn tail(&self) -> String {
         let read = || -> std::io::Result<Vec<u8>> {
             let mut file = fs::File::open(self.log())?;
             let length = i64::try_from(file.metadata()?.len()).unwrap_or(i64::MAX);
@@ -232,7 +232,7 @@ impl Recovery {
         String::from_utf8_lossy(&read().unwrap_or_default()).into_owned()
     }
 
-    pub(super) fn replayed(&self) -> String {
+    pub(crate) fn replayed(&self) -> String {
         match self.last_file() {
             Some(file) => format!("PostgreSQL replays WAL: {file}"),
             None => "PostgreSQL replays WAL".to_owned(),
@@ -240,7 +240,7 @@ impl Recovery {
     }
 
     /// The WAL file that PostgreSQL got last.
-    pub(super) fn last_file(&self) -> Option<String> {
+    pub(crate) fn last_file(&self) -> Option<String> {
         let tail = self.tail();
         let mut files = tail.lines().filter_map(|line| {
             let (_, rest) = line.split_once("restored log file \"")?;
@@ -250,7 +250,7 @@ impl Recovery {
     }
 
     /// Why PostgreSQL ended.
-    pub(super) fn last_words(&self) -> String {
+    pub(crate) fn last_words(&self) -> String {
         let tail = self.tail();
         let mut fatal = tail.lines().filter_map(|line| line.split_once("FATAL:  "));
         let fatal = fatal.next_back();

@@ -13,25 +13,25 @@ use pgha_core::Lsn;
 use pgha_postgres::{ControlData, TimedRecord, WalFiles, segment_name, segment_number};
 use tokio::time::Instant;
 
-use super::Say;
-use super::line::Start;
-use super::recovery::{Purpose, Recovery, Stop, TELL};
+use crate::Say;
+use crate::line::Start;
+use crate::recovery::{Purpose, Recovery, Stop, TELL};
 
 const FETCHED_WITHIN: Duration = Duration::from_secs(600);
 
 /// The end of a restore.
 #[derive(Debug)]
-pub(super) struct Moment {
-    pub(super) stop: Stop,
+pub(crate) struct Moment {
+    pub(crate) stop: Stop,
     /// A record that replay has to reach.
-    pub(super) reaches: Option<Lsn>,
+    pub(crate) reaches: Option<Lsn>,
     /// When the last transaction before it ended.
-    pub(super) until: Option<Timestamp>,
+    pub(crate) until: Option<Timestamp>,
 }
 
 impl Moment {
     /// An end that is known without a look at the WAL.
-    pub(super) const fn at(stop: Stop) -> Self {
+    pub(crate) const fn at(stop: Stop) -> Self {
         Self {
             stop,
             reaches: None,
@@ -41,7 +41,7 @@ impl Moment {
 }
 
 /// Where the last restore point with this name is.
-pub(super) async fn restore_point(
+pub(crate) async fn restore_point(
     recovery: &Recovery,
     start: &Start,
     name: &str,
@@ -75,7 +75,7 @@ pub(super) async fn restore_point(
 }
 
 /// The end for that time, or for all that the repository has.
-pub(super) async fn find(
+pub(crate) async fn find(
     recovery: &Recovery,
     start: &Start,
     time: Option<Timestamp>,

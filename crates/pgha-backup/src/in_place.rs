@@ -9,7 +9,7 @@ use std::time::Duration;
 use pgha_core::lineage::Lineage;
 use pgha_core::report::{MemberState, Restored};
 use pgha_core::{Lsn, Reason, TimelineId};
-use pgha_node::context::Context;
+use pgha_node::context::Node;
 use pgha_node::postgres::LocalPostgres;
 use pgha_pgbackrest::Target;
 use pgha_postgres::{
@@ -19,11 +19,11 @@ use pgha_postgres::{
 use pgha_runtime::restart;
 use serde::{Deserialize, Serialize};
 
-use super::copy::archive_all;
-use super::line::{Line, Start};
-use super::list::ANSWER_MAX;
-use super::recovery::{PORT, Purpose, Recovery, Stop};
-use super::{Backups, Tell};
+use crate::copy::archive_all;
+use crate::line::{Line, Start};
+use crate::list::ANSWER_MAX;
+use crate::recovery::{PORT, Purpose, Recovery, Stop};
+use crate::{Backups, Tell};
 
 const FILE: &str = "restored.json";
 /// Time for the answer to leave before this process is replaced.
@@ -31,7 +31,7 @@ const LAST_WORD: Duration = Duration::from_millis(300);
 
 /// What a later process has to know.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Note {
+pub(crate) struct Note {
     until: String,
     end: Lsn,
     timeline: TimelineId,
@@ -40,7 +40,7 @@ pub(super) struct Note {
 }
 
 impl Note {
-    pub(super) fn restored(&self) -> Restored {
+    pub(crate) fn restored(&self) -> Restored {
         Restored {
             until: self.until.clone(),
             is_placed: self.former.is_some(),
@@ -56,13 +56,13 @@ impl Note {
     }
 }
 
-pub(super) fn noted(directory: &Path) -> Option<Note> {
+pub(crate) fn noted(directory: &Path) -> Option<Note> {
     let text = fs::read(directory.join(FILE)).ok()?;
     serde_json::from_slice(&text).ok()
 }
 
 /// The cluster goes on with the data, so there is nothing to decide any more.
-pub(super) fn forget(backups: &Backups) {
+pub(crate) fn forget(backups: &Backups) {
     let _ = fs::remove_file(backups.config.directory.join(FILE));
     backups.tells(None);
 }
@@ -79,8 +79,8 @@ fn recovery(server: &LocalPostgres, backups: &Backups) -> Recovery {
     Recovery::beside(server, backups, directory, Purpose::Look)
 }
 
-fn server(context: &Context) -> Result<&Arc<LocalPostgres>, String> {
-    let server = context.node.server.as_ref();
+fn server(node: &Node) -> Result<&Arc<LocalPostgres>, String> {
+    let server = node.server.as_ref();
     server.ok_or_else(|| "a witness has no data".to_owned())
 }
 
@@ -93,7 +93,7 @@ fn fork_row_after(lineage: &Lineage, line: &Line, end: Lsn) -> Option<Lsn> {
 
 /// Restores beside the data, while the cluster goes on, and lets people read it.
 pub async fn restore_beside(
-    context: &Arc<Context>,
+    node: &Arc<Node>,
     backups: &Arc<Backups>,
     target: &str,
     timeline: Option<TimelineId>,
@@ -104,8 +104,8 @@ pub async fn restore_beside(
         let why = "the cluster has newer data than any backup: name the time to go back to";
         return Err(why.to_owned());
     }
-    let (name, server) = (&context.node.config.name, server(context)?);
-    let joined = context.node.joined().ok_or("there is no cluster yet")?;
+    let (name, server) = (&node.config.name, server(node)?);
+    let joined = node.joined().ok_or("there is no cluster yet")?;
     let state = joined.raft.state().borrow().state.clone();
     if state.primary().is_some_and(|record| record.node == *name) {
         return Err(format!(
@@ -129,7 +129,7 @@ pub async fn restore_beside(
     let recovery = recovery(server, backups);
     recovery.remove().await?;
     if let Some(record) = state.primary()
-        && let Err(why) = archive_all(context, &record.node).await
+        && let Err(why) = archive_all(node, &record.node).await
     {
         say(format!(
             "the newest WAL may be missing in the repository: {why}"
@@ -174,19 +174,19 @@ pub async fn restore_beside(
         "{name} has the data as of {} beside its own. Look at it there, as pgha's user: `psql -h {} -p {PORT} -U {} DATABASE`. Then \
          `pgha-ctl restore accept` makes it the cluster's, or `pgha-ctl restore cancel` gives it up",
         note.until,
-        context.node.config.run_dir().display(),
+        node.config.run_dir().display(),
         recovery.superuser_there().await,
     ))
 }
 
 /// Puts the restored data in place. PostgreSQL of this member has been stopped by an order.
-pub async fn place(context: &Arc<Context>, backups: &Arc<Backups>) -> Result<String, String> {
-    let (name, server) = (&context.node.config.name, server(context)?);
+pub async fn place(node: &Arc<Node>, backups: &Arc<Backups>) -> Result<String, String> {
+    let (name, server) = (&node.config.name, server(node)?);
     let mut note = noted(&backups.config.directory).ok_or_else(|| nothing(name.as_str()))?;
     if note.former.is_some() {
         return Ok(format!("{name} has the restored data"));
     }
-    must_be_stopped(context)?;
+    must_be_stopped(node)?;
     let _work = backups.begin("a restore runs")?;
     if let Some(running) = backups.shown.lock().await.take() {
         running.stop().await?;
@@ -213,13 +213,13 @@ pub async fn place(context: &Arc<Context>, backups: &Arc<Backups>) -> Result<Str
 }
 
 /// Gives up what was restored, and puts the former data back where it was replaced.
-pub async fn give_up(context: &Arc<Context>, backups: &Arc<Backups>) -> Result<String, String> {
-    let (name, server) = (&context.node.config.name, server(context)?);
+pub async fn give_up(node: &Arc<Node>, backups: &Arc<Backups>) -> Result<String, String> {
+    let (name, server) = (&node.config.name, server(node)?);
     let note = noted(&backups.config.directory).ok_or_else(|| nothing(name.as_str()))?;
     backups.shown.lock().await.take();
     let is_placed = note.former.is_some();
     if let Some(former) = &note.former {
-        must_be_stopped(context)?;
+        must_be_stopped(node)?;
         put_former_back(&server.layout.data_dir, former).map_err(|error| error.to_string())?;
     }
     forget(backups);
@@ -234,9 +234,9 @@ fn nothing(name: &str) -> String {
     format!("{name} has no restored data: `pgha-ctl restore --to TIME` comes first")
 }
 
-fn must_be_stopped(context: &Context) -> Result<(), String> {
-    let name = &context.node.config.name;
-    let joined = context.node.joined();
+fn must_be_stopped(node: &Node) -> Result<(), String> {
+    let name = &node.config.name;
+    let joined = node.joined();
     let report = joined.and_then(|joined| joined.published.borrow().report.clone());
     let is_stopped = report.is_some_and(|report| {
         report.reason == Some(Reason::StoppedByOperator) && report.state == MemberState::Stopped

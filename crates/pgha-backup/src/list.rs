@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pgha_core::report::{BackupReport, Restored, Trouble};
-use pgha_node::context::{Context, Joined};
+use pgha_node::context::{Joined, Node};
 use pgha_pgbackrest::Backup;
 use pgha_pgbackrest::archive::{failing, gap};
 use pgha_proto::v1;
 
-use super::{Backups, now, place};
+use crate::{Backups, now, place};
 
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(30);
+pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(30);
 
 /// Asks the repository, and adds what the members know.
 pub async fn list(backups: &Backups, joined: &Joined) -> Result<v1::ListBackupsReply, String> {
@@ -101,7 +101,7 @@ const FAILING_SECONDS: i64 = 180;
 const OVERDUE_SECONDS: i64 = 6 * 3600;
 
 /// By names that stay the same.
-pub(super) fn troubles(backups: &Backups, leads: bool) -> BTreeMap<String, (String, String)> {
+pub(crate) fn troubles(backups: &Backups, leads: bool) -> BTreeMap<String, (String, String)> {
     let directory = &backups.config.directory;
     let repository = &backups.config.repository;
     let mut found = BTreeMap::new();
@@ -190,8 +190,8 @@ fn time(seconds: i64) -> jiff::Timestamp {
 }
 
 /// Has `status` and the others know them as well.
-pub(super) fn tell_troubles(
-    context: &Context,
+pub(crate) fn tell_troubles(
+    node: &Node,
     before: Option<&BackupReport>,
     now: &BTreeMap<String, (String, String)>,
 ) {
@@ -199,10 +199,10 @@ pub(super) fn tell_troubles(
         let (text, way_out) = (text.clone(), way_out.clone());
         let trouble = Trouble { text, way_out };
         let name = format!("backup {name}");
-        context.node.troubles.note(&name, Some(trouble));
+        node.troubles.note(&name, Some(trouble));
     }
     let before = before.iter().flat_map(|report| report.troubles.keys());
     for name in before.filter(|name| !now.contains_key(*name)) {
-        context.node.troubles.note(&format!("backup {name}"), None);
+        node.troubles.note(&format!("backup {name}"), None);
     }
 }

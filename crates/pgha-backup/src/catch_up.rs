@@ -8,30 +8,28 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use pgha_node::context::Context;
+use pgha_node::context::Node;
 use pgha_node::postgres::{CatchUp, JobContext};
 use pgha_pgbackrest::Target;
 use pgha_postgres::existing::stored_slots;
 use tokio::time::{Instant, sleep};
 
-use super::Backups;
-use super::copy::archive_all;
-use super::line::Start;
-use super::recovery::{Purpose, Recovery, Running, Stop};
+use crate::Backups;
+use crate::copy::archive_all;
+use crate::line::Start;
+use crate::recovery::{Purpose, Recovery, Running, Stop};
 
 const LOOK: Duration = Duration::from_millis(200);
 /// A standby waits for ever for a file that the repository lacks. One that it has takes less, in most cases.
 const FILE_MAX: Duration = Duration::from_secs(30);
 
 /// How this member gets such WAL.
-pub fn catch_up(context: &Arc<Context>, backups: &Arc<Backups>) -> CatchUp {
-    let (context, backups) = (Arc::clone(context), Arc::clone(backups));
+pub fn catch_up(node: &Arc<Node>, backups: &Arc<Backups>) -> CatchUp {
+    let (node, backups) = (Arc::clone(node), Arc::clone(backups));
     Arc::new(move |job| {
-        let (context, backups) = (Arc::clone(&context), Arc::clone(&backups));
+        let (node, backups) = (Arc::clone(&node), Arc::clone(&backups));
         Box::pin(async move {
-            let started = job
-                .cancel
-                .run_until_cancelled(start(&context, &backups, job));
+            let started = job.cancel.run_until_cancelled(start(&node, &backups, job));
             let mut running = started.await.ok_or("it was cancelled")??;
             let replayed = job
                 .cancel
@@ -43,14 +41,14 @@ pub fn catch_up(context: &Arc<Context>, backups: &Arc<Backups>) -> CatchUp {
     })
 }
 
-async fn start(context: &Context, backups: &Backups, job: &JobContext) -> Result<Running, String> {
+async fn start(node: &Node, backups: &Backups, job: &JobContext) -> Result<Running, String> {
     tracing::info!("the data only lacks WAL: trying the repository before a copy");
     let record = job.state.primary().ok_or("there is no primary")?;
-    let seen = context.node.joined().ok_or("there is no cluster")?.latest();
+    let seen = node.joined().ok_or("there is no cluster")?.latest();
     // The primary keeps WAL for this member from here on, and the archive has to reach as far.
     let end = seen.report(&record.node).and_then(|report| report.received);
     let end = end.ok_or("the primary has not reported its position")?;
-    archive_all(context, &record.node).await?;
+    archive_all(node, &record.node).await?;
     let start = Start::find(&backups.tool, &Target::Latest, Some(record.timeline), None).await?;
     let server = job.worker.server();
     let data_dir = server.layout.data_dir.clone();

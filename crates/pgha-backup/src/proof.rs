@@ -4,26 +4,26 @@ use std::path::Path;
 use std::sync::Arc;
 
 use pgha_core::report::{MemberReport, Proof};
-use pgha_node::context::Context;
+use pgha_node::context::Node;
 use pgha_pgbackrest::{Backup, Target};
 use pgha_proto::v1;
 use pgha_proto::v1::run_backup_request::What;
 use tokio::time::Instant;
 
-use super::line::Start;
-use super::recovery::{Purpose, Recovery, Stop};
-use super::{Backups, Tell, Work, copy, now};
+use crate::line::Start;
+use crate::recovery::{Purpose, Recovery, Stop};
+use crate::{Backups, Tell, Work, copy, now};
 
 const FILE: &str = "proof.json";
 
 /// The last one here, also of an earlier process.
-pub(super) fn last(directory: &Path) -> Option<Proof> {
+pub(crate) fn last(directory: &Path) -> Option<Proof> {
     let text = std::fs::read(directory.join(FILE)).ok()?;
     serde_json::from_slice(&text).ok()
 }
 
 /// Whether a trial is due, by the newest one of all members. The first one follows the first backup.
-pub(super) fn is_due(backups: &Backups, kept: &[Backup], reports: &[&MemberReport]) -> bool {
+pub(crate) fn is_due(backups: &Backups, kept: &[Backup], reports: &[&MemberReport]) -> bool {
     let proofs = reports
         .iter()
         .filter_map(|report| report.backup.as_ref()?.proof.as_ref());
@@ -37,36 +37,32 @@ pub(super) fn is_due(backups: &Backups, kept: &[Backup], reports: &[&MemberRepor
 }
 
 /// Has a replica do it where one can.
-pub(super) async fn prove_somewhere(
-    context: &Arc<Context>,
+pub(crate) async fn prove_somewhere(
+    node: &Arc<Node>,
     backups: &Arc<Backups>,
     tell: Tell,
 ) -> Result<String, String> {
-    if let Some(name) = copy::spare(context) {
+    if let Some(name) = copy::spare(node) {
         let request = v1::RunBackupRequest {
             what: What::Proof.into(),
             ..v1::RunBackupRequest::default()
         };
-        let proven = copy::run_on(context, &name, request, &tell).await;
+        let proven = copy::run_on(node, &name, request, &tell).await;
         return proven.map_err(|why| format!("{name}: {why}"));
     }
-    prove(context, backups, tell).await
+    prove(node, backups, tell).await
 }
 
 /// Does it here, and notes the outcome.
-pub async fn prove(
-    context: &Arc<Context>,
-    backups: &Arc<Backups>,
-    tell: Tell,
-) -> Result<String, String> {
+pub async fn prove(node: &Arc<Node>, backups: &Arc<Backups>, tell: Tell) -> Result<String, String> {
     let work = backups.begin("a trial of a restore runs")?;
-    let stanza = backups.ask(super::list::ANSWER_MAX).await?;
+    let stanza = backups.ask(crate::list::ANSWER_MAX).await?;
     if stanza.backups.is_empty() {
         return Err("there is no backup yet: make one with `pgha-ctl backup now`".to_owned());
     }
     let start = Start::find(&backups.tool, &Target::Latest, None, None).await?;
     let began = Instant::now();
-    let outcome = try_it(context, backups, &start, &work, &tell).await;
+    let outcome = try_it(node, backups, &start, &work, &tell).await;
     let label = start.backup.label;
     let seconds = began.elapsed().as_secs();
     let proof = Proof {
@@ -83,7 +79,7 @@ pub async fn prove(
     backups.known().proof = Some(proof);
     match outcome {
         Ok(()) => {
-            let name = &context.node.config.name;
+            let name = &node.config.name;
             let text = format!("{label} was restored on {name} and read in {seconds} s");
             tracing::info!("{text}");
             Ok(text)
@@ -96,13 +92,13 @@ pub async fn prove(
 }
 
 async fn try_it(
-    context: &Context,
+    node: &Node,
     backups: &Backups,
     start: &Start,
     work: &Work,
     tell: &Tell,
 ) -> Result<(), String> {
-    let server = context.node.server.as_ref();
+    let server = node.server.as_ref();
     let server = server.ok_or("a witness has no PostgreSQL")?;
     let directory = backups.config.directory.join("proof");
     let recovery = Recovery::beside(server, backups, directory, Purpose::Trial);

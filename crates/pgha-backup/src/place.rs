@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_node::context::{Context, Joined};
+use pgha_node::context::{Joined, Node};
 use pgha_pgbackrest::Stanza;
 use pgha_pgbackrest::archive::{failing, note_place, was_there};
 use pgha_postgres::effective_user_name;
 use tokio::time::Instant;
 
-use super::{Backups, Tell, take_credentials};
+use crate::{Backups, Tell, take_credentials};
 
 const ASK: Duration = Duration::from_secs(600);
 const ASK_AGAIN: Duration = Duration::from_secs(60);
@@ -17,18 +17,16 @@ const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// While the cluster has no primary yet.
 const SOON: Duration = Duration::from_secs(1);
 
-pub(super) async fn watch(context: Arc<Context>, backups: Arc<Backups>) {
+pub(crate) async fn watch(node: Arc<Node>, backups: Arc<Backups>) {
     loop {
-        take_credentials(&context.node.config, &backups);
-        if let Some(joined) = context.node.joined() {
+        take_credentials(&node.config, &backups);
+        if let Some(joined) = node.joined() {
             backups.belong_to(&joined.raft.state().borrow().state);
         }
-        let joined = context.node.joined();
+        let joined = node.joined();
         let pause = match joined.and_then(|joined| Some((joined, primary(joined)?))) {
             None => SOON,
-            Some((_, primary)) if primary == context.node.config.name.as_str() => {
-                lead(&backups).await
-            }
+            Some((_, primary)) if primary == node.config.name.as_str() => lead(&backups).await,
             Some((joined, _)) => follow(joined, &backups).await,
         };
         let until = Instant::now() + pause;
@@ -95,7 +93,7 @@ async fn follow_version(backups: &Backups) -> Result<(), String> {
 
 /// Why a repository without the cluster's files is left alone: an empty directory may stand where a disk is not mounted, and
 /// the backups would go to the wrong one.
-pub(super) fn lost(backups: &Backups) -> Option<String> {
+pub(crate) fn lost(backups: &Backups) -> Option<String> {
     let repository = backups.config.repository.to_string();
     let was_there = was_there(&backups.config.directory, &repository);
     was_there.then(|| {
@@ -104,7 +102,7 @@ pub(super) fn lost(backups: &Backups) -> Option<String> {
 }
 
 /// Clusters of one name may find the same place: a trial and what came after it, or those of two teams.
-pub(super) fn of_another(backups: &Backups, stanza: &Stanza) -> Option<String> {
+pub(crate) fn of_another(backups: &Backups, stanza: &Stanza) -> Option<String> {
     let (own, found) = (backups.known().system?, stanza.system?);
     if own == found {
         return None;
@@ -122,7 +120,7 @@ pub(super) fn of_another(backups: &Backups, stanza: &Stanza) -> Option<String> {
 
 /// pgBackRest names the directory that it may not write to, and not what to do. Of a PostgreSQL that is newer than itself it says
 /// that there is none.
-pub(super) fn with_way_out(backups: &Backups, why: String) -> String {
+pub(crate) fn with_way_out(backups: &Backups, why: String) -> String {
     if why.contains("unable to find primary cluster") {
         return format!(
             "{why}: pgBackRest may be too old for this PostgreSQL: install a newer one"
@@ -138,7 +136,7 @@ pub(super) fn with_way_out(backups: &Backups, why: String) -> String {
     format!("{why}: `sudo mkdir -p {path} && sudo chown -R {user} {path}` on the host that has it")
 }
 
-pub(super) async fn make(backups: &Backups) -> Result<(), String> {
+pub(crate) async fn make(backups: &Backups) -> Result<(), String> {
     let made = backups.tool.run("stanza-create", &[], |_| {}).await;
     let made = made.map_err(|failure| with_way_out(backups, failure.text));
     backups.known().unmade = made.as_ref().err().cloned();

@@ -10,18 +10,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::{Lsn, MemberName};
-use pgha_node::context::{Context, Joined};
+use pgha_node::context::{Joined, Node};
 use pgha_node::postgres::room;
 use pgha_node::rundir::end_stray;
 use pgha_pgbackrest::{Target, ToolOutput};
 use pgha_postgres::job::RestoredCopy;
 use tokio::time::Instant;
 
-use super::copy::archive_all;
-use super::line::Start;
-use super::moment::Moment;
-use super::recovery::{Purpose, Recovery, Stop, TELL};
-use super::{Backups, Say, moment};
+use crate::copy::archive_all;
+use crate::line::Start;
+use crate::moment::{self, Moment};
+use crate::recovery::{Purpose, Recovery, Stop, TELL};
+use crate::{Backups, Say};
 
 const TABLESPACES: &str = ".tablespaces-";
 /// For WAL while it is replayed.
@@ -57,7 +57,7 @@ impl Recovery {
     }
 
     /// Copies the data back.
-    pub(super) async fn restore(&self, start: &Start, tell: &Say<'_>) -> Result<(), String> {
+    pub(crate) async fn restore(&self, start: &Start, tell: &Say<'_>) -> Result<(), String> {
         let made = fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -96,7 +96,7 @@ impl Recovery {
     }
 
     /// Copies the data back from the last backup before the target, and finds where replay has to end.
-    pub(super) async fn bring_back(
+    pub(crate) async fn bring_back(
         &self,
         target: &Target,
         start: Start,
@@ -140,7 +140,7 @@ impl Recovery {
     }
 
     /// The `restore_command` that asks the repository.
-    pub(super) fn archive_get(&self) -> Result<String, String> {
+    pub(crate) fn archive_get(&self) -> Result<String, String> {
         let config = quoted(&self.tool.directory.join("pgbackrest.conf"))?;
         let (program, stanza) = (quoted(&self.tool.program)?, &self.tool.stanza);
         Ok(format!(
@@ -157,7 +157,7 @@ impl Recovery {
     }
 
     /// Removes the data, and a PostgreSQL that an earlier sidecar left there.
-    pub(super) async fn remove(&self) -> Result<(), String> {
+    pub(crate) async fn remove(&self) -> Result<(), String> {
         let ended = end_stray(&self.data_dir.join("postmaster.pid"), &self.data_dir).await;
         ended.map_err(|error| error.to_string())?;
         let links = fs::read_dir(self.data_dir.join("pg_tblspc"));
@@ -196,24 +196,23 @@ const NEAR_MAX: Duration = Duration::from_secs(20);
 
 /// How this member gets its data without that member. None if that is no primary.
 pub fn copies(
-    context: &Arc<Context>,
+    node: &Arc<Node>,
     backups: &Arc<Backups>,
 ) -> impl Fn(&MemberName) -> Option<RestoredCopy> + Send + 'static {
-    let (context, backups) = (Arc::clone(context), Arc::clone(backups));
+    let (node, backups) = (Arc::clone(node), Arc::clone(backups));
     move |from| {
-        let state = context.node.joined()?.raft.state().borrow().state.clone();
+        let state = node.joined()?.raft.state().borrow().state.clone();
         state.primary().filter(|record| record.node == *from)?;
-        let (context, backups, from) = (Arc::clone(&context), Arc::clone(&backups), from.clone());
+        let (node, backups, from) = (Arc::clone(&node), Arc::clone(&backups), from.clone());
         Some(RestoredCopy::new(move |directory| {
-            let (context, backups, from) =
-                (Arc::clone(&context), Arc::clone(&backups), from.clone());
-            Box::pin(async move { restore(&context, &backups, &from, directory).await })
+            let (node, backups, from) = (Arc::clone(&node), Arc::clone(&backups), from.clone());
+            Box::pin(async move { restore(&node, &backups, &from, directory).await })
         }))
     }
 }
 
 async fn restore(
-    context: &Arc<Context>,
+    node: &Arc<Node>,
     backups: &Arc<Backups>,
     from: &MemberName,
     directory: PathBuf,
@@ -223,15 +222,11 @@ async fn restore(
     if last.bytes < backups.config.clone_min {
         return Err("the data is smaller than backup.clone_min".to_owned());
     }
-    let joined = context.node.joined().ok_or("there is no cluster")?;
-    let server = context
-        .node
-        .server
-        .as_ref()
-        .ok_or("a witness has no data")?;
+    let joined = node.joined().ok_or("there is no cluster")?;
+    let server = node.server.as_ref().ok_or("a witness has no data")?;
     // The primary keeps WAL for this member from here on, and the archive has to reach as far.
     let end = end_of(joined, from).ok_or("how far the primary is is not known")?;
-    archive_all(context, from).await?;
+    archive_all(node, from).await?;
     let target = Target::Lsn(end);
     let start = Start::find(&backups.tool, &target, None, None).await?;
     let work = backups.begin("a copy of the data comes from the repository")?;

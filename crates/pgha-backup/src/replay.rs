@@ -13,9 +13,9 @@ use pgha_postgres::{ControlData, Session, forget_locks, tablespaces};
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
-use super::Say;
-use super::line::Line;
-use super::recovery::{ANSWER_MAX, End, PORT, Purpose, Recovery, Running, Stop, TELL};
+use crate::line::Line;
+use crate::recovery::{ANSWER_MAX, End, PORT, Purpose, Recovery, Running, Stop, TELL};
+use crate::{Say, sql};
 
 const HBA_FILE: &str = "restore.hba";
 const LOOK: Duration = Duration::from_millis(200);
@@ -46,7 +46,7 @@ impl Terms {
 
 impl Recovery {
     /// Has PostgreSQL replay WAL up to there.
-    pub(super) async fn recover(
+    pub(crate) async fn recover(
         &self,
         line: &Line,
         stop: &Stop,
@@ -97,7 +97,7 @@ impl Recovery {
     }
 
     /// Starts that PostgreSQL, and leaves the rest to the caller.
-    pub(super) fn begin(self, line: &Line, stop: &Stop) -> Result<Running, String> {
+    pub(crate) fn begin(self, line: &Line, stop: &Stop) -> Result<Running, String> {
         let mut terms = Terms::default();
         terms.raise(&self);
         Ok(Running {
@@ -198,8 +198,8 @@ impl Recovery {
         let Some(lsn) = probe.replay.filter(|_| probe.replay_paused) else {
             return Ok(None);
         };
-        let until = session.last_replayed(ANSWER_MAX).await;
-        let is_locked = session.has_locked_tables(ANSWER_MAX).await;
+        let until = sql::last_replayed(&session, ANSWER_MAX).await;
+        let is_locked = sql::has_locked_tables(&session, ANSWER_MAX).await;
         match (until, is_locked) {
             (Ok(until), Ok(is_locked)) => Ok(Some(End {
                 lsn,
@@ -270,14 +270,14 @@ impl Recovery {
     }
 
     /// The target may be older than the last change of timeline in the repository.
-    pub(super) fn correct_history(&self) -> Result<(), String> {
+    pub(crate) fn correct_history(&self) -> Result<(), String> {
         let control = ControlData::read(&self.installation, &self.data_dir);
         let timeline = control.map_err(|error| error.to_string())?.timeline;
         correct_history(&self.data_dir, timeline).map_err(|error| error.to_string())
     }
 
     /// WAL that ends at a damaged file looks like WAL that ends.
-    pub(super) fn must_have_reached(&self, lsn: Lsn) -> Result<(), String> {
+    pub(crate) fn must_have_reached(&self, lsn: Lsn) -> Result<(), String> {
         let end = || -> Option<Lsn> {
             let control = ControlData::read(&self.installation, &self.data_dir).ok()?;
             let history =

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use pgha_config::Config;
-use pgha_node::context::Context;
+use pgha_node::context::Node;
 use pgha_node::rpc::tunnel::{CHUNK_BYTES, CHUNKS, RemoteStream, bytes, receive, send};
 use pgha_proto::v1;
 use pgha_proto::v1::backup_client::BackupClient;
@@ -21,12 +21,12 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
-use super::Backups;
+use crate::Backups;
 
 const LINE_BYTES_MAX: u64 = 64 << 10;
 const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
 
-pub(super) fn socket(config: &Config) -> PathBuf {
+pub(crate) fn socket(config: &Config) -> PathBuf {
     config.run_dir().join("backup")
 }
 
@@ -91,15 +91,15 @@ fn pass_on(from: &mut impl Read, to: &mut impl Write) -> std::io::Result<()> {
 }
 
 /// Takes the calls of `pgha backup-remote`.
-pub(super) fn listen(context: &Arc<Context>) -> anyhow::Result<()> {
-    let path = socket(&context.node.config);
+pub(crate) fn listen(node: &Arc<Node>) -> anyhow::Result<()> {
+    let path = socket(&node.config);
     let _ = std::fs::remove_file(&path);
     let listener = UnixListener::bind(&path).with_context(|| path.display().to_string())?;
-    let context = Arc::clone(context);
+    let node = Arc::clone(node);
     tokio::spawn(async move {
         loop {
             match listener.accept().await {
-                Ok((stream, _)) => drop(tokio::spawn(take(Arc::clone(&context), stream))),
+                Ok((stream, _)) => drop(tokio::spawn(take(Arc::clone(&node), stream))),
                 Err(_) => tokio::time::sleep(ACCEPT_AGAIN).await,
             }
         }
@@ -107,7 +107,7 @@ pub(super) fn listen(context: &Arc<Context>) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn take(context: Arc<Context>, stream: UnixStream) {
+async fn take(node: Arc<Node>, stream: UnixStream) {
     let (read, mut write) = stream.into_split();
     let mut read = BufReader::new(read);
     let mut head = (&mut read).take(LINE_BYTES_MAX).lines();
@@ -117,7 +117,7 @@ async fn take(context: Arc<Context>, stream: UnixStream) {
     };
     // What was read beyond the head is in `read` still.
     drop(head);
-    match call(&context, &member, &command).await {
+    match call(&node, &member, &command).await {
         Ok((requests, answers)) => {
             if write.write_all(b"\n").await.is_ok() {
                 let sends = async move { send(read, &requests, bytes).await };
@@ -134,12 +134,12 @@ async fn take(context: Arc<Context>, stream: UnixStream) {
 
 /// Begins the command on another member.
 async fn call(
-    context: &Context,
+    node: &Node,
     name: &str,
     command: &str,
 ) -> Result<(mpsc::Sender<v1::RemoteBytes>, Streaming<v1::RemoteBytes>), String> {
-    let joined = context.node.joined().ok_or("there is no cluster yet")?;
-    if context.node.access.is_open() {
+    let joined = node.joined().ok_or("there is no cluster yet")?;
+    if node.access.is_open() {
         return Err("members run pgBackRest for each other only where the cluster has a secret: docs/security.md".to_owned());
     }
     let mut arguments = shlex::split(command).ok_or("its command line cannot be read")?;

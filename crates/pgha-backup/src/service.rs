@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_care::backup::{self, Backups, OfReplica, Tell};
 use pgha_core::{MemberName, TimelineId};
 use pgha_node::access;
-use pgha_node::context::Context;
+use pgha_node::context::Node;
 use pgha_node::rpc::Answer;
 use pgha_node::rpc::progress::{Progressing, events, outcome, progress};
 use pgha_node::rpc::tunnel::RemoteStream;
@@ -19,6 +18,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use crate::{Backups, OfReplica, Tell};
+
 /// More than a person reads while a message is on its way.
 const PROGRESS_MAX: usize = 256;
 
@@ -29,14 +30,14 @@ const LOOK: Duration = Duration::from_millis(100);
 /// Serves `Backup`.
 #[derive(Clone)]
 pub struct BackupService {
-    pub context: Arc<Context>,
+    pub node: Arc<Node>,
     /// None without a repository.
     pub backups: Option<Arc<Backups>>,
 }
 
 impl BackupService {
     fn backups(&self) -> Result<&Arc<Backups>, Status> {
-        let name = &self.context.node.config.name;
+        let name = &self.node.config.name;
         self.backups.as_ref().ok_or_else(|| {
             Status::failed_precondition(format!(
                 "{name} has no repository for backups: set backup.repository in the configuration of every member"
@@ -46,8 +47,8 @@ impl BackupService {
 
     /// The member that is to do it, if that is not this one.
     async fn other(&self, request: &v1::RunBackupRequest) -> Result<Option<MemberName>, Status> {
-        let joined = self.context.node.require_joined()?;
-        let me = &self.context.node.config.name;
+        let joined = self.node.require_joined()?;
+        let me = &self.node.config.name;
         if !request.member.is_empty() {
             let name = MemberName(request.member.clone());
             return Ok(Some(name).filter(|name| name != me));
@@ -80,17 +81,13 @@ impl BackupService {
             let why = "the primary has changed: try again in a moment";
             return Err(Status::unavailable(why));
         }
-        self.context
-            .node
-            .require_joined()?
-            .relay(name, request)
-            .await
+        self.node.require_joined()?.relay(name, request).await
     }
 }
 
 /// Does it here, however long the caller listens.
 async fn run(
-    context: Arc<Context>,
+    node: Arc<Node>,
     backups: Arc<Backups>,
     request: v1::RunBackupRequest,
     tell: Tell,
@@ -101,21 +98,21 @@ async fn run(
     match (what, request.primary.zip(request.primary_data_dir)) {
         (What::Backup, None) => {
             let work = backups.queue_backup(&tell).await;
-            backup::begin_anew(&backups, &tell).await?;
-            backup::copy(&context, &backups, work, kind, tell).await
+            crate::begin_anew(&backups, &tell).await?;
+            crate::copy(&node, &backups, work, kind, tell).await
         }
         (What::Backup, Some((primary, data_dir))) => {
             let of = OfReplica { primary, data_dir };
-            backup::copy_here(&context, &backups, kind.unwrap_or_default(), &of, tell).await
+            crate::copy_here(&node, &backups, kind.unwrap_or_default(), &of, tell).await
         }
-        (What::Check, _) => backup::check(&backups).await,
-        (What::Proof, _) => backup::prove(&context, &backups, tell).await,
+        (What::Check, _) => crate::check(&backups).await,
+        (What::Proof, _) => crate::prove(&node, &backups, tell).await,
         (What::Restore, _) => {
             let timeline = request.timeline.map(TimelineId);
-            backup::restore_beside(&context, &backups, &request.target, timeline, tell).await
+            crate::restore_beside(&node, &backups, &request.target, timeline, tell).await
         }
-        (What::Place, _) => backup::place(&context, &backups).await,
-        (What::GiveUp, _) => backup::give_up(&context, &backups).await,
+        (What::Place, _) => crate::place(&node, &backups).await,
+        (What::GiveUp, _) => crate::give_up(&node, &backups).await,
         (What::Unspecified, _) => Err("what to do is not known here".to_owned()),
     }
 }
@@ -129,12 +126,12 @@ impl Backup for BackupService {
         &self,
         _request: Request<v1::ListBackupsRequest>,
     ) -> Answer<v1::ListBackupsReply> {
-        let listed = backup::list(self.backups()?, self.context.node.require_joined()?).await;
+        let listed = crate::list(self.backups()?, self.node.require_joined()?).await;
         Ok(Response::new(listed.map_err(Status::failed_precondition)?))
     }
 
     async fn run(&self, request: Request<v1::RunBackupRequest>) -> Answer<Progressing> {
-        let (sender, request) = self.context.node.accept(request)?;
+        let (sender, request) = self.node.accept(request)?;
         if request.primary.is_some() {
             sender.must_be_member()?;
         }
@@ -156,7 +153,7 @@ impl Backup for BackupService {
         }
         let backups = Arc::clone(self.backups()?);
         let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
-        let context = Arc::clone(&self.context);
+        let node = Arc::clone(&self.node);
         let told = sender.clone();
         let tell: Tell = Box::new(move |text| {
             // A caller that does not read must not hold the backup up.
@@ -168,10 +165,10 @@ impl Backup for BackupService {
         tokio::spawn(async move {
             if request.primary.is_none() {
                 // So that a caller that does not wait can leave.
-                let taken = format!("{} has taken the order", context.node.config.name);
+                let taken = format!("{} has taken the order", node.config.name);
                 progress(&sender, taken).await;
             }
-            let (kind, text) = match run(context, backups, request, tell).await {
+            let (kind, text) = match run(node, backups, request, tell).await {
                 Ok(text) => (Kind::Done, text),
                 Err(why) => (Kind::Failed, why),
             };
@@ -186,8 +183,8 @@ impl Backup for BackupService {
         let mut requests = request.into_inner();
         let first = requests.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("no command was sent"))?;
-        let raft = &self.context.node.require_joined()?.raft;
+        let raft = &self.node.require_joined()?.raft;
         raft.check_sender(sender.names(), first.identity.as_ref())?;
-        backup::serve_remote(self.backups()?, &first.arguments, requests)
+        crate::serve_remote(self.backups()?, &first.arguments, requests)
     }
 }

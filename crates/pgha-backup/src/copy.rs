@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pgha_core::report::{MemberReport, MemberState, Role};
 use pgha_core::{Lsn, MemberName};
-use pgha_node::context::Context;
+use pgha_node::context::Node;
 use pgha_node::lag::lag_of;
 use pgha_pgbackrest::archive::{close_gap, gap};
 use pgha_pgbackrest::{Kind, ToolOutput};
@@ -15,7 +15,7 @@ use pgha_proto::v1::run_backup_request::What;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::{BACKUP_RUNS, Backups, Tell, Work, now};
+use crate::{BACKUP_RUNS, Backups, Tell, Work, now};
 
 /// A replica that is further behind would first have to catch up.
 const LAG_MAX: u64 = 64 << 20;
@@ -32,7 +32,7 @@ pub struct OfReplica {
 
 /// Makes a backup of this primary, and returns what was made.
 pub async fn copy(
-    context: &Arc<Context>,
+    node: &Arc<Node>,
     backups: &Arc<Backups>,
     work: Work,
     kind: Option<Kind>,
@@ -46,10 +46,10 @@ pub async fn copy(
         false => kind.or_else(|| Some(due()?.0)).unwrap_or(Kind::Incremental),
     };
     let mut made = None;
-    if let Some(name) = maker(context, backups) {
+    if let Some(name) = maker(node, backups) {
         tell(format!("{name} makes the {kind} backup"));
         work.goes_on(format!("{name} makes a backup"));
-        match ask(context, &name, kind, &tell).await {
+        match ask(node, &name, kind, &tell).await {
             Ok(text) => made = Some(Ok(text)),
             Err(why) if keeps_repository(backups, &name) => made = Some(Err(why)),
             // The primary would wait for the same repository.
@@ -65,7 +65,7 @@ pub async fn copy(
     }
     let made = match made {
         Some(made) => made,
-        None => here(context, backups, kind, None, &work, &tell).await,
+        None => here(node, backups, kind, None, &work, &tell).await,
     };
     match &made {
         Ok(text) => {
@@ -88,25 +88,25 @@ pub async fn copy(
 
 /// Makes a backup on this replica, for the primary that asks for it.
 pub async fn copy_here(
-    context: &Arc<Context>,
+    node: &Arc<Node>,
     backups: &Arc<Backups>,
     kind: Kind,
     of: &OfReplica,
     tell: Tell,
 ) -> Result<String, String> {
     let work = backups.begin(BACKUP_RUNS)?;
-    here(context, backups, kind, Some(of), &work, &tell).await
+    here(node, backups, kind, Some(of), &work, &tell).await
 }
 
 async fn here(
-    context: &Context,
+    node: &Node,
     backups: &Backups,
     kind: Kind,
     of: Option<&OfReplica>,
     work: &Work,
     tell: &Tell,
 ) -> Result<String, String> {
-    let name = &context.node.config.name;
+    let name = &node.config.name;
     let began = Instant::now();
     let mut arguments = vec![format!("--type={}", kind.word())];
     if let Some(OfReplica { primary, data_dir }) = of {
@@ -146,13 +146,11 @@ async fn here(
 }
 
 /// The member that makes the backup, if it is not this one.
-fn maker(context: &Context, backups: &Backups) -> Option<MemberName> {
+fn maker(node: &Node, backups: &Backups) -> Option<MemberName> {
     // pgBackRest makes backups only where their directory is.
     match &backups.config.repository.member {
-        Some(keeper) => {
-            Some(MemberName(keeper.clone())).filter(|name| *name != context.node.config.name)
-        }
-        None => spare(context),
+        Some(keeper) => Some(MemberName(keeper.clone())).filter(|name| *name != node.config.name),
+        None => spare(node),
     }
 }
 
@@ -162,14 +160,14 @@ fn keeps_repository(backups: &Backups, name: &MemberName) -> bool {
 }
 
 /// A replica that can make the backup. Only members of a closed cluster run pgBackRest for each other.
-pub(super) fn spare(context: &Context) -> Option<MemberName> {
-    let joined = context.node.joined()?;
-    if context.node.access.is_open() {
+pub(crate) fn spare(node: &Node) -> Option<MemberName> {
+    let joined = node.joined()?;
+    if node.access.is_open() {
         return None;
     }
     let seen = joined.latest();
     let state = joined.raft.state().borrow().state.clone();
-    let end = seen.report(&context.node.config.name)?.received;
+    let end = seen.report(&node.config.name)?.received;
     let mut members = state.data_members();
     let (name, _) = members.find(|(name, member)| {
         let report = seen.report(name);
@@ -187,30 +185,25 @@ fn is_fit(report: &MemberReport, end: Option<Lsn>) -> bool {
             .is_some_and(|backup| backup.runs.is_none() && !backup.troubles.contains_key("place"))
 }
 
-async fn ask(
-    context: &Context,
-    name: &MemberName,
-    kind: Kind,
-    tell: &Tell,
-) -> Result<String, String> {
+async fn ask(node: &Node, name: &MemberName, kind: Kind, tell: &Tell) -> Result<String, String> {
     let request = v1::RunBackupRequest {
         what: What::Backup.into(),
         kind: kind.to_string(),
-        primary: Some(context.node.config.name.to_string()),
-        primary_data_dir: Some(context.node.config.postgres.data_dir.display().to_string()),
+        primary: Some(node.config.name.to_string()),
+        primary_data_dir: Some(node.config.postgres.data_dir.display().to_string()),
         ..v1::RunBackupRequest::default()
     };
-    run_on(context, name, request, tell).await
+    run_on(node, name, request, tell).await
 }
 
 /// Has the primary bring all WAL that it has written into the repository.
-pub(super) async fn archive_all(context: &Context, primary: &MemberName) -> Result<(), String> {
+pub(crate) async fn archive_all(node: &Node, primary: &MemberName) -> Result<(), String> {
     let request = v1::RunBackupRequest {
         what: What::Check.into(),
         ..v1::RunBackupRequest::default()
     };
     let tell: Tell = Box::new(|_| {});
-    let archived = run_on(context, primary, request, &tell);
+    let archived = run_on(node, primary, request, &tell);
     let archived = tokio::time::timeout(ARCHIVES_WITHIN, archived).await;
     archived
         .map_err(|_| format!("{primary} does not archive it"))?
@@ -218,15 +211,15 @@ pub(super) async fn archive_all(context: &Context, primary: &MemberName) -> Resu
 }
 
 /// Has another member run something, and passes on what it tells.
-pub(super) async fn run_on(
-    context: &Context,
+pub(crate) async fn run_on(
+    node: &Node,
     name: &MemberName,
     request: v1::RunBackupRequest,
     tell: &Tell,
 ) -> Result<String, String> {
     /// A member that says nothing for so long is gone.
     const SILENT_MAX: Duration = Duration::from_secs(3600);
-    let joined = context.node.joined().ok_or("there is no cluster yet")?;
+    let joined = node.joined().ok_or("there is no cluster yet")?;
     let said = |status: Status| status.message().to_owned();
     let mut stream = joined
         .forward(name, request)

@@ -6,13 +6,13 @@ use std::time::Duration;
 use pgha_core::journal::Cause;
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, TimelineId};
-use pgha_node::context::{Context, Event, Joined};
+use pgha_node::context::{Event, Joined, Node};
 use pgha_pgbackrest::archive::{gap, note_archived, note_no_archive, note_timeline, sent};
 use pgha_pgbackrest::{Backup, Kind};
 use pgha_runtime::beat;
 use tokio::time::Instant;
 
-use super::{BACKUP_RUNS, Backups, copy, in_place, list, now, proof};
+use crate::{BACKUP_RUNS, Backups, copy, in_place, list, now, proof};
 
 const LOOK: Duration = Duration::from_secs(1);
 /// After a backup that failed, and a trial of a restore that could not begin.
@@ -20,16 +20,15 @@ const AGAIN: Duration = Duration::from_secs(600);
 /// A busy primary fills a segment in this time. A replica's `archive_command` waits four times as long.
 const FIRST_SEGMENT_DELAY: Duration = Duration::from_secs(15);
 
-pub(super) async fn run(context: Arc<Context>, backups: Arc<Backups>) {
+pub(crate) async fn run(node: Arc<Node>, backups: Arc<Backups>) {
     let mut told = None;
     loop {
-        if let Some(joined) = context.node.joined() {
-            let leads = look(&context, joined, &backups);
+        if let Some(joined) = node.joined() {
+            let leads = look(&node, joined, &backups);
             let report = backups.report(leads);
-            if told.as_ref() != Some(&report)
-                && context.node.send(Event::Backup(Box::new(report.clone())))
+            if told.as_ref() != Some(&report) && node.send(Event::Backup(Box::new(report.clone())))
             {
-                list::tell_troubles(&context, told.as_ref(), &report.troubles);
+                list::tell_troubles(&node, told.as_ref(), &report.troubles);
                 told = Some(report);
             }
         }
@@ -41,12 +40,12 @@ pub(super) async fn run(context: Arc<Context>, backups: Arc<Backups>) {
 }
 
 /// Whether this member is the primary. If so, begins what is due; if not, notes how far the archive is.
-fn look(context: &Arc<Context>, joined: &Joined, backups: &Arc<Backups>) -> bool {
+fn look(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
     let seen = joined.latest();
     let view = joined.raft.state().borrow().clone();
     backups.belong_to(&view.state);
     let primary = seen.primary(&view);
-    let leads = primary.as_ref() == Some(&context.node.config.name);
+    let leads = primary.as_ref() == Some(&node.config.name);
     if std::mem::replace(&mut backups.known().leads, leads) != leads {
         // What it knew as a replica may be ten minutes old, and would show a backup as due that was made since.
         backups.known().stanza = None;
@@ -66,7 +65,7 @@ fn look(context: &Arc<Context>, joined: &Joined, backups: &Arc<Backups>) -> bool
             .members
             .keys()
             .filter_map(|name| seen.report(name));
-        begin_due(context, backups, &view.state, &reports.collect::<Vec<_>>());
+        begin_due(node, backups, &view.state, &reports.collect::<Vec<_>>());
         let restored = backups.known().restored.clone();
         if restored.is_some_and(|restored| restored.is_placed) {
             in_place::forget(backups);
@@ -107,7 +106,7 @@ async fn archive_first_segment(backups: Arc<Backups>, timeline: TimelineId) {
 }
 
 fn begin_due(
-    context: &Arc<Context>,
+    node: &Arc<Node>,
     backups: &Arc<Backups>,
     state: &ClusterState,
     reports: &[&MemberReport],
@@ -130,7 +129,7 @@ fn begin_due(
     // A backup would fail before PostgreSQL archives, and the next try would come ten minutes later.
     let awaits_restart = |report: &&MemberReport| {
         let mut pending = report.restart_pending.iter();
-        report.name == context.node.config.name && pending.any(|name| name == "archive_mode")
+        report.name == node.config.name && pending.any(|name| name == "archive_mode")
     };
     if is_busy || reports.iter().any(|it| works(it) || awaits_restart(it)) {
         return;
@@ -139,16 +138,16 @@ fn begin_due(
         let Ok(work) = backups.begin(BACKUP_RUNS) else {
             return;
         };
-        let (context, backups) = (Arc::clone(context), Arc::clone(backups));
+        let (node, backups) = (Arc::clone(node), Arc::clone(backups));
         tokio::spawn(async move {
             // Its outcome is logged, and told to all members.
-            let _ = copy(&context, &backups, work, Some(kind), Box::new(|_| {})).await;
+            let _ = copy(&node, &backups, work, Some(kind), Box::new(|_| {})).await;
         });
     } else if !unproven && proof::is_due(backups, &kept, reports) {
-        let (context, backups) = (Arc::clone(context), Arc::clone(backups));
+        let (node, backups) = (Arc::clone(node), Arc::clone(backups));
         tokio::spawn(async move {
             // A trial that failed is noted, and the next one is due by the schedule.
-            if let Err(why) = proof::prove_somewhere(&context, &backups, Box::new(|_| {})).await {
+            if let Err(why) = proof::prove_somewhere(&node, &backups, Box::new(|_| {})).await {
                 tracing::warn!(why, "the trial of a restore has failed");
                 backups.known().unproven = Some(Instant::now());
             }

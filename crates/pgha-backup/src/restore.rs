@@ -14,10 +14,10 @@ use pgha_pgbackrest::{Backup, Pgbackrest, Target, find_program};
 use pgha_postgres::Installation;
 use pgha_postgres::existing::forget_cluster;
 
-use super::line::{Start, last_before};
-use super::list::ANSWER_MAX;
-use super::recovery::{Purpose, Recovery};
-use super::{conf, run_to_the_end};
+use crate::line::{Start, last_before};
+use crate::list::ANSWER_MAX;
+use crate::recovery::{Purpose, Recovery};
+use crate::{conf, run_to_the_end};
 
 /// Its command line.
 #[derive(Args)]
