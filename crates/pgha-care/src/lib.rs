@@ -10,13 +10,11 @@ pub mod checks;
 pub mod compare;
 pub mod doctor;
 pub mod notify;
-pub mod pooler;
 pub mod survey;
 pub mod upgrade;
 pub mod upkeep;
-pub mod virtual_ip;
 
-/// For tests: what a data member reports first.
+/// The first report of a data member.
 #[cfg(test)]
 fn begun(name: &str) -> pgha_core::report::MemberReport {
     use pgha_core::{Addresses, Member, MemberKind, Nonce, RaftId};

@@ -57,7 +57,7 @@ pub use names::{is_stored_as, parse_member};
 
 pub use paths::watchdog_obstacle;
 pub use peers::PeerList;
-pub use pooler::PoolerConfig;
+pub use pooler::{PoolMode, PoolerConfig};
 pub use postgres::{InitdbConfig, PostgresConfig};
 pub use resolver::{Effective, ReportFormat, report};
 pub use virtual_ip::VirtualIpConfig;

@@ -1,9 +1,9 @@
 //! The pooler in front of the ports.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::SocketAddr;
-
-use pgha_postgres::pooler::{OWNED, PoolMode};
+use std::str::FromStr;
 
 use crate::address::{collide, parse_listen};
 use crate::error::ConfigError;
@@ -90,3 +90,53 @@ fn parameters(resolver: &mut Resolver) -> Result<BTreeMap<String, String>, Confi
     }
     Ok(parameters)
 }
+
+/// When a client gives its session of PostgreSQL back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PoolMode {
+    /// After each transaction.
+    #[default]
+    Transaction,
+    /// When it disconnects.
+    Session,
+    /// After each statement.
+    Statement,
+}
+
+impl fmt::Display for PoolMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Transaction => "transaction",
+            Self::Session => "session",
+            Self::Statement => "statement",
+        })
+    }
+}
+
+impl FromStr for PoolMode {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let mut all = [Self::Transaction, Self::Session, Self::Statement].into_iter();
+        let found = all.find(|mode| mode.to_string() == text);
+        found.ok_or_else(|| "expected transaction, session or statement".to_owned())
+    }
+}
+
+/// Settings that users may not give, as pgha does.
+const OWNED: [&str; 14] = [
+    "auth_file",
+    "auth_query",
+    "auth_type",
+    "auth_user",
+    "default_pool_size",
+    "listen_addr",
+    "listen_port",
+    "logfile",
+    "max_client_conn",
+    "pidfile",
+    "pool_mode",
+    "unix_socket_dir",
+    "user",
+    "conffile",
+];

@@ -5,7 +5,7 @@ pub mod copies;
 mod dsn;
 mod initdb;
 pub mod job;
-pub mod pooler;
+pub mod pooler_rules;
 mod remote;
 pub mod session;
 mod source;

@@ -14,7 +14,7 @@ use pgha_postgres::config::{
     means_some, write_authentication, write_passfile,
 };
 use pgha_postgres::existing::{kept_access, with_names};
-use pgha_postgres::pooler::{Rule, rules_of_lines};
+use pgha_postgres::pooler_rules::{Rule, rules_of_lines};
 
 use super::{LocalPostgres, files};
 use crate::lock;

@@ -21,7 +21,7 @@ use anyhow::{Context as _, bail};
 use pgha_api::services::{rehearse_when_due, tell_what_cannot_be_copied};
 use pgha_backup::Backups;
 use pgha_care::callbacks::Callbacks;
-use pgha_care::{notify, pooler, upgrade, upkeep, virtual_ip};
+use pgha_care::{notify, upgrade, upkeep};
 use pgha_config::Config;
 use pgha_core::Reason;
 use pgha_guard::clock;
@@ -35,6 +35,7 @@ use pgha_node::postgres::Running;
 use pgha_node::store_rollback::OwnStore;
 use pgha_node::{facts, hba_reload, prewarm, rundir};
 use pgha_raft::RaftNode;
+use pgha_routing::{Routing, pooler, virtual_ip};
 use pgha_runtime::logging;
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
@@ -185,14 +186,20 @@ async fn take_part(
     tokio::spawn(prewarm::keep(Arc::clone(context)));
     upkeep::start(context);
     upgrade::start(context);
-    pooler::start(context, &pooler_fence);
+    let routing = Arc::new(Routing {
+        node: Arc::clone(node),
+        gate: Arc::clone(&context.gate),
+        routes: context.routes.subscribe(),
+        pools_paused: context.pools_paused.subscribe(),
+    });
+    pooler::start(&routing, &pooler_fence);
     if let Some(backups) = &backups {
         pgha_backup::start(&context.node, backups)?;
     }
     secret::watch(context);
     rehearse_when_due(context);
     let callbacks = Callbacks::start(context);
-    let _given_back_at_the_end = virtual_ip::start(context)?;
+    let _given_back_at_the_end = virtual_ip::start(&routing)?;
     tokio::spawn(end::pass_on(hurry, agent.events()));
     tokio::spawn(replace::watch(replacement, Arc::clone(context)));
     let own = identity::differs(raft, context, binding.raft_id);

@@ -5,39 +5,23 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use super::{KEEPS_STATEMENTS, PoolMode, PoolerClients};
+use pgha_config::PoolMode;
 use pgha_data::config::ClientAuth;
 use pgha_data::files::{FileError, write_atomically};
+
+use super::{KEEPS_STATEMENTS, PoolerClients};
 
 /// What PgBouncer calls its console.
 const CONSOLE: &str = "pgbouncer";
 
 /// The name of a pooler's configuration file.
-pub const INI_FILE: &str = "pgbouncer.ini";
+pub(crate) const INI_FILE: &str = "pgbouncer.ini";
 /// The name of the file with a pooler's process id.
-pub const PID_FILE: &str = "pgbouncer.pid";
-
-/// Settings that users may not give, as pgha does.
-pub const OWNED: [&str; 14] = [
-    "auth_file",
-    "auth_query",
-    "auth_type",
-    "auth_user",
-    "default_pool_size",
-    "listen_addr",
-    "listen_port",
-    "logfile",
-    "max_client_conn",
-    "pidfile",
-    "pool_mode",
-    "unix_socket_dir",
-    "user",
-    "conffile",
-];
+pub(crate) const PID_FILE: &str = "pgbouncer.pid";
 
 /// One pooler.
 #[derive(Clone, Debug)]
-pub struct PoolerFiles {
+pub(crate) struct PoolerFiles {
     /// Where its files are.
     pub directory: PathBuf,
     /// Where it listens.
@@ -62,17 +46,17 @@ pub struct PoolerFiles {
 
 impl PoolerFiles {
     /// The configuration file.
-    pub fn ini(&self) -> PathBuf {
+    pub(crate) fn ini(&self) -> PathBuf {
         self.directory.join(INI_FILE)
     }
 
     /// The file with its process id.
-    pub fn pid(&self) -> PathBuf {
+    pub(crate) fn pid(&self) -> PathBuf {
         self.directory.join(PID_FILE)
     }
 
     /// Its log.
-    pub fn log(&self) -> PathBuf {
+    pub(crate) fn log(&self) -> PathBuf {
         self.directory.join("pgbouncer.log")
     }
 
@@ -85,13 +69,13 @@ impl PoolerFiles {
     }
 
     /// Whether the program keeps prepared statements.
-    pub fn keeps_statements(&self) -> bool {
+    pub(crate) fn keeps_statements(&self) -> bool {
         self.version
             .is_some_and(|version| version >= KEEPS_STATEMENTS)
     }
 
     /// Writes what has changed. True if anything has, so that a running PgBouncer reads it again.
-    pub fn write(&self, clients: &PoolerClients) -> Result<bool, FileError> {
+    pub(crate) fn write(&self, clients: &PoolerClients) -> Result<bool, FileError> {
         let users = self.users_text(clients);
         let settings = self.settings_text(clients);
         let users = write_if_new(&self.users(), &users)?;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use pgha_core::stand_in::Clients;
+use pgha_data::config::hba_line::{Field, HbaLine, elements};
+use pgha_data::config::{ClientAuth, OwnNetworks, quote_literal};
 
 use crate::session::answer::Row;
 use crate::session::{Session, SessionError};
-use pgha_data::config::hba_line::{Field, HbaLine, elements};
-use pgha_data::config::{ClientAuth, OwnNetworks, quote_literal};
 
 /// From this version on it passes replication on.
 const REPLICATES_SINCE: (u32, u32) = (1, 23);
@@ -60,7 +60,7 @@ pub struct Rules {
 
 impl Session {
     /// Finds the names that `rules` mean. None: they are those of PostgreSQL, to which all clients are at `seen_at`.
-    pub(super) async fn rules(
+    pub async fn rules(
         &self,
         databases: &[String],
         rules: Option<Vec<Rule>>,
@@ -209,7 +209,7 @@ impl Rule {
 
 impl Rules {
     /// The text of PgBouncer's own file.
-    pub(super) fn text(&self, version: Option<(u32, u32)>) -> String {
+    pub fn text(&self, version: Option<(u32, u32)>) -> String {
         let mut text = String::from("# Written by pgha from the rules of PostgreSQL.\n");
         for rule in &self.rules {
             let kind = match rule.kind.as_str() {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crate::Routing;
 use anyhow::Context as _;
 use ipnet::IpNet;
 use pgha_address::{Change, VirtualAddress, rights};
 use pgha_config::{Config, Warning};
 use pgha_core::MemberName;
 use pgha_core::report::{MemberReport, Reading, Role};
-use pgha_node::context::Context;
 use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
 
@@ -49,18 +49,18 @@ impl Drop for Following {
 
 /// Follows with the addresses that are configured, if any, on a thread of its own: the kernel drops an address that is not
 /// extended in time.
-pub fn start(context: &Arc<Context>) -> anyhow::Result<Option<Following>> {
-    if !context.node.config.virtual_ip.is_given() || !rights::are_there() {
+pub fn start(routing: &Arc<Routing>) -> anyhow::Result<Option<Following>> {
+    if !routing.node.config.virtual_ip.is_given() || !rights::are_there() {
         return Ok(None);
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     let (end, ended) = oneshot::channel();
-    let context = Arc::clone(context);
+    let routing = Arc::clone(routing);
     let thread = std::thread::Builder::new()
         .name("virtual-ip".to_owned())
-        .spawn(move || runtime.block_on(follow(&context, ended)))
+        .spawn(move || runtime.block_on(follow(&routing, ended)))
         .context("no thread for the virtual address")?;
     Ok(Some(Following {
         end: Some(end),
@@ -68,10 +68,10 @@ pub fn start(context: &Arc<Context>) -> anyhow::Result<Option<Following>> {
     }))
 }
 
-async fn follow(context: &Context, mut ended: oneshot::Receiver<()>) {
-    let config = &context.node.config.virtual_ip;
+async fn follow(routing: &Routing, mut ended: oneshot::Receiver<()>) {
+    let config = &routing.node.config.virtual_ip;
     let both = [
-        (config.primary, holds_writes as fn(&Context) -> bool),
+        (config.primary, holds_writes as fn(&Routing) -> bool),
         (config.read_only, holds_reads),
     ];
     let mut followers = Vec::new();
@@ -95,7 +95,7 @@ async fn follow(context: &Context, mut ended: oneshot::Receiver<()>) {
             _ = looks.tick() => false,
         };
         for follower in &mut followers {
-            let holds = !is_over && (follower.is_holder)(context);
+            let holds = !is_over && (follower.is_holder)(routing);
             follower.follow(holds).await;
         }
         if is_over {
@@ -106,7 +106,7 @@ async fn follow(context: &Context, mut ended: oneshot::Receiver<()>) {
 
 struct Follower {
     address: IpNet,
-    is_holder: fn(&Context) -> bool,
+    is_holder: fn(&Routing) -> bool,
     held: VirtualAddress,
     /// What was logged last, as it would be ten times a second otherwise.
     failure: Option<String>,
@@ -142,20 +142,20 @@ impl Follower {
 }
 
 /// The gate closes before the lease ends, so the next primary never waits for the address.
-fn holds_writes(context: &Context) -> bool {
-    context.gate.is_open()
+fn holds_writes(routing: &Routing) -> bool {
+    routing.gate.is_open()
 }
 
 /// Each member decides by what it hears. Where two differ, the newer announcement wins.
-fn holds_reads(context: &Context) -> bool {
-    let Some(joined) = context.node.joined() else {
+fn holds_reads(routing: &Routing) -> bool {
+    let Some(joined) = routing.node.joined() else {
         return false;
     };
     let view = joined.raft.state().borrow().clone();
     let seen = joined.latest();
     match reader(view.state.members.keys(), |name| seen.report(name)) {
-        Some(name) => *name == context.node.config.name,
-        None => context.gate.is_open() && context.routes.borrow().fallback_to_primary,
+        Some(name) => *name == routing.node.config.name,
+        None => routing.gate.is_open() && routing.routes.borrow().fallback_to_primary,
     }
 }
 

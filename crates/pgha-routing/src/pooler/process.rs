@@ -5,8 +5,9 @@ use std::process::Stdio;
 
 use anyhow::Context as _;
 use pgha_node::rundir::end_stray;
-use pgha_postgres::pooler::PoolerFiles;
 use tokio::process::{Child, Command};
+
+use crate::pgbouncer::PoolerFiles;
 
 /// Of its log, where it ended by itself.
 const TAIL_LINES: usize = 3;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::Routing;
 use pgha_core::Epoch;
-use pgha_node::context::Context;
 use pgha_proxy::{PoolerFence, PortKind, Routes};
 use pgha_raft::StateView;
 use tokio::sync::watch;
@@ -23,11 +23,8 @@ pub(super) struct FailoverWatch {
 
 impl FailoverWatch {
     /// Call this before the process starts. Returns `None` outside of a cluster.
-    pub(super) fn new(context: &Context) -> Option<Self> {
-        let (state, routes) = (
-            context.node.joined()?.raft.state(),
-            context.routes.subscribe(),
-        );
+    pub(super) fn new(routing: &Routing) -> Option<Self> {
+        let (state, routes) = (routing.node.joined()?.raft.state(), routing.routes.clone());
         let decided = state.borrow().state.decided_epoch();
         let epoch = decided.max(routes.borrow().primary_epoch());
         Some(Self {

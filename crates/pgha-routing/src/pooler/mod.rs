@@ -9,20 +9,21 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::Routing;
 use anyhow::{Context as _, bail};
-use pgha_config::{Config, PoolerConfig};
+use pgha_config::{Config, PoolMode, PoolerConfig};
 use pgha_core::report::{PoolReport, Trouble};
 use pgha_core::stand_in::POOLED;
-use pgha_node::context::{Context, Event};
+use pgha_node::context::Event;
 use pgha_node::rundir::end_stray;
 use pgha_postgres::Session;
-use pgha_postgres::pooler::{
-    INI_FILE, PID_FILE, PoolMode, PoolerConsole, PoolerFiles, find_program, version_of,
-};
 use pgha_proxy::{PoolerFence, PortKind};
 use pgha_runtime::net::reachable;
 use tokio::sync::watch;
 
+use crate::pgbouncer::{
+    self, INI_FILE, PID_FILE, PoolerConsole, PoolerFiles, find_program, version_of,
+};
 use failover::FailoverWatch;
 use process::Process;
 
@@ -49,11 +50,11 @@ fn directory(config: &Config, port: PortKind) -> PathBuf {
 }
 
 /// Starts the poolers that the configuration asks for. They end with the returned task.
-pub fn start(context: &Arc<Context>, fence: &Arc<PoolerFence>) {
-    let Some(config) = &context.node.config.pooler else {
+pub fn start(routing: &Arc<Routing>, fence: &Arc<PoolerFence>) {
+    let Some(config) = &routing.node.config.pooler else {
         return;
     };
-    let listeners = &context.node.config.listeners;
+    let listeners = &routing.node.config.listeners;
     let ports = [
         (
             PortKind::ReadWrite,
@@ -70,9 +71,9 @@ pub fn start(context: &Arc<Context>, fence: &Arc<PoolerFence>) {
         if let Some(listen) = listen {
             let pooler = Pooler {
                 port,
-                files: files(context, config, port, (listen, target)),
-                context: Arc::clone(context),
-                paused: context.pools_paused.subscribe(),
+                files: files(routing, config, port, (listen, target)),
+                routing: Arc::clone(routing),
+                paused: routing.pools_paused.clone(),
                 fence: Arc::clone(fence),
             };
             tokio::spawn(pooler.run());
@@ -81,20 +82,20 @@ pub fn start(context: &Arc<Context>, fence: &Arc<PoolerFence>) {
 }
 
 fn files(
-    context: &Context,
+    routing: &Routing,
     config: &PoolerConfig,
     port: PortKind,
     (listen, target): (SocketAddr, SocketAddr),
 ) -> PoolerFiles {
     PoolerFiles {
-        directory: directory(&context.node.config, port),
+        directory: directory(&routing.node.config, port),
         listen,
         // By this address the ports know the clients of a pooler.
         target: SocketAddr::new(POOLED, target.port()),
         mode: config.mode,
         size: config.size,
         clients: config.clients,
-        auth: context.node.config.postgres.client_auth,
+        auth: routing.node.config.postgres.client_auth,
         parameters: config.parameters.clone(),
         held: Duration::ZERO,
         version: None,
@@ -105,7 +106,7 @@ struct Pooler {
     port: PortKind,
     fence: Arc<PoolerFence>,
     files: PoolerFiles,
-    context: Arc<Context>,
+    routing: Arc<Routing>,
     paused: watch::Receiver<Option<u64>>,
 }
 
@@ -151,7 +152,7 @@ impl Pooler {
         }
         let (fence, port) = (Arc::clone(&self.fence), self.port);
         loop {
-            let failovers = FailoverWatch::new(&self.context)
+            let failovers = FailoverWatch::new(&self.routing)
                 .context("this member has not joined a cluster")?;
             let mut process = Process::start(&program, &self.files).await?;
             tokio::select! {
@@ -202,7 +203,7 @@ impl Pooler {
             true => "read-only pooler",
             false => "pooler",
         };
-        self.context.node.troubles.note(name, trouble);
+        self.routing.node.troubles.note(name, trouble);
     }
 
     /// PgBouncer goes on without what it refuses: users or databases of late may be missing.
@@ -264,20 +265,20 @@ impl Pooler {
 
     /// True where anything has changed.
     async fn take_clients(&mut self) -> anyhow::Result<bool> {
-        if let Some(joined) = self.context.node.joined() {
+        if let Some(joined) = self.routing.node.joined() {
             let hold = joined.raft.state().borrow().state.hold_ms();
             self.files.held = Duration::from_millis(hold);
         }
-        let server = self.context.node.server.as_ref();
+        let server = self.routing.node.server.as_ref();
         let server = server.context("a witness has no users")?;
         let session = Session::connect(&server.session_options(), ANSWER_MAX).await?;
-        let joined = self.context.node.joined();
+        let joined = self.routing.node.joined();
         let state = joined.map(|joined| joined.raft.state().borrow().state.clone());
         let rules = state.and_then(|state| server.pooler_rules(&state));
         let seen_at = reachable(server.config.postgres.listen).ip();
-        let mut clients = session.pooler_clients(rules, seen_at, ANSWER_MAX).await?;
+        let mut clients = pgbouncer::pooler_clients(&session, rules, seen_at, ANSWER_MAX).await?;
         // It gets another verifier at each change of primary, and PgBouncer would read its files again for nothing.
-        let own = &self.context.node.config.postgres.replication_user;
+        let own = &self.routing.node.config.postgres.replication_user;
         clients.logins.retain(|(name, _)| name != own);
         Ok(self.files.write(&clients)?)
     }
@@ -296,6 +297,6 @@ impl Pooler {
     }
 
     fn tell(&self, event: Event) {
-        self.context.node.send(event);
+        self.routing.node.send(event);
     }
 }

@@ -2,62 +2,26 @@
 
 mod console;
 mod files;
-mod rules;
 
-use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::time::Duration;
 
 use pgha_data::config::ServerCertificate;
+use pgha_postgres::pooler_rules::{Rule, Rules};
+use pgha_postgres::session::{Session, SessionError};
 use tokio::process::Command;
 
-use crate::session::{Session, SessionError};
-
-pub use console::{PoolerConsole, PoolerLoad};
-pub use files::{INI_FILE, OWNED, PID_FILE, PoolerFiles};
-pub use rules::{Rule, Rules, rules_of_lines};
+pub(crate) use console::PoolerConsole;
+pub(crate) use files::{INI_FILE, PID_FILE, PoolerFiles};
 
 /// Where the program is, if not on the path: it is a service, which people seldom start by hand.
 const PLACES: [&str; 2] = ["/usr/sbin/pgbouncer", "/usr/local/sbin/pgbouncer"];
 
 const VERSION_WITHIN: Duration = Duration::from_secs(5);
 
-/// When a client gives its session of PostgreSQL back.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum PoolMode {
-    /// After each transaction.
-    #[default]
-    Transaction,
-    /// When it disconnects.
-    Session,
-    /// After each statement.
-    Statement,
-}
-
-impl fmt::Display for PoolMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Transaction => "transaction",
-            Self::Session => "session",
-            Self::Statement => "statement",
-        })
-    }
-}
-
-impl FromStr for PoolMode {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut all = [Self::Transaction, Self::Session, Self::Statement].into_iter();
-        let found = all.find(|mode| mode.to_string() == text);
-        found.ok_or_else(|| "expected transaction, session or statement".to_owned())
-    }
-}
-
 /// The program on this host.
-pub fn find_program() -> Option<PathBuf> {
+pub(crate) fn find_program() -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let on_path = std::env::split_paths(&path).map(|directory| directory.join("pgbouncer"));
     let mut places = on_path.chain(PLACES.map(PathBuf::from));
@@ -65,10 +29,10 @@ pub fn find_program() -> Option<PathBuf> {
 }
 
 /// From this version on PgBouncer keeps prepared statements for clients that give sessions back.
-pub const KEEPS_STATEMENTS: (u32, u32) = (1, 21);
+pub(crate) const KEEPS_STATEMENTS: (u32, u32) = (1, 21);
 
 /// The version of a program.
-pub async fn version_of(program: &Path) -> Option<(u32, u32)> {
+pub(crate) async fn version_of(program: &Path) -> Option<(u32, u32)> {
     let said = Command::new(program)
         .arg("--version")
         .kill_on_drop(true)
@@ -90,7 +54,7 @@ fn version_in(said: &str) -> Option<(u32, u32)> {
 
 /// Who may log in and where to, and how connections are encrypted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PoolerClients {
+pub(crate) struct PoolerClients {
     /// Roles, with the verifiers of their passwords. Empty: the role has none.
     pub logins: Vec<(String, String)>,
     /// What they may connect to.
@@ -101,31 +65,30 @@ pub struct PoolerClients {
     pub certificate: Option<ServerCertificate>,
 }
 
-impl Session {
     /// Reads all of it. `rules` are those for clients at their own addresses. None: PostgreSQL has rules for all clients of the
     /// ports together, at `seen_at`.
-    pub async fn pooler_clients(
-        &self,
+pub(crate) async fn pooler_clients(
+    session: &Session,
         rules: Option<Vec<Rule>>,
         seen_at: IpAddr,
         limit: Duration,
     ) -> Result<PoolerClients, SessionError> {
         let sql = "SELECT rolname, coalesce(rolpassword, '') AS password FROM pg_catalog.pg_authid \
                    WHERE rolcanlogin AND (rolvaliduntil IS NULL OR rolvaliduntil > pg_catalog.now()) ORDER BY rolname";
-        let rows = self.rows(sql, limit).await?;
+    let rows = session.rows(sql, limit).await?;
         let logins = rows.iter().map(|row| {
             let text = |name| row.text(name).unwrap_or_default().to_owned();
             (text("rolname"), text("password"))
         });
         let logins = logins.collect();
         let sql = "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY datname";
-        let rows = self.rows(sql, limit).await?;
+    let rows = session.rows(sql, limit).await?;
         let databases = rows.iter().filter_map(|row| row.text("datname"));
         let databases: Vec<String> = databases.map(str::to_owned).collect();
-        let rules = self.rules(&databases, rules, seen_at, limit).await?;
+    let rules = session.rules(&databases, rules, seen_at, limit).await?;
         let sql = "SELECT current_setting('ssl') AS ssl, current_setting('data_directory') AS data, \
                    current_setting('ssl_cert_file') AS certificate, current_setting('ssl_key_file') AS key";
-        let rows = self.rows(sql, limit).await?;
+    let rows = session.rows(sql, limit).await?;
         let row = rows.first().filter(|row| row.text("ssl") == Some("on"));
         let certificate = row.map(|row| {
             // Relative names start from the data directory.
@@ -142,7 +105,6 @@ impl Session {
             rules,
             certificate,
         })
-    }
 }
 
 #[cfg(test)]

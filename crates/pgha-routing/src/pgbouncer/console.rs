@@ -5,9 +5,8 @@ use std::os::fd::AsRawFd as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use pgha_postgres::session::{SessionError, within};
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
-
-use crate::session::{SessionError, within};
 
 /// A login that takes longer is cut.
 const LOGINS_MAX: Duration = Duration::from_secs(1);
@@ -15,7 +14,7 @@ const POLL: Duration = Duration::from_millis(5);
 
 /// How busy a pooler is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PoolerLoad {
+pub(crate) struct PoolerLoad {
     /// Clients.
     pub clients: u64,
     /// Those that wait for a session.
@@ -27,7 +26,7 @@ pub struct PoolerLoad {
 }
 
 /// The console of a running pooler. It lets in the user that runs it.
-pub struct PoolerConsole {
+pub(crate) struct PoolerConsole {
     client: Client,
     /// For each answer but that of `PAUSE`.
     limit: Duration,
@@ -35,7 +34,11 @@ pub struct PoolerConsole {
 
 impl PoolerConsole {
     /// Opens it.
-    pub async fn open(directory: &Path, port: u16, limit: Duration) -> Result<Self, SessionError> {
+    pub(crate) async fn open(
+        directory: &Path,
+        port: u16,
+        limit: Duration,
+    ) -> Result<Self, SessionError> {
         // The directory's own path may be too long for a socket address.
         let directory =
             File::open(directory).map_err(|error| SessionError::Refused(error.to_string()))?;
@@ -57,13 +60,13 @@ impl PoolerConsole {
     }
 
     /// Holds all clients. Done once all their transactions have ended, however long that takes.
-    pub async fn pause(&self) -> Result<(), SessionError> {
+    pub(crate) async fn pause(&self) -> Result<(), SessionError> {
         self.end_logins().await?;
         self.ask("PAUSE").await.map(drop)
     }
 
     /// Lets them go on, with so many sessions for each user and database.
-    pub async fn resume(&self, size: u32) -> Result<(), SessionError> {
+    pub(crate) async fn resume(&self, size: u32) -> Result<(), SessionError> {
         self.limit_sessions(size).await?;
         // It may not have been paused yet.
         self.try_to("RESUME").await
@@ -71,7 +74,7 @@ impl PoolerConsole {
 
     /// Has PgBouncer read its files again. Where it refuses them it goes on with what it knew, with so many sessions for each user
     /// and database; its log says why.
-    pub async fn reload(&self, size: u32) -> Result<(), SessionError> {
+    pub(crate) async fn reload(&self, size: u32) -> Result<(), SessionError> {
         self.end_logins().await?;
         // From 1.25 on it also answers that it refuses them.
         self.try_to("RELOAD").await?;
@@ -113,7 +116,7 @@ impl PoolerConsole {
     }
 
     /// How busy it is.
-    pub async fn load(&self) -> Result<PoolerLoad, SessionError> {
+    pub(crate) async fn load(&self) -> Result<PoolerLoad, SessionError> {
         let mut load = PoolerLoad::default();
         for message in self.answer("SHOW POOLS").await? {
             let SimpleQueryMessage::Row(row) = message else {
