@@ -5,11 +5,9 @@
     reason = "the sidecar alone uses this, and most names say all there is to say"
 )]
 
-pub mod callbacks;
 pub mod checks;
 pub mod compare;
 pub mod doctor;
-pub mod notify;
 pub mod survey;
 pub mod upgrade;
 pub mod upkeep;

@@ -20,8 +20,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use pgha_api::services::{rehearse_when_due, tell_what_cannot_be_copied};
 use pgha_backup::Backups;
-use pgha_care::callbacks::Callbacks;
-use pgha_care::{notify, upgrade, upkeep};
+use pgha_care::{doctor, upgrade, upkeep};
 use pgha_config::Config;
 use pgha_core::Reason;
 use pgha_guard::clock;
@@ -34,6 +33,8 @@ use pgha_node::operations::own_orders;
 use pgha_node::postgres::Running;
 use pgha_node::store_rollback::OwnStore;
 use pgha_node::{facts, hba_reload, prewarm, rundir};
+use pgha_notify::callbacks::Callbacks;
+use pgha_notify::{ProblemSource, Problems};
 use pgha_raft::RaftNode;
 use pgha_routing::{Routing, pooler, virtual_ip};
 use pgha_runtime::logging;
@@ -178,7 +179,11 @@ async fn take_part(
     }
     context.node.obeys(agent.events());
     tell_what_cannot_be_copied(context);
-    notify::start(context)?;
+    pgha_notify::start(
+        &context.node,
+        context.notified.clone(),
+        Doctor(Arc::clone(context)),
+    )?;
     let node = &context.node;
     own_orders::begin(node);
     tokio::spawn(facts::watch(Arc::clone(node), pgha_disk::start(node)));
@@ -198,7 +203,7 @@ async fn take_part(
     }
     secret::watch(context);
     rehearse_when_due(context);
-    let callbacks = Callbacks::start(context);
+    let callbacks = Callbacks::start(node);
     let _given_back_at_the_end = virtual_ip::start(&routing)?;
     tokio::spawn(end::pass_on(hurry, agent.events()));
     tokio::spawn(replace::watch(replacement, Arc::clone(context)));
@@ -241,4 +246,17 @@ fn assemble(
     }
     context.node.join(joined);
     Ok(agent)
+}
+
+/// Feeds the notifications with what `doctor` finds.
+struct Doctor(Arc<Context>);
+
+impl ProblemSource for Doctor {
+    fn reported(&self) -> Problems {
+        doctor::problems(&self.0)
+    }
+
+    async fn takeover(&self) -> Problems {
+        doctor::obstacles(&self.0).await
+    }
 }

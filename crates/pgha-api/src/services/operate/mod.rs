@@ -10,7 +10,6 @@ mod upgrade;
 
 use std::sync::Arc;
 
-use pgha_care::notify;
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, Level, MemberName};
 use pgha_node::access;
@@ -51,7 +50,8 @@ impl OperateService {
         if let Some(leader) = self.0.node.leader().await? {
             return leader.forward(v1::TestNotifyRequest::default()).await;
         }
-        let sent = notify::test(&self.0).await.into_iter();
+        let targets = self.0.notified.borrow().clone();
+        let sent = pgha_notify::test(&self.0.node, targets).await.into_iter();
         let results = sent.map(|(target, result)| v1::Notified {
             target,
             error: result.err(),

@@ -1,81 +1,110 @@
 //! Tells people what happens to the cluster. The Raft leader notes it in the replicated state, and sends it to the targets of its
 //! own file; every member has the same file.
 
+#![allow(
+    missing_docs,
+    reason = "only the sidecar uses this crate, and most names explain themselves"
+)]
+
+pub mod callbacks;
 mod log;
 mod noter;
 mod sender;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use pgha_core::report::Trouble;
 use pgha_core::{ClusterState, Level};
-use pgha_node::context::{Context, Joined};
+use pgha_node::context::{Joined, Node};
 use pgha_notify_targets::{Channel, Message, SendError, Target};
 use pgha_runtime::scripts;
 use pgha_runtime::watched_files::WatchedFiles;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub use log::log_primary_changes;
 pub use sender::test;
 
-type Targets = Arc<Vec<Target>>;
+/// The targets in `notify_file`.
+pub type Targets = Arc<Vec<Target>>;
+
+/// Current problems, by the name of their check.
+pub type Problems = BTreeMap<String, (String, String)>;
+
+/// Finds the problems to notify about.
+pub trait ProblemSource: Send + Sync + 'static {
+    /// The problems that the members' reports show.
+    fn reported(&self) -> Problems;
+
+    /// What would keep a member from taking over. This is expensive: every member tries to start PostgreSQL.
+    fn takeover(&self) -> impl Future<Output = Problems> + Send;
+}
 
 /// What became of the last message to a target, for `status` and `doctor`.
-fn note(context: &Context, target: &str, failure: Option<String>) {
+fn note(node: &Node, target: &str, failure: Option<String>) {
     let trouble = failure.map(|text| Trouble {
         text,
         way_out: "mend the target in the file of notify_file, then `pgha-ctl notify test`"
             .to_owned(),
     });
     let name = format!("notifications to {target}");
-    context.node.troubles.note(&name, trouble);
+    node.troubles.note(&name, trouble);
 }
 
 /// Reads the file. What became of messages to the targets of the earlier one says nothing of these.
-fn read(context: &Context, path: &Path, host: &str) -> Result<(), String> {
+fn read(
+    node: &Node,
+    current: &watch::Sender<Targets>,
+    path: &Path,
+    host: &str,
+) -> Result<(), String> {
     let read = pgha_notify_targets::read(path, host);
     let read = read.map_err(|error| format!("notify_file = {}: {error}", path.display()));
     let trouble = read.as_ref().err().map(|text| Trouble {
         text: text.clone(),
         way_out: "mend the file: it is read again within ten seconds".to_owned(),
     });
-    context.node.troubles.note("notify_file", trouble);
+    node.troubles.note("notify_file", trouble);
     let targets = read?;
     let names: Vec<&str> = targets.iter().map(|target| target.name.as_str()).collect();
     tracing::info!("notifications go to {}", names.join(", "));
-    for target in context.notified.borrow().clone().iter() {
-        note(context, &target.name, None);
+    for target in current.borrow().clone().iter() {
+        note(node, &target.name, None);
     }
-    context.notified.send_replace(Arc::new(targets));
+    current.send_replace(Arc::new(targets));
     Ok(())
 }
 
 /// Begins to notify, where the configuration names a file. A file that cannot be used keeps no member from serving: it is logged,
 /// shown by `doctor`, and read once it is mended.
-pub fn start(context: &Arc<Context>) -> std::io::Result<()> {
-    let Some(path) = context.node.config.notify_file.clone() else {
+pub fn start(
+    node: &Arc<Node>,
+    targets: watch::Sender<Targets>,
+    problems: impl ProblemSource,
+) -> std::io::Result<()> {
+    let Some(path) = node.config.notify_file.clone() else {
         return Ok(());
     };
     let files = WatchedFiles::new(vec![path.clone()]);
-    let name = context.node.config.host_name();
+    let name = node.config.host_name();
     // `status` and `doctor` have what is wrong.
-    let _ = read(context, &path, &name);
-    let shared = Arc::clone(context);
-    files.follow(move || read(&shared, &path, &name))?;
-    tokio::spawn(run(Arc::clone(context)));
+    let _ = read(node, &targets, &path, &name);
+    let (shared, changes) = (Arc::clone(node), targets.subscribe());
+    files.follow(move || read(&shared, &targets, &path, &name))?;
+    tokio::spawn(noter::run(Arc::clone(node), problems));
+    tokio::spawn(run(Arc::clone(node), changes));
     Ok(())
 }
 
-async fn run(context: Arc<Context>) {
-    tokio::spawn(noter::run(Arc::clone(&context)));
-    let mut changes = context.notified.subscribe();
+async fn run(node: Arc<Node>, mut changes: watch::Receiver<Targets>) {
     loop {
         let targets = changes.borrow_and_update().clone();
         let mut senders = JoinSet::new();
         for target in targets.iter() {
-            let context = Arc::clone(&context);
-            senders.spawn(sender::run(context, target.clone(), changes.clone()));
+            let node = Arc::clone(&node);
+            senders.spawn(sender::run(node, target.clone(), changes.clone()));
         }
         // Each ends after a change of the file, and not in the middle of a message.
         while senders.join_next().await.is_some() {}

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::report::{self, MemberState, Trouble};
-use pgha_node::context::{Context, Joined};
+use pgha_node::context::{Joined, Node};
 use pgha_node::status::standby_leader;
 use pgha_runtime::scripts::Callback;
 use tokio::sync::watch;
@@ -20,12 +20,12 @@ pub struct Callbacks(watch::Sender<()>, JoinHandle<()>);
 
 impl Callbacks {
     /// None without such scripts.
-    pub fn start(context: &Arc<Context>) -> Option<Self> {
-        let scripts = &context.node.config.scripts;
+    pub fn start(node: &Arc<Node>) -> Option<Self> {
+        let scripts = &node.config.scripts;
         let all = [&scripts.on_start, &scripts.on_stop, &scripts.on_role_change];
         all.iter().any(|command| !command.0.is_empty()).then(|| {
             let (end, ended) = watch::channel(());
-            Self(end, tokio::spawn(follow(Arc::clone(context), ended)))
+            Self(end, tokio::spawn(follow(Arc::clone(node), ended)))
         })
     }
 
@@ -36,28 +36,28 @@ impl Callbacks {
     }
 }
 
-async fn follow(context: Arc<Context>, mut ended: watch::Receiver<()>) {
-    let Some(joined) = context.node.joined() else {
+async fn follow(node: Arc<Node>, mut ended: watch::Receiver<()>) {
+    let Some(joined) = node.joined() else {
         return;
     };
     let mut before = Roles::default();
     loop {
         let (now, is_last) = tokio::select! {
-            now = wait_for(&context, joined, before, |now| now != before) => (now, false),
+            now = wait_for(&node, joined, before, |now| now != before) => (now, false),
             _ = ended.changed() => (before.next(None, false), true),
         };
         let has_script = |next| {
             now.actions(next)
-                .any(|(action, _)| !command(&context, action).0.is_empty())
+                .any(|(action, _)| !command(&node, action).0.is_empty())
         };
         for (action, role) in before.actions(now) {
             let superseded = async {
                 tokio::select! {
-                    _ = wait_for(&context, joined, now, has_script) => {}
+                    _ = wait_for(&node, joined, now, has_script) => {}
                     _ = ended.changed() => {}
                 }
             };
-            run(&context, action, role, superseded).await;
+            run(&node, action, role, superseded).await;
         }
         if is_last {
             return;
@@ -68,14 +68,14 @@ async fn follow(context: Arc<Context>, mut ended: watch::Receiver<()>) {
 
 /// Waits until the roles that follow `before` satisfy `condition`.
 async fn wait_for(
-    context: &Context,
+    node: &Node,
     joined: &Joined,
     before: Roles,
     condition: impl Fn(Roles) -> bool,
 ) -> Roles {
     let mut published = joined.published.clone();
     loop {
-        let now = observe(context, joined, before);
+        let now = observe(node, joined, before);
         if condition(now) {
             return now;
         }
@@ -126,8 +126,8 @@ impl Roles {
 }
 
 /// Returns the current roles. A standby keeps its role until its promotion is over.
-fn observe(context: &Context, joined: &Joined, before: Roles) -> Roles {
-    let name = &context.node.config.name;
+fn observe(node: &Node, joined: &Joined, before: Roles) -> Roles {
+    let name = &node.config.name;
     let (view, seen) = (joined.raft.state().borrow().clone(), joined.latest());
     let leads = standby_leader(&view.state, |name| seen.report(name)) == Some(name);
     let serves = seen
@@ -149,8 +149,8 @@ fn observe(context: &Context, joined: &Joined, before: Roles) -> Roles {
     before.next(serves, is_replaced)
 }
 
-fn command<'a>(context: &'a Context, action: &str) -> &'a Callback {
-    let scripts = &context.node.config.scripts;
+fn command<'a>(node: &'a Node, action: &str) -> &'a Callback {
+    let scripts = &node.config.scripts;
     match action {
         "on_start" => &scripts.on_start,
         "on_stop" => &scripts.on_stop,
@@ -158,16 +158,11 @@ fn command<'a>(context: &'a Context, action: &str) -> &'a Callback {
     }
 }
 
-async fn run(
-    context: &Context,
-    action: &'static str,
-    role: Role,
-    superseded: impl Future<Output = ()>,
-) {
-    let (scripts, cluster) = (&context.node.config.scripts, &context.node.config.cluster);
+async fn run(node: &Node, action: &'static str, role: Role, superseded: impl Future<Output = ()>) {
+    let (scripts, cluster) = (&node.config.scripts, &node.config.cluster);
     let is_new_primary = role == Role::Primary && action != "on_stop";
     if !is_new_primary {
-        context.node.troubles.note(NAME, None);
+        node.troubles.note(NAME, None);
     }
     let word = match role {
         Role::Primary => &scripts.primary_role,
@@ -175,11 +170,7 @@ async fn run(
         Role::Replica => "replica",
     };
     match scripts
-        .call_back(
-            command(context, action),
-            [action, word, cluster],
-            superseded,
-        )
+        .call_back(command(node, action), [action, word, cluster], superseded)
         .await
     {
         // An address may lead to another host now.
@@ -188,7 +179,7 @@ async fn run(
                 text: format!("it is the primary, and its script has failed: {error:#}"),
                 way_out: "do the script's work by hand, and mend it; this ends with the next change of role".to_owned(),
             };
-            context.node.troubles.note(NAME, Some(trouble));
+            node.troubles.note(NAME, Some(trouble));
         }
         // Scripts often fail to give back an address that the host does not have.
         Err(error) => tracing::warn!(error = format!("{error:#}"), "a script has failed"),

@@ -8,14 +8,13 @@ use std::time::Duration;
 use pgha_core::journal::JournalEntry;
 use pgha_core::notice::{About, Notice, Notices};
 use pgha_core::{ClusterState, Command, MemberName, StartKind};
-use pgha_node::context::{Context, Joined, PROPOSE_MAX};
+use pgha_node::context::{Joined, Node, PROPOSE_MAX};
 use pgha_node::findings::PAGES;
 use pgha_node::operations::describe;
 use pgha_runtime::beat;
 use tokio::time::Instant;
 
-use super::leading;
-use crate::doctor::{Problem, obstacles, problems};
+use crate::{ProblemSource, Problems, leading};
 
 const LOOK: Duration = Duration::from_secs(2);
 /// Every member tries a start of PostgreSQL for it.
@@ -25,15 +24,12 @@ const LASTS: Duration = Duration::from_secs(30);
 /// A longer text is shortened: every snapshot has it.
 const TEXT_MAX: usize = 1000;
 
-/// What `doctor` finds, by the name of the problem.
-type Found = BTreeMap<String, Problem>;
-
-pub(super) async fn run(context: Arc<Context>) {
+pub(crate) async fn run(node: Arc<Node>, problems: impl ProblemSource) {
     let mut seen = ProblemTimers::default();
-    let mut examined: Option<(Instant, Found)> = None;
+    let mut examined: Option<(Instant, Problems)> = None;
     loop {
         beat::next(LOOK).await;
-        let Some(joined) = context.node.joined() else {
+        let Some(joined) = node.joined() else {
             continue;
         };
         let view = leading(joined).filter(|view| !view.state.notices.sent.is_empty());
@@ -41,9 +37,9 @@ pub(super) async fn run(context: Arc<Context>) {
             seen = ProblemTimers::default();
             continue;
         };
-        let is_due = |(due, _): &(Instant, Found)| Instant::now() >= *due;
+        let is_due = |(due, _): &(Instant, Problems)| Instant::now() >= *due;
         if examined.as_ref().is_none_or(is_due) {
-            let found = obstacles(&context).await;
+            let found = problems.takeover().await;
             let is_known = |name| {
                 examined
                     .as_ref()
@@ -57,7 +53,7 @@ pub(super) async fn run(context: Arc<Context>) {
             };
             examined = Some((Instant::now() + pause, found));
         }
-        let mut found = problems(&context);
+        let mut found = problems.reported();
         found.extend(examined.iter().flat_map(|(_, found)| found.clone()));
         let mut news = of_the_journal(&view.state);
         news.extend(seen.look(&view.state.notices, found, Instant::now()));
@@ -118,7 +114,7 @@ struct ProblemTimers {
 
 impl ProblemTimers {
     /// The problems that have lasted long enough to be noted, and those that have been over for as long.
-    fn look(&mut self, notices: &Notices, found: Found, now: Instant) -> Vec<News> {
+    fn look(&mut self, notices: &Notices, found: Problems, now: Instant) -> Vec<News> {
         let open: BTreeMap<&str, &Notice> = notices.problems().collect();
         self.there.retain(|name, _| found.contains_key(name));
         self.gone
@@ -146,11 +142,11 @@ impl ProblemTimers {
     }
 }
 
-pub(super) const LOSS_WAY_OUT: &str =
+pub(crate) const LOSS_WAY_OUT: &str =
     "`pgha-ctl history` has the range, and docs/replication.md how to lose nothing";
 
 /// What happened, and what to do.
-pub(super) fn change(entry: &JournalEntry) -> (String, String) {
+pub(crate) fn change(entry: &JournalEntry) -> (String, String) {
     let primary = entry.primary.as_ref();
     let previous = entry
         .previous_primary
@@ -178,7 +174,7 @@ pub(super) fn change(entry: &JournalEntry) -> (String, String) {
 }
 
 /// What an earlier primary had and the cluster lacks, once its data was read.
-pub(super) fn loss(entry: &JournalEntry) -> Option<String> {
+pub(crate) fn loss(entry: &JournalEntry) -> Option<String> {
     let lost = entry
         .lost
         .filter(|lost| lost.is_final && lost.bytes() > 0)?;

@@ -7,20 +7,20 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use pgha_core::notice::{NoticeKind, Notices};
 use pgha_core::{Command, Reason};
-use pgha_node::context::{Context, Joined, PROPOSE_MAX};
+use pgha_node::context::{Joined, Node, PROPOSE_MAX};
 use pgha_notify_targets::{Message, SendError, Stage, Target};
 use pgha_runtime::beat;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Targets, leading, note, send};
+use crate::{Targets, leading, note, send};
 
 const LOOK: Duration = Duration::from_secs(1);
 const AGAIN_FIRST: Duration = Duration::from_secs(5);
 const AGAIN_MAX: Duration = Duration::from_secs(600);
 
 /// Serves the target until the file changes.
-pub(super) async fn run(context: Arc<Context>, target: Target, changes: watch::Receiver<Targets>) {
+pub(crate) async fn run(node: Arc<Node>, target: Target, changes: watch::Receiver<Targets>) {
     let mut outage = Outage::default();
     let mut pause = AGAIN_FIRST;
     let mut next = Instant::now();
@@ -31,27 +31,27 @@ pub(super) async fn run(context: Arc<Context>, target: Target, changes: watch::R
         if Instant::now() < next {
             continue;
         }
-        let sent = match outage.message(&context, &target) {
+        let sent = match outage.message(&node, &target) {
             Some(message) => {
                 let sent = send(&target, &[message]).await;
                 sent.map(|_| outage.told()).map_err(Unsent::from)
             }
-            None => news(&context, &target).await,
+            None => news(&node, &target).await,
         };
         match sent {
             Ok(()) => pause = AGAIN_FIRST,
             Err(Unsent::Nothing) => {
                 // Another leader sends now, and says what becomes of that.
-                if refused_at.is_some_and(|at| is_passed_on(&context, &target, at)) {
+                if refused_at.is_some_and(|at| is_passed_on(&node, &target, at)) {
                     refused_at = None;
-                    note(&context, &target.name, None);
+                    note(&node, &target.name, None);
                 }
                 continue;
             }
             Err(Unsent::Refused(error)) => {
                 let failure = format!("{} refuses notifications: {error}", target.name);
-                note(&context, &target.name, Some(failure));
-                refused_at = position(&context, &target);
+                note(&node, &target.name, Some(failure));
+                refused_at = position(&node, &target);
                 next = Instant::now() + target.pause;
                 continue;
             }
@@ -61,30 +61,30 @@ pub(super) async fn run(context: Arc<Context>, target: Target, changes: watch::R
                     "a notification was not sent, and is tried again: {error}"
                 );
                 let failure = format!("{} gets no notifications: {error}", target.name);
-                note(&context, &target.name, Some(failure));
-                refused_at = position(&context, &target);
+                note(&node, &target.name, Some(failure));
+                refused_at = position(&node, &target);
                 next = Instant::now() + pause;
                 pause = (pause * 2).min(AGAIN_MAX);
                 continue;
             }
         }
         refused_at = None;
-        note(&context, &target.name, None);
+        note(&node, &target.name, None);
         next = Instant::now() + target.pause;
     }
 }
 
 /// How far the target has got, by what the members have agreed on.
-fn position(context: &Context, target: &Target) -> Option<u64> {
-    let view = context.node.joined()?.raft.state().borrow().clone();
+fn position(node: &Node, target: &Target) -> Option<u64> {
+    let view = node.joined()?.raft.state().borrow().clone();
     view.state.notices.sent.get(&target.name).copied()
 }
 
 /// Whether another member has sent to the target since it was at `at`.
-fn is_passed_on(context: &Context, target: &Target, at: u64) -> bool {
-    let joined = context.node.joined();
+fn is_passed_on(node: &Node, target: &Target, at: u64) -> bool {
+    let joined = node.joined();
     let leads = joined.is_none_or(|joined| leading(joined).is_some());
-    !leads && position(context, target).is_some_and(|now| now > at)
+    !leads && position(node, target).is_some_and(|now| now > at)
 }
 
 enum Unsent {
@@ -103,13 +103,13 @@ impl From<SendError> for Unsent {
 }
 
 /// Sends the next notices that the target wants.
-async fn news(context: &Context, target: &Target) -> Result<(), Unsent> {
-    let joined = context.node.joined().ok_or(Unsent::Nothing)?;
+async fn news(node: &Node, target: &Target) -> Result<(), Unsent> {
+    let joined = node.joined().ok_or(Unsent::Nothing)?;
     let view = leading(joined).ok_or(Unsent::Nothing)?;
     let notices = &view.state.notices;
     let mut refusal = None;
     let (upto, sent) = if notices.sent.contains_key(&target.name) {
-        let (cluster, id) = (&context.node.config.cluster, view.state.cluster_id.as_str());
+        let (cluster, id) = (&node.config.cluster, view.state.cluster_id.as_str());
         let due = due(notices, target, cluster, id);
         if due.is_empty() {
             return Err(Unsent::Nothing);
@@ -160,29 +160,28 @@ fn due(notices: &Notices, target: &Target, cluster: &str, id: &str) -> Vec<(u64,
 }
 
 /// Sends a message to each target, and returns what came of it.
-pub async fn test(context: &Context) -> Vec<(String, Result<(), String>)> {
-    let targets = context.notified.borrow().clone();
+pub async fn test(node: &Node, targets: Targets) -> Vec<(String, Result<(), String>)> {
     let tests = targets.iter().map(|target| async {
-        let result = test_one(context, target).await;
+        let result = test_one(node, target).await;
         let result = result.map_err(|error| error.to_string());
         let failure = result.as_ref().err();
         let failure = failure.map(|why| format!("{} refuses notifications: {why}", target.name));
-        note(context, &target.name, failure);
+        note(node, &target.name, failure);
         (target.name.clone(), result)
     });
     join_all(tests).await
 }
 
-async fn test_one(context: &Context, target: &Target) -> Result<(), SendError> {
+async fn test_one(node: &Node, target: &Target) -> Result<(), SendError> {
     let at = jiff::Timestamp::now();
     let message = |stage| Message {
         id: format!("test/{}/{stage}", at.as_millisecond()),
-        cluster: context.node.config.cluster.clone(),
+        cluster: node.config.cluster.clone(),
         kind: NoticeKind::Problem,
         subject: "test".to_owned(),
         stage,
         at: at.to_string(),
-        text: format!("this is a test, sent from {}", context.node.config.name),
+        text: format!("this is a test, sent from {}", node.config.name),
         way_out: String::new(),
     };
     // The second one closes the incident that the first one opens in a pager.
@@ -206,9 +205,9 @@ struct Outage {
 
 impl Outage {
     /// The message that is due.
-    fn message(&mut self, context: &Context, target: &Target) -> Option<Message> {
+    fn message(&mut self, node: &Node, target: &Target) -> Option<Message> {
         let is_wanted = target.events.contains(&NoticeKind::Problem);
-        let joined = context.node.joined().filter(|_| is_wanted)?;
+        let joined = node.joined().filter(|_| is_wanted)?;
         let has_quorum = joined.raft.role().borrow().quorum_fresh;
         if has_quorum && !self.is_told {
             self.since = None;
@@ -216,9 +215,8 @@ impl Outage {
         }
         let now = || (Instant::now(), jiff::Timestamp::now().to_string());
         let (since, at) = self.since.get_or_insert_with(now);
-        let due =
-            has_quorum || (!self.is_told && since.elapsed() >= LASTS && speaks(context, joined));
-        due.then(|| outage(context, at, has_quorum))
+        let due = has_quorum || (!self.is_told && since.elapsed() >= LASTS && speaks(node, joined));
+        due.then(|| outage(node, at, has_quorum))
     }
 
     /// The message has arrived.
@@ -231,15 +229,15 @@ impl Outage {
 }
 
 /// Of the members that hear each other, the first one by name speaks.
-fn speaks(context: &Context, joined: &Joined) -> bool {
+fn speaks(node: &Node, joined: &Joined) -> bool {
     let now = pgha_guard::clock::now();
     let heard = joined.peers.heard();
     let others = heard.iter();
     let mut others = others.filter(|(_, heard)| heard.lives(now));
-    others.all(|(name, _)| *name > context.node.config.name)
+    others.all(|(name, _)| *name > node.config.name)
 }
 
-fn outage(context: &Context, since: &str, is_over: bool) -> Message {
+fn outage(node: &Node, since: &str, is_over: bool) -> Message {
     let (stage, text, way_out) = match is_over {
         true => (Stage::Ended, "a quorum of members answers again", ""),
         false => {
@@ -248,13 +246,13 @@ fn outage(context: &Context, since: &str, is_over: bool) -> Message {
         }
     };
     Message {
-        id: format!("{}/{since}/{stage}", context.node.config.name),
-        cluster: context.node.config.cluster.clone(),
+        id: format!("{}/{since}/{stage}", node.config.name),
+        cluster: node.config.cluster.clone(),
         kind: NoticeKind::Problem,
         subject: "quorum".to_owned(),
         stage,
         at: jiff::Timestamp::now().to_string(),
-        text: format!("{text}, says {}", context.node.config.name),
+        text: format!("{text}, says {}", node.config.name),
         way_out: way_out.to_owned(),
     }
 }
