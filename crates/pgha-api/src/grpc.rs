@@ -10,6 +10,7 @@ use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use pgha_backup::{BackupService, Backups};
+use pgha_major_upgrade::UpgradeService;
 use pgha_node::access::{self, Checked, Link};
 use pgha_node::context::Context;
 use pgha_node::lease::LeaseSlot;
@@ -30,7 +31,7 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 use crate::services::{
-    AdminService, MemberService, ObjectsService, OperateService, ReadinessService, UpgradeService,
+    AdminService, MemberService, ObjectsService, OperateService, ReadinessService, order_by_leader,
 };
 
 /// Finds connections of hosts that are gone, to close them; nothing waits for that.
@@ -94,7 +95,10 @@ fn routes(
     let member = MemberServer::new(MemberService(Arc::clone(context)));
     let admin = AdminServer::new(AdminService(Arc::clone(context)));
     let operate = OperateServer::new(OperateService(Arc::clone(context)));
-    let upgrade = UpgradeServer::new(UpgradeService(Arc::clone(context)));
+    let upgrade = UpgradeServer::new(UpgradeService {
+        node: Arc::clone(&context.node),
+        submit: |node, request| Box::pin(order_by_leader(node, request)),
+    });
     let readiness = ReadinessServer::new(ReadinessService(Arc::clone(context)));
     let objects = ObjectsServer::new(ObjectsService(Arc::clone(context)));
     let backup = BackupServer::new(BackupService {

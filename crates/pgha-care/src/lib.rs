@@ -9,7 +9,6 @@ pub mod checks;
 pub mod compare;
 pub mod doctor;
 pub mod survey;
-pub mod upgrade;
 pub mod upkeep;
 
 /// The first report of a data member.

@@ -12,7 +12,6 @@ pub mod layout;
 pub mod marker;
 pub mod newer;
 pub mod pages;
-pub mod parcel;
 pub mod postmaster;
 pub mod removal;
 pub mod restored;

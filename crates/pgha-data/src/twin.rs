@@ -139,7 +139,7 @@ fn unshare(path: &Path) -> Result<(), FileError> {
 }
 
 /// Whether PostgreSQL has made this entry of a data directory.
-pub(crate) fn is_of_postgres(name: &str) -> bool {
+pub fn is_of_postgres(name: &str) -> bool {
     OF_POSTGRES.contains(&name) || name.starts_with("pg_") && !name.ends_with(".conf")
 }
 

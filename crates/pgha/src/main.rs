@@ -3,7 +3,6 @@
 mod container;
 mod daemon;
 mod demo;
-mod moving;
 mod proxy;
 mod service_manager;
 mod setup;
@@ -52,10 +51,10 @@ enum Command {
         #[arg(long, value_name = "DSN")]
         from: Option<String>,
         #[command(flatten)]
-        step: moving::Step,
+        step: pgha_major_upgrade::migration::Step,
     },
     /// Move a database to any other PostgreSQL, by logical replication.
-    Move(moving::MoveArgs),
+    Move(pgha_major_upgrade::migration::MoveArgs),
     /// Run as the first command of a container, with the arguments and variables of the official image of PostgreSQL.
     Container {
         /// Parameters of PostgreSQL (`-c NAME=VALUE`), or another program with its arguments.
@@ -132,10 +131,18 @@ fn main() -> ExitCode {
             from: Some(from),
             step,
         } => {
-            let adopt = |config| moving::adopt(&config, &from, &step, args.dry_run, args.output);
+            let adopt = |config| {
+                pgha_major_upgrade::migration::adopt(
+                    &config,
+                    &from,
+                    &step,
+                    args.dry_run,
+                    args.output,
+                )
+            };
             load(&args.config).map_or_else(refused, adopt)
         }
-        Command::Move(args) => moving::main(&args),
+        Command::Move(args) => pgha_major_upgrade::migration::main(&args),
         Command::CheckConfig { config, output } => {
             check_config(&config, output).map_or_else(refused, |()| ExitCode::SUCCESS)
         }

@@ -5,12 +5,11 @@ mod member;
 mod objects;
 mod operate;
 mod readiness;
-mod upgrade;
 
 pub use admin::AdminService;
 
 pub use member::MemberService;
 pub use objects::ObjectsService;
+pub(crate) use operate::order_by_leader;
 pub use operate::{OperateService, tell_what_cannot_be_copied};
 pub use readiness::{ReadinessService, rehearse_when_due};
-pub use upgrade::UpgradeService;

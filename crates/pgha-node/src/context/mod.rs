@@ -10,14 +10,13 @@ use std::time::Duration;
 
 use pgha_config::Config;
 use pgha_core::rehearsal::Rehearsal;
-use pgha_core::upgrade::RowCheck;
 use pgha_core::{MemberName, Mono, RaftId};
 use pgha_notify_targets::Target;
 use pgha_proto::v1;
 use pgha_proxy::{Gate, ReadOnlyAdmission, Routes, Stats, Visits};
 use pgha_raft::{RaftNode, RoleView};
 use pgha_runtime::net;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -68,12 +67,7 @@ pub struct Context {
     pub notified: watch::Sender<Arc<Vec<Target>>>,
     /// Which client each session belongs to.
     pub visits: OnceLock<Arc<Visits>>,
-    /// Passes `upgrade postgres compare` to the task that runs the subscriber of a major upgrade.
-    pub comparisons: watch::Sender<Option<mpsc::Sender<(RowCheck, UpgradeReplies)>>>,
 }
-
-/// Receives the progress and the result of a check, rehearsal or comparison.
-pub type UpgradeReplies = mpsc::Sender<Result<v1::ExamineVersionReply, Status>>;
 
 /// What a member has once it belongs to a cluster.
 pub struct Joined {
@@ -193,7 +187,6 @@ impl Context {
             pools_paused: watch::Sender::new(None),
             notified: watch::Sender::default(),
             visits: OnceLock::new(),
-            comparisons: watch::Sender::new(None),
         }
     }
 }

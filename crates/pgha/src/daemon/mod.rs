@@ -20,7 +20,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use pgha_api::services::{rehearse_when_due, tell_what_cannot_be_copied};
 use pgha_backup::Backups;
-use pgha_care::{doctor, upgrade, upkeep};
+use pgha_care::{doctor, upkeep};
 use pgha_config::Config;
 use pgha_core::Reason;
 use pgha_guard::clock;
@@ -103,7 +103,7 @@ async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
     let outcome = take_part(&context, claimed, shutdown, hurry, replacement).await;
     // However soon this process ends, the next one must not find a half-ended PostgreSQL.
     let left = leftovers.leave().await;
-    upgrade::end(&context).await;
+    pgha_major_upgrade::end(&context.node).await;
     drop(held);
     outcome.and(left)
 }
@@ -190,7 +190,7 @@ async fn take_part(
     tokio::spawn(hba_reload::watch_rules(Arc::clone(node)));
     tokio::spawn(prewarm::keep(Arc::clone(context)));
     upkeep::start(context);
-    upgrade::start(context);
+    pgha_major_upgrade::start(node);
     let routing = Arc::new(Routing {
         node: Arc::clone(node),
         gate: Arc::clone(&context.gate),

@@ -6,14 +6,13 @@ mod order;
 mod preflight;
 mod rotate;
 mod standby_cluster;
-mod upgrade;
 
 use std::sync::Arc;
 
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, Level, MemberName};
 use pgha_node::access;
-use pgha_node::context::{Context, Joined, PROPOSE_MAX};
+use pgha_node::context::{Context, Joined, Node, PROPOSE_MAX};
 use pgha_node::operations::describe;
 use pgha_node::rpc::progress::Progressing;
 use pgha_node::rpc::{Answer, Refused, with_leader};
@@ -24,27 +23,12 @@ use pgha_raft::StateView;
 use tonic::{Request, Response, Status};
 
 pub use preflight::tell_what_cannot_be_copied;
-pub(super) use upgrade::row_check;
 
 /// Serves `Operate`.
 #[derive(Clone)]
 pub struct OperateService(pub Arc<Context>);
 
 impl OperateService {
-    /// Has the present Raft leader carry the order out.
-    pub(super) async fn order_by_leader(
-        &self,
-        request: v1::OrderRequest,
-    ) -> Answer<v1::OrderReply> {
-        if let Some(leader) = self.0.node.leader().await? {
-            return leader.forward(request).await;
-        }
-        let joined = self.0.node.require_joined()?;
-        check_level(joined)?;
-        let text = order::carry_out(joined, request).await?;
-        Ok(Response::new(v1::OrderReply { text }))
-    }
-
     /// Has the present Raft leader send the test, as it sends everything else.
     async fn notify_by_leader(&self) -> Answer<v1::TestNotifyReply> {
         if let Some(leader) = self.0.node.leader().await? {
@@ -61,6 +45,20 @@ impl OperateService {
             results: results.collect(),
         }))
     }
+}
+
+/// Has the present Raft leader carry the order out.
+pub(crate) async fn order_by_leader(
+    node: &Node,
+    request: v1::OrderRequest,
+) -> Answer<v1::OrderReply> {
+    if let Some(leader) = node.leader().await? {
+        return leader.forward(request).await;
+    }
+    let joined = node.require_joined()?;
+    check_level(joined)?;
+    let text = order::carry_out(joined, request).await?;
+    Ok(Response::new(v1::OrderReply { text }))
 }
 
 /// Older members would not know what an order means, so there is none before all have the new program.
@@ -115,7 +113,7 @@ impl Operate for OperateService {
             sender.must_be(access::needed_for(change))?;
         }
         request.by = sender.signature(&request.by);
-        with_leader(|| self.order_by_leader(request.clone())).await
+        with_leader(|| order_by_leader(&self.0.node, request.clone())).await
     }
 
     async fn maintain(&self, request: Request<v1::MaintainRequest>) -> Answer<Progressing> {

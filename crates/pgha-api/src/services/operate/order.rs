@@ -6,6 +6,7 @@ use std::time::Duration;
 use pgha_core::order::{Change, Scheduled};
 use pgha_core::settings::SyncMode;
 use pgha_core::{ClusterState, Command, Member, MemberName, RaftId, Refusal};
+use pgha_major_upgrade::operation;
 use pgha_node::context::{Joined, PROPOSE_MAX};
 use pgha_node::membership::leave_the_lead;
 use pgha_node::operations::{describe, ordered};
@@ -15,7 +16,7 @@ use pgha_proto::v1::order_request::Change as Wanted;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::{known, standby_cluster, upgrade};
+use super::{known, standby_cluster};
 
 /// Carries the order out, and says what is so then.
 pub(super) async fn carry_out(
@@ -149,7 +150,7 @@ fn resolve(joined: &Joined, state: &ClusterState, wanted: Wanted) -> Result<Chan
             Err(format!("the identity {name} is not revoked").into())
         }
         Wanted::UpgradePostgres(wanted) => {
-            Ok(Change::Upgrade(upgrade::resolve(joined, state, wanted)?))
+            Ok(Change::Upgrade(operation::resolve(joined, state, wanted)?))
         }
         Wanted::RotateSecret(to) => Ok(Change::RotateSecret { to: identity(to)? }),
         Wanted::DemoteCluster(_) | Wanted::PromoteCluster(_) => {

@@ -81,7 +81,7 @@ pub(super) async fn rotate(
             change: Some(Change::RotateSecret(new.mark())),
             ..v1::OrderRequest::default()
         };
-        with_leader(|| service.order_by_leader(order.clone())).await?;
+        with_leader(|| super::order_by_leader(node, order.clone())).await?;
     }
     // Once only the new one is here, the old one is needed by no member any more.
     let old = secrets.all().find(|secret| **secret != new);

@@ -11,11 +11,10 @@ use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use pgha_core::{Lsn, TimelineId};
+use pgha_data::files::{At, FileError, names_in, sync_directory};
+use pgha_data::twin::{bring_files, is_of_postgres};
 use serde::{Deserialize, Serialize};
 use tar::{Archive, Builder, EntryType, Header};
-
-use crate::files::{At, FileError, names_in, sync_directory};
-use crate::twin::{bring_files, is_of_postgres};
 
 /// The first entry, with the [`Stop`].
 const FIRST: &str = "pgha-first";
@@ -26,7 +25,7 @@ const TICK: Duration = Duration::from_secs(5);
 
 /// Where a standby has stopped. Two standbys with the same stop have the same rows in the same places.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stop {
+pub(crate) struct Stop {
     /// The timeline of `checkpoint`.
     pub timeline: TimelineId,
     /// The checkpoint up to which its files are written.
@@ -36,14 +35,14 @@ pub struct Stop {
 }
 
 /// The files of a standby at its stop, by device and inode.
-pub struct Before {
+pub(crate) struct Before {
     stop: Stop,
     files: HashMap<(u64, u64), (PathBuf, SystemTime)>,
 }
 
 impl Before {
     /// Notes them. The standby has to be promoted for `pg_upgrade`, and a vacuum may write then: such a file goes into the parcel whole.
-    pub fn note(copy: &Path, stop: Stop) -> Result<Self, FileError> {
+    pub(crate) fn note(copy: &Path, stop: Stop) -> Result<Self, FileError> {
         let (mut files, latest) = (HashMap::new(), SystemTime::now() - TICK);
         walk(copy, &mut |name, found| {
             // PostgreSQL renames other files at any time, and `pg_upgrade` links only these.
@@ -67,7 +66,7 @@ impl Before {
     }
 
     /// Writes the parcel of the data that `pg_upgrade` has made of these files. That data must not have run since.
-    pub fn pack(&self, converted: &Path, parcel: &Path) -> Result<(), FileError> {
+    pub(crate) fn pack(&self, converted: &Path, parcel: &Path) -> Result<(), FileError> {
         let mut tar = Builder::new(BufWriter::new(begin(parcel)?));
         let stop = serde_json::to_vec(&self.stop).map_err(io::Error::from);
         append(&mut tar, FIRST, &stop.at("write", parcel)?).at("write", parcel)?;
@@ -82,7 +81,7 @@ impl Before {
 }
 
 /// The stop of the standby that was converted.
-pub fn stop_of(parcel: &Path) -> Result<Stop, FileError> {
+pub(crate) fn stop_of(parcel: &Path) -> Result<Stop, FileError> {
     let read = || {
         let mut tar = Archive::new(File::open(parcel)?);
         let first = tar.entries()?.next().ok_or_else(cut)??;
@@ -93,7 +92,7 @@ pub fn stop_of(parcel: &Path) -> Result<Stop, FileError> {
 
 /// Makes the converted data in `new`, of the parcel and of a copy that has stopped at `stop`. `wal` is an empty directory for the WAL,
 /// where that lies on another disk.
-pub fn unpack(
+pub(crate) fn unpack(
     parcel: &Path,
     (copy, stop): (&Path, Stop),
     new: &Path,
@@ -195,7 +194,7 @@ fn make_directory(path: &Path, elsewhere: Option<PathBuf>) -> io::Result<()> {
 }
 
 /// Makes the empty file of a parcel, and its directory.
-pub fn begin(parcel: &Path) -> Result<File, FileError> {
+pub(crate) fn begin(parcel: &Path) -> Result<File, FileError> {
     let made = parcel.parent().map_or(Ok(()), fs::create_dir_all);
     made.and_then(|()| create(parcel)).at("create", parcel)
 }

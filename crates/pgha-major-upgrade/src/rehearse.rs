@@ -9,30 +9,30 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use pgha_core::text::human_bytes;
 use pgha_core::upgrade::{RowCheck, Stage, TwinState, Upgrade};
 use pgha_core::{ClusterState, Level, Lsn};
-use pgha_node::context::Context;
+use pgha_node::context::Node;
 use pgha_postgres::twins::{Role, Statement, Twin};
 use pgha_postgres::{Installation, Session};
 use pgha_proto::v1;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::catalogs::SavedCatalogs;
-use super::check::{fits, free_site, of_primary, programs};
-use super::door::{Behind, Door};
-use super::duty::Duty;
-use super::in_place::analyze_roughly;
-use super::lead::Lead;
-use super::plans::Plans;
-use super::replies::{comparison, millis};
-use super::site::{ANSWER_MAX, Say, Site};
-use super::{policy, rollback_trial};
+use crate::catalogs::SavedCatalogs;
+use crate::check::{fits, free_site, of_primary, programs};
+use crate::door::{Behind, Door};
+use crate::duty::Duty;
+use crate::in_place::analyze_roughly;
+use crate::lead::Lead;
+use crate::plans::Plans;
+use crate::replies::{comparison, millis};
+use crate::site::{ANSWER_MAX, Say, Site};
+use crate::{policy, rollback_trial};
 
 /// What the lead reports to end a rehearsal.
-pub(super) const OVER: &str = "the rehearsal is over";
+pub(crate) const OVER: &str = "the rehearsal is over";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What to rehearse.
 #[derive(Clone, Copy, Debug)]
-pub struct RehearsalOptions {
+pub(crate) struct RehearsalOptions {
     pub major: u32,
     /// How long to follow the primary. Zero rehearses an upgrade in place.
     pub follow: Duration,
@@ -40,14 +40,14 @@ pub struct RehearsalOptions {
 }
 
 /// `register` adds the rehearsal to the cluster's state. Ends early once `unwanted` does.
-pub async fn rehearse(
-    context: &Arc<Context>,
+pub(crate) async fn rehearse(
+    node: &Arc<Node>,
     options: RehearsalOptions,
     say: &Say<'_>,
     register: impl Future<Output = anyhow::Result<()>>,
     unwanted: impl Future<Output = ()>,
 ) -> anyhow::Result<v1::Rehearsal> {
-    let site = free_site(context).await?;
+    let site = free_site(node).await?;
     let mut rehearsal = Rehearsal {
         site: &site,
         to: programs(&site, options.major)?,
@@ -66,7 +66,7 @@ pub async fn rehearse(
     let mut states = site.joined.raft.state();
     drop(site);
     say("cleaning up".to_owned());
-    let is_own = |it: &Upgrade| it.rehearsal && it.lead == context.node.config.name;
+    let is_own = |it: &Upgrade| it.rehearsal && it.lead == node.config.name;
     states
         .wait_for(|view| !view.state.upgrade.as_ref().is_some_and(is_own))
         .await?;
@@ -131,13 +131,13 @@ impl Rehearsal<'_> {
         let (site, state) = (self.site, self.site.state());
         let primary = &state.primary().context("there is no primary")?.node;
         let major = site.server.installation().version.major;
-        let door = Door::open(site.context, site.server, (primary, Behind::Data), major)?;
+        let door = Door::open(site.node, site.server, (primary, Behind::Data), major)?;
         let (primary, mut check) = (door.session().await?, v1::VersionCheck::default());
         self.statements = primary.costly_statements().await?;
         if self.options.follow.is_zero() || state.level < Level::FOURTH {
             return Ok(false);
         }
-        let own = state.members.get(&site.context.node.config.name);
+        let own = state.members.get(&site.node.config.name);
         ensure!(
             own.is_none_or(|it| it.tags.apply_delay_ms == 0),
             "it has an apply_delay, and cannot follow the primary: choose another member with --on"

@@ -4,17 +4,16 @@ use pgha_core::order::Change;
 use pgha_core::report::Trouble;
 use pgha_core::upgrade::{Stage, Step, TwinState, Upgrade};
 use pgha_core::{ClusterState, MemberName};
-use pgha_node::context::{Context, Joined};
+use pgha_node::context::{Joined, Node};
 use pgha_node::operations::describe;
 use pgha_proto::v1;
 
-pub fn status(context: &Context, joined: &Joined) -> v1::UpgradeState {
+pub(crate) fn status(node: &Node, joined: &Joined) -> v1::UpgradeState {
     let view = joined.raft.state().borrow().clone();
     let state = &view.state;
     let mut steps = state.events.iter().rev();
     let last = steps.find(|event| matches!(event.order.change, Change::Upgrade(_)));
-    let own = context
-        .node
+    let own = node
         .server
         .as_ref()
         .map(|server| server.installation().version.major);
@@ -63,7 +62,7 @@ fn compared(state: &ClusterState) -> Option<String> {
 }
 
 /// The problem that the primary reports after the rollback path has ended.
-pub(super) fn lost_rollback(state: &ClusterState, member: &MemberName) -> Option<Trouble> {
+pub(crate) fn lost_rollback(state: &ClusterState, member: &MemberName) -> Option<Trouble> {
     state.primary().filter(|record| record.node == *member)?;
     let lost = state.lost_rollback.as_ref()?;
     Some(Trouble {

@@ -1,5 +1,10 @@
 //! A change of PostgreSQL's major version: what a member does with its twin. [`pgha_core::upgrade`] has the rules.
 
+#![allow(
+    missing_docs,
+    reason = "only the sidecar uses this crate, and most names explain themselves"
+)]
+
 mod carrier;
 mod catalogs;
 mod check;
@@ -8,6 +13,9 @@ mod door;
 mod duty;
 mod in_place;
 mod lead;
+pub mod migration;
+pub mod operation;
+mod parcel;
 mod plans;
 mod policy;
 mod rehearse;
@@ -15,6 +23,7 @@ mod relay;
 mod replies;
 mod rollback_trial;
 mod seal;
+mod service;
 mod site;
 mod standby;
 mod status;
@@ -28,20 +37,16 @@ use std::time::Duration;
 use pgha_core::ClusterState;
 use pgha_core::settings::SyncMode;
 use pgha_core::upgrade::{TwinState, TwinTask, Upgrade};
-use pgha_node::context::Context;
+use pgha_node::context::Node;
 use pgha_postgres::twin;
 use pgha_postgres::twins::{Twin, end_processes};
 use tokio::time::{sleep, timeout};
 
-pub use check::check;
-pub use door::serve as reach;
-pub use rehearse::{RehearsalOptions, rehearse};
-pub use replies::{send_progress, send_result};
-pub use status::status;
-
 use duty::{Duty, Lasting, UPGRADE, is_lasting};
 use site::Site;
 use tidy::Tidy;
+
+pub use service::UpgradeService;
 
 const AGAIN: Duration = Duration::from_secs(1);
 /// After a clean stop the next start need not flush every file.
@@ -51,35 +56,33 @@ const HEAD_START: Duration = Duration::from_millis(500);
 const SOON: Duration = Duration::from_millis(100);
 
 /// Does this member's part from now on.
-pub fn start(context: &Arc<Context>) {
-    tokio::spawn(keep(Arc::clone(context)));
+pub fn start(node: &Arc<Node>) {
+    tokio::spawn(keep(Arc::clone(node)));
 }
 
 /// Ends the twin with the sidecar. The next one goes on with it.
-pub async fn end(context: &Context) {
-    if let Some(server) = &context.node.server
+pub async fn end(node: &Node) {
+    if let Some(server) = &node.server
         && let Err(error) = end_processes(&server.layout.data_dir).await
     {
         tracing::warn!(%error, "the twin goes on without a sidecar");
     }
 }
 
-async fn keep(context: Arc<Context>) {
-    let (Some(server), Some(joined)) = (&context.node.server, context.node.joined()) else {
+async fn keep(node: Arc<Node>) {
+    let (Some(server), Some(joined)) = (&node.server, node.joined()) else {
         return;
     };
     // An earlier sidecar may have been killed.
-    end(&context).await;
+    end(&node).await;
     let mut states = joined.raft.state();
     let mut tidy = Tidy::default();
     loop {
         let state = states.borrow_and_update().state.clone();
-        context.node.troubles.note(
-            "rollback",
-            status::lost_rollback(&state, &context.node.config.name),
-        );
+        node.troubles
+            .note("rollback", status::lost_rollback(&state, &node.config.name));
         let task = site::task(joined, &state);
-        let site = Site::reserve(&context).filter(|_| task != TwinTask::Wait);
+        let site = Site::reserve(&node).filter(|_| task != TwinTask::Wait);
         let is_done = match (site, state.upgrade.clone()) {
             (Some(site), Some(upgrade)) if task != TwinTask::Remove => {
                 work(Duty::new(&site, upgrade), task).await;
@@ -113,19 +116,15 @@ async fn work(duty: Duty<'_>, task: TwinTask) {
         () = duty.until(is_over) => {}
         () = run(&duty, task, &mut twin) => {}
     }
-    duty.site.context.node.troubles.warn(UPGRADE, None);
-    duty.site
-        .context
-        .node
-        .troubles
-        .note(verify::ROLLBACK_BLOCKED, None);
+    duty.site.node.troubles.warn(UPGRADE, None);
+    duty.site.node.troubles.note(verify::ROLLBACK_BLOCKED, None);
     if task == TwinTask::Follow {
         lets_the_lead_go_first(&duty).await;
     }
     if let Some(twin) = &mut twin {
         let _stopped = timeout(STOP_MAX, twin.stop()).await;
     }
-    end(duty.site.context).await;
+    end(duty.site.node).await;
 }
 
 /// Clients wait for the lead alone, unless commits wait for replicas. Members may share a host, and the stop and start of
@@ -161,14 +160,14 @@ async fn run(duty: &Duty<'_>, task: TwinTask, twin: &mut Option<Twin>) {
             }
         }
         *twin = None;
-        end(duty.site.context).await;
+        end(duty.site.node).await;
         // The entry that makes the twin the data may be on its way.
         duty.primary_goes_on().await;
     };
     tracing::warn!(why, "PostgreSQL {} cannot follow here", duty.upgrade.other);
     duty.is(TwinState::Failed, why);
     *twin = None;
-    end(duty.site.context).await;
+    end(duty.site.node).await;
     if task == TwinTask::Follow {
         duty.primary_goes_on().await;
         let _stays = duty.site.clear().await;

@@ -12,28 +12,28 @@ use pgha_node::context::Event;
 use pgha_postgres::twins::{Twin, TwinError};
 use pgha_postgres::{Session, SessionError};
 
-use super::door::{Behind, Door};
-use super::policy;
-use super::site::Site;
+use crate::door::{Behind, Door};
+use crate::policy;
+use crate::site::Site;
 
 /// Between two looks at a twin that is to take over.
 const LOOK: Duration = Duration::from_millis(250);
 /// The same while it only follows.
 const LOOK_AT_REST: Duration = Duration::from_secs(2);
 /// The name of its warning.
-pub(super) const UPGRADE: &str = "upgrade";
+pub(crate) const UPGRADE: &str = "upgrade";
 
 /// An error that another try would not mend.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct Lasting(pub(super) String);
+pub(crate) struct Lasting(pub(crate) String);
 
-pub(super) fn lasting(error: impl Into<anyhow::Error>) -> anyhow::Error {
+pub(crate) fn lasting(error: impl Into<anyhow::Error>) -> anyhow::Error {
     Lasting(format!("{:#}", error.into())).into()
 }
 
 /// Returns true if another attempt would fail in the same way.
-pub(super) fn is_lasting(error: &anyhow::Error) -> bool {
+pub(crate) fn is_lasting(error: &anyhow::Error) -> bool {
     let of_session = match error.downcast_ref() {
         Some(TwinError::Session(error)) => Some(error),
         _ => error.downcast_ref(),
@@ -46,17 +46,17 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// This member's part in one change of version.
-pub(super) struct Duty<'a> {
-    pub(super) site: &'a Site<'a>,
+pub(crate) struct Duty<'a> {
+    pub(crate) site: &'a Site<'a>,
     /// As it was when this began: its index, versions and members stay.
-    pub(super) upgrade: Upgrade,
+    pub(crate) upgrade: Upgrade,
     report: Mutex<TwinReport>,
     /// Shown instead of the lag.
     activity: Mutex<Option<String>>,
 }
 
 impl<'a> Duty<'a> {
-    pub(super) fn new(site: &'a Site<'a>, upgrade: Upgrade) -> Self {
+    pub(crate) fn new(site: &'a Site<'a>, upgrade: Upgrade) -> Self {
         let report = Mutex::new(TwinReport {
             index: upgrade.index,
             state: TwinState::Building,
@@ -73,13 +73,13 @@ impl<'a> Duty<'a> {
     }
 
     /// Opens a door to the primary's data or to the lead's twin, and a session through it.
-    pub(super) async fn enter(&self, behind: Behind) -> anyhow::Result<(Door, Session)> {
+    pub(crate) async fn enter(&self, behind: Behind) -> anyhow::Result<(Door, Session)> {
         let (site, upgrade) = (self.site, &self.upgrade);
         let (member, major) = match behind {
             Behind::Data => (&upgrade.primary, upgrade.serves),
             Behind::Twin => (&upgrade.lead, upgrade.other),
         };
-        let door = Door::open(site.context, site.server, (member, behind), major)?;
+        let door = Door::open(site.node, site.server, (member, behind), major)?;
         let silent = || format!("PostgreSQL {major} on {member} does not answer");
         let session = door.session().await.with_context(silent)?;
         Ok((door, session))
@@ -92,35 +92,32 @@ impl<'a> Duty<'a> {
         // Users name tables and roles, and must not write lines of the log by that.
         report.text = report.text.replace(char::is_control, " ");
         if *report != before {
-            self.site
-                .context
-                .node
-                .send(Event::Twin(Some(report.clone())));
+            self.site.node.send(Event::Twin(Some(report.clone())));
         }
     }
 
-    pub(super) fn is(&self, state: TwinState, text: String) {
+    pub(crate) fn is(&self, state: TwinState, text: String) {
         self.change(|report| (report.state, report.text) = (state, text));
     }
 
-    pub(super) fn say(&self, text: String) {
+    pub(crate) fn say(&self, text: String) {
         self.change(|report| report.text = text);
     }
 
     /// The standbys of the lead's twin begin once it has one.
-    pub(super) fn has(&self, identifier: Option<SystemIdentifier>) {
+    pub(crate) fn has(&self, identifier: Option<SystemIdentifier>) {
         self.change(|report| report.system_identifier = identifier);
     }
 
-    pub(super) fn state(&self) -> TwinState {
+    pub(crate) fn state(&self) -> TwinState {
         lock(&self.report).state
     }
 
-    pub(super) fn set_activity(&self, text: Option<String>) {
+    pub(crate) fn set_activity(&self, text: Option<String>) {
         *lock(&self.activity) = text;
     }
 
-    pub(super) fn set_verdict(&self, request: ComparisonRequest, equal: bool, text: &str) {
+    pub(crate) fn set_verdict(&self, request: ComparisonRequest, equal: bool, text: &str) {
         let (request, text) = (request.index, text.replace(char::is_control, " "));
         self.change(|report| {
             report.verdict = Some(Verdict {
@@ -132,23 +129,23 @@ impl<'a> Duty<'a> {
     }
 
     /// For a twin that is built again.
-    pub(super) fn forget_twin(&self) {
+    pub(crate) fn forget_twin(&self) {
         self.change(|report| (report.system_identifier, report.verdict) = (None, None));
     }
 
     /// The comparison that this lead still has to run.
-    pub(super) fn open_request(&self, state: &ClusterState) -> Option<ComparisonRequest> {
+    pub(crate) fn open_request(&self, state: &ClusterState) -> Option<ComparisonRequest> {
         let answered = lock(&self.report).verdict.as_ref().map(|it| it.request);
         policy::open_request(state.upgrade.as_ref()?, state.paused, answered)
     }
 
-    pub(super) fn is_verified(&self) -> bool {
+    pub(crate) fn is_verified(&self) -> bool {
         let upgrade = self.site.state().upgrade;
         upgrade.is_some_and(|it| it.is_verified(&lock(&self.report)))
     }
 
     /// Returns true while another member still copies the lead's twin.
-    pub(super) fn has_unfinished_standby(&self) -> bool {
+    pub(crate) fn has_unfinished_standby(&self) -> bool {
         let state = self.site.state();
         let others = state
             .data_members()
@@ -158,7 +155,7 @@ impl<'a> Duty<'a> {
     }
 
     /// Reports whether the twin keeps up.
-    pub(super) fn keeps_up(&self, lag: Option<u64>, prepared: Option<u64>) {
+    pub(crate) fn keeps_up(&self, lag: Option<u64>, prepared: Option<u64>) {
         let state = self.site.state();
         let (major, handover) = (self.upgrade.other, handover(&state));
         let text = match lag {
@@ -178,7 +175,7 @@ impl<'a> Duty<'a> {
         self.is(state, activity.unwrap_or(text));
     }
 
-    pub(super) fn own_report(&self) -> Option<MemberReport> {
+    pub(crate) fn own_report(&self) -> Option<MemberReport> {
         self.site.joined.published.borrow().report.clone()
     }
 
@@ -188,19 +185,19 @@ impl<'a> Duty<'a> {
     }
 
     /// What the lead reports of its twin.
-    pub(super) fn lead(&self) -> Option<TwinReport> {
+    pub(crate) fn lead(&self) -> Option<TwinReport> {
         self.twin_of(&self.upgrade.lead)
     }
 
     /// Whether a twin that keeps up is still to be converted.
-    pub(super) fn awaits_standby(&self) -> bool {
+    pub(crate) fn awaits_standby(&self) -> bool {
         let state = self.site.state();
         let mut twins = state.members.keys().filter_map(|name| self.twin_of(name));
         twins.any(|twin| twin.state.keeps_up() && twin.system_identifier.is_none())
     }
 
     /// Waits until the next look is due. Fails where the twin has ended, or takes room that the data needs.
-    pub(super) async fn pause(&self, twin: &mut Twin) -> anyhow::Result<()> {
+    pub(crate) async fn pause(&self, twin: &mut Twin) -> anyhow::Result<()> {
         let is_at_rest = |state: &ClusterState| {
             let upgrade = state.upgrade.as_ref();
             upgrade.is_some_and(|upgrade| upgrade.stage == pgha_core::upgrade::Stage::Switched)
@@ -215,7 +212,7 @@ impl<'a> Duty<'a> {
         Ok(twin.runs()?)
     }
 
-    pub(super) fn has_room(&self) -> Result<(), Lasting> {
+    pub(crate) fn has_room(&self) -> Result<(), Lasting> {
         match self
             .own_report()
             .is_none_or(|report| report.room.is_enough())
@@ -228,7 +225,7 @@ impl<'a> Duty<'a> {
     }
 
     /// Waits until the replicated state has what `find` looks for.
-    pub(super) async fn until<T>(&self, find: impl Fn(&ClusterState) -> Option<T>) -> T {
+    pub(crate) async fn until<T>(&self, find: impl Fn(&ClusterState) -> Option<T>) -> T {
         let mut states = self.site.joined.raft.state();
         loop {
             if let Some(found) = find(&states.borrow_and_update().state) {
@@ -241,7 +238,7 @@ impl<'a> Duty<'a> {
     }
 
     /// Waits until the primary has stopped for these twins. Returns the Raft index of the Revoke.
-    pub(super) async fn primary_stops(&self) -> u64 {
+    pub(crate) async fn primary_stops(&self) -> u64 {
         self.until(|state| match &state.phase {
             Phase::Revoked(revoked) if revoked.cause == Cause::Switchover => {
                 state.switching().map(|_| revoked.index)
@@ -252,7 +249,7 @@ impl<'a> Duty<'a> {
     }
 
     /// Waits until a primary is named: the twins did not take over, or their duty would have ended.
-    pub(super) async fn primary_goes_on(&self) {
+    pub(crate) async fn primary_goes_on(&self) {
         let is_same = |state: &ClusterState| {
             state
                 .upgrade
@@ -264,7 +261,7 @@ impl<'a> Duty<'a> {
     }
 
     /// `doctor` names what the change costs while it lasts.
-    pub(super) fn warn(&self) {
+    pub(crate) fn warn(&self) {
         let (other, serves) = (self.upgrade.other, self.upgrade.serves);
         let (text, way_out) = match self.upgrade.former {
             Some(_) => (
@@ -280,7 +277,6 @@ impl<'a> Duty<'a> {
         };
         let way_out = way_out.to_owned();
         self.site
-            .context
             .node
             .troubles
             .warn(UPGRADE, Some(Trouble { text, way_out }));
@@ -288,7 +284,7 @@ impl<'a> Duty<'a> {
 }
 
 /// The Raft index of the handover for which the twins are to get ready.
-pub(super) fn handover(state: &ClusterState) -> Option<u64> {
+pub(crate) fn handover(state: &ClusterState) -> Option<u64> {
     state
         .switching()
         .and(state.handover.as_ref())

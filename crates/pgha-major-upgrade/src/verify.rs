@@ -6,7 +6,6 @@ use std::time::Duration;
 use anyhow::bail;
 use pgha_core::report::Trouble;
 use pgha_core::upgrade::{ComparisonRequest, RowCheck};
-use pgha_node::context::UpgradeReplies;
 use pgha_postgres::Session;
 use pgha_postgres::session::logical::Prevents;
 use pgha_postgres::session::logical::compare::{Report, RowComparison};
@@ -14,14 +13,14 @@ use pgha_proto::v1;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep};
 
-use super::carrier::Carrier;
-use super::door::Door;
-use super::duty::{Duty, Lasting, is_lasting};
-use super::replies::{comparison, send_progress, send_result};
-use super::site::{ANSWER_MAX, Say};
+use crate::carrier::Carrier;
+use crate::door::Door;
+use crate::duty::{Duty, Lasting, is_lasting};
+use crate::replies::{COMPARISONS, UpgradeReplies, comparison, send_progress, send_result};
+use crate::site::{ANSWER_MAX, Say};
 
 /// The name of the problem while a rollback would be refused.
-pub(super) const ROLLBACK_BLOCKED: &str = "rollback path";
+pub(crate) const ROLLBACK_BLOCKED: &str = "rollback path";
 /// How often the catalogs of the rollback path are compared.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,18 +28,18 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Locks and restarts may interrupt a comparison this often.
 const RETRIES_MAX: u32 = 200;
 
-pub(super) struct Verifier<'a> {
-    pub(super) duty: &'a Duty<'a>,
+pub(crate) struct Verifier<'a> {
+    pub(crate) duty: &'a Duty<'a>,
     /// Leads to the primary.
-    pub(super) door: &'a Door,
-    pub(super) carrier: &'a Mutex<Carrier>,
+    pub(crate) door: &'a Door,
+    pub(crate) carrier: &'a Mutex<Carrier>,
 }
 
 impl Verifier<'_> {
     /// Runs one comparison at a time, for as long as the twin follows.
-    pub(super) async fn serve(&self) -> Infallible {
+    pub(crate) async fn serve(&self) -> Infallible {
         let (duty, (sender, mut commands)) = (self.duty, mpsc::channel(1));
-        duty.site.context.comparisons.send_replace(Some(sender));
+        COMPARISONS.send_replace(Some(sender));
         loop {
             duty.set_activity(None);
             tokio::select! {
@@ -116,16 +115,11 @@ impl Verifier<'_> {
                 "undo that change, or give up the rollback with `pgha-ctl upgrade postgres accept`"
                     .to_owned(),
         });
-        self.duty
-            .site
-            .context
-            .node
-            .troubles
-            .note(ROLLBACK_BLOCKED, problem);
+        self.duty.site.node.troubles.note(ROLLBACK_BLOCKED, problem);
     }
 
     /// Compares the catalogs and, if those are equal, the rows.
-    pub(super) async fn compare(
+    pub(crate) async fn compare(
         &self,
         rows: RowCheck,
         progress: &Say<'_>,

@@ -4,16 +4,16 @@ use pgha_postgres::Session;
 use pgha_postgres::session::logical::compare::{Report, Schema, SchemaComparison};
 use pgha_postgres::session::logical::{Globals, Pairing};
 
-use super::site::ANSWER_MAX;
+use crate::site::ANSWER_MAX;
 
-pub(super) struct SavedCatalogs {
+pub(crate) struct SavedCatalogs {
     pairing: Pairing,
     globals: Globals,
     schemas: Vec<(String, Schema)>,
 }
 
 impl SavedCatalogs {
-    pub(super) async fn read(copy: &Session, pairing: Pairing) -> anyhow::Result<Self> {
+    pub(crate) async fn read(copy: &Session, pairing: Pairing) -> anyhow::Result<Self> {
         let (comparison, mut schemas) = (SchemaComparison::new(pairing.dialect), Vec::new());
         for database in copy.databases().await? {
             let schema = comparison
@@ -29,7 +29,7 @@ impl SavedCatalogs {
     }
 
     /// First restores the global objects that `pg_upgrade` has changed, such as the spelling of a `search_path`.
-    pub(super) async fn compare(&self, twin: &Session) -> anyhow::Result<Report> {
+    pub(crate) async fn compare(&self, twin: &Session) -> anyhow::Result<Report> {
         let (comparison, found) = (
             SchemaComparison::new(self.pairing.dialect),
             twin.globals(&self.pairing).await?,

@@ -4,30 +4,30 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use pgha_core::upgrade::Former;
-use pgha_core::{Lsn, upgrade::TwinState};
+use pgha_core::Lsn;
+use pgha_core::upgrade::{Former, TwinState};
 use pgha_postgres::session::logical::{Database, Prevents, is_own_slot};
 use pgha_postgres::twins::{Role, Twin};
 use pgha_postgres::{Installation, Session};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::carrier::Carrier;
-use super::consumers::{Marks, Seen};
-use super::door::{Behind, Door};
-use super::duty::{Duty, Lasting, handover, is_lasting, lasting};
-use super::policy::{head_start, ids_are_ahead};
-use super::seal::seal;
-use super::site::{ANSWER_MAX, Say};
-use super::standby::is_standby_slot;
-use super::verify::Verifier;
+use crate::carrier::Carrier;
+use crate::consumers::{Marks, Seen};
+use crate::door::{Behind, Door};
+use crate::duty::{Duty, Lasting, handover, is_lasting, lasting};
+use crate::policy::{head_start, ids_are_ahead};
+use crate::seal::seal;
+use crate::site::{ANSWER_MAX, Say};
+use crate::standby::is_standby_slot;
+use crate::verify::Verifier;
 
 /// Between two looks at roles and large objects.
 const CARRY: Duration = Duration::from_secs(2);
 const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 
 /// Returns once the twin was sealed in vain, and has to start again.
-pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::Result<()> {
+pub(crate) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::Result<()> {
     let (site, upgrade) = (duty.site, &duty.upgrade);
     let (lead, primary) = Lead::open(duty).await?;
     let twin = match &upgrade.former {
@@ -82,7 +82,7 @@ pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
 }
 
 /// Waits until this member's PostgreSQL would begin a copy of its data behind all that the primary has now. Returns that position.
-pub(super) async fn pass_primary(duty: &Duty<'_>, primary: &Session) -> anyhow::Result<Lsn> {
+pub(crate) async fn pass_primary(duty: &Duty<'_>, primary: &Session) -> anyhow::Result<Lsn> {
     let now = primary.position().await?;
     // The copy of a standby begins at the last checkpoint that it has replayed.
     primary.checkpoint(CHECKPOINT_MAX).await?;
@@ -101,7 +101,7 @@ async fn is_ahead(twin: &Session, primary: &Session) -> anyhow::Result<bool> {
     ))
 }
 
-pub(super) struct Lead<'a> {
+pub(crate) struct Lead<'a> {
     duty: &'a Duty<'a>,
     door: Door,
     programs: Installation,
@@ -111,7 +111,7 @@ pub(super) struct Lead<'a> {
 
 impl<'a> Lead<'a> {
     /// Also returns a session with the primary.
-    pub(super) async fn open(duty: &'a Duty<'a>) -> anyhow::Result<(Self, Session)> {
+    pub(crate) async fn open(duty: &'a Duty<'a>) -> anyhow::Result<(Self, Session)> {
         let programs = duty.site.programs(duty.upgrade.other).map_err(lasting)?;
         let (door, primary) = duty.enter(Behind::Data).await?;
         let databases = primary.replicated_databases().await?;
@@ -127,7 +127,7 @@ impl<'a> Lead<'a> {
         ))
     }
 
-    pub(super) const fn verifier(&'a self, carrier: &'a Mutex<Carrier>) -> Verifier<'a> {
+    pub(crate) const fn verifier(&'a self, carrier: &'a Mutex<Carrier>) -> Verifier<'a> {
         Verifier {
             duty: self.duty,
             door: &self.door,
@@ -136,12 +136,12 @@ impl<'a> Lead<'a> {
     }
 
     /// The twin has flushed every commit of the primary before this position.
-    pub(super) fn confirmed(&self) -> Lsn {
+    pub(crate) fn confirmed(&self) -> Lsn {
         self.door.streams.confirmed(&self.slots())
     }
 
     /// Enables the subscriptions.
-    pub(super) async fn follow(&self, twin: &Twin) -> anyhow::Result<Mutex<Carrier>> {
+    pub(crate) async fn follow(&self, twin: &Twin) -> anyhow::Result<Mutex<Carrier>> {
         let carrier = Carrier::open(self.duty, (twin, &self.door.options), &self.databases).await?;
         carrier.take_changes(true).await?;
         Ok(Mutex::new(carrier))
@@ -190,7 +190,7 @@ impl<'a> Lead<'a> {
     }
 
     /// Freezes the primary's schema and makes its slots. A copy of this member's data then ends after the returned position.
-    pub(super) async fn publish(&self, primary: &Session, say: &Say<'_>) -> anyhow::Result<Lsn> {
+    pub(crate) async fn publish(&self, primary: &Session, say: &Say<'_>) -> anyhow::Result<Lsn> {
         let duty = self.duty;
         say("it prepares the primary".to_owned());
         primary.drop_slots_that(is_own_slot).await?;
@@ -312,7 +312,7 @@ impl<'a> Lead<'a> {
     }
 
     /// Prepares a twin that has taken no change yet: it has every commit of the primary before `from`.
-    pub(super) async fn subscribe(
+    pub(crate) async fn subscribe(
         &self,
         twin: Twin,
         primary: &Session,
@@ -335,7 +335,7 @@ impl<'a> Lead<'a> {
     }
 
     /// Reports whether the twin keeps up: it has all that the primary had one look ago.
-    pub(super) async fn watch(
+    pub(crate) async fn watch(
         &self,
         primary: Session,
         twin: &mut Twin,

@@ -8,17 +8,17 @@ use pgha_postgres::session::logical::{Consumer, Database, Pairing, RoleNames, Se
 use pgha_postgres::twins::Twin;
 use pgha_postgres::{Session, SessionOptions};
 
-use super::consumers::{Marks, Seen};
-use super::duty::{Duty, Lasting};
-use super::site::ANSWER_MAX;
-use super::standby::CHECKPOINT_MAX;
+use crate::consumers::{Marks, Seen};
+use crate::duty::{Duty, Lasting};
+use crate::site::ANSWER_MAX;
+use crate::standby::CHECKPOINT_MAX;
 
 /// Limits the load and the memory of a comparison of many databases.
 const DATABASES_AT_ONCE: usize = 4;
 
 /// Carries what logical replication does not, from this member's own PostgreSQL to the twin. That PostgreSQL has the primary's
 /// WAL, and answers when the primary has stopped. The sessions stay open, to spare clients the wait for new ones.
-pub(super) struct Carrier {
+pub(crate) struct Carrier {
     pairs: Vec<Pair>,
     pairing: Pairing,
     /// Of this member and of the twin, as last seen.
@@ -26,16 +26,16 @@ pub(super) struct Carrier {
 }
 
 /// One database.
-pub(super) struct Pair {
-    pub(super) own: Session,
-    pub(super) twin: Session,
+pub(crate) struct Pair {
+    pub(crate) own: Session,
+    pub(crate) twin: Session,
     database: Database,
     schema: SchemaComparison,
     sequences: Sequences,
 }
 
 impl Carrier {
-    pub(super) async fn open(
+    pub(crate) async fn open(
         duty: &Duty<'_>,
         (twin, primary): (&Twin, &SessionOptions),
         databases: &[Database],
@@ -62,28 +62,28 @@ impl Carrier {
         })
     }
 
-    pub(super) async fn take_changes(&self, takes: bool) -> anyhow::Result<()> {
+    pub(crate) async fn take_changes(&self, takes: bool) -> anyhow::Result<()> {
         try_join_all(self.pairs.iter().map(|pair| pair.twin.take_changes(takes))).await?;
         Ok(())
     }
 
-    pub(super) fn databases(&self) -> Vec<Database> {
+    pub(crate) fn databases(&self) -> Vec<Database> {
         self.pairs
             .iter()
             .map(|pair| pair.database.clone())
             .collect()
     }
 
-    pub(super) async fn visit_twin(&self, database: &str) -> anyhow::Result<Session> {
+    pub(crate) async fn visit_twin(&self, database: &str) -> anyhow::Result<Session> {
         Ok(self.first()?.twin.visit(database, ANSWER_MAX).await?)
     }
 
-    pub(super) fn first(&self) -> anyhow::Result<&Pair> {
+    pub(crate) fn first(&self) -> anyhow::Result<&Pair> {
         self.pairs.first().context("no database admits sessions")
     }
 
     /// Opens the sessions again that a restart or a conflict with the replay has ended.
-    pub(super) async fn reopen(&mut self, duty: &Duty<'_>) -> anyhow::Result<()> {
+    pub(crate) async fn reopen(&mut self, duty: &Duty<'_>) -> anyhow::Result<()> {
         if self.pairs.iter().any(|pair| pair.own.is_closed()) {
             let own = duty.site.own_session().await?;
             let closed = self.pairs.iter_mut().filter(|pair| pair.own.is_closed());
@@ -110,7 +110,7 @@ impl Carrier {
     }
 
     /// Carries roles over, and reports those that still differ. Fails where the twin lacks something permanently.
-    pub(super) async fn carry_shared(&mut self, duty: &Duty<'_>) -> anyhow::Result<Report> {
+    pub(crate) async fn carry_shared(&mut self, duty: &Duty<'_>) -> anyhow::Result<Report> {
         self.reopen(duty).await?;
         let uncarried = try_join_all(self.pairs.iter().map(|pair| pair.own.uncarried())).await?;
         if let Some(what) = uncarried.into_iter().flatten().next() {
@@ -132,7 +132,7 @@ impl Carrier {
     }
 
     /// Carries roles over, and compares the catalogs of the replicated databases.
-    pub(super) async fn compare_catalogs(&mut self, duty: &Duty<'_>) -> anyhow::Result<Report> {
+    pub(crate) async fn compare_catalogs(&mut self, duty: &Duty<'_>) -> anyhow::Result<Report> {
         match self.compare_once(duty).await? {
             report if report.is_equal() => Ok(report),
             // A role may have been renamed meanwhile.
@@ -154,7 +154,7 @@ impl Carrier {
     }
 
     /// Compares `template1` if it is not replicated. A session must not stay in it.
-    pub(super) async fn compare_template(&self, report: &mut Report) -> anyhow::Result<()> {
+    pub(crate) async fn compare_template(&self, report: &mut Report) -> anyhow::Result<()> {
         let (own, replicated) = (&self.first()?.own, self.databases());
         let mut others = own.databases().await?;
         others.retain(|it| !replicated.contains(it));
@@ -172,7 +172,7 @@ impl Carrier {
     }
 
     /// Carries roles and sequences over for a cutover. A difference in the catalogs revokes the verdict.
-    pub(super) async fn carry_all(&mut self, duty: &Duty<'_>) -> anyhow::Result<Report> {
+    pub(crate) async fn carry_all(&mut self, duty: &Duty<'_>) -> anyhow::Result<Report> {
         let report = self.compare_catalogs(duty).await?;
         if report.is_equal() {
             let each = self
@@ -187,7 +187,7 @@ impl Carrier {
     }
 
     /// Moves the twin's slots of the users. Returns one whose consumer still needs changes that the twin cannot give it.
-    pub(super) async fn carry_consumers(
+    pub(crate) async fn carry_consumers(
         &self,
         marks: &mut Marks,
         seen: &Seen,
@@ -203,7 +203,7 @@ impl Carrier {
         Ok(awaited)
     }
 
-    pub(super) async fn move_slot(&self, consumer: &Consumer, to: Lsn) -> anyhow::Result<()> {
+    pub(crate) async fn move_slot(&self, consumer: &Consumer, to: Lsn) -> anyhow::Result<()> {
         let pair = self
             .pairs
             .iter()
@@ -216,7 +216,7 @@ impl Carrier {
     }
 
     /// Does beforehand what would keep clients waiting.
-    pub(super) async fn prepare(&mut self, duty: &Duty<'_>) -> anyhow::Result<()> {
+    pub(crate) async fn prepare(&mut self, duty: &Duty<'_>) -> anyhow::Result<()> {
         self.carry_all(duty).await?;
         // The rollback path has to be complete before the first client writes.
         for pair in self.pairs.iter().filter(|_| duty.upgrade.former.is_none()) {

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use pgha_core::MemberName;
-use pgha_node::context::Context;
+use pgha_node::context::Node;
 use pgha_node::postgres::LocalPostgres;
 use pgha_node::rpc::tunnel::{CHUNK_BYTES, CHUNKS, RemoteStream, bytes, receive, send};
 use pgha_postgres::config::{Conninfo, replication_options};
 use pgha_postgres::session::OWN_ROLE;
 use pgha_postgres::session::logical::sender_options;
-use pgha_postgres::{Session, SessionOptions, parcel, twins};
+use pgha_postgres::{Session, SessionOptions, twins};
 use pgha_proto::v1;
 use pgha_proto::v1::upgrade_client::UpgradeClient;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -22,16 +22,17 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
-use super::relay::{Relay, Streams};
-use super::site::{ANSWER_MAX, parcel_of, place};
+use crate::parcel;
+use crate::relay::{Relay, Streams};
+use crate::site::{ANSWER_MAX, parcel_of, place};
 
 /// Names the socket, beside that of the twin.
-pub(super) const PORT: u16 = 3;
+pub(crate) const PORT: u16 = 3;
 const PARCEL: &str = "parcel";
 
 /// Which PostgreSQL of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Behind {
+pub(crate) enum Behind {
     Data,
     Twin,
 }
@@ -57,16 +58,16 @@ impl Behind {
 }
 
 /// It closes, with all of its connections, when it is dropped.
-pub(super) struct Door {
-    pub(super) options: SessionOptions,
-    pub(super) streams: Arc<Streams>,
+pub(crate) struct Door {
+    pub(crate) options: SessionOptions,
+    pub(crate) streams: Arc<Streams>,
     _task: JoinSet<()>,
 }
 
 impl Door {
     /// `major` is the version of the PostgreSQL behind it.
-    pub(super) fn open(
-        context: &Arc<Context>,
+    pub(crate) fn open(
+        node: &Arc<Node>,
         server: &LocalPostgres,
         (member, behind): (&MemberName, Behind),
         major: u32,
@@ -77,16 +78,15 @@ impl Door {
         let _absent = std::fs::remove_file(&path);
         let listener = UnixListener::bind(&path).with_context(|| path.display().to_string())?;
         let streams = Arc::<Streams>::default();
-        let (context, member, noted) = (Arc::clone(context), member.clone(), Arc::clone(&streams));
+        let (node, member, noted) = (Arc::clone(node), member.clone(), Arc::clone(&streams));
         let mut task = JoinSet::new();
         task.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 while connections.try_join_next().is_some() {}
-                let (context, member, noted) =
-                    (Arc::clone(&context), member.clone(), Arc::clone(&noted));
+                let (node, member, noted) = (Arc::clone(&node), member.clone(), Arc::clone(&noted));
                 connections.spawn(async move {
-                    if let Err(error) = pass(&context, (&member, behind), stream, &noted).await {
+                    if let Err(error) = pass(&node, (&member, behind), stream, &noted).await {
                         tracing::debug!(%member, "a connection of the twin ends: {error:#}");
                     }
                 });
@@ -105,17 +105,17 @@ impl Door {
         })
     }
 
-    pub(super) async fn session(&self) -> anyhow::Result<Session> {
+    pub(crate) async fn session(&self) -> anyhow::Result<Session> {
         Ok(Session::connect(&self.options, ANSWER_MAX).await?)
     }
 
     /// How a standby connects through it.
-    pub(super) fn primary_conninfo(&self) -> anyhow::Result<Conninfo> {
+    pub(crate) fn primary_conninfo(&self) -> anyhow::Result<Conninfo> {
         self.conninfo(&replication_options(self.options.major, "5s"))
     }
 
     /// How a subscription connects through it.
-    pub(super) fn subscription(&self, database: &str) -> anyhow::Result<Conninfo> {
+    pub(crate) fn subscription(&self, database: &str) -> anyhow::Result<Conninfo> {
         let options = sender_options(self.options.major, true);
         Ok(self.conninfo(&options)?.with("dbname", database)?)
     }
@@ -131,7 +131,7 @@ impl Door {
 }
 
 async fn pass(
-    context: &Context,
+    node: &Node,
     (member, behind): (&MemberName, Behind),
     stream: UnixStream,
     streams: &Streams,
@@ -141,12 +141,8 @@ async fn pass(
     let asks = async {
         let _ended = relay.requests(read, sender.clone()).await;
     };
-    if *member == context.node.config.name {
-        let server = context
-            .node
-            .server
-            .as_ref()
-            .context("a witness has no data")?;
+    if *member == node.config.name {
+        let server = node.server.as_ref().context("a witness has no data")?;
         let (answers, mut requests) = UnixStream::connect(behind.socket(server))
             .await?
             .into_split();
@@ -163,7 +159,7 @@ async fn pass(
         }
         return Ok(());
     }
-    let answers = reach(context, (member, behind.word()), &sender, receiver).await?;
+    let answers = reach(node, (member, behind.word()), &sender, receiver).await?;
     let (received, replies) = tokio::io::duplex(CHUNK_BYTES);
     tokio::select! {
         () = asks => {}
@@ -173,26 +169,22 @@ async fn pass(
 }
 
 /// Copies the parcel of the lead. Its reader notices where that was cut short.
-pub(super) async fn fetch_parcel(
-    context: &Context,
-    lead: &MemberName,
-    to: &Path,
-) -> anyhow::Result<()> {
+pub(crate) async fn fetch_parcel(node: &Node, lead: &MemberName, to: &Path) -> anyhow::Result<()> {
     let file = tokio::fs::File::from_std(parcel::begin(to)?);
     let (sender, receiver) = mpsc::channel(1);
-    let answers = reach(context, (lead, PARCEL), &sender, receiver).await?;
+    let answers = reach(node, (lead, PARCEL), &sender, receiver).await?;
     receive(answers, file).await;
     Ok(())
 }
 
 /// Asks another member for what `word` names. It gets all that `sender` sends from then on.
 async fn reach(
-    context: &Context,
+    node: &Node,
     (member, word): (&MemberName, &str),
     sender: &mpsc::Sender<v1::RemoteBytes>,
     receiver: mpsc::Receiver<v1::RemoteBytes>,
 ) -> anyhow::Result<Streaming<v1::RemoteBytes>> {
-    let joined = context.node.joined().context("there is no cluster yet")?;
+    let joined = node.joined().context("there is no cluster yet")?;
     let other = joined.reach(member).await?;
     let first = v1::RemoteBytes {
         identity: Some(other.identity),
@@ -208,7 +200,7 @@ async fn reach(
 }
 
 /// Connects another member's door to a PostgreSQL here, or sends it the parcel.
-pub async fn serve(
+pub(crate) async fn serve(
     server: &LocalPostgres,
     arguments: &[String],
     requests: Streaming<v1::RemoteBytes>,

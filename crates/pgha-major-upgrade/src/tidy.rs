@@ -8,11 +8,11 @@ use pgha_node::postgres::CLIENTS_FIRST;
 use pgha_postgres::session::logical::is_own_slot;
 use tokio::time::sleep;
 
-use super::site::Site;
+use crate::site::Site;
 
 /// PostgreSQL is looked at once in each epoch too: a failover or a restore may bring back what was removed.
 #[derive(Default)]
-pub(super) struct Tidy {
+pub(crate) struct Tidy {
     /// The epoch, and the change that was ending, for which that is done.
     done: Option<(Epoch, Option<u64>)>,
     /// The epoch whose held clients had their time.
@@ -23,7 +23,7 @@ pub(super) struct Tidy {
 
 impl Tidy {
     /// Whether nothing is left to do.
-    pub(super) async fn run(&mut self, site: &Site<'_>, state: &ClusterState) -> bool {
+    pub(crate) async fn run(&mut self, site: &Site<'_>, state: &ClusterState) -> bool {
         let say = |state_of_twin, text: String| {
             let report = state.upgrade.as_ref().map(|upgrade| TwinReport {
                 index: upgrade.index,
@@ -32,7 +32,7 @@ impl Tidy {
                 verdict: None,
                 text: text.replace(char::is_control, " "),
             });
-            site.context.node.send(Event::Twin(report));
+            site.node.send(Event::Twin(report));
         };
         match self
             .remove(site, state, &|text| say(TwinState::Building, text))

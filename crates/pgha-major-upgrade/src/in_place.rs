@@ -9,19 +9,19 @@ use anyhow::{Context as _, ensure};
 use pgha_core::Lsn;
 use pgha_core::upgrade::{Seal, TwinState, TwinTask};
 use pgha_postgres::files::on_disk;
-use pgha_postgres::parcel::{self, Before, Stop};
 use pgha_postgres::session::logical::Prevents;
 use pgha_postgres::twins::{Role, Twin};
 use pgha_postgres::{ControlData, Installation, Session};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::catalogs::SavedCatalogs;
-use super::door::{self, Behind, Door};
-use super::duty::{Duty, Lasting, lasting};
-use super::lead::pass_primary;
-use super::seal::{own_end, replays, sealed};
-use super::site::{ANSWER_MAX, Site, parcel_of};
-use super::standby;
+use crate::catalogs::SavedCatalogs;
+use crate::door::{self, Behind, Door};
+use crate::duty::{Duty, Lasting, lasting};
+use crate::lead::pass_primary;
+use crate::parcel::{self, Before, Stop};
+use crate::seal::{own_end, replays, sealed};
+use crate::site::{ANSWER_MAX, Site, parcel_of};
+use crate::standby;
 
 /// Rows of each table that are read for its first statistics, in units of 300.
 const ROUGH: u32 = 5;
@@ -29,7 +29,7 @@ const LOOK: Duration = Duration::from_millis(10);
 /// Clients wait for another member as long as for the conversion, and at least this long. Then it copies the data later.
 const REPEAT_MIN: Duration = Duration::from_secs(30);
 
-pub(super) async fn run(
+pub(crate) async fn run(
     duty: &Duty<'_>,
     task: TwinTask,
     running: &mut Option<Twin>,
@@ -75,7 +75,7 @@ async fn copy(
     role: &Role,
 ) -> anyhow::Result<Twin> {
     let (site, say) = (duty.site, |text| duty.say(text));
-    let own = site.state().members.remove(&site.context.node.config.name);
+    let own = site.state().members.remove(&site.node.config.name);
     if own.is_some_and(|own| own.tags.apply_delay_ms > 0 || own.tags.stopped) {
         let programs = site.server.installation();
         standby::copy_through(duty, door, &programs, &site.copy_directory()).await?;
@@ -134,7 +134,7 @@ async fn seal(
 }
 
 /// The statistics that clients wait for. PostgreSQL 18 keeps those of the former version.
-pub(super) async fn analyze_roughly(twin: &Session, programs: &Installation) -> anyhow::Result<()> {
+pub(crate) async fn analyze_roughly(twin: &Session, programs: &Installation) -> anyhow::Result<()> {
     if programs.version.major < 18 {
         twin.analyze_all(Some(ROUGH)).await?;
     }
@@ -184,7 +184,7 @@ async fn repeat(
     programs: &Installation,
 ) -> anyhow::Result<(Door, Session)> {
     let (site, parcel) = (duty.site, parcel_of(duty.site.server));
-    door::fetch_parcel(site.context, &duty.upgrade.lead, &parcel).await?;
+    door::fetch_parcel(site.node, &duty.upgrade.lead, &parcel).await?;
     let stop = stop_at(site, &session, on_disk(|| parcel::stop_of(&parcel))?.end).await?;
     twin.stop().await?;
     site.unpack(stop).await?;

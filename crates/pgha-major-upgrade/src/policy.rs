@@ -11,7 +11,7 @@ const FAILURES_MAX: u32 = 60;
 const COPIES_MAX: u32 = 3;
 
 /// A consumer skips what lies before its own position, so the twin's WAL has to stay ahead of the primary's: by 256 TiB at first.
-pub(super) const WAL_AHEAD: u64 = 1 << 48;
+pub(crate) const WAL_AHEAD: u64 = 1 << 48;
 /// The primary uses transaction IDs that the twin does not, for savepoints and rollbacks. This is the twin's head start.
 const EPOCHS_AHEAD: u64 = 16;
 /// With a smaller lead than this, the epoch is raised again.
@@ -28,14 +28,14 @@ const WORSE_MIN: f64 = 10.0;
 
 /// Counts the attempts since the twin last kept up.
 #[derive(Debug, Default)]
-pub(super) struct Attempts {
+pub(crate) struct Attempts {
     failures: u32,
     copies: u32,
 }
 
 impl Attempts {
     /// Records a failure in this state. Returns true if another attempt is allowed.
-    pub(super) fn retry(&mut self, state: TwinState, has_copied: bool) -> bool {
+    pub(crate) fn retry(&mut self, state: TwinState, has_copied: bool) -> bool {
         if state != TwinState::Building {
             *self = Self::default();
         }
@@ -47,7 +47,7 @@ impl Attempts {
 
 /// The state of a running twin. `handover` and `prepared` are Raft indexes of the current handover, and of the one that the twin
 /// is prepared for. While the primary stops, a lead that lags still seals its twin if it can.
-pub(super) fn twin_state(
+pub(crate) fn twin_state(
     lags: bool,
     is_switching: bool,
     handover: Option<u64>,
@@ -61,7 +61,7 @@ pub(super) fn twin_state(
 }
 
 /// The request that the lead has to answer. Comparing is useless during a pause, whose end renews the request.
-pub(super) fn open_request(
+pub(crate) fn open_request(
     upgrade: &Upgrade,
     is_paused: bool,
     answered: Option<u64>,
@@ -74,12 +74,12 @@ pub(super) fn open_request(
 }
 
 /// Returns true if the twin's next transaction ID is safely above the primary's.
-pub(super) const fn ids_are_ahead(twin: u64, primary: u64) -> bool {
+pub(crate) const fn ids_are_ahead(twin: u64, primary: u64) -> bool {
     twin.saturating_sub(primary) >= IDS_AHEAD_MIN
 }
 
 /// The WAL position and the epoch with which a twin continues, from the position and the next transaction ID of both servers.
-pub(super) fn head_start(twin: (Lsn, u64), primary: (Lsn, u64)) -> (Lsn, u64) {
+pub(crate) fn head_start(twin: (Lsn, u64), primary: (Lsn, u64)) -> (Lsn, u64) {
     let (position, id) = (twin.0.max(primary.0), twin.1.max(primary.1));
     (
         Lsn(position.0.saturating_add(WAL_AHEAD)),
@@ -88,12 +88,12 @@ pub(super) fn head_start(twin: (Lsn, u64), primary: (Lsn, u64)) -> (Lsn, u64) {
 }
 
 /// Returns true if a subscriber would catch up: in `seconds` it has applied more WAL than was written, or lags by less than a second.
-pub(super) const fn keeps_up(seconds: u64, written: u64, applied: u64, lag: u64) -> bool {
+pub(crate) const fn keeps_up(seconds: u64, written: u64, applied: u64, lag: u64) -> bool {
     applied > written || lag.saturating_mul(seconds) <= written
 }
 
 /// The parameters that the primary has to change for logical replication, if it needs `slots` in all.
-pub(super) fn needed_parameters(
+pub(crate) fn needed_parameters(
     wal_level: &str,
     slots: u32,
     limits: &BTreeMap<String, u32>,
@@ -108,7 +108,7 @@ pub(super) fn needed_parameters(
 }
 
 /// A pgBackRest that is older than PostgreSQL neither archives its WAL nor copies it. `printed` is its `version` output.
-pub(super) fn backrest_obstacle(printed: &str, major: u32) -> Option<String> {
+pub(crate) fn backrest_obstacle(printed: &str, major: u32) -> Option<String> {
     let (_, since) = BACKREST_SINCE
         .into_iter()
         .find(|(known, _)| *known == major)?;
@@ -121,7 +121,7 @@ pub(super) fn backrest_obstacle(printed: &str, major: u32) -> Option<String> {
     (own < since).then(|| format!("pgBackRest 2.{version} makes no backups of PostgreSQL {major}: install 2.{since} or later"))
 }
 
-pub(super) fn is_worse_plan(cost_before: f64, cost_after: f64) -> bool {
+pub(crate) fn is_worse_plan(cost_before: f64, cost_after: f64) -> bool {
     cost_after >= (cost_before * WORSE_BY).max(cost_before + WORSE_MIN)
 }
 

@@ -12,11 +12,11 @@ use pgha_proto::v1;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::{mpsc, watch};
 
-use super::stream::{self, ColumnFilter};
+use crate::stream::{self, ColumnFilter};
 
 /// The logical replication streams of one tunnel, by slot. Their state outlives a connection.
 #[derive(Default)]
-pub(super) struct Streams(Mutex<BTreeMap<String, Stream>>);
+pub(crate) struct Streams(Mutex<BTreeMap<String, Stream>>);
 
 #[derive(Default)]
 struct Stream {
@@ -28,10 +28,10 @@ struct Stream {
 }
 
 /// Keeps further transactions from a subscriber until it is dropped.
-pub(super) struct Hold(watch::Sender<Option<Lsn>>);
+pub(crate) struct Hold(watch::Sender<Option<Lsn>>);
 
 impl Hold {
-    pub(super) fn pass_commits_before(&self, position: Lsn) {
+    pub(crate) fn pass_commits_before(&self, position: Lsn) {
         self.0.send_replace(Some(position));
     }
 }
@@ -53,31 +53,31 @@ impl Streams {
 
     /// The position before which the subscribers of all these slots have flushed every commit. The primary's slots would say it
     /// too, but not once it has stopped.
-    pub(super) fn confirmed(&self, slots: &[String]) -> Lsn {
+    pub(crate) fn confirmed(&self, slots: &[String]) -> Lsn {
         let each = slots.iter().map(|slot| self.with(slot, |it| it.confirmed));
         each.min().unwrap_or_default()
     }
 
-    pub(super) fn hold(&self, slot: &str) -> Hold {
+    pub(crate) fn hold(&self, slot: &str) -> Hold {
         let hold = Hold(self.with(slot, |it| it.limit.clone()));
         hold.pass_commits_before(Lsn::ZERO);
         hold
     }
 
     /// Applies to connections that start later.
-    pub(super) fn remove_columns(&self, slot: &str, generated: GeneratedColumns) {
+    pub(crate) fn remove_columns(&self, slot: &str, generated: GeneratedColumns) {
         self.with(slot, |it| it.generated = generated);
     }
 }
 
 /// One connection.
-pub(super) struct Relay<'a> {
+pub(crate) struct Relay<'a> {
     streams: &'a Streams,
     slot: OnceLock<String>,
 }
 
 impl<'a> Relay<'a> {
-    pub(super) const fn new(streams: &'a Streams) -> Self {
+    pub(crate) const fn new(streams: &'a Streams) -> Self {
         Self {
             streams,
             slot: OnceLock::new(),
@@ -85,7 +85,7 @@ impl<'a> Relay<'a> {
     }
 
     /// Passes on the client's messages.
-    pub(super) async fn requests(
+    pub(crate) async fn requests(
         &self,
         from: impl AsyncRead + Unpin,
         to: mpsc::Sender<v1::RemoteBytes>,
@@ -112,7 +112,7 @@ impl<'a> Relay<'a> {
     }
 
     /// Passes on the server's messages.
-    pub(super) async fn replies(
+    pub(crate) async fn replies(
         &self,
         mut from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
@@ -168,7 +168,7 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-    use crate::upgrade::stream::{keepalive, message_of};
+    use crate::stream::{keepalive, message_of};
 
     #[test]
     fn a_held_subscriber_gets_exactly_the_commits_before_the_position() {

@@ -1,17 +1,19 @@
 //! The messages that a check, a rehearsal or a comparison sends to its caller.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
-use pgha_node::context::UpgradeReplies;
+use pgha_core::upgrade::RowCheck;
 use pgha_postgres::session::logical::compare::Report;
 use pgha_proto::v1;
+use tokio::sync::{mpsc, watch};
 use tonic::Status;
 
 /// Keeps a result below the size limit of a gRPC message.
 const ENTRIES_MAX: usize = 1000;
 
 /// Drops the text if the caller does not read: that must not hold up the work.
-pub fn send_progress(replies: &UpgradeReplies, text: String) {
+pub(crate) fn send_progress(replies: &UpgradeReplies, text: String) {
     if replies.capacity() > 1 {
         let _gone = replies.try_send(Ok(v1::ExamineVersionReply {
             text,
@@ -21,7 +23,7 @@ pub fn send_progress(replies: &UpgradeReplies, text: String) {
 }
 
 /// Sends the last message. [`send_progress`] leaves room for it.
-pub async fn send_result(
+pub(crate) async fn send_result(
     replies: &UpgradeReplies,
     result: anyhow::Result<v1::ExamineVersionReply>,
 ) {
@@ -29,11 +31,11 @@ pub async fn send_result(
     let _gone = replies.send(result).await;
 }
 
-pub(super) fn millis(time: Duration) -> u64 {
+pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-pub(super) fn limited(mut list: Vec<String>) -> Vec<String> {
+pub(crate) fn limited(mut list: Vec<String>) -> Vec<String> {
     if list.len() > ENTRIES_MAX {
         let more = list.drain(ENTRIES_MAX - 1..).count();
         list.push(format!("and {more} more"));
@@ -41,7 +43,7 @@ pub(super) fn limited(mut list: Vec<String>) -> Vec<String> {
     list
 }
 
-pub(super) fn comparison(report: Report, time: Duration) -> v1::VersionComparison {
+pub(crate) fn comparison(report: Report, time: Duration) -> v1::VersionComparison {
     v1::VersionComparison {
         equal: report.is_equal(),
         text: report.summary(),
@@ -54,3 +56,12 @@ pub(super) fn comparison(report: Report, time: Duration) -> v1::VersionCompariso
         ms: millis(time),
     }
 }
+
+/// Receives the progress and the result of a check, rehearsal or comparison.
+pub(crate) type UpgradeReplies = mpsc::Sender<Result<v1::ExamineVersionReply, Status>>;
+
+/// Passes `upgrade postgres compare` to the task that runs the subscriber.
+pub(crate) static COMPARISONS: LazyLock<watch::Sender<Option<mpsc::Sender<Comparison>>>> =
+    LazyLock::new(watch::Sender::default);
+
+type Comparison = (RowCheck, UpgradeReplies);

@@ -7,27 +7,27 @@ use anyhow::{Context as _, bail, ensure};
 use pgha_core::settings::PARAMETER_PREFIX;
 use pgha_core::text::human_bytes;
 use pgha_core::upgrade::TwinTask;
-use pgha_node::context::Context;
+use pgha_node::context::Node;
 use pgha_node::postgres::room;
 use pgha_postgres::session::logical::{Prevents, STATISTICS_DELAY};
 use pgha_postgres::{Installation, Session, is_mount_point, twin};
 use pgha_proto::v1;
 use tokio::time::Instant;
 
-use super::policy::{backrest_obstacle, needed_parameters};
-use super::site::{ANSWER_MAX, Site, place, task};
+use crate::policy::{backrest_obstacle, needed_parameters};
+use crate::site::{ANSWER_MAX, Site, place, task};
 
 /// Reserves the directories of the twin, unless they are in use or may hold data that is needed.
-pub(super) async fn free_site(context: &Arc<Context>) -> anyhow::Result<Site<'_>> {
-    ensure!(context.node.server.is_some(), "a witness has no data");
-    let joined = context.node.joined().context("it is no member yet")?;
+pub(crate) async fn free_site(node: &Arc<Node>) -> anyhow::Result<Site<'_>> {
+    ensure!(node.server.is_some(), "a witness has no data");
+    let joined = node.joined().context("it is no member yet")?;
     let state = || joined.raft.state().borrow().state.clone();
     ensure!(
         state().upgrade.is_none(),
         "a change of version is under way: see `pgha-ctl upgrade postgres`"
     );
     // A member that restarts is back in a moment.
-    let is_ready = || task(joined, &state()) == TwinTask::Remove && context.node.is_serving();
+    let is_ready = || task(joined, &state()) == TwinTask::Remove && node.is_serving();
     let until = Instant::now() + ANSWER_MAX;
     let site = loop {
         let is_late = Instant::now() > until;
@@ -35,21 +35,21 @@ pub(super) async fn free_site(context: &Arc<Context>) -> anyhow::Result<Site<'_>
             !is_late || is_ready(),
             "it neither serves nor streams: see `pgha-ctl status`"
         );
-        match Site::reserve(context).filter(|_| is_ready()) {
+        match Site::reserve(node).filter(|_| is_ready()) {
             Some(site) => break site,
             None => ensure!(
                 !is_late,
                 "another check or rehearsal runs there: wait for its end"
             ),
         }
-        tokio::time::sleep(super::SOON).await;
+        tokio::time::sleep(crate::SOON).await;
     };
     site.clear().await?;
     Ok(site)
 }
 
 /// The programs of the new version.
-pub(super) fn programs(site: &Site<'_>, major: u32) -> anyhow::Result<Installation> {
+pub(crate) fn programs(site: &Site<'_>, major: u32) -> anyhow::Result<Installation> {
     let own = site.server.installation().version.major;
     ensure!(
         major > own,
@@ -67,7 +67,7 @@ pub(super) fn programs(site: &Site<'_>, major: u32) -> anyhow::Result<Installati
 }
 
 /// Fails unless there is room for a second copy of the data, and a tenth more for its WAL. Returns the size of the data.
-pub(super) async fn fits(site: &Site<'_>, own: &Session) -> anyhow::Result<u64> {
+pub(crate) async fn fits(site: &Site<'_>, own: &Session) -> anyhow::Result<u64> {
     let bytes = own.data_bytes(ANSWER_MAX * 6).await?;
     let (needed, around) = (
         bytes + bytes / 10,
@@ -84,17 +84,16 @@ pub(super) async fn fits(site: &Site<'_>, own: &Session) -> anyhow::Result<u64> 
 }
 
 /// Changes nothing.
-pub async fn check(context: &Arc<Context>, major: u32) -> v1::VersionCheck {
+pub(crate) async fn check(node: &Arc<Node>, major: u32) -> v1::VersionCheck {
     let mut found = v1::VersionCheck {
-        member: context.node.config.name.to_string(),
-        major: context
-            .node
+        member: node.config.name.to_string(),
+        major: node
             .server
             .as_ref()
             .map_or(0, |server| server.installation().version.major),
         ..v1::VersionCheck::default()
     };
-    let checked = match free_site(context).await {
+    let checked = match free_site(node).await {
         Ok(site) => {
             let checked = examine(&site, major, &mut found).await;
             checked.and(site.clear().await)
@@ -117,7 +116,7 @@ async fn examine(site: &Site<'_>, major: u32, found: &mut v1::VersionCheck) -> a
         of_primary(site, &own, found).await?;
     }
     let to = programs(site, major)?;
-    if site.context.node.access.is_open() && state.data_members().count() > 1 {
+    if site.node.access.is_open() && state.data_members().count() > 1 {
         found.obstacles.push("members reach each other's twins only where the cluster has a secret: see docs/security.md".to_owned());
     }
     let data_dir = site.data_dir();
@@ -149,7 +148,7 @@ async fn examine(site: &Site<'_>, major: u32, found: &mut v1::VersionCheck) -> a
     Ok(())
 }
 
-pub(super) async fn of_primary(
+pub(crate) async fn of_primary(
     site: &Site<'_>,
     own: &Session,
     found: &mut v1::VersionCheck,

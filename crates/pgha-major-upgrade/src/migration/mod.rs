@@ -26,7 +26,7 @@ const REPLICATION_USER: &str = "pgha_replication";
 
 /// Which step.
 #[derive(Args)]
-pub(crate) struct Step {
+pub struct Step {
     /// Stop the writes on the source, carry the rest over, and end the move.
     #[arg(long, requires = "from")]
     finish: bool,
@@ -77,7 +77,7 @@ impl Outcome {
 
 /// The command line of `pgha move`.
 #[derive(Args)]
-pub(crate) struct MoveArgs {
+pub struct MoveArgs {
     /// The database, at an address that the target reaches too; its password may be in PGHA_SOURCE_PASSWORD.
     #[arg(long, value_name = "DSN")]
     from: String,
@@ -102,7 +102,7 @@ fn dsn(flag: &str, text: &str, variable: &str) -> anyhow::Result<Dsn> {
     Ok(dsn.or_password(std::env::var(variable).ok()))
 }
 
-pub(crate) fn main(args: &MoveArgs) -> ExitCode {
+pub fn main(args: &MoveArgs) -> ExitCode {
     print(args.output, async {
         let from = dsn("--from", &args.from, "PGHA_SOURCE_PASSWORD")?;
         let to = dsn("--to", &args.to, "PGHA_TARGET_PASSWORD")?;
@@ -114,7 +114,7 @@ pub(crate) fn main(args: &MoveArgs) -> ExitCode {
 }
 
 /// Into the cluster whose primary is on this host.
-pub(crate) fn adopt(
+pub fn adopt(
     config: &Config,
     from: &str,
     step: &Step,

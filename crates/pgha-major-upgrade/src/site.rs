@@ -10,22 +10,23 @@ use anyhow::Context as _;
 use pgha_core::text::human_bytes;
 use pgha_core::upgrade::TwinTask;
 use pgha_core::{ClusterState, SystemIdentifier};
-use pgha_node::context::{Context, Joined};
+use pgha_node::context::{Joined, Node};
 use pgha_node::postgres::{LocalPostgres, own_copy};
 use pgha_postgres::files::on_disk;
 use pgha_postgres::job::{self, CloneOptions};
-use pgha_postgres::parcel::{self, Stop};
 use pgha_postgres::session::logical::Pairing;
 use pgha_postgres::twins::{Conversion, Origin, Place, Role, Twin, end_processes};
 use pgha_postgres::{ControlData, Installation, Layout, Session, twin, wal_directory};
 use tokio::sync::MutexGuard;
 
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
+use crate::parcel::{self, Stop};
+
+pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 /// Tells how it goes on.
-pub(super) type Say<'a> = dyn Fn(String) + Send + Sync + 'a;
+pub(crate) type Say<'a> = dyn Fn(String) + Send + Sync + 'a;
 
-pub(super) fn place(server: &LocalPostgres) -> Place {
+pub(crate) fn place(server: &LocalPostgres) -> Place {
     Place {
         run_dir: server.layout.run_dir.join("twin"),
         superuser: server.session_options().superuser,
@@ -33,12 +34,12 @@ pub(super) fn place(server: &LocalPostgres) -> Place {
 }
 
 /// Where the [`parcel`] of a change in place lies.
-pub(super) fn parcel_of(server: &LocalPostgres) -> PathBuf {
+pub(crate) fn parcel_of(server: &LocalPostgres) -> PathBuf {
     twin::scratch(&server.layout.data_dir, "work").join("parcel")
 }
 
 /// What this member may begin with its twin.
-pub(super) fn task(joined: &Joined, state: &ClusterState) -> TwinTask {
+pub(crate) fn task(joined: &Joined, state: &ClusterState) -> TwinTask {
     let caught_up = joined.raft.role().borrow().is_caught_up();
     let report = joined.published.borrow().report.clone();
     report.map_or(TwinTask::Wait, |report| {
@@ -52,7 +53,7 @@ pub(super) fn task(joined: &Joined, state: &ClusterState) -> TwinTask {
 }
 
 /// The limits of the server of `like`, with enough locks to subscribe to all of its tables.
-pub(super) async fn limits_of_subscriber(like: &Session) -> anyhow::Result<BTreeMap<String, u32>> {
+pub(crate) async fn limits_of_subscriber(like: &Session) -> anyhow::Result<BTreeMap<String, u32>> {
     let (mut limits, needed) = (
         like.limits_in_force().await?,
         like.locks_for_all_tables().await?,
@@ -65,79 +66,79 @@ pub(super) async fn limits_of_subscriber(like: &Session) -> anyhow::Result<BTree
 }
 
 /// The right to work in the directories of the twin.
-pub(super) struct Site<'a> {
-    pub(super) context: &'a Arc<Context>,
-    pub(super) joined: &'a Joined,
-    pub(super) server: &'a LocalPostgres,
+pub(crate) struct Site<'a> {
+    pub(crate) node: &'a Arc<Node>,
+    pub(crate) joined: &'a Joined,
+    pub(crate) server: &'a LocalPostgres,
     has_copied: AtomicBool,
     _reserved: MutexGuard<'a, ()>,
 }
 
 impl<'a> Site<'a> {
     /// None while a rehearsal, the twin or an exchange has them.
-    pub(super) fn reserve(context: &'a Arc<Context>) -> Option<Self> {
-        let server = context.node.server.as_deref()?;
+    pub(crate) fn reserve(node: &'a Arc<Node>) -> Option<Self> {
+        let server = node.server.as_deref()?;
         Some(Self {
-            context,
-            joined: context.node.joined()?,
+            node,
+            joined: node.joined()?,
             server,
             has_copied: AtomicBool::default(),
             _reserved: server.twin.try_lock().ok()?,
         })
     }
 
-    pub(super) fn state(&self) -> ClusterState {
+    pub(crate) fn state(&self) -> ClusterState {
         self.joined.raft.state().borrow().state.clone()
     }
 
     /// This member's version and another one.
-    pub(super) fn pairing(&self, other: u32) -> Pairing {
+    pub(crate) fn pairing(&self, other: u32) -> Pairing {
         let own = self.server.installation().version.major;
         Pairing::of_upgrade(own, other, &self.server.config.postgres.replication_user)
     }
 
     /// Returns true if the data was copied since the last call.
-    pub(super) fn take_copied(&self) -> bool {
+    pub(crate) fn take_copied(&self) -> bool {
         self.has_copied.swap(false, Ordering::Relaxed)
     }
 
-    pub(super) fn data_dir(&self) -> &Path {
+    pub(crate) fn data_dir(&self) -> &Path {
         &self.server.layout.data_dir
     }
 
-    pub(super) fn directory(&self) -> PathBuf {
+    pub(crate) fn directory(&self) -> PathBuf {
         twin::directory(self.data_dir())
     }
 
     /// Where a copy of the data is, until it is converted.
-    pub(super) fn copy_directory(&self) -> PathBuf {
+    pub(crate) fn copy_directory(&self) -> PathBuf {
         twin::scratch(self.data_dir(), "copy")
     }
 
     /// A session with this member's own PostgreSQL.
-    pub(super) async fn own_session(&self) -> anyhow::Result<Session> {
+    pub(crate) async fn own_session(&self) -> anyhow::Result<Session> {
         let session = Session::connect(&self.server.session_options(), ANSWER_MAX).await;
         session.context("its own PostgreSQL does not answer")
     }
 
-    pub(super) fn programs(&self, major: u32) -> anyhow::Result<Installation> {
+    pub(crate) fn programs(&self, major: u32) -> anyhow::Result<Installation> {
         on_disk(|| self.server.programs(major))
     }
 
     /// The control file of the twin, if there is one of this version.
-    pub(super) fn control(&self, programs: &Installation) -> Option<ControlData> {
+    pub(crate) fn control(&self, programs: &Installation) -> Option<ControlData> {
         let directory = self.directory();
         twin::major_in(&directory).filter(|major| *major == programs.version.major)?;
         on_disk(|| ControlData::read(programs, &directory)).ok()
     }
 
-    pub(super) fn identifier(&self, programs: &Installation) -> Option<SystemIdentifier> {
+    pub(crate) fn identifier(&self, programs: &Installation) -> Option<SystemIdentifier> {
         self.control(programs)
             .map(|control| control.system_identifier)
     }
 
     /// Deletes the twin and all that was to become one.
-    pub(super) async fn clear(&self) -> anyhow::Result<()> {
+    pub(crate) async fn clear(&self) -> anyhow::Result<()> {
         self.clear_but(None).await
     }
 
@@ -153,21 +154,21 @@ impl<'a> Site<'a> {
     }
 
     /// Copies this member's own data, and starts the copy. `role` has to be that of a standby.
-    pub(super) async fn copy_own(&self, role: &Role, say: &Say<'_>) -> anyhow::Result<Twin> {
+    pub(crate) async fn copy_own(&self, role: &Role, say: &Say<'_>) -> anyhow::Result<Twin> {
         let (programs, directory) = (self.server.installation(), self.copy_directory());
         let options = own_copy(self.server, &self.state())?;
         self.copy(&programs, &directory, options, say).await?;
         self.start_copy(role, say).await
     }
 
-    pub(super) async fn start_copy(&self, role: &Role, say: &Say<'_>) -> anyhow::Result<Twin> {
+    pub(crate) async fn start_copy(&self, role: &Role, say: &Say<'_>) -> anyhow::Result<Twin> {
         let (programs, directory) = (self.server.installation(), self.copy_directory());
         say("it replays the WAL of the copy".to_owned());
         let limits = self.own_session().await?.limits_in_force().await?;
         Ok(Twin::start(&programs, (&directory, &place(self.server)), role, &limits).await?)
     }
 
-    pub(super) async fn copy(
+    pub(crate) async fn copy(
         &self,
         programs: &Installation,
         directory: &Path,
@@ -199,7 +200,7 @@ impl<'a> Site<'a> {
     }
 
     /// Makes the twin of a running copy that was promoted.
-    pub(super) async fn convert(&self, copy: &mut Twin, to: &Installation) -> anyhow::Result<()> {
+    pub(crate) async fn convert(&self, copy: &mut Twin, to: &Installation) -> anyhow::Result<()> {
         let origin = copy.session().await?.origin().await?;
         copy.stop().await?;
         let (from, place) = (self.server.installation(), place(self.server));
@@ -210,12 +211,12 @@ impl<'a> Site<'a> {
     }
 
     /// Deletes all that was to become the twin.
-    pub(super) async fn remove_copy(&self) -> anyhow::Result<()> {
+    pub(crate) async fn remove_copy(&self) -> anyhow::Result<()> {
         self.clear_but(Some(&self.directory())).await
     }
 
     /// Makes the twin of a copy that has stopped, by the lead's parcel.
-    pub(super) async fn unpack(&self, stop: Stop) -> anyhow::Result<()> {
+    pub(crate) async fn unpack(&self, stop: Stop) -> anyhow::Result<()> {
         let (copy, new) = (self.copy_directory(), twin::scratch(self.data_dir(), "new"));
         on_disk(|| {
             let wal = wal_directory::of_copy(self.data_dir())?;
@@ -225,7 +226,7 @@ impl<'a> Site<'a> {
         self.remove_copy().await
     }
 
-    pub(super) fn conversion<'b>(
+    pub(crate) fn conversion<'b>(
         &'b self,
         (from, to): (&'b Installation, &'b Installation),
         place: &'b Place,
@@ -242,7 +243,7 @@ impl<'a> Site<'a> {
     }
 
     /// Starts the twin with the limits of the server that `like` is a session of.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         &self,
         programs: &Installation,
         role: &Role,

@@ -4,14 +4,14 @@ use pgha_postgres::SessionOptions;
 use pgha_postgres::twins::{Plan, Statement};
 use pgha_proto::v1;
 
-use super::policy::is_worse_plan;
+use crate::policy::is_worse_plan;
 
 /// The statements that the old version has planned.
-pub(super) struct Plans(Vec<(Statement, Plan)>);
+pub(crate) struct Plans(Vec<(Statement, Plan)>);
 
 impl Plans {
     /// What the old version cannot plan without its values, or without its temporary tables, says nothing.
-    pub(super) async fn of(statements: Vec<Statement>, old: &SessionOptions) -> Self {
+    pub(crate) async fn of(statements: Vec<Statement>, old: &SessionOptions) -> Self {
         let mut plans = Vec::new();
         for statement in statements {
             let plan = statement
@@ -24,7 +24,7 @@ impl Plans {
         Self(plans)
     }
 
-    pub(super) async fn compare(self, new: &SessionOptions, report: &mut v1::Rehearsal) {
+    pub(crate) async fn compare(self, new: &SessionOptions, report: &mut v1::Rehearsal) {
         report.planned = u32::try_from(self.0.len()).ok();
         for (statement, before) in self.0 {
             let (cost_after, plan_after) = match statement.plan(new).await {

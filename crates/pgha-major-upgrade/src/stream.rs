@@ -14,13 +14,13 @@ fn lsn_at(bytes: &[u8], at: usize) -> Option<Lsn> {
 }
 
 /// The first message in `bytes`, if it is complete.
-pub(super) fn first_message(bytes: &[u8]) -> Option<&[u8]> {
+pub(crate) fn first_message(bytes: &[u8]) -> Option<&[u8]> {
     let length = u32::from_be_bytes(*bytes.get(1..)?.first_chunk()?);
     bytes.get(..=usize::try_from(length).ok()?)
 }
 
 /// The slot, if the client starts logical replication.
-pub(super) fn started_slot(message: &[u8]) -> Option<String> {
+pub(crate) fn started_slot(message: &[u8]) -> Option<String> {
     let query = message.get(5..).filter(|_| message[0] == b'Q')?;
     let query = str::from_utf8(query)
         .ok()?
@@ -29,7 +29,7 @@ pub(super) fn started_slot(message: &[u8]) -> Option<String> {
 }
 
 /// A standby status update has the positions written, flushed and applied.
-pub(super) fn flushed_position(message: &[u8]) -> Option<Lsn> {
+pub(crate) fn flushed_position(message: &[u8]) -> Option<Lsn> {
     matches!(message, [b'd', _, _, _, _, b'r', ..]).then(|| lsn_at(message, 14))?
 }
 
@@ -38,12 +38,12 @@ fn change(message: &[u8]) -> Option<&[u8]> {
 }
 
 /// The position of the commit, if the message begins a transaction.
-pub(super) fn commit_position(message: &[u8]) -> Option<Lsn> {
+pub(crate) fn commit_position(message: &[u8]) -> Option<Lsn> {
     lsn_at(change(message)?.strip_prefix(b"B")?, 0)
 }
 
 /// Tells a subscriber that it has received every commit before `position`, and asks for a reply.
-pub(super) fn keepalive(position: Lsn) -> Vec<u8> {
+pub(crate) fn keepalive(position: Lsn) -> Vec<u8> {
     [
         &b"d\0\0\0\x16k"[..],
         &position.0.to_be_bytes(),
@@ -54,14 +54,14 @@ pub(super) fn keepalive(position: Lsn) -> Vec<u8> {
 }
 
 /// Removes generated columns from the changes of one connection.
-pub(super) struct ColumnFilter {
+pub(crate) struct ColumnFilter {
     generated: GeneratedColumns,
     /// The tables whose last `Relation` message had those columns.
     filtered: BTreeSet<u32>,
 }
 
 impl ColumnFilter {
-    pub(super) const fn new(generated: GeneratedColumns) -> Self {
+    pub(crate) const fn new(generated: GeneratedColumns) -> Self {
         Self {
             generated,
             filtered: BTreeSet::new(),
@@ -69,7 +69,7 @@ impl ColumnFilter {
     }
 
     /// None if the message stays as it is.
-    pub(super) fn rewrite(&mut self, message: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn rewrite(&mut self, message: &[u8]) -> Option<Vec<u8>> {
         let (kind @ (b'R' | b'I' | b'U' | b'D'), body) = change(message)?.split_first()? else {
             return None;
         };
@@ -132,7 +132,7 @@ fn copy_columns(
 
 /// A `CopyData` message with this change.
 #[cfg(test)]
-pub(super) fn message_of(change: &[u8]) -> Vec<u8> {
+pub(crate) fn message_of(change: &[u8]) -> Vec<u8> {
     let length = (HEADER_BYTES - 1 + change.len()) as u32;
     [&b"d"[..], &length.to_be_bytes(), b"w", &[0; 24], change].concat()
 }

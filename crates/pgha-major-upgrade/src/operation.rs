@@ -9,7 +9,7 @@ use pgha_proto::v1;
 use pgha_proto::v1::upgrade_postgres::Step as Wanted;
 
 /// The step, or what speaks against it and the way out.
-pub(super) fn resolve(
+pub fn resolve(
     joined: &Joined,
     state: &ClusterState,
     wanted: v1::UpgradePostgres,
@@ -67,7 +67,7 @@ pub(super) fn resolve(
 }
 
 /// Fills in the defaults.
-pub(in crate::services) fn row_check(wanted: Option<v1::RowCheck>) -> Result<RowCheck, Refused> {
+pub(crate) fn row_check(wanted: Option<v1::RowCheck>) -> Result<RowCheck, Refused> {
     let (wanted, default) = (wanted.unwrap_or_default(), RowCheck::DEFAULT);
     if wanted.skip {
         return Ok(RowCheck::SKIP);

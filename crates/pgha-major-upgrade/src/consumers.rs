@@ -13,8 +13,8 @@ use pgha_core::upgrade::TwinState;
 use pgha_postgres::Session;
 use pgha_postgres::session::logical::Consumer;
 
-use super::door::Door;
-use super::duty::{Duty, Lasting};
+use crate::door::Door;
+use crate::duty::{Duty, Lasting};
 
 /// Of a consumer that lags for longer, the slot moves in larger steps.
 const MARKS_MAX: usize = 10_000;
@@ -23,10 +23,10 @@ const LOOK: Duration = Duration::from_millis(5);
 
 /// The consumers, as the primary showed them last.
 #[derive(Default)]
-pub(super) struct Seen(Mutex<Vec<Consumer>>);
+pub(crate) struct Seen(Mutex<Vec<Consumer>>);
 
 impl Seen {
-    pub(super) fn get(&self) -> Vec<Consumer> {
+    pub(crate) fn get(&self) -> Vec<Consumer> {
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -43,7 +43,7 @@ impl Seen {
     }
 
     /// Looks often while the primary may stop: its slots cannot be read afterwards.
-    pub(super) async fn keep_looking(
+    pub(crate) async fn keep_looking(
         &self,
         duty: &Duty<'_>,
         door: &Door,
@@ -67,7 +67,7 @@ impl Seen {
 
 /// Which positions of the two servers belong together.
 #[derive(Default)]
-pub(super) struct Marks {
+pub(crate) struct Marks {
     /// Each commit of the twin before the second position lies before the first one on the primary.
     pairs: VecDeque<(Lsn, Lsn)>,
     /// Where each slot of the twin may move to.
@@ -77,7 +77,7 @@ pub(super) struct Marks {
 impl Marks {
     /// Notes a new pair. Returns the consumers, each with where its slot on the twin may move to: nowhere, while it has not
     /// confirmed the changes from before the twin.
-    pub(super) async fn note(
+    pub(crate) async fn note(
         &mut self,
         seen: &Seen,
         primary: &Session,
@@ -116,7 +116,7 @@ impl Marks {
 }
 
 /// Fails where the twin lacks a slot of these, and drops those that the primary does not have any more.
-pub(super) async fn has_slots(consumers: &[Consumer], twin: &Session) -> anyhow::Result<()> {
+pub(crate) async fn has_slots(consumers: &[Consumer], twin: &Session) -> anyhow::Result<()> {
     let own = twin.consumers().await?;
     let has = |all: &[Consumer], slot: &str| all.iter().any(|it| it.slot == slot);
     if let Some(new) = consumers.iter().find(|it| !has(&own, &it.slot)) {

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use pgha_care::upgrade::{self, RehearsalOptions, send_progress, send_result};
+use futures_util::future::BoxFuture;
 use pgha_core::MemberName;
 use pgha_node::access;
-use pgha_node::context::Context;
+use pgha_node::context::Node;
 use pgha_node::rpc::tunnel::RemoteStream;
 use pgha_node::rpc::{Answer, ReplyStream, with_leader};
 use pgha_proto::v1;
@@ -16,7 +16,12 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::operate::{OperateService, row_check};
+use crate::check::check;
+use crate::door;
+use crate::operation::row_check;
+use crate::rehearse::{RehearsalOptions, rehearse};
+use crate::replies::{COMPARISONS, send_progress, send_result};
+use crate::status::status;
 
 /// More than a person reads while a message is on its way.
 const PROGRESS_MAX: usize = 256;
@@ -25,19 +30,21 @@ type Replies = ReplyStream<v1::ExamineVersionReply>;
 
 /// Serves `Upgrade`.
 #[derive(Clone)]
-pub struct UpgradeService(pub Arc<Context>);
+pub struct UpgradeService {
+    pub node: Arc<Node>,
+    pub submit: Submit,
+}
+
+/// Has the Raft leader commit an operation, as `Operate/Order` does.
+pub(crate) type Submit = fn(&Node, v1::OrderRequest) -> BoxFuture<'_, Answer<v1::OrderReply>>;
 
 /// Adds this member's rehearsal to the cluster's state.
-async fn register_rehearsal(context: &Arc<Context>, to: u32) -> anyhow::Result<()> {
-    let server = context
-        .node
-        .server
-        .as_ref()
-        .context("a witness has no data")?;
+async fn register_rehearsal(node: &Node, submit: Submit, to: u32) -> anyhow::Result<()> {
+    let server = node.server.as_ref().context("a witness has no data")?;
     let begin = v1::BeginUpgrade {
         from: server.installation().version.major,
         to,
-        lead: Some(context.node.config.name.to_string()),
+        lead: Some(node.config.name.to_string()),
         in_place: false,
         rehearsal: true,
     };
@@ -49,8 +56,7 @@ async fn register_rehearsal(context: &Arc<Context>, to: u32) -> anyhow::Result<(
         )),
         ..Default::default()
     };
-    let service = OperateService(Arc::clone(context));
-    let reply = with_leader(|| service.order_by_leader(request.clone())).await;
+    let reply = with_leader(|| submit(node, request.clone())).await;
     reply
         .map(drop)
         .map_err(|status| anyhow::anyhow!("{}", status.message()))
@@ -63,13 +69,13 @@ impl Upgrade for UpgradeService {
     type ReachStream = RemoteStream;
 
     async fn examine(&self, request: Request<v1::ExamineVersionRequest>) -> Answer<Replies> {
-        let (_, request) = self.0.node.accept(request)?;
+        let (_, request) = self.node.accept(request)?;
         let name = MemberName(request.member.clone());
-        if name != self.0.node.config.name {
-            return self.0.node.require_joined()?.relay(&name, request).await;
+        if name != self.node.config.name {
+            return self.node.require_joined()?.relay(&name, request).await;
         }
         let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
-        let context = Arc::clone(&self.0);
+        let Self { node, submit } = self.clone();
         let options = RehearsalOptions {
             major: request.major,
             follow: Duration::from_millis(request.follow_ms),
@@ -80,14 +86,14 @@ impl Upgrade for UpgradeService {
             if request.rehearse {
                 let (say, register) = (
                     |text| send_progress(&sender, text),
-                    register_rehearsal(&context, options.major),
+                    register_rehearsal(&node, submit, options.major),
                 );
-                match upgrade::rehearse(&context, options, &say, register, sender.closed()).await {
+                match rehearse(&node, options, &say, register, sender.closed()).await {
                     Ok(rehearsal) => last.rehearsal = Some(rehearsal),
                     Err(error) => return send_result(&sender, Err(error.context(name))).await,
                 }
             } else {
-                last.check = Some(upgrade::check(&context, options.major).await);
+                last.check = Some(check(&node, options.major).await);
             }
             send_result(&sender, Ok(last)).await;
         });
@@ -95,9 +101,8 @@ impl Upgrade for UpgradeService {
     }
 
     async fn compare(&self, request: Request<v1::CompareVersionsRequest>) -> Answer<Replies> {
-        let (_, request) = self.0.node.accept(request)?;
+        let (_, request) = self.node.accept(request)?;
         let upgrade = self
-            .0
             .node
             .require_joined()?
             .raft
@@ -110,11 +115,11 @@ impl Upgrade for UpgradeService {
         let lead = upgrade.map(|it| it.lead).ok_or_else(|| {
             Status::failed_precondition("no online upgrade is under way, so there is nothing to compare: see `pgha-ctl upgrade postgres`")
         })?;
-        if lead != self.0.node.config.name && request.passed_on_by.is_none() {
-            return self.0.node.require_joined()?.relay(&lead, request).await;
+        if lead != self.node.config.name && request.passed_on_by.is_none() {
+            return self.node.require_joined()?.relay(&lead, request).await;
         }
         let ((sender, receiver), rows) = (mpsc::channel(PROGRESS_MAX), row_check(request.rows)?);
-        let queue = self.0.comparisons.borrow().clone();
+        let queue = COMPARISONS.borrow().clone();
         match queue.map(|queue| queue.try_send((rows, sender))) {
             Some(Ok(())) => Ok(Response::new(Box::pin(ReceiverStream::new(receiver)))),
             Some(Err(mpsc::error::TrySendError::Full(_))) => Err(Status::failed_precondition(
@@ -127,9 +132,9 @@ impl Upgrade for UpgradeService {
     }
 
     async fn state(&self, _request: Request<v1::UpgradeStateRequest>) -> Answer<v1::UpgradeState> {
-        Ok(Response::new(upgrade::status(
-            &self.0,
-            self.0.node.require_joined()?,
+        Ok(Response::new(status(
+            &self.node,
+            self.node.require_joined()?,
         )))
     }
 
@@ -140,13 +145,12 @@ impl Upgrade for UpgradeService {
         let mut requests = request.into_inner();
         let first = requests.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("no server was named"))?;
-        self.0
-            .node
+        self.node
             .require_joined()?
             .raft
             .check_sender(sender.names(), first.identity.as_ref())?;
-        let server = self.0.node.server.as_ref();
+        let server = self.node.server.as_ref();
         let server = server.ok_or_else(|| Status::failed_precondition("a witness has no data"))?;
-        upgrade::reach(server, &first.arguments, requests).await
+        door::serve(server, &first.arguments, requests).await
     }
 }

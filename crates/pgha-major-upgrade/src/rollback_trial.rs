@@ -11,14 +11,14 @@ use pgha_postgres::{Session, twin};
 use pgha_proto::v1;
 use tokio::time::sleep;
 
-use super::door::{Behind, Door};
-use super::replies::limited;
-use super::site::{ANSWER_MAX, Say, Site, limits_of_subscriber, place};
+use crate::door::{Behind, Door};
+use crate::replies::limited;
+use crate::site::{ANSWER_MAX, Say, Site, limits_of_subscriber, place};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// `new` is a session with the converted copy.
-pub(super) async fn run(
+pub(crate) async fn run(
     site: &Site<'_>,
     new: &Session,
     progress: &Say<'_>,
@@ -38,9 +38,9 @@ pub(super) async fn run(
     old.session().await?.pin_worker_settings().await?;
     new.drop_slots_that(|_| true).await?;
     let door = Door::open(
-        site.context,
+        site.node,
         site.server,
-        (&site.context.node.config.name, Behind::Twin),
+        (&site.node.config.name, Behind::Twin),
         new.version().major,
     )?;
     let mut trial = v1::RollbackTrial::default();

@@ -10,17 +10,17 @@ use pgha_postgres::twins::Twin;
 use pgha_postgres::{Installation, Session, commits_between};
 use tokio::time::sleep;
 
-use super::carrier::Carrier;
-use super::consumers::has_slots;
-use super::duty::Duty;
-use super::site::ANSWER_MAX;
+use crate::carrier::Carrier;
+use crate::consumers::has_slots;
+use crate::duty::Duty;
+use crate::site::ANSWER_MAX;
 
 const LOOK: Duration = Duration::from_millis(2);
 /// Clients wait while the WAL of a consumer that lags is read.
 const UNREAD_MAX: Duration = Duration::from_millis(200);
 
 /// Stops the twin with every commit of the primary. Its subscribers have confirmed those before `confirmed`.
-pub(super) async fn seal(
+pub(crate) async fn seal(
     duty: &Duty<'_>,
     (twin, programs): (&mut Twin, &Installation),
     carrier: &mut Carrier,
@@ -78,7 +78,7 @@ pub(super) async fn seal(
 }
 
 /// Where the WAL of this member's standby ends, now that it receives no more.
-pub(super) async fn own_end(duty: &Duty<'_>, revoke: u64) -> anyhow::Result<(TimelineId, Lsn)> {
+pub(crate) async fn own_end(duty: &Duty<'_>, revoke: u64) -> anyhow::Result<(TimelineId, Lsn)> {
     let mut published = duty.site.joined.published.clone();
     loop {
         let standing = published
@@ -96,7 +96,7 @@ pub(super) async fn own_end(duty: &Duty<'_>, revoke: u64) -> anyhow::Result<(Tim
 }
 
 /// Waits until a standby has replayed its WAL to `end`, and fails where that leaves a transaction undecided.
-pub(super) async fn replays(standby: &Session, end: Lsn) -> anyhow::Result<()> {
+pub(crate) async fn replays(standby: &Session, end: Lsn) -> anyhow::Result<()> {
     while standby.position().await? < end {
         sleep(LOOK).await;
     }
@@ -108,7 +108,7 @@ pub(super) async fn replays(standby: &Session, end: Lsn) -> anyhow::Result<()> {
 }
 
 /// The seal of a twin that has stopped cleanly.
-pub(super) fn sealed(
+pub(crate) fn sealed(
     duty: &Duty<'_>,
     programs: &Installation,
     revoke: u64,

@@ -15,22 +15,22 @@ use pgha_postgres::twins::{Role, Twin};
 use pgha_postgres::{Installation, Session};
 use tokio::time::{Instant, sleep};
 
-use super::door::{self, Behind, Door};
-use super::duty::{Duty, handover, lasting};
-use super::policy::WAL_AHEAD;
+use crate::door::{self, Behind, Door};
+use crate::duty::{Duty, handover, lasting};
+use crate::policy::WAL_AHEAD;
 
 const LOOK: Duration = Duration::from_millis(100);
 const LOOK_AT_THE_END: Duration = Duration::from_millis(3);
 /// A twin that gets no further for this long behind a server that answers lacks WAL, or has left the line.
 const DETACHED_MAX: Duration = Duration::from_secs(20);
-pub(super) const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
+pub(crate) const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 
-pub(super) fn is_standby_slot(name: &str) -> bool {
+pub(crate) fn is_standby_slot(name: &str) -> bool {
     name.starts_with(&format!("{NAME}_for_"))
 }
 
 /// Makes this member's slot on the server behind the door, and returns the role of a standby that reads it.
-pub(super) async fn role(duty: &Duty<'_>, door: &Door, source: &Session) -> anyhow::Result<Role> {
+pub(crate) async fn role(duty: &Duty<'_>, door: &Door, source: &Session) -> anyhow::Result<Role> {
     let own = duty.own_report().context("it is no member")?;
     let slot = format!("{NAME}_for_{}", own.raft_id);
     source.make_twin_slot(&slot).await?;
@@ -38,7 +38,7 @@ pub(super) async fn role(duty: &Duty<'_>, door: &Door, source: &Session) -> anyh
 }
 
 /// Copies the server behind the door.
-pub(super) async fn copy_through(
+pub(crate) async fn copy_through(
     duty: &Duty<'_>,
     door: &Door,
     programs: &Installation,
@@ -64,7 +64,7 @@ pub(super) async fn copy_through(
 }
 
 /// Ends only with an error.
-pub(super) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::Result<()> {
+pub(crate) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::Result<()> {
     let (site, upgrade) = (duty.site, &duty.upgrade);
     let programs = site.programs(upgrade.other).map_err(lasting)?;
     let wanted = loop {
@@ -114,10 +114,10 @@ async fn give_up(duty: &Duty<'_>, error: anyhow::Error) -> anyhow::Result<()> {
 
 #[derive(Debug, thiserror::Error)]
 #[error("it cannot stream, and copies its twin anew")]
-pub(super) struct Detached;
+pub(crate) struct Detached;
 
 /// Reports whether a standby keeps up with the server behind the door: it has replayed all that the server had one look ago.
-pub(super) async fn watch(
+pub(crate) async fn watch(
     duty: &Duty<'_>,
     (door, source): (&Door, &mut Session),
     twin: &mut Twin,
@@ -166,7 +166,7 @@ pub(super) async fn watch(
 }
 
 /// Reports the end of its WAL once that reaches the end of the lead's twin.
-pub(super) async fn holds(duty: &Duty<'_>, session: &Session) -> anyhow::Result<Infallible> {
+pub(crate) async fn holds(duty: &Duty<'_>, session: &Session) -> anyhow::Result<Infallible> {
     loop {
         sleep(LOOK_AT_THE_END).await;
         // The lead's twin sends its last WAL before it ends, and ends before its seal.
