@@ -3,14 +3,15 @@
 use anyhow::{Context as _, bail};
 use futures_util::future::try_join_all;
 use pgha_core::Lsn;
-use pgha_postgres::session::logical::compare::{Report, SchemaComparison};
-use pgha_postgres::session::logical::{Consumer, Database, Pairing, RoleNames, Sequences};
-use pgha_postgres::twins::Twin;
+use pgha_postgres::session::logical::Database;
 use pgha_postgres::{Session, SessionOptions};
 
 use crate::consumers::{Marks, Seen};
 use crate::duty::{Duty, Lasting};
+use crate::shadow::Twin;
 use crate::site::ANSWER_MAX;
+use crate::sql::compare::{Report, SchemaComparison};
+use crate::sql::{self, Consumer, Pairing, RoleNames, Sequences};
 use crate::standby::CHECKPOINT_MAX;
 
 /// Limits the load and the memory of a comparison of many databases.
@@ -46,7 +47,7 @@ impl Carrier {
         for database @ Database { name, .. } in databases {
             let twin = twin.visit(name, ANSWER_MAX).await?;
             // Its publication is that of the rollback path, and may need other options under this version.
-            twin.publish_all(&drop).await?;
+            sql::feed::publish_all(&twin, &drop).await?;
             pairs.push(Pair {
                 own: own.visit(name, ANSWER_MAX).await?,
                 sequences: Sequences::of(&twin).await?,
@@ -63,7 +64,12 @@ impl Carrier {
     }
 
     pub(crate) async fn take_changes(&self, takes: bool) -> anyhow::Result<()> {
-        try_join_all(self.pairs.iter().map(|pair| pair.twin.take_changes(takes))).await?;
+        try_join_all(
+            self.pairs
+                .iter()
+                .map(|pair| sql::subscribe::take_changes(&pair.twin, takes)),
+        )
+        .await?;
         Ok(())
     }
 
@@ -99,25 +105,33 @@ impl Carrier {
 
     async fn carry_globals(&self, duty: &Duty<'_>, own: &Session) -> anyhow::Result<Report> {
         let (twin, pairing) = (&self.first()?.twin, &self.pairing);
-        let (wanted, found) = tokio::try_join!(own.globals(pairing), twin.globals(pairing))?;
+        let (wanted, found) = tokio::try_join!(
+            sql::globals::globals(own, pairing),
+            sql::globals::globals(twin, pairing)
+        )?;
         if let Some(what) = wanted.structural_change(&found) {
             bail!(Lasting(format!(
                 "{what}: PostgreSQL {} cannot follow that",
                 duty.upgrade.other
             )));
         }
-        Ok(twin.sync_globals((&wanted, found), pairing).await?)
+        Ok(sql::globals::sync_globals(twin, (&wanted, found), pairing).await?)
     }
 
     /// Carries roles over, and reports those that still differ. Fails where the twin lacks something permanently.
     pub(crate) async fn carry_shared(&mut self, duty: &Duty<'_>) -> anyhow::Result<Report> {
         self.reopen(duty).await?;
-        let uncarried = try_join_all(self.pairs.iter().map(|pair| pair.own.uncarried())).await?;
+        let uncarried = try_join_all(
+            self.pairs
+                .iter()
+                .map(|pair| sql::obstacles::uncarried(&pair.own)),
+        )
+        .await?;
         if let Some(what) = uncarried.into_iter().flatten().next() {
             bail!(Lasting(what));
         }
-        let own = self.first()?.own.role_names().await?;
-        let twin = self.first()?.twin.rename_roles(&own).await?;
+        let own = sql::globals::role_names(&self.first()?.own).await?;
+        let twin = sql::globals::rename_roles(&self.first()?.twin, &own).await?;
         // A rename changes the names of owners, and no row in a database's catalogs.
         if own
             .renamed(&self.roles.0)
@@ -208,11 +222,14 @@ impl Carrier {
             .pairs
             .iter()
             .find(|pair| pair.twin.database() == consumer.database());
-        Ok(pair
-            .context("a slot is in a database that is not replicated")?
-            .twin
-            .move_slot(consumer, to)
-            .await?)
+        Ok(sql::consumers::move_slot(
+            &pair
+                .context("a slot is in a database that is not replicated")?
+                .twin,
+            consumer,
+            to,
+        )
+        .await?)
     }
 
     /// Does beforehand what would keep clients waiting.
@@ -220,9 +237,7 @@ impl Carrier {
         self.carry_all(duty).await?;
         // The rollback path has to be complete before the first client writes.
         for pair in self.pairs.iter().filter(|_| duty.upgrade.former.is_none()) {
-            pair.twin
-                .make_feed(&pair.database, duty.upgrade.serves)
-                .await?;
+            sql::feed::make_feed(&pair.twin, &pair.database, duty.upgrade.serves).await?;
         }
         Ok(self.first()?.twin.checkpoint(CHECKPOINT_MAX).await?)
     }

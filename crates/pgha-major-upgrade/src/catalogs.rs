@@ -1,10 +1,10 @@
 //! Checks the result of `pg_upgrade` against the catalogs of the copy that it has used up.
 
 use pgha_postgres::Session;
-use pgha_postgres::session::logical::compare::{Report, Schema, SchemaComparison};
-use pgha_postgres::session::logical::{Globals, Pairing};
 
 use crate::site::ANSWER_MAX;
+use crate::sql::compare::{Report, Schema, SchemaComparison};
+use crate::sql::{self, Globals, Pairing};
 
 pub(crate) struct SavedCatalogs {
     pairing: Pairing,
@@ -22,7 +22,7 @@ impl SavedCatalogs {
             schemas.push((database.name, schema));
         }
         Ok(Self {
-            globals: copy.globals(&pairing).await?,
+            globals: sql::globals::globals(copy, &pairing).await?,
             pairing,
             schemas,
         })
@@ -32,11 +32,10 @@ impl SavedCatalogs {
     pub(crate) async fn compare(&self, twin: &Session) -> anyhow::Result<Report> {
         let (comparison, found) = (
             SchemaComparison::new(self.pairing.dialect),
-            twin.globals(&self.pairing).await?,
+            sql::globals::globals(twin, &self.pairing).await?,
         );
-        let mut report = twin
-            .sync_globals((&self.globals, found), &self.pairing)
-            .await?;
+        let mut report =
+            sql::globals::sync_globals(twin, (&self.globals, found), &self.pairing).await?;
         for (name, schema) in &self.schemas {
             let (objects, differences) = comparison
                 .run_against(schema, &twin.visit(name, ANSWER_MAX).await?)

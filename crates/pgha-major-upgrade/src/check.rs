@@ -9,13 +9,14 @@ use pgha_core::text::human_bytes;
 use pgha_core::upgrade::TwinTask;
 use pgha_node::context::Node;
 use pgha_node::postgres::room;
-use pgha_postgres::session::logical::{Prevents, STATISTICS_DELAY};
 use pgha_postgres::{Installation, Session, is_mount_point, twin};
 use pgha_proto::v1;
 use tokio::time::Instant;
 
 use crate::policy::{backrest_obstacle, needed_parameters};
+use crate::shadow;
 use crate::site::{ANSWER_MAX, Site, place, task};
+use crate::sql::{self, Prevents, STATISTICS_DELAY};
 
 /// Reserves the directories of the twin, unless they are in use or may hold data that is needed.
 pub(crate) async fn free_site(node: &Arc<Node>) -> anyhow::Result<Site<'_>> {
@@ -138,7 +139,11 @@ async fn examine(site: &Site<'_>, major: u32, found: &mut v1::VersionCheck) -> a
     if server.config.backup.is_some() {
         found.obstacles.extend(of_backups(major).await);
     }
-    let (from, place, origin) = (server.installation(), place(server), own.origin().await?);
+    let (from, place, origin) = (
+        server.installation(),
+        place(server),
+        shadow::convert::origin(&own).await?,
+    );
     let conversion = site.conversion((&from, &to), &place, &origin);
     found.obstacles.extend(
         conversion
@@ -153,7 +158,7 @@ pub(crate) async fn of_primary(
     own: &Session,
     found: &mut v1::VersionCheck,
 ) -> anyhow::Result<()> {
-    for obstacle in own.obstacles().await? {
+    for obstacle in sql::obstacles::obstacles(own).await? {
         match obstacle.prevents {
             Prevents::Replication => found.obstacles_of_replication.push(obstacle.text),
             Prevents::InPlace => found.obstacles_in_place.push(obstacle.text),
@@ -165,20 +170,22 @@ pub(crate) async fn of_primary(
         let there = own.visit(&database.name, ANSWER_MAX).await?;
         found
             .obstacles_of_replication
-            .extend(there.keyless_without_statistics(deadline).await?);
+            .extend(sql::identity::keyless_without_statistics(&there, deadline).await?);
         found
             .warnings_of_replication
-            .extend(there.warnings_here().await?);
-        found.warnings.extend(there.losses_here().await?);
+            .extend(sql::obstacles::warnings_here(&there).await?);
+        found
+            .warnings
+            .extend(sql::obstacles::losses_here(&there).await?);
     }
-    for consumer in own.consumers().await? {
+    for consumer in sql::consumers::consumers(own).await? {
         let slot = consumer.slot;
         found.warnings.push(format!(
             "the consumer of the slot {slot} has to run, and may get its last changes twice"
         ));
     }
     found.warnings.extend(
-        own.foreign_standbys(&site.server.config.postgres.replication_user)
+        sql::obstacles::foreign_standbys(own, &site.server.config.postgres.replication_user)
             .await?,
     );
     found.needs = needed_settings(site, own).await?;
@@ -189,14 +196,14 @@ async fn needed_settings(
     site: &Site<'_>,
     primary: &Session,
 ) -> anyhow::Result<BTreeMap<String, String>> {
-    let (level, slots) = primary.level_and_slots().await?;
+    let (level, slots) = sql::limits::level_and_slots(primary).await?;
     // One for each database, and two for the comparison. For a moment the next primary also has those of the other twins.
     let more =
-        primary.replicated_databases().await?.len() + site.state().data_members().count() + 1;
+        sql::replicated_databases(primary).await?.len() + site.state().data_members().count() + 1;
     let needed = needed_parameters(
         &level,
         slots + u32::try_from(more)?,
-        &primary.limits_in_force().await?,
+        &sql::limits::limits_in_force(primary).await?,
     );
     let settings = needed
         .into_iter()

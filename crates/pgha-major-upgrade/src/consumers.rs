@@ -11,10 +11,10 @@ use anyhow::bail;
 use pgha_core::Lsn;
 use pgha_core::upgrade::TwinState;
 use pgha_postgres::Session;
-use pgha_postgres::session::logical::Consumer;
 
 use crate::door::Door;
 use crate::duty::{Duty, Lasting};
+use crate::sql::{self, Consumer};
 
 /// Of a consumer that lags for longer, the slot moves in larger steps.
 const MARKS_MAX: usize = 10_000;
@@ -34,7 +34,7 @@ impl Seen {
     }
 
     async fn look(&self, primary: &Session) -> anyhow::Result<Vec<Consumer>> {
-        let found = primary.consumers().await?;
+        let found = sql::consumers::consumers(primary).await?;
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -117,7 +117,7 @@ impl Marks {
 
 /// Fails where the twin lacks a slot of these, and drops those that the primary does not have any more.
 pub(crate) async fn has_slots(consumers: &[Consumer], twin: &Session) -> anyhow::Result<()> {
-    let own = twin.consumers().await?;
+    let own = sql::consumers::consumers(twin).await?;
     let has = |all: &[Consumer], slot: &str| all.iter().any(|it| it.slot == slot);
     if let Some(new) = consumers.iter().find(|it| !has(&own, &it.slot)) {
         bail!(Lasting(format!(
@@ -126,8 +126,7 @@ pub(crate) async fn has_slots(consumers: &[Consumer], twin: &Session) -> anyhow:
         )));
     }
     if own.len() > consumers.len() {
-        twin.drop_slots_that(|name| has(&own, name) && !has(consumers, name))
-            .await?;
+        sql::feed::drop_slots_that(twin, |name| has(&own, name) && !has(consumers, name)).await?;
     }
     Ok(())
 }

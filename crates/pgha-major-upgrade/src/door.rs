@@ -11,8 +11,7 @@ use pgha_node::postgres::LocalPostgres;
 use pgha_node::rpc::tunnel::{CHUNK_BYTES, CHUNKS, RemoteStream, bytes, receive, send};
 use pgha_postgres::config::{Conninfo, replication_options};
 use pgha_postgres::session::OWN_ROLE;
-use pgha_postgres::session::logical::sender_options;
-use pgha_postgres::{Session, SessionOptions, twins};
+use pgha_postgres::{Session, SessionOptions};
 use pgha_proto::v1;
 use pgha_proto::v1::upgrade_client::UpgradeClient;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -22,9 +21,10 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
-use crate::parcel;
 use crate::relay::{Relay, Streams};
 use crate::site::{ANSWER_MAX, parcel_of, place};
+use crate::sql::sender_options;
+use crate::{parcel, shadow};
 
 /// Names the socket, beside that of the twin.
 pub(crate) const PORT: u16 = 3;
@@ -51,7 +51,7 @@ impl Behind {
                 server.layout.socket_dir.clone(),
                 server.config.postgres.listen.port(),
             ),
-            Self::Twin => (place(server).run_dir, twins::PORT),
+            Self::Twin => (place(server).run_dir, shadow::PORT),
         };
         directory.join(format!(".s.PGSQL.{port}"))
     }

@@ -9,11 +9,11 @@ use pgha_core::report::{MemberReport, Trouble};
 use pgha_core::upgrade::{ComparisonRequest, TwinReport, TwinState, Upgrade, Verdict};
 use pgha_core::{ClusterState, MemberName, Phase, SystemIdentifier};
 use pgha_node::context::Event;
-use pgha_postgres::twins::{Twin, TwinError};
 use pgha_postgres::{Session, SessionError};
 
 use crate::door::{Behind, Door};
 use crate::policy;
+use crate::shadow::{Twin, TwinError};
 use crate::site::Site;
 
 /// Between two looks at a twin that is to take over.

@@ -9,8 +9,6 @@ use anyhow::{Context as _, ensure};
 use pgha_core::Lsn;
 use pgha_core::upgrade::{Seal, TwinState, TwinTask};
 use pgha_postgres::files::on_disk;
-use pgha_postgres::session::logical::Prevents;
-use pgha_postgres::twins::{Role, Twin};
 use pgha_postgres::{ControlData, Installation, Session};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,7 +18,9 @@ use crate::duty::{Duty, Lasting, lasting};
 use crate::lead::pass_primary;
 use crate::parcel::{self, Before, Stop};
 use crate::seal::{own_end, replays, sealed};
+use crate::shadow::{Role, Twin};
 use crate::site::{ANSWER_MAX, Site, parcel_of};
+use crate::sql::{self, Prevents};
 use crate::standby;
 
 /// Rows of each table that are read for its first statistics, in units of 300.
@@ -37,7 +37,9 @@ pub(crate) async fn run(
     let (site, upgrade) = (duty.site, &duty.upgrade);
     let programs = site.programs(upgrade.other).map_err(lasting)?;
     let (door, mut primary) = duty.enter(Behind::Data).await?;
-    let mut obstacles = primary.obstacles_of_server().await?.into_iter();
+    let mut obstacles = sql::obstacles::obstacles_of_server(&primary)
+        .await?
+        .into_iter();
     if let Some(obstacle) = obstacles.find(|obstacle| obstacle.prevents != Prevents::Replication) {
         return Err(Lasting(obstacle.text).into());
     }
@@ -136,7 +138,7 @@ async fn seal(
 /// The statistics that clients wait for. PostgreSQL 18 keeps those of the former version.
 pub(crate) async fn analyze_roughly(twin: &Session, programs: &Installation) -> anyhow::Result<()> {
     if programs.version.major < 18 {
-        twin.analyze_all(Some(ROUGH)).await?;
+        sql::subscribe::analyze_all(twin, Some(ROUGH)).await?;
     }
     Ok(())
 }
@@ -192,7 +194,7 @@ async fn repeat(
     let role = standby::role(duty, &door, &source).await?;
     *twin = site.start(programs, &role, &source).await?;
     let session = twin.session().await?;
-    while !session.streams().await? {
+    while !sql::limits::streams(&session).await? {
         sleep(LOOK).await;
     }
     Ok((door, session))

@@ -6,8 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use pgha_core::Lsn;
 use pgha_core::upgrade::{Former, TwinState};
-use pgha_postgres::session::logical::{Database, Prevents, is_own_slot};
-use pgha_postgres::twins::{Role, Twin};
+use pgha_postgres::session::logical::{Database, is_own_slot};
 use pgha_postgres::{Installation, Session};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
@@ -18,7 +17,9 @@ use crate::door::{Behind, Door};
 use crate::duty::{Duty, Lasting, handover, is_lasting, lasting};
 use crate::policy::{head_start, ids_are_ahead};
 use crate::seal::seal;
+use crate::shadow::{Role, Twin};
 use crate::site::{ANSWER_MAX, Say};
+use crate::sql::{self, Prevents};
 use crate::standby::is_standby_slot;
 use crate::verify::Verifier;
 
@@ -96,8 +97,8 @@ pub(crate) async fn pass_primary(duty: &Duty<'_>, primary: &Session) -> anyhow::
 
 async fn is_ahead(twin: &Session, primary: &Session) -> anyhow::Result<bool> {
     Ok(ids_are_ahead(
-        twin.next_transaction_id().await?,
-        primary.next_transaction_id().await?,
+        sql::snapshot::next_transaction_id(twin).await?,
+        sql::snapshot::next_transaction_id(primary).await?,
     ))
 }
 
@@ -114,7 +115,7 @@ impl<'a> Lead<'a> {
     pub(crate) async fn open(duty: &'a Duty<'a>) -> anyhow::Result<(Self, Session)> {
         let programs = duty.site.programs(duty.upgrade.other).map_err(lasting)?;
         let (door, primary) = duty.enter(Behind::Data).await?;
-        let databases = primary.replicated_databases().await?;
+        let databases = sql::replicated_databases(&primary).await?;
         Ok((
             Self {
                 duty,
@@ -157,17 +158,17 @@ impl<'a> Lead<'a> {
             let there = primary.visit(&database.name, ANSWER_MAX).await?;
             self.door
                 .streams
-                .remove_columns(&slot, there.published_generated_columns().await?);
+                .remove_columns(&slot, sql::feed::published_generated_columns(&there).await?);
         }
         let role = Role::Subscriber(self.databases.len());
         let twin = self.duty.site.start(&self.programs, &role, primary).await?;
         let session = twin.session().await?;
-        session.pin_worker_settings().await?;
+        sql::subscribe::pin_worker_settings(&session).await?;
         // Nothing reads the others here, and they would keep WAL.
-        let consumers = session.consumers().await?;
+        let consumers = sql::consumers::consumers(&session).await?;
         let is_kept =
             |name: &str| is_standby_slot(name) || consumers.iter().any(|it| it.slot == name);
-        session.drop_slots_that(|name| !is_kept(name)).await?;
+        sql::feed::drop_slots_that(&session, |name| !is_kept(name)).await?;
         Ok(twin)
     }
 
@@ -175,7 +176,7 @@ impl<'a> Lead<'a> {
         let session = twin.session().await?;
         for database in &self.databases {
             let there = session.visit(&database.name, ANSWER_MAX).await?;
-            if !there.is_subscribed(self.duty.upgrade.index).await? {
+            if !sql::subscribe::is_subscribed(&there, self.duty.upgrade.index).await? {
                 return Ok(false);
             }
         }
@@ -193,35 +194,33 @@ impl<'a> Lead<'a> {
     pub(crate) async fn publish(&self, primary: &Session, say: &Say<'_>) -> anyhow::Result<Lsn> {
         let duty = self.duty;
         say("it prepares the primary".to_owned());
-        primary.drop_slots_that(is_own_slot).await?;
+        sql::feed::drop_slots_that(primary, is_own_slot).await?;
         for database in primary.databases().await? {
-            primary
-                .visit(&database.name, ANSWER_MAX)
-                .await?
-                .guard_schema(duty.site.pairing(duty.upgrade.other).dialect)
-                .await?;
+            sql::feed::guard_schema(
+                &primary.visit(&database.name, ANSWER_MAX).await?,
+                duty.site.pairing(duty.upgrade.other).dialect,
+            )
+            .await?;
         }
         let first = self
             .databases
             .first()
             .context("no database admits sessions")?;
-        primary.freeze_schemas(first, say).await?;
-        let mut obstacles = primary.obstacles().await?.into_iter();
+        sql::feed::freeze_schemas(primary, first, say).await?;
+        let mut obstacles = sql::obstacles::obstacles(primary).await?.into_iter();
         if let Some(obstacle) = obstacles.find(|obstacle| obstacle.prevents != Prevents::InPlace) {
             return Err(Lasting(obstacle.text).into());
         }
         for database in &self.databases {
             let there = primary.visit(&database.name, ANSWER_MAX).await?;
-            there.publish_all(say).await?;
+            sql::feed::publish_all(&there, say).await?;
             say(format!(
                 "it waits for the transactions that write, to make the slot of database {}",
                 database.name
             ));
-            there.make_feed(database, duty.upgrade.other).await?;
+            sql::feed::make_feed(&there, database, duty.upgrade.other).await?;
         }
-        primary
-            .drop_slots_that(|name| name == first.first_slot())
-            .await?;
+        sql::feed::drop_slots_that(primary, |name| name == first.first_slot()).await?;
         pass_primary(duty, primary).await
     }
 
@@ -247,7 +246,7 @@ impl<'a> Lead<'a> {
         );
         let twin = self.start(primary).await?;
         say("it gathers statistics for the planner".to_owned());
-        twin.session().await?.analyze_all(None).await?;
+        sql::subscribe::analyze_all(&twin.session().await?, None).await?;
         self.subscribe(twin, primary, from).await
     }
 
@@ -263,13 +262,9 @@ impl<'a> Lead<'a> {
             .into());
         }
         // The primary has these from its time as a twin.
-        primary.drop_slots_that(is_standby_slot).await?;
+        sql::feed::drop_slots_that(primary, is_standby_slot).await?;
         for database in &self.databases {
-            primary
-                .visit(&database.name, ANSWER_MAX)
-                .await?
-                .unsubscribe()
-                .await?;
+            sql::subscribe::unsubscribe(&primary.visit(&database.name, ANSWER_MAX).await?).await?;
         }
         let twin = self.start(primary).await?;
         let end = twin.session().await?.position().await?;
@@ -292,21 +287,26 @@ impl<'a> Lead<'a> {
         let target = head_start(
             (
                 session.position().await?,
-                session.next_transaction_id().await?,
+                sql::snapshot::next_transaction_id(&session).await?,
             ),
             (
                 primary.position().await?,
-                primary.next_transaction_id().await?,
+                sql::snapshot::next_transaction_id(primary).await?,
             ),
         );
-        let (consumers, directory) = (primary.consumers().await?, self.duty.site.directory());
+        let (consumers, directory) = (
+            sql::consumers::consumers(primary).await?,
+            self.duty.site.directory(),
+        );
         twin.stop_and_skip(&self.programs, &directory, target)
             .await
             .map_err(lasting)?;
         let twin = self.start(primary).await?;
         let session = twin.session().await?;
         for consumer in &consumers {
-            session.make_slot_like(consumer).await.map_err(lasting)?;
+            sql::consumers::make_slot_like(&session, consumer)
+                .await
+                .map_err(lasting)?;
         }
         Ok(twin)
     }
@@ -323,13 +323,13 @@ impl<'a> Lead<'a> {
         for database in &self.databases {
             let there = session.visit(&database.name, ANSWER_MAX).await?;
             let source = self.door.subscription(&database.name)?;
-            there
-                .subscribe(
-                    upgrade.index,
-                    (&source, &database.slot_for(upgrade.other)),
-                    from,
-                )
-                .await?;
+            sql::subscribe::subscribe(
+                &there,
+                upgrade.index,
+                (&source, &database.slot_for(upgrade.other)),
+                from,
+            )
+            .await?;
         }
         Ok(twin)
     }
@@ -349,7 +349,7 @@ impl<'a> Lead<'a> {
                 if primary.is_closed() {
                     primary = self.door.session().await?;
                 }
-                if let Some(slot) = primary.lost_slot(&slots).await? {
+                if let Some(slot) = sql::feed::lost_slot(&primary, &slots).await? {
                     let why = format!(
                         "the primary has dropped the slot {slot}, or its WAL: see max_slot_wal_keep_size, and its room"
                     );

@@ -24,7 +24,9 @@ mod replies;
 mod rollback_trial;
 mod seal;
 mod service;
+mod shadow;
 mod site;
+mod sql;
 mod standby;
 mod status;
 mod stream;
@@ -38,11 +40,12 @@ use pgha_core::ClusterState;
 use pgha_core::settings::SyncMode;
 use pgha_core::upgrade::{TwinState, TwinTask, Upgrade};
 use pgha_node::context::Node;
+use pgha_postgres::shadow_processes::end_processes;
 use pgha_postgres::twin;
-use pgha_postgres::twins::{Twin, end_processes};
 use tokio::time::{sleep, timeout};
 
 use duty::{Duty, Lasting, UPGRADE, is_lasting};
+use shadow::Twin;
 use site::Site;
 use tidy::Tidy;
 

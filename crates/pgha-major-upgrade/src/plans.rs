@@ -1,10 +1,10 @@
 //! Compares the plans of the costliest statements under both versions.
 
 use pgha_postgres::SessionOptions;
-use pgha_postgres::twins::{Plan, Statement};
 use pgha_proto::v1;
 
 use crate::policy::is_worse_plan;
+use crate::shadow::{Plan, Statement};
 
 /// The statements that the old version has planned.
 pub(crate) struct Plans(Vec<(Statement, Plan)>);

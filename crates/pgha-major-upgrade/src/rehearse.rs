@@ -10,7 +10,6 @@ use pgha_core::text::human_bytes;
 use pgha_core::upgrade::{RowCheck, Stage, TwinState, Upgrade};
 use pgha_core::{ClusterState, Level, Lsn};
 use pgha_node::context::Node;
-use pgha_postgres::twins::{Role, Statement, Twin};
 use pgha_postgres::{Installation, Session};
 use pgha_proto::v1;
 use tokio::time::{Instant, sleep, timeout};
@@ -23,8 +22,9 @@ use crate::in_place::analyze_roughly;
 use crate::lead::Lead;
 use crate::plans::Plans;
 use crate::replies::{comparison, millis};
+use crate::shadow::{self, Role, Statement, Twin};
 use crate::site::{ANSWER_MAX, Say, Site};
-use crate::{policy, rollback_trial};
+use crate::{policy, rollback_trial, sql};
 
 /// What the lead reports to end a rehearsal.
 pub(crate) const OVER: &str = "the rehearsal is over";
@@ -114,7 +114,7 @@ impl Rehearsal<'_> {
         self.end_step("plans after");
         (self.say)("it checks the indexes".to_owned());
         let session = twin.session().await?;
-        if let Some((count, damaged)) = session.check_indexes().await? {
+        if let Some((count, damaged)) = shadow::examine::check_indexes(&session).await? {
             (self.report.indexes, self.report.damaged_indexes) =
                 (Some(u32::try_from(count)?), damaged);
         }
@@ -133,7 +133,7 @@ impl Rehearsal<'_> {
         let major = site.server.installation().version.major;
         let door = Door::open(site.node, site.server, (primary, Behind::Data), major)?;
         let (primary, mut check) = (door.session().await?, v1::VersionCheck::default());
-        self.statements = primary.costly_statements().await?;
+        self.statements = shadow::examine::costly_statements(&primary).await?;
         if self.options.follow.is_zero() || state.level < Level::FOURTH {
             return Ok(false);
         }
@@ -165,7 +165,10 @@ impl Rehearsal<'_> {
         ));
         let end = copy.promote().await?;
         // The trial of the rollback starts this copy with a worker, which would consume the changes of a user's subscription.
-        if let Some(obstacle) = copy.session().await?.obstacles_of_server().await?.pop() {
+        if let Some(obstacle) = sql::obstacles::obstacles_of_server(&copy.session().await?)
+            .await?
+            .pop()
+        {
             bail!(obstacle.text);
         }
         let catalogs = SavedCatalogs::read(&copy.session().await?, site.pairing(major)).await?;
@@ -181,7 +184,7 @@ impl Rehearsal<'_> {
         self.report.comparison = Some(comparison(report, comparing));
         self.report.in_place_ms = millis(converting + comparing);
         say("it gathers statistics for the planner".to_owned());
-        session.analyze_all(None).await?;
+        sql::subscribe::analyze_all(&session, None).await?;
         self.end_step("statistics");
         Ok((twin, end))
     }

@@ -7,11 +7,11 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use pgha_core::Lsn;
 use pgha_node::rpc::tunnel::{CHUNK_BYTES, bytes};
-use pgha_postgres::session::logical::GeneratedColumns;
 use pgha_proto::v1;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::{mpsc, watch};
 
+use crate::sql::GeneratedColumns;
 use crate::stream::{self, ColumnFilter};
 
 /// The logical replication streams of one tunnel, by slot. Their state outlives a connection.

@@ -4,10 +4,11 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use pgha_core::upgrade::RowCheck;
-use pgha_postgres::session::logical::compare::Report;
 use pgha_proto::v1;
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
+
+use crate::sql::compare::Report;
 
 /// Keeps a result below the size limit of a gRPC message.
 const ENTRIES_MAX: usize = 1000;

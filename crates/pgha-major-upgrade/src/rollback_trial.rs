@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use anyhow::bail;
 use pgha_postgres::files::on_disk;
-use pgha_postgres::session::logical::{Database, TrialRows};
-use pgha_postgres::twins::{Role, Twin};
+use pgha_postgres::session::logical::Database;
 use pgha_postgres::{Session, twin};
 use pgha_proto::v1;
 use tokio::time::sleep;
 
 use crate::door::{Behind, Door};
 use crate::replies::limited;
+use crate::shadow::{Role, Twin};
 use crate::site::{ANSWER_MAX, Say, Site, limits_of_subscriber, place};
+use crate::sql::{self, TrialRows};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -35,8 +36,8 @@ pub(crate) async fn run(
         &limits,
     )
     .await?;
-    old.session().await?.pin_worker_settings().await?;
-    new.drop_slots_that(|_| true).await?;
+    sql::subscribe::pin_worker_settings(&old.session().await?).await?;
+    sql::feed::drop_slots_that(new, |_| true).await?;
     let door = Door::open(
         site.node,
         site.server,
@@ -44,7 +45,7 @@ pub(crate) async fn run(
         new.version().major,
     )?;
     let mut trial = v1::RollbackTrial::default();
-    for database in new.replicated_databases().await? {
+    for database in sql::replicated_databases(new).await? {
         progress(format!(
             "trying the rollback path: database {}",
             database.name
@@ -74,19 +75,19 @@ async fn try_database(
         .await?;
     let major = subscriber.version().major;
     let slot = database.slot_for(major);
-    subscriber.reindex_empty_tables().await?;
-    source.publish_for_trial().await?;
-    source.make_feed(database, major).await?;
+    sql::trial::reindex_empty_tables(&subscriber).await?;
+    sql::trial::publish_for_trial(source).await?;
+    sql::feed::make_feed(source, database, major).await?;
     door.streams
-        .remove_columns(&slot, source.published_generated_columns().await?);
-    subscriber
-        .subscribe(
-            0,
-            (&door.subscription(&database.name)?, &slot),
-            source.position().await?,
-        )
-        .await?;
-    subscriber.take_changes(true).await?;
+        .remove_columns(&slot, sql::feed::published_generated_columns(source).await?);
+    sql::subscribe::subscribe(
+        &subscriber,
+        0,
+        (&door.subscription(&database.name)?, &slot),
+        source.position().await?,
+    )
+    .await?;
+    sql::subscribe::take_changes(&subscriber, true).await?;
     let mut rows = TrialRows::write(source, &subscriber).await?;
     trial.problems.append(&mut rows.problems);
     let end = source.position().await?;
@@ -101,6 +102,6 @@ async fn try_database(
     }
     trial.tables += rows.compare(source, &subscriber).await? as u64;
     trial.problems.append(&mut rows.problems);
-    subscriber.unsubscribe().await?;
-    Ok(source.drop_slots_that(|name| name == slot).await?)
+    sql::subscribe::unsubscribe(&subscriber).await?;
+    Ok(sql::feed::drop_slots_that(source, |name| name == slot).await?)
 }

@@ -5,15 +5,15 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use pgha_core::upgrade::Seal;
 use pgha_core::{Lsn, TimelineId};
-use pgha_postgres::session::logical::Consumer;
-use pgha_postgres::twins::Twin;
 use pgha_postgres::{Installation, Session, commits_between};
 use tokio::time::sleep;
 
 use crate::carrier::Carrier;
 use crate::consumers::has_slots;
 use crate::duty::Duty;
+use crate::shadow::Twin;
 use crate::site::ANSWER_MAX;
+use crate::sql::{self, Consumer};
 
 const LOOK: Duration = Duration::from_millis(2);
 /// Clients wait while the WAL of a consumer that lags is read.
@@ -45,8 +45,8 @@ pub(crate) async fn seal(
     );
     let first = &carrier.first()?.twin;
     let ids = (
-        carrier.first()?.own.next_transaction_id().await?,
-        first.next_transaction_id().await?,
+        sql::snapshot::next_transaction_id(&carrier.first()?.own).await?,
+        sql::snapshot::next_transaction_id(first).await?,
     );
     ensure!(
         ids.0 <= ids.1,
@@ -101,7 +101,7 @@ pub(crate) async fn replays(standby: &Session, end: Lsn) -> anyhow::Result<()> {
         sleep(LOOK).await;
     }
     ensure!(
-        !standby.has_undecided().await?,
+        !sql::obstacles::has_undecided(standby).await?,
         "a transaction was prepared and not committed, which only the version that has prepared it can do: see pg_prepared_xacts"
     );
     Ok(())

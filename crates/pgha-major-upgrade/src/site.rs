@@ -14,12 +14,13 @@ use pgha_node::context::{Joined, Node};
 use pgha_node::postgres::{LocalPostgres, own_copy};
 use pgha_postgres::files::on_disk;
 use pgha_postgres::job::{self, CloneOptions};
-use pgha_postgres::session::logical::Pairing;
-use pgha_postgres::twins::{Conversion, Origin, Place, Role, Twin, end_processes};
+use pgha_postgres::shadow_processes::end_processes;
 use pgha_postgres::{ControlData, Installation, Layout, Session, twin, wal_directory};
 use tokio::sync::MutexGuard;
 
 use crate::parcel::{self, Stop};
+use crate::shadow::{self, Conversion, Origin, Place, Role, Twin};
+use crate::sql::{self, Pairing};
 
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(10);
 
@@ -55,8 +56,8 @@ pub(crate) fn task(joined: &Joined, state: &ClusterState) -> TwinTask {
 /// The limits of the server of `like`, with enough locks to subscribe to all of its tables.
 pub(crate) async fn limits_of_subscriber(like: &Session) -> anyhow::Result<BTreeMap<String, u32>> {
     let (mut limits, needed) = (
-        like.limits_in_force().await?,
-        like.locks_for_all_tables().await?,
+        sql::limits::limits_in_force(like).await?,
+        sql::limits::locks_for_all_tables(like).await?,
     );
     let locks = limits
         .entry("max_locks_per_transaction".to_owned())
@@ -164,7 +165,7 @@ impl<'a> Site<'a> {
     pub(crate) async fn start_copy(&self, role: &Role, say: &Say<'_>) -> anyhow::Result<Twin> {
         let (programs, directory) = (self.server.installation(), self.copy_directory());
         say("it replays the WAL of the copy".to_owned());
-        let limits = self.own_session().await?.limits_in_force().await?;
+        let limits = sql::limits::limits_in_force(&self.own_session().await?).await?;
         Ok(Twin::start(&programs, (&directory, &place(self.server)), role, &limits).await?)
     }
 
@@ -201,7 +202,7 @@ impl<'a> Site<'a> {
 
     /// Makes the twin of a running copy that was promoted.
     pub(crate) async fn convert(&self, copy: &mut Twin, to: &Installation) -> anyhow::Result<()> {
-        let origin = copy.session().await?.origin().await?;
+        let origin = shadow::convert::origin(&copy.session().await?).await?;
         copy.stop().await?;
         let (from, place) = (self.server.installation(), place(self.server));
         self.conversion((&from, to), &place, &origin)
@@ -252,7 +253,7 @@ impl<'a> Site<'a> {
         let directory = self.directory();
         let limits = match role {
             Role::Subscriber(1..) => limits_of_subscriber(like).await?,
-            _ => like.limits_in_force().await?,
+            _ => sql::limits::limits_in_force(like).await?,
         };
         Ok(Twin::start(programs, (&directory, &place(self.server)), role, &limits).await?)
     }

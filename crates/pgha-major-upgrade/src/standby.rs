@@ -11,13 +11,14 @@ use pgha_node::postgres::own_copy;
 use pgha_postgres::job::{CloneOptions, JobOptions};
 use pgha_postgres::session::OWN_ROLE;
 use pgha_postgres::session::logical::NAME;
-use pgha_postgres::twins::{Role, Twin};
 use pgha_postgres::{Installation, Session};
 use tokio::time::{Instant, sleep};
 
 use crate::door::{self, Behind, Door};
 use crate::duty::{Duty, handover, lasting};
 use crate::policy::WAL_AHEAD;
+use crate::shadow::{Role, Twin};
+use crate::sql;
 
 const LOOK: Duration = Duration::from_millis(100);
 const LOOK_AT_THE_END: Duration = Duration::from_millis(3);
@@ -33,7 +34,7 @@ pub(crate) fn is_standby_slot(name: &str) -> bool {
 pub(crate) async fn role(duty: &Duty<'_>, door: &Door, source: &Session) -> anyhow::Result<Role> {
     let own = duty.own_report().context("it is no member")?;
     let slot = format!("{NAME}_for_{}", own.raft_id);
-    source.make_twin_slot(&slot).await?;
+    sql::feed::make_twin_slot(source, &slot).await?;
     Ok(Role::Standby(Some((door.primary_conninfo()?, Some(slot)))))
 }
 
@@ -88,7 +89,7 @@ pub(crate) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
         Err(error) => return give_up(duty, error).await,
     };
     let session = twin.session().await?;
-    session.drop_slots_that(|_| true).await?;
+    sql::feed::drop_slots_that(&session, |_| true).await?;
     duty.has(site.identifier(&programs));
     loop {
         tokio::select! {
@@ -145,7 +146,7 @@ pub(crate) async fn watch(
         match end {
             Ok(end) => {
                 let lag = now.bytes_behind(end);
-                let keeps_up = lag == 0 && session.streams().await?;
+                let keeps_up = lag == 0 && sql::limits::streams(session).await?;
                 if keeps_up || now != moved.0 {
                     moved = (now, Instant::now());
                 }
@@ -170,7 +171,7 @@ pub(crate) async fn holds(duty: &Duty<'_>, session: &Session) -> anyhow::Result<
     loop {
         sleep(LOOK_AT_THE_END).await;
         // The lead's twin sends its last WAL before it ends, and ends before its seal.
-        if !session.streams().await? {
+        if !sql::limits::streams(session).await? {
             duty.is(
                 TwinState::Holds(session.position().await?),
                 "it has stopped with the lead".to_owned(),

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use pgha_core::Lsn;
-use pgha_postgres::session::logical::GeneratedColumns;
+
+use crate::sql::GeneratedColumns;
 
 /// The headers of `CopyData` and `XLogData`, which precede a change.
 const HEADER_BYTES: usize = 5 + 25;

@@ -9,6 +9,7 @@ use pgha_postgres::session::logical::is_own_slot;
 use tokio::time::sleep;
 
 use crate::site::Site;
+use crate::sql;
 
 /// PostgreSQL is looked at once in each epoch too: a failover or a restore may bring back what was removed.
 #[derive(Default)]
@@ -79,21 +80,18 @@ impl Tidy {
                     return Ok(false);
                 }
                 let session = site.own_session().await?;
-                if ends.is_some() || session.is_fed().await? {
-                    session.remove_feeds(say).await?;
+                if ends.is_some() || sql::feed::is_fed(&session).await? {
+                    sql::feed::remove_feeds(&session, say).await?;
                 }
                 // In place there was time for rough statistics only.
                 if ends.is_some_and(|upgrade| upgrade.in_place && upgrade.serves > upgrade.other) {
                     say("it gathers statistics for the planner".to_owned());
-                    session.analyze_all(None).await?;
+                    sql::subscribe::analyze_all(&session, None).await?;
                 }
             }
             // It may have been the primary, and its slots would keep WAL for ever.
             Some((_, MemberState::Streaming)) => {
-                site.own_session()
-                    .await?
-                    .drop_slots_that(is_own_slot)
-                    .await?;
+                sql::feed::drop_slots_that(&site.own_session().await?, is_own_slot).await?;
             }
             _ => return Ok(false),
         }

@@ -7,8 +7,6 @@ use anyhow::bail;
 use pgha_core::report::Trouble;
 use pgha_core::upgrade::{ComparisonRequest, RowCheck};
 use pgha_postgres::Session;
-use pgha_postgres::session::logical::Prevents;
-use pgha_postgres::session::logical::compare::{Report, RowComparison};
 use pgha_proto::v1;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep};
@@ -18,6 +16,8 @@ use crate::door::Door;
 use crate::duty::{Duty, Lasting, is_lasting};
 use crate::replies::{COMPARISONS, UpgradeReplies, comparison, send_progress, send_result};
 use crate::site::{ANSWER_MAX, Say};
+use crate::sql::compare::{Report, RowComparison};
+use crate::sql::{self, Prevents};
 
 /// The name of the problem while a rollback would be refused.
 pub(crate) const ROLLBACK_BLOCKED: &str = "rollback path";
@@ -177,7 +177,7 @@ impl Verifier<'_> {
         progress: &Say<'_>,
     ) -> anyhow::Result<()> {
         let primary = self.door.session().await?;
-        primary.abandon_snapshots().await?;
+        sql::snapshot::abandon_snapshots(&primary).await?;
         let source = primary.visit(database, ANSWER_MAX).await?;
         let twin = self.carrier.lock().await.visit_twin(database).await?;
         let tables = match tables {
@@ -188,7 +188,7 @@ impl Verifier<'_> {
             // The subscriber stops first, so that it cannot pass the position of the snapshot.
             let hold = self.door.streams.hold(slot);
             let position = tokio::select! {
-                position = source.open_snapshot_at_position() => position?,
+                position = sql::snapshot::open_snapshot_at_position(&source) => position?,
                 Err(error) = report_writers(&primary, progress) => return Err(error),
             };
             hold.pass_commits_before(position);
@@ -198,7 +198,7 @@ impl Verifier<'_> {
                 ));
                 sleep(POLL_INTERVAL / 5).await;
             }
-            twin.open_snapshot(None).await?;
+            sql::compare::rows::open_snapshot(&twin, None).await?;
             drop(hold);
             tables.advance((&source, &twin), report, progress).await?;
         }
@@ -210,12 +210,14 @@ impl Verifier<'_> {
 async fn report_writers(primary: &Session, progress: &Say<'_>) -> anyhow::Result<Infallible> {
     loop {
         sleep(RETRY_INTERVAL).await;
-        let mut obstacles = primary.obstacles_of_server().await?.into_iter();
+        let mut obstacles = sql::obstacles::obstacles_of_server(primary)
+            .await?
+            .into_iter();
         if let Some(obstacle) = obstacles.find(|it| it.prevents == Prevents::Both) {
-            primary.abandon_snapshots().await?;
+            sql::snapshot::abandon_snapshots(primary).await?;
             bail!(Lasting(obstacle.text));
         }
-        if let Some(pid) = primary.oldest_writer().await? {
+        if let Some(pid) = sql::snapshot::oldest_writer(primary).await? {
             progress(format!(
                 "comparing rows: waiting for the transaction of process {pid}"
             ));

@@ -8,8 +8,8 @@ pub mod job;
 pub mod pooler_rules;
 mod remote;
 pub mod session;
+pub mod shadow_processes;
 mod source;
-pub mod twins;
 
 pub use dsn::Dsn;
 pub use initdb::{Fill, InitdbOptions, initdb};

@@ -15,9 +15,9 @@ use pgha_config::{Config, ReportFormat};
 use pgha_core::settings::parse_size;
 use pgha_core::upgrade::{RowCheck, RowMethod};
 use pgha_node::postgres::{LocalPostgres, find_programs};
-use pgha_postgres::session::logical::compare::Report;
 use pgha_postgres::{Dsn, Session};
 
+use crate::sql::compare::Report;
 use steps::Move;
 
 const ANSWER_MAX: Duration = Duration::from_secs(30);

@@ -4,9 +4,11 @@ use std::fs;
 use std::process::Stdio;
 
 use anyhow::{Context as _, ensure};
-use pgha_postgres::session::logical::{NAME, sender_options};
+use pgha_postgres::session::logical::NAME;
 use pgha_postgres::{Dsn, Installation, Session};
 use tokio::process::Command;
+
+use crate::sql::{self, sender_options};
 
 /// Of what a program says when it fails.
 const LINES_MAX: usize = 4;
@@ -59,7 +61,7 @@ pub(super) async fn copy(from: (&Session, &Dsn), to: (&Session, &Dsn)) -> anyhow
     .await?;
     // PostgreSQL 16 and earlier do not know it.
     let mut text = text.replacen("SET transaction_timeout = 0;\n", "", 1);
-    if to.0.skips_triggers().await? {
+    if sql::moving::skips_triggers(to.0).await? {
         text.insert_str(0, "SET session_replication_role = replica;\n");
     }
     fs::write(&script, text)?;

@@ -6,16 +6,15 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use pgha_core::text::human_bytes;
 use pgha_core::upgrade::RowCheck;
-use pgha_postgres::session::logical::compare::Report;
-use pgha_postgres::session::logical::{
-    Database, Pairing, STATISTICS_DELAY, Sequences, sender_options,
-};
+use pgha_postgres::session::logical::Database;
 use pgha_postgres::{Dsn, Session};
 use tokio::time::{Instant, sleep};
 
 use super::verify::{self, Verifier};
 use super::workers::{Health, WorkerMonitor};
 use super::{ANSWER_MAX, Outcome, Step, schema};
+use crate::sql::compare::Report;
+use crate::sql::{self, Pairing, STATISTICS_DELAY, Sequences, sender_options};
 
 const LOOK: Duration = Duration::from_millis(50);
 /// Between two lines of progress.
@@ -101,20 +100,18 @@ impl Move {
         let name = &self.database.name;
         let target = self.target().await?;
         let is_whole = match &target {
-            Some(target) => target.has_all_it_confirmed().await?,
+            Some(target) => sql::moving::has_all_it_confirmed(target).await?,
             None => None,
         };
         match (target, is_whole) {
             (target, _) if step.cancel => {
                 if let Some(target) = target {
-                    target.cancel_subscription(&self.source).await?;
+                    sql::moving::cancel_subscription(&target, &self.source).await?;
                 }
-                if self.source.has_stopped_writes().await? {
-                    self.source.stop_writes(false).await?;
+                if sql::moving::has_stopped_writes(&self.source).await? {
+                    sql::moving::stop_writes(&self.source, false).await?;
                 }
-                self.source
-                    .remove_feed(&self.database, &say_at_times)
-                    .await?;
+                sql::moving::remove_feed(&self.source, &self.database, &say_at_times).await?;
                 Ok(Outcome::new(
                     "cancelled",
                     format!("the source is as it was; drop what the target has of database {name}"),
@@ -130,11 +127,11 @@ impl Move {
             }
             (target, _) => {
                 self.check(target.as_ref(), step).await?;
-                let passwords = self.source.doubtful_passwords().await?;
+                let passwords = sql::moving::doubtful_passwords(&self.source).await?;
                 passwords
                     .into_iter()
-                    .chain(self.source.warnings_here().await?)
-                    .chain(self.source.losses_here().await?)
+                    .chain(sql::obstacles::warnings_here(&self.source).await?)
+                    .chain(sql::obstacles::losses_here(&self.source).await?)
                     .for_each(say);
                 if dry_run {
                     return Ok(Outcome::new(
@@ -145,8 +142,7 @@ impl Move {
                 match self.begin().await {
                     Ok(target) => self.follow(&target).await,
                     Err(error) => {
-                        self.source
-                            .remove_feed(&self.database, &say_at_times)
+                        sql::moving::remove_feed(&self.source, &self.database, &say_at_times)
                             .await?;
                         Err(error.context("the source is as it was"))
                     }
@@ -158,12 +154,10 @@ impl Move {
     /// Names the columns with transaction IDs, unless the target's IDs are at least `margin` ahead. pgha cannot raise them there.
     async fn lower_transaction_ids(&self, margin: u64) -> anyhow::Result<Option<String>> {
         let (source, target) = (
-            self.source.next_transaction_id().await?,
-            self.server.next_transaction_id().await?,
+            sql::snapshot::next_transaction_id(&self.source).await?,
+            sql::snapshot::next_transaction_id(&self.server).await?,
         );
-        let columns = self
-            .source
-            .transaction_id_columns()
+        let columns = sql::moving::transaction_id_columns(&self.source)
             .await?
             .filter(|_| target < source + margin);
         Ok(columns.map(|columns| {
@@ -172,12 +166,14 @@ impl Move {
     }
 
     async fn check(&self, target: Option<&Session>, step: &Step) -> anyhow::Result<()> {
-        let mut obstacles = self.source.obstacles_here(true).await?;
-        obstacles.extend(self.source.move_obstacles(&self.server).await?);
+        let mut obstacles = sql::obstacles::obstacles_here(&self.source, true).await?;
+        obstacles.extend(sql::moving::move_obstacles(&self.source, &self.server).await?);
         obstacles.extend(
-            self.source
-                .keyless_without_statistics(Instant::now() + STATISTICS_DELAY)
-                .await?,
+            sql::identity::keyless_without_statistics(
+                &self.source,
+                Instant::now() + STATISTICS_DELAY,
+            )
+            .await?,
         );
         if let Some(text) = self
             .lower_transaction_ids(1 << 30)
@@ -186,12 +182,12 @@ impl Move {
         {
             obstacles.push(format!("{text}. Give --allow-lower-xids if the application tolerates that, or raise the target's epoch first"));
         }
-        let (level, _) = self.source.level_and_slots().await?;
+        let (level, _) = sql::limits::level_and_slots(&self.source).await?;
         if level != "logical" {
             obstacles.push(format!("the source has wal_level = {level}: set it to logical, or rds.logical_replication to 1, and restart it"));
         }
         if let Some(target) = target
-            && target.has_tables().await?
+            && sql::moving::has_tables(target).await?
         {
             obstacles.push(format!(
                 "database {} of the target has tables: drop it there",
@@ -213,10 +209,11 @@ impl Move {
             database.name
         ));
         // An earlier try may have been interrupted.
-        source.remove_feed(database, &say_at_times).await?;
-        source.guard_schema(self.pairing.dialect).await?;
-        source.freeze_schemas(database, &say_at_times).await?;
-        let (baseline, refused) = source.copy_globals(&self.server, &self.pairing).await?;
+        sql::moving::remove_feed(source, database, &say_at_times).await?;
+        sql::feed::guard_schema(source, self.pairing.dialect).await?;
+        sql::feed::freeze_schemas(source, database, &say_at_times).await?;
+        let (baseline, refused) =
+            sql::move_globals::copy_globals(source, &self.server, &self.pairing).await?;
         for difference in refused {
             say(format!("warning: {difference}"));
         }
@@ -230,21 +227,17 @@ impl Move {
                 database.name
             )
         })?;
-        source.store_baseline(&baseline).await?;
-        target.empty_tables().await?;
-        source.publish_all(&say_at_times).await?;
-        source.make_feed(database, 0).await?;
-        source
-            .drop_slots_that(|name| name == database.first_slot())
-            .await?;
+        sql::move_globals::store_baseline(source, &baseline).await?;
+        sql::moving::empty_tables(&target).await?;
+        sql::feed::publish_all(source, &say_at_times).await?;
+        sql::feed::make_feed(source, database, 0).await?;
+        sql::feed::drop_slots_that(source, |name| name == database.first_slot()).await?;
         let conninfo = self
             .from
             .conninfo()?
             .with("options", &sender_options(source.version().major, false))?
             .with("password", &self.from.password().unwrap_or_default())?;
-        target
-            .subscribe_and_copy(&conninfo, &database.slot_of_move())
-            .await?;
+        sql::moving::subscribe_and_copy(&target, &conninfo, &database.slot_of_move()).await?;
         Ok(target)
     }
 
@@ -252,23 +245,24 @@ impl Move {
     async fn catch_up(&self, target: &Session, end: pgha_core::Lsn) -> anyhow::Result<()> {
         let (began, mut monitor) = (Instant::now(), WorkerMonitor::default());
         loop {
-            let workers = target.workers().await?;
+            let workers = sql::workers::workers(target).await?;
             let (waiting, tables) = (workers.waiting, workers.tables);
             let health = monitor.observe(&workers, began.elapsed());
             if health != Health::Working {
                 let unknown = (health == Health::Failing).then(|| {
                     "its workers keep failing, and this role cannot read why in its log".to_owned()
                 });
-                if let Some(why) = target.worker_error(&self.source).await?.or(unknown) {
+                if let Some(why) = sql::workers::worker_error(target, &self.source)
+                    .await?
+                    .or(unknown)
+                {
                     bail!(
                         "the target cannot apply the rows: {why}; fix that and run this again, or give --cancel"
                     );
                 }
             }
-            let left = self
-                .source
-                .unconfirmed(&self.database.slot_of_move(), end)
-                .await?;
+            let left =
+                sql::moving::unconfirmed(&self.source, &self.database.slot_of_move(), end).await?;
             match (waiting, left.context("the source has lost its slot, as in a failover: --cancel, drop the database on the target, and begin again")?) {
                 (0, 0) => return Ok(()),
                 (0, left) => say_at_times(format!("{} of WAL are left", human_bytes(left))),
@@ -281,7 +275,7 @@ impl Move {
     async fn follow(&self, target: &Session) -> anyhow::Result<Outcome> {
         self.catch_up(target, pgha_core::Lsn::ZERO).await?;
         say("the target gathers statistics for the planner".to_owned());
-        target.analyze().await?;
+        sql::subscribe::analyze(target).await?;
         self.catch_up(target, self.source.position().await?).await?;
         let name = &self.database.name;
         Ok(Outcome::new(
@@ -300,13 +294,13 @@ impl Move {
         if report.is_equal() {
             let carried = self.cut_over(target, &verifier, step.row_check()).await;
             if !carried.as_ref().is_ok_and(Report::is_equal) {
-                source.stop_writes(false).await?;
+                sql::moving::stop_writes(source, false).await?;
             }
             report = carried.context("the source takes writes again")?;
         }
         let summary = report.summary();
         let outcome = if report.is_equal() {
-            source.remove_feed(&self.database, &say_at_times).await?;
+            sql::moving::remove_feed(source, &self.database, &say_at_times).await?;
             self.lower_transaction_ids(0)
                 .await?
                 .into_iter()
@@ -335,7 +329,7 @@ impl Move {
         rows: RowCheck,
     ) -> anyhow::Result<Report> {
         let source = &self.source;
-        source.stop_writes(true).await?;
+        sql::moving::stop_writes(source, true).await?;
         self.drain(target).await?;
         let mut report = verifier.compare_catalogs().await?;
         if report.is_equal() {
@@ -347,24 +341,27 @@ impl Move {
             // A session can override the read-only default, and the comparison may have taken long.
             self.drain(target).await?;
             Sequences::of(target).await?.carry(source, target).await?;
-            target.refresh_views(source).await?;
+            sql::moving::refresh_views(target, source).await?;
             ensure!(
-                target.has_all_it_confirmed().await? == Some(true),
+                sql::moving::has_all_it_confirmed(target).await? == Some(true),
                 "the target has changed its primary"
             );
-            target.unsubscribe().await?;
+            sql::subscribe::unsubscribe(target).await?;
         }
         Ok(report)
     }
 
     async fn drain(&self, target: &Session) -> anyhow::Result<()> {
         let source = &self.source;
-        if let Some(what) = source.uncarried().await?.or(source.prepared().await?) {
+        if let Some(what) = sql::obstacles::uncarried(source)
+            .await?
+            .or(sql::obstacles::prepared(source).await?)
+        {
             bail!("{what}");
         }
         let last = tokio::time::timeout(
             LAST_CHANGES_MAX,
-            self.catch_up(target, source.last_commit().await?),
+            self.catch_up(target, sql::moving::last_commit(source).await?),
         );
         last.await
             .context("the target does not get the last changes")?

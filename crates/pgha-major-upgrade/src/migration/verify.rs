@@ -3,10 +3,9 @@
 use anyhow::ensure;
 use pgha_core::upgrade::RowCheck;
 use pgha_postgres::Session;
-use pgha_postgres::session::logical::compare::{
-    Change, Difference, Report, RowComparison, SchemaComparison,
-};
-use pgha_postgres::session::logical::{Baseline, Pairing};
+
+use crate::sql::compare::{Change, Difference, Report, RowComparison, SchemaComparison};
+use crate::sql::{self, Baseline, Pairing};
 
 type Progress = dyn Fn(String) + Sync;
 
@@ -32,7 +31,7 @@ pub(super) async fn copied_schema(
         .any(|it| it.object == PUBLIC)
     {
         // If the role may not, the schema is reported as not compared.
-        let _refused = target.copy_public_schema(source).await;
+        let _refused = sql::moving::copy_public_schema(target, source).await;
     }
     let (own, lost): (Vec<_>, Vec<_>) = schema
         .run(source, target)
@@ -66,7 +65,7 @@ impl<'a> Verifier<'a> {
         pairing: &'a Pairing,
         say: &'a Progress,
     ) -> anyhow::Result<Self> {
-        let baseline = source.stored_baseline().await?;
+        let baseline = sql::move_globals::stored_baseline(source).await?;
         Ok(Self {
             source,
             target,
@@ -81,9 +80,13 @@ impl<'a> Verifier<'a> {
         let (source, target, mut report) = (self.source, self.target, Report::default());
         match &self.baseline {
             Some(baseline) => {
-                for fact in source
-                    .reconcile_globals(target, (self.pairing, baseline), &mut report)
-                    .await?
+                for fact in sql::move_globals::reconcile_globals(
+                    source,
+                    target,
+                    (self.pairing, baseline),
+                    &mut report,
+                )
+                .await?
                 {
                     (self.say)(format!("copied a change to the target: {fact}"));
                 }
@@ -122,8 +125,8 @@ impl<'a> Verifier<'a> {
         let (source, target) = (self.source, self.target);
         let mut tables = RowComparison::plan(source, target, check, report).await?;
         while !tables.is_done() {
-            target.open_snapshot(None).await?;
-            source.open_snapshot(None).await?;
+            sql::compare::rows::open_snapshot(target, None).await?;
+            sql::compare::rows::open_snapshot(source, None).await?;
             tables.advance((source, target), report, progress).await?;
         }
         Ok(())

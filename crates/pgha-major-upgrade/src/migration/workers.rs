@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pgha_postgres::session::logical::Workers;
+use crate::sql::Workers;
 
 /// A single failure may be a lost connection.
 const FAILURES_MAX: u64 = 2;

@@ -247,7 +247,7 @@ impl Row {
 }
 
 /// Splits the answer to several statements.
-pub(crate) fn split(messages: Vec<SimpleQueryMessage>) -> Vec<Rows> {
+pub fn split(messages: Vec<SimpleQueryMessage>) -> Vec<Rows> {
     let mut results = Vec::new();
     let mut current = Rows::default();
     for message in messages {

@@ -22,7 +22,7 @@ const UNLIMITED: Duration = Duration::from_secs(3600);
 
 /// Databases that `initdb` makes and that admit sessions, the preferred one first. Users may
 /// drop, rename or close them.
-pub(crate) const DATABASES: [&str; 2] = ["postgres", "template1"];
+pub const DATABASES: [&str; 2] = ["postgres", "template1"];
 
 impl Session {
     /// Opens the session within `limit`.
@@ -241,12 +241,12 @@ const OF_SUPERUSERS: [&str; 4] = [
 ];
 
 /// `options` of the startup packet for sessions with another member's server, as a role with few rights.
-pub(crate) fn remote_options() -> String {
+pub fn remote_options() -> String {
     startup_options(0, false)
 }
 
 /// `options` of the startup packet.
-pub(crate) fn startup_options(major: u32, is_superuser: bool) -> String {
+pub fn startup_options(major: u32, is_superuser: bool) -> String {
     // An older version refuses a session with a setting that it lacks.
     let newer = SINCE.into_iter().filter(|(since, ..)| major >= *since);
     let all = AT_STARTUP

@@ -7,7 +7,7 @@
 mod actions;
 pub mod answer;
 mod clients;
-mod connect;
+pub mod connect;
 pub mod durability;
 mod fork;
 mod glance;
@@ -23,8 +23,8 @@ mod probe;
 mod promote;
 mod receiver;
 mod relations;
-mod reload;
-mod replication;
+pub mod reload;
+pub mod replication;
 mod roles;
 mod scram;
 mod slots;
@@ -41,7 +41,7 @@ pub use actions::SessionFilter;
 pub use answer::SessionError;
 pub use answer::within;
 pub use clients::CLIENTS_FILE;
-pub(crate) use connect::{DATABASES, remote_options, startup_options};
+pub use connect::{DATABASES, remote_options, startup_options};
 pub(crate) use fork::{FORK_ROWS, parse_fork_row};
 pub use fork::{ForkRowError, fork_row_name};
 pub use glance::Glance;
@@ -107,6 +107,16 @@ impl Session {
     /// Whether the connection is closed: PostgreSQL ended the session, or PostgreSQL itself ended.
     pub fn is_closed(&self) -> bool {
         self.client.is_closed()
+    }
+
+    /// The role that is logged in.
+    pub fn role(&self) -> &str {
+        &self.role
+    }
+
+    /// The driver's client, for `COPY`. Its calls have no timeout.
+    pub const fn client(&self) -> &Client {
+        &self.client
     }
 
     /// The database that the session is in.

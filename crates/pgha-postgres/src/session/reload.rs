@@ -51,7 +51,7 @@ pub enum ReloadError {
 }
 
 /// For a list of SQL, which may be empty.
-pub(super) fn literals<'a>(names: impl Iterator<Item = &'a str>) -> Result<String, QuoteError> {
+pub fn literals<'a>(names: impl Iterator<Item = &'a str>) -> Result<String, QuoteError> {
     let quoted = names.map(quote_literal).collect::<Result<Vec<_>, _>>()?;
     Ok(if quoted.is_empty() {
         "NULL".to_owned()

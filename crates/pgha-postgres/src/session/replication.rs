@@ -15,14 +15,15 @@ use super::{Session, SessionError};
 /// An answer has a few hundred bytes; a longer one is not from PostgreSQL.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
-pub(super) struct ReplicationConnection {
+/// A connection that uses the streaming replication protocol.
+pub struct ReplicationConnection {
     stream: UnixStream,
     buffer: BytesMut,
 }
 
 impl ReplicationConnection {
     /// Connects to the server of `session`: for logical replication of a database, or for physical replication.
-    pub(super) async fn open(
+    pub async fn open(
         session: &Session,
         database: Option<&str>,
         options: &str,
@@ -51,7 +52,7 @@ impl ReplicationConnection {
     }
 
     /// Runs a command that returns one row. NULL is an empty text.
-    pub(super) async fn command(&mut self, text: &str) -> Result<Vec<String>, SessionError> {
+    pub async fn command(&mut self, text: &str) -> Result<Vec<String>, SessionError> {
         self.send(|buffer| frontend::query(text, buffer)).await?;
         let row = self.until_ready().await?;
         let row = row.ok_or_else(|| SessionError::unexpected(format!("{text} without a row")))?;
@@ -63,7 +64,7 @@ impl ReplicationConnection {
     }
 
     /// The server ends the session when the connection closes; there is nothing to wait for.
-    pub(super) async fn close(mut self) -> Result<(), SessionError> {
+    pub async fn close(mut self) -> Result<(), SessionError> {
         self.send(|buffer| {
             frontend::terminate(buffer);
             Ok(())

@@ -189,7 +189,8 @@ impl Session {
         self.value(&sql, limit).await
     }
 
-    pub(super) async fn in_silence(&self, sql: &str, limit: Duration) -> Result<(), SessionError> {
+    /// Runs a statement that contains a password, with statement logging off.
+    pub async fn in_silence(&self, sql: &str, limit: Duration) -> Result<(), SessionError> {
         // An implicit transaction: after an error no block stays open, even if the caller has stopped waiting.
         self.query(&format!("{SILENCE}{sql}"), limit)
             .await

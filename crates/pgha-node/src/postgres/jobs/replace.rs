@@ -8,9 +8,9 @@ use pgha_core::journal::LostRange;
 use pgha_core::lineage::Verdict;
 use pgha_core::{ClusterState, Epoch, Lsn, MemberName, Secret};
 use pgha_postgres::files::on_disk;
-use pgha_postgres::job::{CloneOptions, JobOptions, JobOutcome, RewindOptions};
-use pgha_postgres::twins::end_processes;
-use pgha_postgres::{ControlData, Job, commits_between, job, twin};
+use pgha_postgres::job::{self, CloneOptions, JobOptions, JobOutcome, RewindOptions};
+use pgha_postgres::shadow_processes::end_processes;
+use pgha_postgres::{ControlData, Job, commits_between, twin};
 use tokio::time::timeout;
 
 use super::{JobContext, STALL_MAX};

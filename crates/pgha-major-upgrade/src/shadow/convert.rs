@@ -1,0 +1,247 @@
+//! `pg_upgrade` (manual, "pg_upgrade"): its check beside a PostgreSQL that serves, and its conversion of a copy.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pgha_data::config::{INCLUDE_FILE, quote_setting, refused_lines};
+use pgha_data::files::{At as _, on_disk, read_if_present};
+use pgha_data::{ControlData, Installation, twin, wal_directory, write_atomically};
+use pgha_postgres::session::startup_options;
+use pgha_postgres::{Session, SessionError};
+
+use super::TwinError;
+use super::processes::{program, run};
+use super::server::{ALWAYS, Place};
+use crate::sql;
+
+const AUTO_CONF: &str = "postgresql.auto.conf";
+/// What `pg_upgrade` expects in a data directory.
+const FOLDERS: [&str; 8] = [
+    "base",
+    "global",
+    "pg_multixact",
+    "pg_subtrans",
+    "pg_tblspc",
+    "pg_twophase",
+    "pg_wal",
+    "pg_xact",
+];
+
+/// How the data was made: the new one has to be made alike.
+#[derive(Clone, Debug)]
+pub(crate) struct Origin {
+    superuser: String,
+    arguments: Vec<String>,
+    databases: u32,
+    /// The `max_locks_per_transaction` that the dump needs.
+    locks: u32,
+}
+
+/// How this server's data was made.
+pub(crate) async fn origin(session: &Session) -> Result<Origin, SessionError> {
+    let sql = "SELECT (SELECT rolname FROM pg_authid WHERE oid = 10) AS superuser, (SELECT count(*) FROM pg_database) AS count, \
+               current_setting('max_locks_per_transaction') AS locks, \
+               pg_encoding_to_char(encoding) AS encoding, datcollate AS \"lc-collate\", datctype AS \"lc-ctype\" \
+               FROM pg_database WHERE datname = 'template0'";
+    let rows = session.rows(sql, Duration::from_secs(10)).await?;
+    let row = rows.one()?;
+    let argument = |name| Ok(format!("--{name}={}", row.required::<String>(name)?));
+    Ok(Origin {
+        superuser: row.required("superuser")?,
+        arguments: ["encoding", "lc-collate", "lc-ctype"]
+            .into_iter()
+            .map(argument)
+            .collect::<Result<_, SessionError>>()?,
+        databases: row.required("count")?,
+        locks: sql::limits::locks_for_all_tables(session).await? + row.required::<u32>("locks")?,
+    })
+}
+
+/// From one version to another, beside a member's data.
+pub(crate) struct Conversion<'a> {
+    /// The programs of the data.
+    pub from: &'a Installation,
+    /// Those of the twin.
+    pub to: &'a Installation,
+    /// The member's data directory. Nothing in it changes.
+    pub data_dir: &'a Path,
+    /// For sockets.
+    pub place: &'a Place,
+    /// How the data was made.
+    pub origin: &'a Origin,
+}
+
+impl Conversion<'_> {
+    /// What the new version refuses of the data and of its settings. The member's PostgreSQL runs on this port.
+    pub(crate) async fn check(&self, port: u16) -> Result<Vec<String>, TwinError> {
+        let new = self.make_new(self.data_dir).await?;
+        let postgres = self.to.program("postgres");
+        let refused = on_disk(|| refused_lines(&postgres, &new)).at("run", &postgres)?;
+        if !refused.is_empty() {
+            let major = self.to.version.major;
+            let own = format!(" in file \"{}\"", new.join(INCLUDE_FILE).display());
+            let text = |line: String| match line.split_once(&own) {
+                Some((why, _)) => format!(
+                    "PostgreSQL {major} refuses a setting: {why}; take it out of `pgha-ctl settings`, or of postgres.parameters"
+                ),
+                None => {
+                    let line =
+                        line.replace(&*new.to_string_lossy(), &self.data_dir.to_string_lossy());
+                    format!(
+                        "PostgreSQL {major} refuses a setting: {line}; change it or take it out"
+                    )
+                }
+            };
+            return Ok(refused.into_iter().map(text).collect());
+        }
+        // `pg_upgrade` tries to start the old data before it believes that a server runs. It must not get the real one.
+        let old = twin::scratch(self.data_dir, "stand-in");
+        for folder in FOLDERS.map(|folder| old.join(folder)) {
+            fs::create_dir_all(&folder).at("create", &folder)?;
+        }
+        for file in ["PG_VERSION", "global/pg_control", "postmaster.pid"] {
+            fs::copy(self.data_dir.join(file), old.join(file))
+                .at("copy", &self.data_dir.join(file))?;
+        }
+        self.override_settings(&new)?;
+        match self
+            .pg_upgrade(&old, &new, &["--check", &format!("--old-port={port}")])
+            .await
+        {
+            // The copy gets rid of those that are there for a moment.
+            Err(TwinError::Failed(why)) if why.contains("contains prepared transactions") => {
+                Ok(Vec::new())
+            }
+            Err(TwinError::Failed(why)) => Ok(vec![why]),
+            done => done.map(|()| Vec::new()),
+        }
+    }
+
+    /// Makes the twin of a copy that has stopped cleanly. The copy is used up: the twin has its files, by hard links.
+    pub(crate) async fn convert(&self, copy: &Path) -> Result<(), TwinError> {
+        let new = self.make_new(copy).await?;
+        let own = read_if_present(&new.join(AUTO_CONF))?.unwrap_or_default();
+        self.override_settings(copy)?;
+        append(
+            &copy.join(AUTO_CONF),
+            &format!("max_locks_per_transaction = {}\n", self.origin.locks),
+        )?;
+        self.override_settings(&new)?;
+        let jobs = std::thread::available_parallelism().map_or(1, usize::from);
+        self.pg_upgrade(copy, &new, &[&format!("--jobs={jobs}")])
+            .await?;
+        write_atomically(&new.join(AUTO_CONF), own.as_bytes())?;
+        // Each subscription takes one, and PostgreSQL does not start with fewer than it has used.
+        if self.to.version.major >= 18 && self.origin.databases > 10 {
+            append(
+                &new.join("postgresql.conf"),
+                &format!(
+                    "max_active_replication_origins = {}\n",
+                    self.origin.databases
+                ),
+            )?;
+        }
+        Ok(twin::put_in_place(&new, self.data_dir)?)
+    }
+
+    /// Empty data of the new version, with the files of configuration of `like`.
+    async fn make_new(&self, like: &Path) -> Result<PathBuf, TwinError> {
+        let new = twin::scratch(self.data_dir, "new");
+        let control = on_disk(|| ControlData::read(self.from, like))?;
+        let mut initdb = program(self.to, "initdb", &self.work()?);
+        initdb
+            .arg("--pgdata")
+            .arg(&new)
+            .args(&self.origin.arguments);
+        initdb.args([
+            "--no-sync",
+            "--auth=peer",
+            "--username",
+            &self.origin.superuser,
+        ]);
+        initdb.arg(format!("--wal-segsize={}", control.wal_segment_bytes >> 20));
+        match (control.checksums, self.to.version.major) {
+            (true, _) => drop(initdb.arg("--data-checksums")),
+            (false, 18..) => drop(initdb.arg("--no-data-checksums")),
+            (false, _) => {}
+        }
+        if self.to.version.major >= 16 {
+            // In a container that may use none, PostgreSQL ends by SIGBUS when it tries them.
+            initdb.args(["--set", "huge_pages=off"]);
+        }
+        if let Some(wal) = wal_directory::of_copy(self.data_dir)? {
+            initdb.arg("--waldir").arg(wal);
+        }
+        run("initdb", initdb, None).await?;
+        on_disk(|| twin::bring_files(like, &new))?;
+        Ok(new)
+    }
+
+    /// `pg_upgrade` passes options through a shell, so these go into the file that PostgreSQL reads last.
+    fn override_settings(&self, directory: &Path) -> Result<(), TwinError> {
+        let own = self.place.prepare()?;
+        let own = own.iter().map(|(name, value)| (*name, value.as_str()));
+        let mut text = String::new();
+        for (name, value) in ALWAYS
+            .into_iter()
+            .chain(own)
+            .chain([("max_logical_replication_workers", "0")])
+        {
+            text.push_str(&format!("{name} = {}\n", quote_setting(value)?));
+        }
+        append(&directory.join(AUTO_CONF), &text)
+    }
+
+    fn work(&self) -> Result<PathBuf, TwinError> {
+        let work = twin::scratch(self.data_dir, "work");
+        fs::create_dir_all(&work).at("create", &work)?;
+        Ok(work)
+    }
+
+    async fn pg_upgrade(&self, old: &Path, new: &Path, more: &[&str]) -> Result<(), TwinError> {
+        let work = self.work()?;
+        let mut command = program(self.to, "pg_upgrade", &work);
+        command
+            .args([
+                "--link",
+                "--new-port=2",
+                "--username",
+                &self.origin.superuser,
+            ])
+            .args(more);
+        command
+            .arg("--old-bindir")
+            .arg(&self.from.bin_dir)
+            .arg("--old-datadir")
+            .arg(old);
+        command
+            .arg("--new-bindir")
+            .arg(&self.to.bin_dir)
+            .arg("--new-datadir")
+            .arg(new);
+        command.arg("--socketdir").arg(&self.place.run_dir);
+        // What users set for their sessions must not stop it. Their preloaded libraries stay: security labels need them.
+        command.env(
+            "PGOPTIONS",
+            format!(
+                "{} -c lock_timeout=0 -c session_replication_role=replica",
+                startup_options(self.from.version.major, false)
+            ),
+        );
+        run(
+            "pg_upgrade",
+            command,
+            Some([&work, &new.join("pg_upgrade_output.d")]),
+        )
+        .await
+    }
+}
+
+fn append(path: &Path, text: &str) -> Result<(), TwinError> {
+    let before = read_if_present(path)?.unwrap_or_default();
+    Ok(write_atomically(
+        path,
+        format!("{before}\n{text}").as_bytes(),
+    )?)
+}

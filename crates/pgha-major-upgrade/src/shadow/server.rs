@@ -1,0 +1,378 @@
+//! The postmaster of a twin. It has no TCP port, archives nothing, and takes no writes but those of pgha.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use pgha_core::Lsn;
+use pgha_data::config::{Conninfo, quote_literal};
+use pgha_data::files::{At as _, on_disk};
+use pgha_data::{
+    ControlData, IGNORED_PID, Installation, dead_postmaster, prepare_primary, prepare_standby,
+    segment_name, tablespaces, write_atomically,
+};
+use pgha_postgres::session::logical::LONG;
+use pgha_postgres::{Session, SessionError, SessionOptions};
+use tokio::process::Child;
+use tokio::time::sleep;
+
+use super::TwinError;
+use super::processes::{program, run};
+use crate::sql::{self, worker_errors};
+
+/// Names its socket.
+pub(crate) const PORT: u16 = 1;
+const LOOK: Duration = Duration::from_millis(5);
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// The log is emptied when it has grown to this size.
+const LOG_BYTES_MAX: u64 = 8 << 20;
+
+/// Whatever the files of the data say.
+pub(super) const ALWAYS: [(&str, &str); 23] = [
+    ("listen_addresses", ""),
+    ("ssl", "off"),
+    ("archive_mode", "off"),
+    ("restore_command", ""),
+    ("recovery_min_apply_delay", "0"),
+    ("recovery_target_timeline", "latest"),
+    ("synchronous_standby_names", ""),
+    ("external_pid_file", ""),
+    ("logging_collector", "off"),
+    ("log_destination", "stderr"),
+    ("log_line_prefix", "%m [%p] %b: "),
+    ("log_min_messages", "warning"),
+    ("log_statement", "none"),
+    ("lc_messages", "C"),
+    // The host has to have room for it beside the PostgreSQL that serves, and a stop writes all of it while clients wait.
+    ("shared_buffers", "128MB"),
+    ("huge_pages", "off"),
+    ("hot_standby", "on"),
+    ("fsync", "on"),
+    ("full_page_writes", "on"),
+    ("wal_log_hints", "on"),
+    ("restart_after_crash", "off"),
+    ("cron.launch_active_jobs", "off"),
+    ("unix_socket_group", ""),
+];
+
+/// Beside those, but not under `pg_upgrade`.
+const WHILE_IT_RUNS: [(&str, &str); 6] = [
+    // Jobs that extensions run by themselves must not write what the primary has not.
+    ("default_transaction_read_only", "on"),
+    ("wal_level", "logical"),
+    // A subscriber confirms what it has flushed, and the primary waits for that when it stops.
+    ("wal_writer_delay", "10ms"),
+    // A source is silent while it decodes a large transaction.
+    ("wal_receiver_timeout", "10min"),
+    ("wal_receiver_status_interval", "1s"),
+    ("wal_retrieve_retry_interval", "100ms"),
+];
+
+/// Where a twin has its socket and its log. Only pgha's user may enter, so PostgreSQL asks for no password there.
+#[derive(Clone, Debug)]
+pub(crate) struct Place {
+    /// The directory.
+    pub run_dir: PathBuf,
+    /// See [`SessionOptions::superuser`].
+    pub superuser: String,
+}
+
+impl Place {
+    /// Makes the directory.
+    pub(crate) fn make(&self) -> Result<(), TwinError> {
+        let made = DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.run_dir);
+        Ok(made.at("create", &self.run_dir)?)
+    }
+
+    /// Writes the rules for logins, and returns the settings that name them.
+    pub(super) fn prepare(&self) -> Result<Vec<(&'static str, String)>, TwinError> {
+        self.make()?;
+        let files = [
+            ("hba_file", "hba", "local all,replication all trust\n"),
+            ("ident_file", "ident", ""),
+        ];
+        let mut settings = vec![(
+            "unix_socket_directories",
+            self.run_dir.display().to_string(),
+        )];
+        for (setting, name, text) in files {
+            let path = self.run_dir.join(name);
+            write_atomically(&path, text.as_bytes())?;
+            settings.push((setting, path.display().to_string()));
+        }
+        Ok(settings)
+    }
+
+    /// What PostgreSQL and its programs have said.
+    pub(crate) fn log(&self) -> PathBuf {
+        self.run_dir.join("log")
+    }
+}
+
+/// What a twin starts as.
+#[derive(Clone, Debug)]
+pub(crate) enum Role {
+    /// It goes on with its own timeline, and runs so many subscriptions.
+    Subscriber(usize),
+    /// It replays the WAL that it has, and then that of this server from this slot.
+    Standby(Option<(Conninfo, Option<String>)>),
+}
+
+/// A twin that runs. Dropping it leaves it running: see [`pgha_postgres::shadow_processes::end_processes`].
+pub(crate) struct Twin {
+    postmaster: Child,
+    options: SessionOptions,
+    log: PathBuf,
+}
+
+impl Twin {
+    /// Starts it with at least these limits, and waits until it takes sessions.
+    pub(crate) async fn start(
+        programs: &Installation,
+        (directory, place): (&Path, &Place),
+        role: &Role,
+        limits: &BTreeMap<String, u32>,
+    ) -> Result<Self, TwinError> {
+        let settings = on_disk(|| settings(programs, (directory, place), role, limits))?;
+        let log = place.log();
+        let output = File::options()
+            .create(true)
+            .append(true)
+            .open(&log)
+            .at("open", &log)?;
+        output.set_len(0).at("empty", &log)?;
+        let mut command = program(programs, "postgres", directory);
+        command.arg("-D").arg(directory);
+        for (name, value) in settings {
+            command.arg("-c").arg(format!("{name}={value}"));
+        }
+        let socket_lock = place.run_dir.join(format!(".s.PGSQL.{PORT}.lock"));
+        if let Some(pid) = dead_postmaster(directory, Some(&socket_lock)) {
+            command.env(IGNORED_PID, pid.to_string());
+        } else {
+            // It may name the postmaster of another directory, which has ended.
+            let _absent = fs::remove_file(&socket_lock);
+        }
+        let spawned = command
+            .stdout(std::process::Stdio::null())
+            .stderr(output)
+            .spawn();
+        let mut twin = Self {
+            postmaster: spawned.at("run", &programs.program("postgres"))?,
+            options: SessionOptions {
+                socket_dir: place.run_dir.clone(),
+                port: PORT,
+                superuser: place.superuser.clone(),
+                major: programs.version.major,
+                postgres: programs.program("postgres"),
+                ..SessionOptions::default()
+            },
+            log,
+        };
+        let mut pause = LOOK;
+        loop {
+            match twin.session().await {
+                Err(
+                    SessionError::Refused(_) | SessionError::Starting(_) | SessionError::Closed(_),
+                ) => twin.runs()?,
+                answered => return Ok(answered.map(|_| twin)?),
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(LOOK * 40);
+        }
+    }
+
+    /// How to reach it.
+    pub(crate) const fn options(&self) -> &SessionOptions {
+        &self.options
+    }
+
+    /// A new session.
+    pub(crate) async fn session(&self) -> Result<Session, SessionError> {
+        Session::connect(&self.options, ANSWER_MAX).await
+    }
+
+    /// Fails with PostgreSQL's last words once it has ended.
+    pub(crate) fn runs(&mut self) -> Result<(), TwinError> {
+        if matches!(self.postmaster.try_wait(), Ok(None)) {
+            return Ok(());
+        }
+        let said = self.said(|line| {
+            line.contains(" FATAL: ") || line.contains(" PANIC: ") || line.contains("terminated by")
+        });
+        let why = said.last().map_or("it gave no reason", String::as_str);
+        let (major, log) = (self.options.major, self.log.display());
+        Err(TwinError::Failed(format!(
+            "PostgreSQL {major} has ended: {why}; see {log}"
+        )))
+    }
+
+    /// The errors of its subscriptions, but for those of a source that is away.
+    pub(crate) fn errors_of_changes(&self) -> Vec<String> {
+        let is_away = [
+            "could not connect",
+            "could not receive",
+            "could not send",
+            "is active for PID",
+            "terminating",
+            "deadlock detected",
+        ];
+        let log = on_disk(|| fs::read(&self.log)).unwrap_or_default();
+        let mut said = worker_errors(&String::from_utf8_lossy(&log));
+        said.retain(|error| !is_away.iter().any(|words| error.contains(words)));
+        if fs::metadata(&self.log).is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
+            let _stays = fs::write(&self.log, "");
+        }
+        said
+    }
+
+    fn said(&self, is_meant: impl Fn(&str) -> bool) -> Vec<String> {
+        let text = on_disk(|| fs::read(&self.log)).unwrap_or_default();
+        let text = String::from_utf8_lossy(&text);
+        let lines = text.lines().filter(|line| is_meant(line));
+        let message = |line: &str| {
+            line.split_once(":  ")
+                .map_or(line, |(_, rest)| rest)
+                .to_owned()
+        };
+        lines.map(message).collect()
+    }
+
+    /// Ends the replay of a copy, and leaves it as `pg_upgrade` takes it. Returns where the replay ended: the copy has each commit
+    /// of its source before that position, and none after it.
+    pub(crate) async fn promote(&self) -> Result<Lsn, TwinError> {
+        let session = self.session().await?;
+        session
+            .query("SELECT pg_promote(true, 86400)", LONG)
+            .await?;
+        let end = session
+            .rows("SELECT pg_last_wal_replay_lsn() AS lsn", ANSWER_MAX)
+            .await?;
+        let end = end.one()?.required("lsn")?;
+        // Logical replication brings such a transaction whole when it commits.
+        for row in session
+            .rows("SELECT gid, database FROM pg_prepared_xacts", ANSWER_MAX)
+            .await?
+            .iter()
+        {
+            let there = session
+                .visit(&row.required::<String>("database")?, ANSWER_MAX)
+                .await?;
+            let name = quote_literal(&row.required::<String>("gid")?)?;
+            there
+                .query(&format!("ROLLBACK PREPARED {name}"), ANSWER_MAX)
+                .await?;
+        }
+        Ok(end)
+    }
+
+    /// Stops it, and lets its WAL continue at `position` and its transaction IDs in `epoch`. The 32-bit counter, which rows store,
+    /// stays. All earlier WAL is gone, so its slots are dropped.
+    pub(crate) async fn stop_and_skip(
+        mut self,
+        programs: &Installation,
+        directory: &Path,
+        (position, epoch): (Lsn, u64),
+    ) -> Result<(), TwinError> {
+        sql::feed::drop_slots_that(&self.session().await?, |_| true).await?;
+        self.stop().await?;
+        let control = on_disk(|| ControlData::read(programs, directory))?;
+        let mut reset = program(programs, "pg_resetwal", directory);
+        reset
+            .arg(format!("--epoch={epoch}"))
+            .arg("--next-wal-file")
+            .arg(segment_name(
+                control.timeline,
+                position,
+                control.wal_segment_bytes,
+            ))
+            .arg(directory);
+        run("pg_resetwal", reset, None).await
+    }
+
+    /// Stops it cleanly. Its standbys get all of its WAL first.
+    pub(crate) async fn stop(&mut self) -> Result<(), TwinError> {
+        if let Some(pid) = self.postmaster.id().and_then(|pid| i32::try_from(pid).ok()) {
+            let _ended = kill(Pid::from_raw(pid), Signal::SIGINT);
+        }
+        match self.postmaster.wait().await {
+            Ok(status) if status.success() => Ok(()),
+            _ => self.runs(),
+        }
+    }
+}
+
+fn settings(
+    programs: &Installation,
+    (directory, place): (&Path, &Place),
+    role: &Role,
+    limits: &BTreeMap<String, u32>,
+) -> Result<Vec<(String, String)>, TwinError> {
+    let mut limits = limits.clone();
+    let mut raise = |name: &str, least: u32| {
+        let limit = limits.entry(name.to_owned()).or_default();
+        *limit = least.max(*limit);
+    };
+    let floor = ControlData::read(programs, directory)?.floor.limits();
+    floor
+        .into_iter()
+        .for_each(|(name, least)| raise(name, least));
+    let mut settings = place.prepare()?;
+    let (upstream, workers) = match role {
+        Role::Subscriber(count) => {
+            prepare_primary(directory)?;
+            (None, u32::try_from(*count).unwrap_or(u32::MAX))
+        }
+        Role::Standby(upstream) => {
+            prepare_standby(directory)?;
+            // A copy is promoted for `pg_upgrade`, and each file that changes then has to be sent to the other members.
+            settings.push(("autovacuum", "off".to_owned()));
+            (upstream.as_ref(), 0)
+        }
+    };
+    // The launcher, and workers of extensions.
+    raise("max_worker_processes", workers + 4);
+    let slot = upstream.and_then(|(_, slot)| slot.clone());
+    settings.extend([
+        ("port", PORT.to_string()),
+        // Without a worker a copy cannot take what is meant for the subscriptions of the users.
+        ("max_logical_replication_workers", workers.to_string()),
+        (
+            "primary_conninfo",
+            upstream.map(|(to, _)| to.to_string()).unwrap_or_default(),
+        ),
+        ("primary_slot_name", slot.unwrap_or_default()),
+    ]);
+    if tablespaces::are_inside(directory) {
+        settings.push((tablespaces::INSIDE, "on".to_owned()));
+    }
+    let since = [
+        (17, "sync_replication_slots", "off"),
+        (17, "synchronized_standby_slots", ""),
+    ];
+    let known = since
+        .into_iter()
+        .filter(|(major, ..)| programs.version.major >= *major);
+    let fixed = ALWAYS
+        .into_iter()
+        .chain(WHILE_IT_RUNS)
+        .chain(known.map(|(_, name, value)| (name, value)));
+    settings.extend(fixed.map(|(name, value)| (name, value.to_owned())));
+    let settings = settings
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value));
+    Ok(settings
+        .chain(
+            limits
+                .into_iter()
+                .map(|(name, limit)| (name, limit.to_string())),
+        )
+        .collect())
+}

@@ -1,0 +1,203 @@
+//! Builds the catalog queries of `catalogs.sql` for a pair of servers.
+
+const QUERIES: &str = include_str!("catalogs.sql");
+
+/// Selects what two servers have in common.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Dialect {
+    /// The older of the two major versions.
+    pub oldest: u32,
+    /// The schema was copied by `pg_dump`, without tablespaces and with newly created extensions.
+    pub is_move: bool,
+    /// Both sessions can read all catalogs.
+    pub is_superuser: bool,
+}
+
+/// What the queries are for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Two servers are compared. Objects that PostgreSQL or pgha create are left out.
+    Compare,
+    /// One server is compared before and after a command. Only temporary objects are left out.
+    Guard,
+}
+
+/// The query for one catalog.
+#[derive(Clone, Debug)]
+pub(crate) struct CatalogQuery {
+    pub(crate) catalog: String,
+    pub(crate) select: String,
+    /// The `FROM` and `WHERE` clauses.
+    pub(crate) from: String,
+}
+
+impl Dialect {
+    pub(crate) fn queries(self, purpose: Purpose) -> Vec<CatalogQuery> {
+        let query = |text: &str| {
+            let lines: Vec<_> = text
+                .lines()
+                .filter_map(|line| self.keep(line, purpose))
+                .collect();
+            let text = lines.join("\n");
+            let (select, from) = text.split_once("\nFROM ")?;
+            let catalog = from.split(' ').next()?;
+            let macros = Macros {
+                dialect: self,
+                purpose,
+                catalog,
+            };
+            Some(CatalogQuery {
+                catalog: catalog.to_owned(),
+                select: macros.expand(select),
+                from: format!("FROM {}", macros.expand(from)),
+            })
+        };
+        QUERIES.split("\n\n").filter_map(query).collect()
+    }
+
+    /// The line without its conditions, if all of them hold.
+    fn keep(self, line: &str, purpose: Purpose) -> Option<&str> {
+        let (code, conditions) = line.split_once(" -- ").unwrap_or((line, ""));
+        let holds = |condition: &str| match condition {
+            "compare" => purpose == Purpose::Compare,
+            "guard" => purpose == Purpose::Guard,
+            "move" => self.is_move,
+            "upgrade" => !self.is_move,
+            "superuser" => self.is_superuser,
+            version => {
+                let major = version.trim_matches(['<', '+']).parse();
+                major.is_ok_and(|major: u32| (self.oldest < major) == version.starts_with('<'))
+            }
+        };
+        conditions.split_whitespace().all(holds).then_some(code)
+    }
+}
+
+struct Macros<'a> {
+    dialect: Dialect,
+    purpose: Purpose,
+    catalog: &'a str,
+}
+
+impl Macros<'_> {
+    /// Replaces each `{name arguments}`, the innermost first.
+    fn expand(&self, text: &str) -> String {
+        let mut text = text.to_owned();
+        while let Some((before, rest)) = text.rsplit_once('{')
+            && let Some((call, after)) = rest.split_once('}')
+        {
+            let (name, arguments) = call.split_once(' ').unwrap_or((call, ""));
+            let sql = self
+                .value(name, arguments)
+                .or_else(|| self.filter(name, arguments));
+            text = format!("{before}{}{after}", sql.as_deref().unwrap_or(call));
+        }
+        text
+    }
+
+    fn value(&self, name: &str, all: &str) -> Option<String> {
+        let (first, second) = all.split_once(", ").unwrap_or((all, ""));
+        Some(match name {
+            "identity" => "{name o.tableoid, o.oid, 0}".to_owned(),
+            "name" => format!("(SELECT type || ' ' || identity FROM pg_identify_object({all}))"),
+            "sorted" => format!(
+                "ARRAY(SELECT item::text COLLATE \"C\" FROM unnest({all}) AS item ORDER BY 1)"
+            ),
+            "acl" => {
+                // PostgreSQL 17 added the privilege MAINTAIN.
+                let item = match self.dialect.oldest {
+                    17.. => "item::text",
+                    _ => "replace(replace(item::text, 'm*/', '/'), 'm/', '/')",
+                };
+                format!(
+                    "ARRAY(SELECT replace({item}, '\"', '') COLLATE \"C\" FROM unnest({all}) AS item \
+                     WHERE strpos({item}, '=/') = 0 ORDER BY 1)"
+                )
+            }
+            "changed" => format!(
+                "(SELECT 'privileges ' || string_agg(entry, ' ' ORDER BY entry) FROM (SELECT entry FROM unnest({{acl {first}}} || \
+                 {{acl coalesce((SELECT initprivs FROM pg_init_privs WHERE objoid = o.oid AND classoid = o.tableoid AND objsubid = 0), \
+                 acldefault({second}, 10))}}) AS entry GROUP BY 1 HAVING count(*) = 1) AS changed)"
+            ),
+            "columns" => format!(
+                "ARRAY(SELECT (SELECT attname FROM pg_attribute WHERE attrelid = {first} AND attnum = n) FROM unnest({second}) AS n)"
+            ),
+            "collation" => {
+                format!("(SELECT collname FROM pg_collation WHERE oid = {all} AND {all} > 100)")
+            }
+            // For texts that are long, secret, or not valid UTF-8.
+            "hash" => format!(
+                "sha256(convert_to({all}, CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END))"
+            ),
+            "tree" => {
+                format!(r"regexp_replace({all}::text, ':(\w*location|stmt_len) -?\d+', '', 'g')")
+            }
+            _ => return None,
+        })
+    }
+
+    /// Conditions use `NOT IN`, which is hashed even if the catalogs have no statistics.
+    fn filter(&self, name: &str, all: &str) -> Option<String> {
+        let (oid, catalog) = all.split_once(", ").unwrap_or((all, self.catalog));
+        let is_guard = self.purpose == Purpose::Guard;
+        Some(match name {
+            "schema" => {
+                let hidden = match is_guard {
+                    true => "^pg_(toast_)?temp_",
+                    false => "^(pg_temp_|pg_toast|(information_schema|pgha|pgha_upgrade)$)",
+                };
+                format!("{oid} NOT IN (SELECT oid FROM pg_namespace WHERE nspname ~ '{hidden}')")
+            }
+            "user" if !all.is_empty() => format!("{{user}} AND {{schema {oid}}}"),
+            "user" if !is_guard => "o.oid >= 16384 AND {standalone o.oid}".to_owned(),
+            "relation" if is_guard => {
+                format!("{oid} NOT IN (SELECT oid FROM pg_class WHERE relpersistence = 't')")
+            }
+            // `pg_dump` leaves out invalid indexes.
+            "relation" => format!(
+                "{oid} >= 16384 AND {oid} NOT IN (SELECT c.oid FROM pg_class c WHERE c.oid >= 16384 AND NOT ({{schema relnamespace}} \
+                 AND {{standalone c.oid, pg_class}}) UNION ALL SELECT indexrelid FROM pg_index \
+                 WHERE NOT (indisvalid AND {{standalone indrelid, pg_class}}))"
+            ),
+            // No member of an extension, as the target of a move may have another version of it.
+            "standalone" if self.dialect.is_move && !is_guard => format!(
+                "{oid} NOT IN (SELECT objid FROM pg_depend WHERE refclassid = 'pg_extension'::regclass \
+                 AND classid = '{catalog}'::regclass AND deptype = 'e')"
+            ),
+            // Not created along with another object, as array and multirange types are.
+            "explicit" if !is_guard => format!(
+                "o.oid NOT IN (SELECT objid FROM pg_depend WHERE classid = '{catalog}'::regclass AND objid >= 16384 AND deptype = 'i')"
+            ),
+            "user" | "standalone" | "explicit" => "true".to_owned(),
+            _ => return None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_is_kept_if_all_its_conditions_hold() {
+        let dialect = Dialect {
+            oldest: 15,
+            is_move: false,
+            is_superuser: true,
+        };
+        for (line, kept) in [
+            ("a", true),
+            ("a -- 15+ upgrade", true),
+            ("a -- <16", true),
+            ("a -- <15", false),
+            ("a -- 16+", false),
+            ("a -- 15+ guard", false),
+        ] {
+            assert_eq!(
+                dialect.keep(line, Purpose::Compare),
+                kept.then_some("a"),
+                "{line}"
+            );
+        }
+    }
+}

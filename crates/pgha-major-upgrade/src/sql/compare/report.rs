@@ -1,0 +1,130 @@
+//! The result of a comparison.
+
+use std::fmt::Write as _;
+
+use pgha_core::upgrade::RowMethod;
+use serde::Serialize;
+
+use super::objects::Difference;
+
+/// A summary names this many entries of each list.
+const NAMED_MAX: usize = 10;
+
+/// What was compared, and what differs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub(crate) struct Report {
+    /// Each names its object.
+    pub differences: Vec<String>,
+    /// What was left out.
+    pub not_compared: Vec<String>,
+    /// Tables that were only sampled or counted.
+    pub partly_compared: Vec<String>,
+    /// The number of catalog entries.
+    pub objects: u64,
+    /// The number of tables.
+    pub tables: u64,
+    /// The number of their rows.
+    pub rows: u64,
+}
+
+impl Report {
+    /// Returns true if no difference was found.
+    pub(crate) fn is_equal(&self) -> bool {
+        self.differences.is_empty()
+    }
+
+    /// Adds the result for the schema of a database.
+    pub(crate) fn add_schema(
+        &mut self,
+        database: &str,
+        objects: usize,
+        differences: &[Difference],
+    ) {
+        self.objects += objects as u64;
+        let texts = differences
+            .iter()
+            .map(|it| format!("database {database}: {it}"));
+        self.differences.extend(texts);
+    }
+
+    /// Records that only the catalogs are compared.
+    pub(crate) fn skip_rows(&mut self) {
+        self.not_compared.push("the rows of all tables".to_owned());
+    }
+
+    pub(super) fn add_table(
+        &mut self,
+        name: &str,
+        method: RowMethod,
+        rows: u64,
+        difference: Option<String>,
+    ) {
+        (self.tables, self.rows) = (self.tables + 1, self.rows + rows);
+        self.differences
+            .extend(difference.map(|what| format!("{name} differs: {what}")));
+        match method {
+            RowMethod::Checksum => {}
+            RowMethod::Sample => self
+                .partly_compared
+                .push(format!("{name} (counted, 1% sampled)")),
+            RowMethod::Count | RowMethod::Skip => {
+                self.partly_compared.push(format!("{name} (counted)"));
+            }
+        }
+    }
+
+    /// The result on one line.
+    pub(crate) fn summary(&self) -> String {
+        if !self.is_equal() {
+            return first_of(&self.differences);
+        }
+        let Self {
+            objects,
+            tables,
+            rows,
+            ..
+        } = self;
+        let mut text = format!(
+            "no difference in {objects} catalog entries and {rows} rows of {tables} tables"
+        );
+        for (title, list) in [
+            ("Partly compared", &self.partly_compared),
+            ("Not compared", &self.not_compared),
+        ] {
+            if !list.is_empty() {
+                let _ = write!(text, ". {title}: {}", first_of(list));
+            }
+        }
+        text
+    }
+}
+
+fn first_of(list: &[String]) -> String {
+    let (named, rest) = list.split_at(list.len().min(NAMED_MAX));
+    let named = named.join("; ").replace(char::is_control, " ");
+    match rest.len() {
+        0 => named,
+        more => format!("{named}; and {more} more"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_says_what_was_not_fully_compared() {
+        let mut report = Report::default();
+        report.add_table("a", RowMethod::Checksum, 2, None);
+        report.add_table("b", RowMethod::Count, 5, None);
+        assert!(
+            report
+                .summary()
+                .ends_with("7 rows of 2 tables. Partly compared: b (counted)")
+        );
+        for _ in 0..12 {
+            report.add_table("c\nd", RowMethod::Checksum, 1, Some("rows".to_owned()));
+        }
+        assert!(!report.is_equal() && report.summary().ends_with("c d differs: rows; and 2 more"));
+    }
+}

@@ -1,0 +1,76 @@
+//! Logical replication of all databases to a server of another major version (manual, chapter "Logical Replication").
+//!
+//! PostgreSQL carries the rows of tables. [`feed`] prepares the source and refuses changes of its schema, [`subscribe`] is the
+//! other side, [`sequences`] and [`globals`] carry sequences and roles, [`consumers`] the slots of the users, and [`obstacles`]
+//! names what none of them carries. [`compare`] checks the result. [`moving`] does the same for one database and a server that
+//! is no member.
+
+pub(crate) mod baseline;
+pub(crate) mod compare;
+pub(crate) mod consumers;
+pub(crate) mod facts;
+pub(crate) mod feed;
+pub(crate) mod globals;
+pub(crate) mod identity;
+pub(crate) mod limits;
+pub(crate) mod move_globals;
+pub(crate) mod moving;
+pub(crate) mod obstacles;
+pub(crate) mod search_path;
+pub(crate) mod sequences;
+pub(crate) mod snapshot;
+pub(crate) mod subscribe;
+pub(crate) mod trial;
+pub(crate) mod workers;
+
+use pgha_postgres::session::logical::{Database, NAME, SHORT};
+use pgha_postgres::session::{Session, SessionError};
+
+pub(crate) use baseline::Baseline;
+pub(crate) use consumers::Consumer;
+pub(crate) use facts::{Globals, RoleNames};
+pub(crate) use feed::GeneratedColumns;
+pub(crate) use globals::Pairing;
+pub(crate) use identity::STATISTICS_DELAY;
+pub(crate) use obstacles::Prevents;
+pub(crate) use sequences::Sequences;
+pub(crate) use subscribe::sender_options;
+pub(crate) use trial::TrialRows;
+pub(crate) use workers::Workers;
+pub(crate) use workers::worker_errors;
+
+/// Makes all versions print values and names alike, until the end of the transaction. Row security fails instead of hiding rows.
+const PINNED: &str = "SET LOCAL datestyle = iso; SET LOCAL intervalstyle = postgres; SET LOCAL timezone = 'GMT'; \
+     SET LOCAL extra_float_digits = 3; SET LOCAL bytea_output = hex; SET LOCAL lc_monetary = 'C'; SET LOCAL xmloption = content; \
+     SET LOCAL quote_all_identifiers = on; SET LOCAL row_security = off; SET LOCAL work_mem = '64MB';";
+
+    /// The databases whose rows are replicated. A session in `template1` would keep PostgreSQL from copying it.
+pub(crate) async fn replicated_databases(session: &Session) -> Result<Vec<Database>, SessionError> {
+    let mut databases = session.databases().await?;
+        if let Some(at) = databases.iter().position(|it| it.name == "template1") {
+            let sql = format!(
+                "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
+                 WHERE c.oid >= 16384 AND relkind IN ('r', 'S') AND nspname <> '{NAME}'"
+            );
+        if !has_any(&session.visit("template1", SHORT).await?, &sql).await? {
+                databases.remove(at);
+            }
+        }
+        Ok(databases)
+    }
+
+    /// Whether the query has a row.
+async fn has_any(session: &Session, query: &str) -> Result<bool, SessionError> {
+    let answer = session
+            .value(&format!("SELECT EXISTS ({query})"), SHORT)
+            .await?;
+        Ok(answer.as_deref() == Some("t"))
+    }
+
+    /// Runs the statements that the query returns, each by itself.
+async fn run_each(session: &Session, query: &str) -> Result<(), SessionError> {
+    for statement in session.rows(query, SHORT).await?.first_column() {
+        session.query(&statement, SHORT).await?;
+        }
+        Ok(())
+    }

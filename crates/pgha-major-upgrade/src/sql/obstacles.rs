@@ -1,0 +1,237 @@
+//! What a change of version would lose or break, found before it begins.
+
+use pgha_postgres::session::logical::SHORT;
+use pgha_postgres::session::{Session, SessionError};
+
+use super::{identity, search_path};
+
+/// So many names of one kind are shown.
+const NAMES_MAX: usize = 10;
+
+/// Something that keeps a change of version from beginning.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Obstacle {
+    /// What, and the way out.
+    pub text: String,
+    /// Which way fails by it.
+    pub prevents: Prevents,
+}
+
+/// See [`Obstacle::prevents`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Prevents {
+    /// The change by logical replication.
+    Replication,
+    /// The change in place.
+    InPlace,
+    /// Either.
+    Both,
+}
+
+/// A query for names, and the sentence for them.
+type Question = (&'static str, &'static str);
+
+const OF_SERVER: [(Question, Prevents); 4] = [
+    (
+        (
+            "SELECT subname FROM pg_subscription WHERE NOT starts_with(subname, 'pgha_upgrade') OR subenabled",
+            "the subscriptions {} would lose their place: drop them, and make them again afterwards",
+        ),
+        Prevents::Both,
+    ),
+    (
+        (
+            "SELECT gid FROM pg_prepared_xacts WHERE prepared < now() - interval '10 s'",
+            "the prepared transactions {} cannot be carried over: commit them, or roll them back",
+        ),
+        Prevents::Both,
+    ),
+    (
+        (
+            "SELECT slot_name FROM pg_replication_slots s WHERE to_jsonb(s) ->> 'two_phase' = 'true'",
+            "the slots {} give transactions when they are prepared, which the other version cannot: make them without two_phase",
+        ),
+        Prevents::Replication,
+    ),
+    (
+        (
+            "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'",
+            "the consumers of the logical slots {} would miss changes: let them read all, and drop the slots",
+        ),
+        Prevents::InPlace,
+    ),
+];
+
+const OF_DATABASE: [Question; 5] = [
+    (
+        LARGE_OBJECTS,
+        "logical replication does not carry the large objects {}",
+    ),
+    (
+        "SELECT format('%I on %s', tgname, tgrelid::regclass) FROM pg_trigger WHERE tgenabled IN ('A', 'R') \
+         AND tgname <> 'pgha_upgrade'",
+        "the triggers {} would fire a second time on the other version: use ENABLE TRIGGER in the place of ALWAYS or REPLICA",
+    ),
+    (
+        "SELECT evtname FROM pg_event_trigger WHERE evtenabled IN ('A', 'R') AND NOT starts_with(evtname, 'pgha_upgrade')",
+        "the event triggers {} would fire for pgha's own statements: use ALTER EVENT TRIGGER ... ENABLE without ALWAYS or REPLICA",
+    ),
+    (
+        "SELECT extname FROM pg_extension WHERE extname IN ('timescaledb', 'citus', 'pglogical')",
+        "the extensions {} change the schema, or write, past logical replication",
+    ),
+    (
+        "SELECT nspname FROM pg_namespace WHERE nspname = 'pgha_upgrade' AND pg_get_userbyid(nspowner) <> current_user",
+        "the schema {} is in use: end the move, or the upgrade, that has made it",
+    ),
+];
+
+/// What goes through, and may surprise the application.
+const WARNINGS: [Question; 3] = [
+    (
+        "SELECT partrelid::regclass FROM pg_partitioned_table WHERE partstrat <> 'h' AND partrelid NOT IN (SELECT inhrelid FROM pg_inherits)",
+        "no partition of {} can be created or dropped while the schema is frozen: create those that you will need beforehand",
+    ),
+    (
+        r"SELECT extname::text FROM pg_extension WHERE extname IN ('pg_partman', 'pg_pathman') UNION ALL
+          SELECT oid::regprocedure::text FROM pg_proc WHERE oid >= 16384 AND prosrc ~* 'partition\s+of|(at|de)tach\s+partition|\minherits\s*\('
+          AND oid NOT IN (SELECT objid FROM pg_depend WHERE classid = 'pg_proc'::regclass AND deptype = 'e')",
+        "jobs that use {} to create partitions fail while the schema is frozen: run them beforehand, far enough ahead",
+    ),
+    (
+        "SELECT pubname FROM pg_publication WHERE puballtables AND pubname <> 'pgha_upgrade' AND EXISTS (SELECT FROM pg_matviews)",
+        "an upgrade refuses REFRESH MATERIALIZED VIEW, as the publications {} are FOR ALL TABLES: list their tables instead",
+    ),
+];
+
+const LOSSES: [Question; 2] = [
+    (
+        "SELECT oid::regclass FROM pg_class WHERE relkind = 'r' AND relpersistence = 'u'",
+        "the unlogged tables {} will be empty: use ALTER TABLE ... SET LOGGED to keep their rows",
+    ),
+    (
+        "SELECT extname FROM pg_extension JOIN pg_roles r ON r.oid = extowner WHERE NOT rolsuper",
+        "pg_dump does not keep the owners of the extensions {}: afterwards an administrator has to update or drop them",
+    ),
+];
+
+const LARGE_OBJECTS: &str = "SELECT oid FROM pg_largeobject_metadata";
+
+/// The obstacles that belong to no database. There are no others for a change in place.
+pub(crate) async fn obstacles_of_server(session: &Session) -> Result<Vec<Obstacle>, SessionError> {
+    let mut found = Vec::new();
+    for (question, prevents) in OF_SERVER {
+        found.extend(
+            names(session, question)
+                .await?
+                .map(|text| Obstacle { text, prevents }),
+        );
+    }
+    Ok(found)
+}
+
+/// All obstacles. Only a primary knows which tables are updated.
+pub(crate) async fn obstacles(session: &Session) -> Result<Vec<Obstacle>, SessionError> {
+    let mut found = obstacles_of_server(session).await?;
+    for database in session.databases().await? {
+        let texts = obstacles_here(&session.visit(&database.name, SHORT).await?, false).await?;
+        let prevents = Prevents::Replication;
+        found.extend(texts.into_iter().map(|text| Obstacle { text, prevents }));
+    }
+    Ok(found)
+}
+
+/// What keeps logical replication from carrying this session's database.
+pub(crate) async fn obstacles_here(
+    session: &Session,
+    is_move: bool,
+) -> Result<Vec<String>, SessionError> {
+    let mut found = ask_here(session, &OF_DATABASE).await?;
+    found.extend(identity::identity_obstacles(session, is_move).await?);
+    found.extend(search_path::search_path_obstacles(session).await?);
+    Ok(found)
+}
+
+/// What the application should know before this session's database is replicated.
+pub(crate) async fn warnings_here(session: &Session) -> Result<Vec<String>, SessionError> {
+    let mut found = ask_here(session, &WARNINGS).await?;
+    found.extend(identity::append_only_tables(session).await?);
+    Ok(found)
+}
+
+/// What no method carries over from this session's database.
+pub(crate) async fn losses_here(session: &Session) -> Result<Vec<String>, SessionError> {
+    ask_here(session, &LOSSES).await
+}
+
+async fn ask_here(session: &Session, questions: &[Question]) -> Result<Vec<String>, SessionError> {
+    let mut found = Vec::new();
+    for question in questions {
+        found.extend(names_here(session, *question).await?);
+    }
+    Ok(found)
+}
+
+/// What has come into this database past the guard, and that logical replication has not carried.
+pub(crate) async fn uncarried(session: &Session) -> Result<Option<String>, SessionError> {
+    names_here(session, OF_DATABASE[0]).await
+}
+
+/// As [`Session::names`], with the name of the database.
+pub(super) async fn names_here(
+    session: &Session,
+    question: (&str, &str),
+) -> Result<Option<String>, SessionError> {
+    let text = names(session, question).await?;
+    Ok(text.map(|text| format!("database {}: {text}", session.database())))
+}
+
+/// Whether a transaction has begun to write and has not ended. On a standby whose primary has stopped that is a prepared one,
+/// which `pg_prepared_xacts` does not show there.
+pub(crate) async fn has_undecided(session: &Session) -> Result<bool, SessionError> {
+    super::has_any(session, "SELECT WHERE age((txid_snapshot_xmin(txid_current_snapshot()) % 4294967296)::text::xid) > 0").await
+}
+
+/// The prepared transactions of a primary. Their rows are not committed, so logical replication has not carried them.
+pub(crate) async fn prepared(session: &Session) -> Result<Option<String>, SessionError> {
+    names(
+        session,
+        (
+            "SELECT gid FROM pg_prepared_xacts",
+            "the transactions {} are prepared",
+        ),
+    )
+    .await
+}
+
+/// Physical slots of users, and streams to servers that are no members: they cannot follow another version.
+pub(crate) async fn foreign_standbys(
+    session: &Session,
+    replication: &str,
+) -> Result<Option<String>, SessionError> {
+    let sql = format!(
+        "SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'physical' AND slot_name !~ '^pgha_' UNION \
+         SELECT application_name FROM pg_stat_activity WHERE backend_type = 'walsender' AND datid IS NULL AND usename <> {}",
+        pgha_data::config::quote_literal(replication)?
+    );
+    names(
+        session,
+        (
+            &sql,
+            "standby clusters and receivers of WAL have to copy the data anew afterwards: {}",
+        ),
+    )
+    .await
+}
+
+pub(super) async fn names(
+    session: &Session,
+    (query, sentence): (&str, &str),
+) -> Result<Option<String>, SessionError> {
+    let sql = format!("{query} LIMIT {}", NAMES_MAX + 1);
+    let mut names = session.rows(&sql, SHORT).await?.first_column();
+    if names.len() > NAMES_MAX {
+        "and more".clone_into(&mut names[NAMES_MAX]);
+    }
+    Ok((!names.is_empty()).then(|| sentence.replace("{}", &names.join(", "))))
+}

@@ -1,0 +1,51 @@
+//! Copies the values of sequences, which logical replication leaves out.
+
+use pgha_postgres::session::logical::SHORT;
+use pgha_postgres::session::{Session, SessionError};
+
+use super::PINNED;
+
+/// Each sequence takes a lock until the end of its batch.
+const BATCH: usize = 200;
+
+/// The sequences of one database.
+#[derive(Debug, Default)]
+pub(crate) struct Sequences {
+    /// For each one, a query for the statement that sets it to where it is.
+    queries: Vec<String>,
+}
+
+impl Sequences {
+    /// Those of the session's database. Unlogged ones are left out, as their tables are.
+    pub(crate) async fn of(session: &Session) -> Result<Self, SessionError> {
+        let sql = "SELECT format('SELECT format(%L, %L, last_value, is_called) FROM %s', 'SELECT setval(%L, %s, %L)', \
+                   oid::regclass, oid::regclass) FROM pg_class WHERE relkind = 'S' AND relpersistence = 'p'";
+        Ok(Self {
+            queries: session
+                .rows(&format!("{PINNED} {sql}"), SHORT)
+                .await?
+                .first_column(),
+        })
+    }
+
+    /// Sets each sequence of `to` that is elsewhere in `from`. A standby shows a value that is at least the primary's.
+    pub(crate) async fn carry(&self, from: &Session, to: &Session) -> Result<(), SessionError> {
+        for queries in self.queries.chunks(BATCH) {
+            let queries = queries.join(";");
+            let (wanted, found) =
+                tokio::try_join!(from.query(&queries, SHORT), to.query(&queries, SHORT))?;
+            let pairs = wanted
+                .iter()
+                .zip(&found)
+                .map(|(one, other)| (one.first_column(), other.first_column()));
+            let moved: Vec<_> = pairs
+                .filter(|(wanted, found)| wanted != found)
+                .flat_map(|(wanted, _)| wanted)
+                .collect();
+            if !moved.is_empty() {
+                to.query(&moved.join(";"), SHORT).await?;
+            }
+        }
+        Ok(())
+    }
+}

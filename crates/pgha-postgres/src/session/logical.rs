@@ -1,0 +1,90 @@
+//! What the node has to know about logical replication: the databases, the slots of a major upgrade, and when the users'
+//! consumers have caught up.
+
+use std::time::Duration;
+
+use pgha_core::Lsn;
+use tokio::time::{Instant, sleep};
+
+use super::{Session, SessionError};
+
+/// The name of the schema, the publication and the triggers, and how those of slots and subscriptions begin.
+pub const NAME: &str = "pgha_upgrade";
+
+/// For statements that wait for the users' transactions, or read their tables.
+pub const LONG: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// For statements that read catalogs, or change a row of them.
+pub const SHORT: Duration = Duration::from_secs(60);
+
+/// The users' logical slots, as the end of a query after `FROM`.
+pub const OF_USERS: &str = "pg_replication_slots s WHERE slot_type = 'logical' AND NOT temporary AND NOT starts_with(slot_name, 'pgha_upgrade')";
+
+const LOOK: Duration = Duration::from_millis(5);
+
+/// A database that admits sessions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Database {
+    /// Its name.
+    pub name: String,
+    /// Stands for the name in that of a slot. Before PostgreSQL 15 `pg_upgrade` gives it another number.
+    key: String,
+}
+
+impl Database {
+    /// The slot that feeds it when it moves.
+    pub fn slot_of_move(&self) -> String {
+        self.slot_for(0)
+    }
+
+    /// The slot that feeds this database of a server of that major version.
+    pub fn slot_for(&self, major: u32) -> String {
+        format!("{NAME}_to{major}_{}", self.key)
+    }
+
+    /// The slot by which the guard acts until that one is made.
+    pub fn first_slot(&self) -> String {
+        format!("{NAME}_first_{}", self.key)
+    }
+}
+
+/// Whether the slot is one of a change of version.
+pub fn is_own_slot(name: &str) -> bool {
+    name.starts_with(NAME)
+}
+
+impl Session {
+    /// The databases that admit sessions, that of this session first.
+    pub async fn databases(&self) -> Result<Vec<Database>, SessionError> {
+        let sql = "SELECT datname, left(encode(sha256(convert_to(datname, 'UTF8')), 'hex'), 16) AS key FROM pg_database \
+                   WHERE datallowconn AND datconnlimit <> -2 ORDER BY datname <> current_database(), datname";
+        let rows = self.rows(sql, SHORT).await?;
+        let databases = rows.iter().map(|row| {
+            Ok(Database {
+                name: row.required("datname")?,
+                key: row.required("key")?,
+            })
+        });
+        databases.collect()
+    }
+
+    /// How far the WAL is flushed, or replayed on a standby.
+    pub async fn position(&self) -> Result<Lsn, SessionError> {
+        let sql = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END AS lsn";
+        self.rows(sql, SHORT).await?.one()?.required("lsn")
+    }
+
+    /// Waits until the consumers that are connected have confirmed all that is written. False where there is none, or where
+    /// that takes longer than `limit`.
+    pub async fn await_consumers(&self, limit: Duration) -> Result<bool, SessionError> {
+        let (until, end) = (Instant::now() + limit, self.position().await?);
+        let sql =
+            format!("SELECT bool_and(confirmed_flush_lsn >= '{end}') FROM {OF_USERS} AND active");
+        loop {
+            match self.value(&sql, limit).await?.as_deref() {
+                Some("f") if Instant::now() < until => sleep(LOOK).await,
+                have_all => return Ok(have_all == Some("t")),
+            }
+        }
+    }
+}
