@@ -16,55 +16,55 @@ pub(crate) struct Consumer {
     plugin: String,
 }
 
-    /// The logical slots of the users.
+/// The logical slots of the users.
 pub(crate) async fn consumers(session: &Session) -> Result<Vec<Consumer>, SessionError> {
     let sql = format!("SELECT slot_name, database, plugin, confirmed_flush_lsn FROM {OF_USERS}");
     let rows = session.rows(&sql, SHORT).await?;
-        let consumers = rows.iter().map(|row| {
-            Ok(Consumer {
-                slot: row.required("slot_name")?,
-                confirmed: row.optional("confirmed_flush_lsn")?.unwrap_or_default(),
-                database: row.required("database")?,
-                plugin: row.required("plugin")?,
-            })
-        });
-        consumers.collect()
-    }
+    let consumers = rows.iter().map(|row| {
+        Ok(Consumer {
+            slot: row.required("slot_name")?,
+            confirmed: row.optional("confirmed_flush_lsn")?.unwrap_or_default(),
+            database: row.required("database")?,
+            plugin: row.required("plugin")?,
+        })
+    });
+    consumers.collect()
+}
 
-    /// Makes a slot like that of another server. It has the changes from now on.
+/// Makes a slot like that of another server. It has the changes from now on.
 pub(crate) async fn make_slot_like(
     session: &Session,
     consumer: &Consumer,
 ) -> Result<(), SessionError> {
-        // From PostgreSQL 17 on the replicas keep copies of such a slot.
+    // From PostgreSQL 17 on the replicas keep copies of such a slot.
     let follows = if session.version().major >= 17 {
-            ", failover => true"
-        } else {
-            ""
-        };
-        let (slot, plugin) = (
-            quote_literal(&consumer.slot)?,
-            quote_literal(&consumer.plugin)?,
-        );
-        let sql = format!("SELECT pg_create_logical_replication_slot({slot}, {plugin}{follows})");
+        ", failover => true"
+    } else {
+        ""
+    };
+    let (slot, plugin) = (
+        quote_literal(&consumer.slot)?,
+        quote_literal(&consumer.plugin)?,
+    );
+    let sql = format!("SELECT pg_create_logical_replication_slot({slot}, {plugin}{follows})");
     session
         .visit(&consumer.database, SHORT)
-            .await?
-            .query(&sql, LONG)
-            .await
-            .map(drop)
-    }
+        .await?
+        .query(&sql, LONG)
+        .await
+        .map(drop)
+}
 
-    /// Lets the slot of this name give no commit before `to`.
+/// Lets the slot of this name give no commit before `to`.
 pub(crate) async fn move_slot(
     session: &Session,
     consumer: &Consumer,
     to: Lsn,
 ) -> Result<(), SessionError> {
-        let sql = format!(
-            "SELECT pg_replication_slot_advance(slot_name, '{to}') FROM {OF_USERS} AND slot_name = {} AND confirmed_flush_lsn < '{to}'",
-            quote_literal(&consumer.slot)?
-        );
+    let sql = format!(
+        "SELECT pg_replication_slot_advance(slot_name, '{to}') FROM {OF_USERS} AND slot_name = {} AND confirmed_flush_lsn < '{to}'",
+        quote_literal(&consumer.slot)?
+    );
     session.query(&sql, LONG).await.map(drop)
 }
 

@@ -38,239 +38,239 @@ pub(super) const KEYLESS: &str = "pg_class c WHERE relkind = 'r' AND relpersiste
 /// Puts the guard into this session's database. It acts once there is a slot: see [`Session::freeze_schemas`].
 pub(crate) async fn guard_schema(session: &Session, dialect: Dialect) -> Result<(), SessionError> {
     if is_fed(session).await? {
-            return Ok(());
-        }
-        let moves = dialect.is_move;
-        let queries = dialect.queries(Purpose::Guard).into_iter();
-        let queries: Vec<_> = queries
-            .map(|it| {
-                format!(
-                    "('{}', $query${} {}$query$)",
-                    it.catalog, it.select, it.from
-                )
-            })
-            .collect();
-        let mut sql = GUARD
-            .replace("{moves}", &moves.to_string())
-            .replace("{hint}", if moves { OF_MOVE } else { OF_UPGRADE })
-            .replace("{queries}", &queries.join(",\n"));
-        // The subscribers of such a publication would fail at a table that they do not have.
+        return Ok(());
+    }
+    let moves = dialect.is_move;
+    let queries = dialect.queries(Purpose::Guard).into_iter();
+    let queries: Vec<_> = queries
+        .map(|it| {
+            format!(
+                "('{}', $query${} {}$query$)",
+                it.catalog, it.select, it.from
+            )
+        })
+        .collect();
+    let mut sql = GUARD
+        .replace("{moves}", &moves.to_string())
+        .replace("{hint}", if moves { OF_MOVE } else { OF_UPGRADE })
+        .replace("{queries}", &queries.join(",\n"));
+    // The subscribers of such a publication would fail at a table that they do not have.
     let is_wanted =
         "SELECT FROM pg_matviews WHERE NOT EXISTS (SELECT FROM pg_publication WHERE puballtables)";
     if !moves && super::has_any(session, is_wanted).await? {
-            sql.push_str(REFRESH);
-        }
-    session.query(&sql, SHORT).await.map(drop)
+        sql.push_str(REFRESH);
     }
+    session.query(&sql, SHORT).await.map(drop)
+}
 
-    /// Makes the guards act, by the slot [`Database::first_slot`], and waits for transactions that may have passed them.
+/// Makes the guards act, by the slot [`Database::first_slot`], and waits for transactions that may have passed them.
 pub(crate) async fn freeze_schemas(
     session: &Session,
-        database: &Database,
-        say: &(dyn Fn(String) + Sync),
-    ) -> Result<(), SessionError> {
-        say("it waits for the transactions that write".to_owned());
+    database: &Database,
+    say: &(dyn Fn(String) + Sync),
+) -> Result<(), SessionError> {
+    say("it waits for the transactions that write".to_owned());
     make_slot(session, &database.first_slot(), LOGICAL).await?;
     let now = session.value("SELECT clock_timestamp()", SHORT).await?;
-        let older = format!(
-            "SELECT pid FROM pg_stat_activity WHERE backend_type = 'client backend' AND xact_start < {} ORDER BY xact_start",
-            quote_literal(&now.unwrap_or_default())?
-        );
+    let older = format!(
+        "SELECT pid FROM pg_stat_activity WHERE backend_type = 'client backend' AND xact_start < {} ORDER BY xact_start",
+        quote_literal(&now.unwrap_or_default())?
+    );
     while let Some(pid) = session.value(&older, SHORT).await? {
-            say(format!(
-                "it waits for the transaction of process {pid}, which began before"
-            ));
-            tokio::time::sleep(AGAIN).await;
-        }
-        Ok(())
+        say(format!(
+            "it waits for the transaction of process {pid}, which began before"
+        ));
+        tokio::time::sleep(AGAIN).await;
     }
+    Ok(())
+}
 
-    /// Publishes all tables of this session's database. No statement of the users fails because of that. The name of a view
-    /// notes each replica identity that this changes: the users' own publications would take a table for theirs.
+/// Publishes all tables of this session's database. No statement of the users fails because of that. The name of a view
+/// notes each replica identity that this changes: the users' own publications would take a table for theirs.
 pub(crate) async fn publish_all(
     session: &Session,
     say: &(dyn Fn(String) + Sync),
 ) -> Result<(), SessionError> {
-        let sql = format!(
-            "SELECT c.oid::regclass AS name, format('CREATE OR REPLACE VIEW {NAME}.keyless_%s_%s AS SELECT; \
-             ALTER TABLE %s REPLICA IDENTITY FULL', c.oid, relreplident, c.oid::regclass) AS statement FROM {KEYLESS}"
-        );
+    let sql = format!(
+        "SELECT c.oid::regclass AS name, format('CREATE OR REPLACE VIEW {NAME}.keyless_%s_%s AS SELECT; \
+         ALTER TABLE %s REPLICA IDENTITY FULL', c.oid, relreplident, c.oid::regclass) AS statement FROM {KEYLESS}"
+    );
     alter_each(session, &sql, say).await?;
-        let is_there = format!("SELECT FROM pg_publication WHERE pubname = '{NAME}'");
+    let is_there = format!("SELECT FROM pg_publication WHERE pubname = '{NAME}'");
     if !super::has_any(session, &is_there).await? {
-            let create = format!("CREATE PUBLICATION {NAME} FOR ALL TABLES");
+        let create = format!("CREATE PUBLICATION {NAME} FOR ALL TABLES");
         let option = generated_columns_option(session).await?;
-            let option = option.map(|it| format!("WITH ({it})")).unwrap_or_default();
+        let option = option.map(|it| format!("WITH ({it})")).unwrap_or_default();
         session.query(&format!("{create} {option}"), SHORT).await?;
     } else if let Some(option) = generated_columns_option(session).await? {
         session
             .query(&format!("ALTER PUBLICATION {NAME} SET ({option})"), SHORT)
-                .await?;
-        }
-        Ok(())
+            .await?;
     }
+    Ok(())
+}
 
-    /// PostgreSQL 18 refuses `UPDATE` and `DELETE` with `REPLICA IDENTITY FULL` unless generated columns are published.
+/// PostgreSQL 18 refuses `UPDATE` and `DELETE` with `REPLICA IDENTITY FULL` unless generated columns are published.
 async fn generated_columns_option(session: &Session) -> Result<Option<&'static str>, SessionError> {
-        let sql = format!(
-            "SELECT FROM pg_attribute, {PUBLISHED} AND attrelid = c.oid AND relreplident = 'f' AND attgenerated = 's'"
-        );
+    let sql = format!(
+        "SELECT FROM pg_attribute, {PUBLISHED} AND attrelid = c.oid AND relreplident = 'f' AND attgenerated = 's'"
+    );
     let is_needed = session.version().major >= 18 && super::has_any(session, &sql).await?;
-        Ok(is_needed.then_some("publish_generated_columns = stored"))
-    }
+    Ok(is_needed.then_some("publish_generated_columns = stored"))
+}
 
-    /// The generated columns that this database publishes. A subscriber computes them itself, and fails if it receives them.
+/// The generated columns that this database publishes. A subscriber computes them itself, and fails if it receives them.
 pub(crate) async fn published_generated_columns(
     session: &Session,
 ) -> Result<GeneratedColumns, SessionError> {
     if generated_columns_option(session).await?.is_none() {
-            return Ok(GeneratedColumns::new());
-        }
-        let sql = "SELECT attrelid, string_agg((attgenerated = 's')::int::text, '' ORDER BY attnum) AS flags FROM pg_attribute \
-                   WHERE attnum > 0 AND NOT attisdropped AND attgenerated <> 'v' GROUP BY 1 HAVING bool_or(attgenerated = 's')";
+        return Ok(GeneratedColumns::new());
+    }
+    let sql = "SELECT attrelid, string_agg((attgenerated = 's')::int::text, '' ORDER BY attnum) AS flags FROM pg_attribute \
+               WHERE attnum > 0 AND NOT attisdropped AND attgenerated <> 'v' GROUP BY 1 HAVING bool_or(attgenerated = 's')";
     let rows = session.rows(sql, SHORT).await?;
-        let tables = rows.iter().map(|row| {
-            let flags: String = row.required("flags")?;
-            Ok((
-                row.required("attrelid")?,
-                flags.chars().map(|flag| flag == '1').collect(),
-            ))
-        });
-        tables.collect()
-    }
+    let tables = rows.iter().map(|row| {
+        let flags: String = row.required("flags")?;
+        Ok((
+            row.required("attrelid")?,
+            flags.chars().map(|flag| flag == '1').collect(),
+        ))
+    });
+    tables.collect()
+}
 
-    /// Runs statements that lock a table. Each waits only for a moment, as the users' statements queue behind it.
-    async fn alter_each(
+/// Runs statements that lock a table. Each waits only for a moment, as the users' statements queue behind it.
+async fn alter_each(
     session: &Session,
-        query: &str,
-        say: &(dyn Fn(String) + Sync),
-    ) -> Result<(), SessionError> {
+    query: &str,
+    say: &(dyn Fn(String) + Sync),
+) -> Result<(), SessionError> {
     for row in session.rows(query, SHORT).await?.iter() {
-            let statement: String = row.required("statement")?;
-            let statement = format!("SET LOCAL lock_timeout = '100ms'; {statement}");
+        let statement: String = row.required("statement")?;
+        let statement = format!("SET LOCAL lock_timeout = '100ms'; {statement}");
         while let Err(error) = session.query(&statement, SHORT).await {
-                if !error.is_code(&SqlState::LOCK_NOT_AVAILABLE) {
-                    return Err(error);
-                }
-                let name = row.text("name").unwrap_or_default();
-                say(format!(
-                    "it waits for a lock on {name} in database {}",
-                session.database()
-                ));
-                tokio::time::sleep(AGAIN * 5).await;
+            if !error.is_code(&SqlState::LOCK_NOT_AVAILABLE) {
+                return Err(error);
             }
+            let name = row.text("name").unwrap_or_default();
+            say(format!(
+                "it waits for a lock on {name} in database {}",
+                session.database()
+            ));
+            tokio::time::sleep(AGAIN * 5).await;
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// Makes the slot that feeds this session's database of a server of that version, unless it is there. That waits for the
-    /// transactions that write now.
+/// Makes the slot that feeds this session's database of a server of that version, unless it is there. That waits for the
+/// transactions that write now.
 pub(crate) async fn make_feed(
     session: &Session,
     database: &Database,
     major: u32,
 ) -> Result<(), SessionError> {
     make_slot(session, &database.slot_for(major), LOGICAL).await
-    }
+}
 
-    /// Makes the slot for a standby of a twin, unless it is there.
+/// Makes the slot for a standby of a twin, unless it is there.
 pub(crate) async fn make_twin_slot(session: &Session, name: &str) -> Result<(), SessionError> {
     make_slot(
         session,
         name,
         "pg_create_physical_replication_slot($1, true)",
     )
-            .await
-    }
+    .await
+}
 
 async fn make_slot(session: &Session, name: &str, call: &str) -> Result<(), SessionError> {
-        let name = quote_literal(name)?;
-        let sql = format!(
-            "SELECT {} WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = {name})",
-            call.replace("$1", &name)
-        );
+    let name = quote_literal(name)?;
+    let sql = format!(
+        "SELECT {} WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = {name})",
+        call.replace("$1", &name)
+    );
     session.query(&sql, LONG).await.map(drop)
-    }
+}
 
-    /// The first of these slots that is gone, or whose WAL is.
+/// The first of these slots that is gone, or whose WAL is.
 pub(crate) async fn lost_slot(
     session: &Session,
     slots: &[String],
 ) -> Result<Option<String>, SessionError> {
     let sql = "SELECT slot_name FROM pg_replication_slots WHERE wal_status IS DISTINCT FROM 'lost'";
     let kept = session.rows(sql, SHORT).await?.first_column();
-        Ok(slots.iter().find(|slot| !kept.contains(slot)).cloned())
-    }
+    Ok(slots.iter().find(|slot| !kept.contains(slot)).cloned())
+}
 
-    /// Drops the slots that `is_meant` chooses, and disconnects their readers.
+/// Drops the slots that `is_meant` chooses, and disconnects their readers.
 pub(crate) async fn drop_slots_that(
     session: &Session,
-        is_meant: impl Fn(&str) -> bool,
-    ) -> Result<(), SessionError> {
+    is_meant: impl Fn(&str) -> bool,
+) -> Result<(), SessionError> {
     let names = session
-            .rows("SELECT slot_name FROM pg_replication_slots", SHORT)
-            .await?;
-        let mut names = names.first_column();
-        names.retain(|name| is_meant(name));
+        .rows("SELECT slot_name FROM pg_replication_slots", SHORT)
+        .await?;
+    let mut names = names.first_column();
+    names.retain(|name| is_meant(name));
     session.drop_slots(&names, SHORT).await
-    }
+}
 
-    /// Whether this session's database has the guard of this session's role.
+/// Whether this session's database has the guard of this session's role.
 pub(crate) async fn is_fed(session: &Session) -> Result<bool, SessionError> {
-        let sql = format!(
-            "SELECT FROM pg_namespace WHERE nspname = '{NAME}' AND pg_get_userbyid(nspowner) = current_user"
-        );
+    let sql = format!(
+        "SELECT FROM pg_namespace WHERE nspname = '{NAME}' AND pg_get_userbyid(nspowner) = current_user"
+    );
     super::has_any(session, &sql).await
-    }
+}
 
-    /// Removes all that a change of version has made. This session's database is the last, so that it shows unfinished work.
+/// Removes all that a change of version has made. This session's database is the last, so that it shows unfinished work.
 pub(crate) async fn remove_feeds(
     session: &Session,
     say: &(dyn Fn(String) + Sync),
 ) -> Result<(), SessionError> {
     let databases = session.databases().await?;
-        // While tables are published, a new one without a key could not be updated. So the slots, and with them the guard, go
-        // after the publications.
-        for database in &databases {
+    // While tables are published, a new one without a key could not be updated. So the slots, and with them the guard, go
+    // after the publications.
+    for database in &databases {
         let visited = session.visit(&database.name, SHORT).await?;
         subscribe::unsubscribe(&visited).await?;
         unpublish(&visited).await?;
-        }
-    drop_slots_that(session, is_own_slot).await?;
-        for database in databases.iter().rev() {
-        remove_guard(&session.visit(&database.name, SHORT).await?, say).await?;
-        }
-        Ok(())
     }
+    drop_slots_that(session, is_own_slot).await?;
+    for database in databases.iter().rev() {
+        remove_guard(&session.visit(&database.name, SHORT).await?, say).await?;
+    }
+    Ok(())
+}
 
 pub(super) async fn unpublish(session: &Session) -> Result<(), SessionError> {
     session
         .query(&format!("DROP PUBLICATION IF EXISTS {NAME}"), SHORT)
-            .await
-            .map(drop)
-    }
+        .await
+        .map(drop)
+}
 
-    /// Removes the guard from this session's database, and gives its tables their replica identity back.
-    pub(super) async fn remove_guard(
+/// Removes the guard from this session's database, and gives its tables their replica identity back.
+pub(super) async fn remove_guard(
     session: &Session,
-        say: &(dyn Fn(String) + Sync),
-    ) -> Result<(), SessionError> {
+    say: &(dyn Fn(String) + Sync),
+) -> Result<(), SessionError> {
     if !is_fed(session).await? {
-            return Ok(());
-        }
-        let restore = format!(
-            "SELECT c.oid::regclass AS name, format('ALTER TABLE %s REPLICA IDENTITY %s', c.oid::regclass, \
-             CASE split_part(viewname, '_', 3) WHEN 'n' THEN 'NOTHING' ELSE 'DEFAULT' END) AS statement \
-             FROM pg_views JOIN pg_class c ON c.oid::text = split_part(viewname, '_', 2) \
-             WHERE schemaname = '{NAME}' AND relreplident = 'f'"
-        );
+        return Ok(());
+    }
+    let restore = format!(
+        "SELECT c.oid::regclass AS name, format('ALTER TABLE %s REPLICA IDENTITY %s', c.oid::regclass, \
+         CASE split_part(viewname, '_', 3) WHEN 'n' THEN 'NOTHING' ELSE 'DEFAULT' END) AS statement \
+         FROM pg_views JOIN pg_class c ON c.oid::text = split_part(viewname, '_', 2) \
+         WHERE schemaname = '{NAME}' AND relreplident = 'f'"
+    );
     alter_each(session, &restore, say).await?;
     super::run_each(session, &format!(
-            "SELECT 'DROP VIEW ' || string_agg(name, ', ') FROM (SELECT oid::regclass::text AS name, row_number() OVER () AS n \
-             FROM pg_class WHERE relnamespace = '{NAME}'::regnamespace AND relkind = 'v') AS v GROUP BY n / {DROP_BATCH}"
-        )).await?;
+        "SELECT 'DROP VIEW ' || string_agg(name, ', ') FROM (SELECT oid::regclass::text AS name, row_number() OVER () AS n \
+         FROM pg_class WHERE relnamespace = '{NAME}'::regnamespace AND relkind = 'v') AS v GROUP BY n / {DROP_BATCH}"
+    )).await?;
     session
         .query(&format!("DROP SCHEMA {NAME} CASCADE"), SHORT)
-            .await
-            .map(drop)
-    }
+        .await
+        .map(drop)
+}

@@ -56,141 +56,141 @@ impl Pairing {
     }
 }
 
-    /// Reads the global objects, as far as both servers have such facts.
+/// Reads the global objects, as far as both servers have such facts.
 pub(crate) async fn globals(session: &Session, pairing: &Pairing) -> Result<Globals, SessionError> {
     let (own, oldest) = (session.version().major, pairing.dialect.oldest);
-        let other = if own == oldest {
-            pairing.newest
-        } else {
-            oldest
-        };
-        // Grantors have another meaning since PostgreSQL 16, and `pg_upgrade` does not carry them there.
-        let has_grantors = pairing.dialect.is_superuser && (own >= 16) == (other >= 16);
+    let other = if own == oldest {
+        pairing.newest
+    } else {
+        oldest
+    };
+    // Grantors have another meaning since PostgreSQL 16, and `pg_upgrade` does not carry them there.
+    let has_grantors = pairing.dialect.is_superuser && (own >= 16) == (other >= 16);
     let roles = if reads_passwords(session).await? {
-            "pg_authid"
-        } else {
-            "pg_roles"
-        };
-        let sql = GLOBALS
-            .replace("{roles}", roles)
-            .replace("{own_options}", &(own >= 16).to_string())
-            .replace("{other_options}", &(other >= 16).to_string())
-            .replace("{grantors}", &has_grantors.to_string())
-            .replace("{parameters}", if oldest >= 15 { PARAMETERS } else { "" })
-            .replace(
-                "{own}",
-                &literals([OWN_ROLE, &pairing.replication].into_iter())?,
-            );
+        "pg_authid"
+    } else {
+        "pg_roles"
+    };
+    let sql = GLOBALS
+        .replace("{roles}", roles)
+        .replace("{own_options}", &(own >= 16).to_string())
+        .replace("{other_options}", &(other >= 16).to_string())
+        .replace("{grantors}", &has_grantors.to_string())
+        .replace("{parameters}", if oldest >= 15 { PARAMETERS } else { "" })
+        .replace(
+            "{own}",
+            &literals([OWN_ROLE, &pairing.replication].into_iter())?,
+        );
     let rows = session.rows(&format!("{PINNED}\n{sql}"), SHORT).await?;
-        let facts = rows.iter().map(|row| {
-            let fact = Fact {
-                step: row.required("step")?,
-                value: row.required("value")?,
-                make: row.optional("make")?,
-                undo: row.optional("undo")?,
-                role: row.optional("role")?,
-                database: row.optional("database")?,
-            };
-            Ok((unquote(&row.required::<String>("fact")?), fact))
-        });
-        facts.collect::<Result<_, _>>().map(Globals)
-    }
+    let facts = rows.iter().map(|row| {
+        let fact = Fact {
+            step: row.required("step")?,
+            value: row.required("value")?,
+            make: row.optional("make")?,
+            undo: row.optional("undo")?,
+            role: row.optional("role")?,
+            database: row.optional("database")?,
+        };
+        Ok((unquote(&row.required::<String>("fact")?), fact))
+    });
+    facts.collect::<Result<_, _>>().map(Globals)
+}
 
-    /// Changes this server's global objects from `found` to `wanted`. Reports what still differs afterwards.
+/// Changes this server's global objects from `found` to `wanted`. Reports what still differs afterwards.
 pub(crate) async fn sync_globals(
     session: &Session,
-        (wanted, found): (&Globals, Globals),
-        pairing: &Pairing,
-    ) -> Result<Report, SessionError> {
+    (wanted, found): (&Globals, Globals),
+    pairing: &Pairing,
+) -> Result<Report, SessionError> {
     let left = sync_selected(session, (wanted, found), pairing, |_| true).await?;
-        Ok(Report {
-            differences: left.iter().map(ToString::to_string).collect(),
-            objects: wanted.0.len() as u64,
-            ..Report::default()
-        })
-    }
+    Ok(Report {
+        differences: left.iter().map(ToString::to_string).collect(),
+        objects: wanted.0.len() as u64,
+        ..Report::default()
+    })
+}
 
 /// As [`Session::sync_globals`], for some of the facts.
-    pub(super) async fn sync_selected(
+pub(super) async fn sync_selected(
     session: &Session,
-        (wanted, mut found): (&Globals, Globals),
-        pairing: &Pairing,
-        is_selected: impl Fn(&Mismatch<'_>) -> bool,
-    ) -> Result<Vec<Difference>, SessionError> {
-        let (mut left, mut errors) = (Vec::new(), BTreeMap::new());
-        for round in 0..=ROUNDS_MAX {
-            let mut mismatches = wanted.mismatches(&found);
-            mismatches.retain(&is_selected);
-            let before = std::mem::replace(
-                &mut left,
-                mismatches.iter().map(Mismatch::difference).collect(),
-            );
-            if left.is_empty() || left == before || round == ROUNDS_MAX {
-                break;
-            }
-            for mismatch in mismatches {
-                let Some(statement) = mismatch.statement() else {
-                    continue;
-                };
+    (wanted, mut found): (&Globals, Globals),
+    pairing: &Pairing,
+    is_selected: impl Fn(&Mismatch<'_>) -> bool,
+) -> Result<Vec<Difference>, SessionError> {
+    let (mut left, mut errors) = (Vec::new(), BTreeMap::new());
+    for round in 0..=ROUNDS_MAX {
+        let mut mismatches = wanted.mismatches(&found);
+        mismatches.retain(&is_selected);
+        let before = std::mem::replace(
+            &mut left,
+            mismatches.iter().map(Mismatch::difference).collect(),
+        );
+        if left.is_empty() || left == before || round == ROUNDS_MAX {
+            break;
+        }
+        for mismatch in mismatches {
+            let Some(statement) = mismatch.statement() else {
+                continue;
+            };
             let done = match is_superuser(session).await? {
                 true => session.in_silence(&format!("{statement};\n"), SHORT).await,
                 false => session.query(statement, SHORT).await.map(drop),
-                };
-                match done {
-                    Err(SessionError::Server { message, .. }) => {
-                        drop(errors.insert(mismatch.name.to_owned(), message));
-                    }
-                    done => done?,
+            };
+            match done {
+                Err(SessionError::Server { message, .. }) => {
+                    drop(errors.insert(mismatch.name.to_owned(), message));
                 }
+                done => done?,
             }
+        }
         found = globals(session, pairing).await?;
-        }
-        for difference in &mut left {
-            if let Some(error) = errors.remove(&difference.object) {
-                difference.change = Change::Altered(error);
-            }
-        }
-        Ok(left)
     }
+    for difference in &mut left {
+        if let Some(error) = errors.remove(&difference.object) {
+            difference.change = Change::Altered(error);
+        }
+    }
+    Ok(left)
+}
 
-    /// The names of the roles.
+/// The names of the roles.
 pub(crate) async fn role_names(session: &Session) -> Result<RoleNames, SessionError> {
-        let sql = format!(
-            "{PINNED} SELECT oid, quote_ident(rolname) AS name FROM pg_roles WHERE rolname !~ '^pg_'"
-        );
+    let sql = format!(
+        "{PINNED} SELECT oid, quote_ident(rolname) AS name FROM pg_roles WHERE rolname !~ '^pg_'"
+    );
     let rows = session.rows(&sql, SHORT).await?;
-        let names = rows
-            .iter()
-            .map(|row| Ok((row.required("oid")?, row.required("name")?)));
-        names.collect::<Result<_, _>>().map(RoleNames)
-    }
+    let names = rows
+        .iter()
+        .map(|row| Ok((row.required("oid")?, row.required("name")?)));
+    names.collect::<Result<_, _>>().map(RoleNames)
+}
 
-    /// Repeats the source's `ALTER ROLE RENAME`: a role that owns objects could not be dropped and created again. Returns the
-    /// names afterwards.
+/// Repeats the source's `ALTER ROLE RENAME`: a role that owns objects could not be dropped and created again. Returns the
+/// names afterwards.
 pub(crate) async fn rename_roles(
     session: &Session,
     source: &RoleNames,
 ) -> Result<RoleNames, SessionError> {
     let own = role_names(session).await?;
-        let renames = source.renames_for(&own);
-        if renames.is_empty() {
-            return Ok(own);
-        }
-        for (old, new) in renames {
+    let renames = source.renames_for(&own);
+    if renames.is_empty() {
+        return Ok(own);
+    }
+    for (old, new) in renames {
         session
             .query(&format!("ALTER ROLE {old} RENAME TO {new}"), SHORT)
-                .await?;
-        }
-    role_names(session).await
+            .await?;
     }
+    role_names(session).await
+}
 
 pub(super) async fn is_superuser(session: &Session) -> Result<bool, SessionError> {
-        let sql = "SELECT WHERE current_setting('is_superuser')::boolean";
+    let sql = "SELECT WHERE current_setting('is_superuser')::boolean";
     Ok(session.role() == OWN_ROLE || super::has_any(session, sql).await?)
-    }
+}
 
-    /// Whether this session may read the roles' passwords.
+/// Whether this session may read the roles' passwords.
 pub(super) async fn reads_passwords(session: &Session) -> Result<bool, SessionError> {
-        let sql = "SELECT WHERE has_table_privilege('pg_authid', 'SELECT')";
+    let sql = "SELECT WHERE has_table_privilege('pg_authid', 'SELECT')";
     Ok(session.role() == OWN_ROLE || super::has_any(session, sql).await?)
 }

@@ -17,119 +17,119 @@ const GIVE_A_KEY: &str =
     "give each a primary key, or REPLICA IDENTITY USING INDEX with a unique index";
 const UPDATED: &str = "pg_stat_get_tuples_updated(c.oid) + pg_stat_get_tuples_deleted(c.oid) > 0";
 
-    /// The obstacles among the tables of this database.
-    pub(super) async fn identity_obstacles(
+/// The obstacles among the tables of this database.
+pub(super) async fn identity_obstacles(
     session: &Session,
-        is_move: bool,
-    ) -> Result<Vec<String>, SessionError> {
+    is_move: bool,
+) -> Result<Vec<String>, SessionError> {
     let incomparable = incomparable_tables(session).await?;
-        let is_full = format!(
-            "relreplident = 'f' AND coalesce(to_regclass(format('{NAME}.keyless_%s_d', c.oid)), \
-             to_regclass(format('{NAME}.keyless_%s_n', c.oid))) IS NULL"
-        );
-        let mut questions = vec![
-            (
-                format!("{KEYLESS} AND {UPDATED} AND NOT ({incomparable})"),
-                format!(
-                    "have no key, and their rows are updated or deleted: {GIVE_A_KEY}, or REPLICA IDENTITY FULL if it is small"
-                ),
+    let is_full = format!(
+        "relreplident = 'f' AND coalesce(to_regclass(format('{NAME}.keyless_%s_d', c.oid)), \
+         to_regclass(format('{NAME}.keyless_%s_n', c.oid))) IS NULL"
+    );
+    let mut questions = vec![
+        (
+            format!("{KEYLESS} AND {UPDATED} AND NOT ({incomparable})"),
+            format!(
+                "have no key, and their rows are updated or deleted: {GIVE_A_KEY}, or REPLICA IDENTITY FULL if it is small"
             ),
-            (
-                format!("{PUBLISHED} AND {incomparable} AND ({UPDATED} OR {is_full})"),
-                format!(
-                    "have no key, and a column without an equality operator, such as json: {GIVE_A_KEY}"
-                ),
+        ),
+        (
+            format!("{PUBLISHED} AND {incomparable} AND ({UPDATED} OR {is_full})"),
+            format!(
+                "have no key, and a column without an equality operator, such as json: {GIVE_A_KEY}"
             ),
-        ];
-        let generated = "SELECT FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped AND attgenerated <> ''";
+        ),
+    ];
+    let generated = "SELECT FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped AND attgenerated <> ''";
     if session.version().major >= 12 {
-            questions.push((
-                format!(
-                    "{PUBLISHED} AND EXISTS ({generated} AND attnum IN (SELECT unnest(indkey[:indnkeyatts - 1]) FROM pg_index \
-                     WHERE indrelid = c.oid AND CASE relreplident WHEN 'i' THEN indisreplident ELSE indisprimary END))"
-                ),
-                "have a generated column in their key, which is not replicated: use REPLICA IDENTITY USING INDEX with another unique index".to_owned(),
-            ));
-        }
-    if session.version().major >= 18 {
-            questions.push((
-                format!(
-                    "{PUBLISHED} AND EXISTS ({generated} AND ({is_move} OR attgenerated = 'v')) \
-                     AND (relreplident = 'f' OR c.oid IN (SELECT c.oid FROM {KEYLESS}))"
-                ),
-            format!("have a generated column, and no key as their replica identity: {GIVE_A_KEY}"),
-            ));
-        }
-        let mut found = Vec::new();
-        for (tables, problem) in questions {
-        found.extend(name_tables(session, &tables, &problem).await?);
-        }
-        Ok(found)
+        questions.push((
+            format!(
+                "{PUBLISHED} AND EXISTS ({generated} AND attnum IN (SELECT unnest(indkey[:indnkeyatts - 1]) FROM pg_index \
+                 WHERE indrelid = c.oid AND CASE relreplident WHEN 'i' THEN indisreplident ELSE indisprimary END))"
+            ),
+            "have a generated column in their key, which is not replicated: use REPLICA IDENTITY USING INDEX with another unique index".to_owned(),
+        ));
     }
+    if session.version().major >= 18 {
+        questions.push((
+            format!(
+                "{PUBLISHED} AND EXISTS ({generated} AND ({is_move} OR attgenerated = 'v')) \
+                 AND (relreplident = 'f' OR c.oid IN (SELECT c.oid FROM {KEYLESS}))"
+            ),
+            format!("have a generated column, and no key as their replica identity: {GIVE_A_KEY}"),
+        ));
+    }
+    let mut found = Vec::new();
+    for (tables, problem) in questions {
+        found.extend(name_tables(session, &tables, &problem).await?);
+    }
+    Ok(found)
+}
 
-    /// Names tables without a key that are not known to be append-only: statistics begin again after a switchover or a crash.
-    /// Waits until `deadline` for the statistics of recent inserts.
+/// Names tables without a key that are not known to be append-only: statistics begin again after a switchover or a crash.
+/// Waits until `deadline` for the statistics of recent inserts.
 pub(crate) async fn keyless_without_statistics(
     session: &Session,
-        deadline: Instant,
-    ) -> Result<Option<String>, SessionError> {
-        let tables = format!(
-            "{KEYLESS} AND NOT {UPDATED} AND pg_stat_get_tuples_inserted(c.oid) < greatest(reltuples * 0.9, 1) AND pg_relation_size(c.oid) > 0"
-        );
-        let problem = format!(
-            "have no key, and this server's statistics are too recent to show that they are append-only: {GIVE_A_KEY}, \
-             or REPLICA IDENTITY FULL if it is small or append-only"
-        );
-        loop {
+    deadline: Instant,
+) -> Result<Option<String>, SessionError> {
+    let tables = format!(
+        "{KEYLESS} AND NOT {UPDATED} AND pg_stat_get_tuples_inserted(c.oid) < greatest(reltuples * 0.9, 1) AND pg_relation_size(c.oid) > 0"
+    );
+    let problem = format!(
+        "have no key, and this server's statistics are too recent to show that they are append-only: {GIVE_A_KEY}, \
+         or REPLICA IDENTITY FULL if it is small or append-only"
+    );
+    loop {
         match name_tables(session, &tables, &problem).await? {
-                Some(_) if Instant::now() < deadline => sleep(Duration::from_millis(500)).await,
-                found => return Ok(found),
-            }
+            Some(_) if Instant::now() < deadline => sleep(Duration::from_millis(500)).await,
+            found => return Ok(found),
         }
     }
+}
 
-    /// Names the tables that can be replicated only as long as they are append-only.
+/// Names the tables that can be replicated only as long as they are append-only.
 pub(super) async fn append_only_tables(session: &Session) -> Result<Option<String>, SessionError> {
     let tables = format!("{PUBLISHED} AND {}", incomparable_tables(session).await?);
-        let problem = format!(
-            "have no key, and a column without an equality operator, so an UPDATE or DELETE there ends the replication: {GIVE_A_KEY}"
-        );
+    let problem = format!(
+        "have no key, and a column without an equality operator, so an UPDATE or DELETE there ends the replication: {GIVE_A_KEY}"
+    );
     name_tables(session, &tables, &problem).await
-    }
+}
 
-    /// A condition on the table `c`: a subscriber has no index to find its rows, and cannot compare all their columns.
+/// A condition on the table `c`: a subscriber has no index to find its rows, and cannot compare all their columns.
 pub(super) async fn incomparable_tables(session: &Session) -> Result<String, SessionError> {
-        let unindexed = "NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisvalid AND indimmediate \
-                         AND (indisprimary OR indisreplident))";
-        let sql = format!(
-            "SELECT DISTINCT atttypid AS oid, atttypid::regtype AS type FROM pg_attribute, {PUBLISHED} AND {unindexed} \
-             AND attrelid = c.oid AND attnum > 0 AND NOT attisdropped"
-        );
-        let mut types = vec!["0".to_owned()];
+    let unindexed = "NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisvalid AND indimmediate \
+                     AND (indisprimary OR indisreplident))";
+    let sql = format!(
+        "SELECT DISTINCT atttypid AS oid, atttypid::regtype AS type FROM pg_attribute, {PUBLISHED} AND {unindexed} \
+         AND attrelid = c.oid AND attnum > 0 AND NOT attisdropped"
+    );
+    let mut types = vec!["0".to_owned()];
     for row in session.rows(&sql, SHORT).await?.iter() {
-            // Only parsed: no constraint of a domain runs.
-            let probe = format!(
-                "PREPARE pgha_probe AS SELECT DISTINCT NULL::{}; DEALLOCATE pgha_probe",
-                row.required::<String>("type")?
-            );
+        // Only parsed: no constraint of a domain runs.
+        let probe = format!(
+            "PREPARE pgha_probe AS SELECT DISTINCT NULL::{}; DEALLOCATE pgha_probe",
+            row.required::<String>("type")?
+        );
         match session.query(&probe, SHORT).await {
-                Err(error) if error.is_code(&SqlState::UNDEFINED_FUNCTION) => {
-                    types.push(row.required("oid")?);
-                }
-                done => drop(done?),
+            Err(error) if error.is_code(&SqlState::UNDEFINED_FUNCTION) => {
+                types.push(row.required("oid")?);
             }
+            done => drop(done?),
         }
-        let types = types.join(", ");
-        Ok(format!(
-            "{unindexed} AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped AND atttypid IN ({types}))"
-        ))
     }
+    let types = types.join(", ");
+    Ok(format!(
+        "{unindexed} AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped AND atttypid IN ({types}))"
+    ))
+}
 
-    async fn name_tables(
+async fn name_tables(
     session: &Session,
-        tables: &str,
-        problem: &str,
-    ) -> Result<Option<String>, SessionError> {
-        let query = format!("SELECT c.oid::regclass FROM {tables}");
+    tables: &str,
+    problem: &str,
+) -> Result<Option<String>, SessionError> {
+    let query = format!("SELECT c.oid::regclass FROM {tables}");
     obstacles::names_here(session, (&query, &format!("the tables {{}} {problem}"))).await
 }

@@ -44,33 +44,33 @@ const PINNED: &str = "SET LOCAL datestyle = iso; SET LOCAL intervalstyle = postg
      SET LOCAL extra_float_digits = 3; SET LOCAL bytea_output = hex; SET LOCAL lc_monetary = 'C'; SET LOCAL xmloption = content; \
      SET LOCAL quote_all_identifiers = on; SET LOCAL row_security = off; SET LOCAL work_mem = '64MB';";
 
-    /// The databases whose rows are replicated. A session in `template1` would keep PostgreSQL from copying it.
+/// The databases whose rows are replicated. A session in `template1` would keep PostgreSQL from copying it.
 pub(crate) async fn replicated_databases(session: &Session) -> Result<Vec<Database>, SessionError> {
     let mut databases = session.databases().await?;
-        if let Some(at) = databases.iter().position(|it| it.name == "template1") {
-            let sql = format!(
-                "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
-                 WHERE c.oid >= 16384 AND relkind IN ('r', 'S') AND nspname <> '{NAME}'"
-            );
+    if let Some(at) = databases.iter().position(|it| it.name == "template1") {
+        let sql = format!(
+            "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
+             WHERE c.oid >= 16384 AND relkind IN ('r', 'S') AND nspname <> '{NAME}'"
+        );
         if !has_any(&session.visit("template1", SHORT).await?, &sql).await? {
-                databases.remove(at);
-            }
+            databases.remove(at);
         }
-        Ok(databases)
     }
+    Ok(databases)
+}
 
-    /// Whether the query has a row.
+/// Whether the query has a row.
 async fn has_any(session: &Session, query: &str) -> Result<bool, SessionError> {
     let answer = session
-            .value(&format!("SELECT EXISTS ({query})"), SHORT)
-            .await?;
-        Ok(answer.as_deref() == Some("t"))
-    }
+        .value(&format!("SELECT EXISTS ({query})"), SHORT)
+        .await?;
+    Ok(answer.as_deref() == Some("t"))
+}
 
-    /// Runs the statements that the query returns, each by itself.
+/// Runs the statements that the query returns, each by itself.
 async fn run_each(session: &Session, query: &str) -> Result<(), SessionError> {
     for statement in session.rows(query, SHORT).await?.first_column() {
         session.query(&statement, SHORT).await?;
-        }
-        Ok(())
     }
+    Ok(())
+}

@@ -11,13 +11,13 @@ use super::compare::{Change, Difference, Report};
 use super::facts::Mismatch;
 use super::globals::{self, Pairing};
 
-    /// Gives the server of `to` this session's database, empty, and the roles, privileges and settings that it lacks. Also returns
-    /// what it has refused.
+/// Gives the server of `to` this session's database, empty, and the roles, privileges and settings that it lacks. Also returns
+/// what it has refused.
 pub(crate) async fn copy_globals(
     session: &Session,
     to: &Session,
-        pairing: &Pairing,
-    ) -> Result<(Baseline, Vec<Difference>), SessionError> {
+    pairing: &Pairing,
+) -> Result<(Baseline, Vec<Difference>), SessionError> {
     let (wanted, before) = (
         globals::globals(session, pairing).await?,
         globals::globals(to, pairing).await?,
@@ -27,17 +27,17 @@ pub(crate) async fn copy_globals(
         to,
         &format!("SELECT FROM pg_database WHERE datname = {name}"),
     )
-            .await?
-        {
-            let sql = "SELECT format('CREATE DATABASE %I TEMPLATE template0 ENCODING %L LC_COLLATE %L LC_CTYPE %L', datname, \
-                 pg_encoding_to_char(encoding), datcollate, datctype) || CASE to_jsonb(d) ->> 'datlocprovider' \
-                 WHEN 'i' THEN format(' LOCALE_PROVIDER icu ICU_LOCALE %L', coalesce(to_jsonb(d) ->> 'daticulocale', to_jsonb(d) ->> 'datlocale')) \
-                 WHEN 'b' THEN format(' LOCALE_PROVIDER builtin BUILTIN_LOCALE %L', to_jsonb(d) ->> 'datlocale') ELSE '' END \
-                 FROM pg_database d WHERE datname = current_database()";
+    .await?
+    {
+        let sql = "SELECT format('CREATE DATABASE %I TEMPLATE template0 ENCODING %L LC_COLLATE %L LC_CTYPE %L', datname, \
+             pg_encoding_to_char(encoding), datcollate, datctype) || CASE to_jsonb(d) ->> 'datlocprovider' \
+             WHEN 'i' THEN format(' LOCALE_PROVIDER icu ICU_LOCALE %L', coalesce(to_jsonb(d) ->> 'daticulocale', to_jsonb(d) ->> 'datlocale')) \
+             WHEN 'b' THEN format(' LOCALE_PROVIDER builtin BUILTIN_LOCALE %L', to_jsonb(d) ->> 'datlocale') ELSE '' END \
+             FROM pg_database d WHERE datname = current_database()";
         to.query(&session.value(sql, SHORT).await?.unwrap_or_default(), LONG)
-                .await?;
-        }
-        let roles = before.roles();
+            .await?;
+    }
+    let roles = before.roles();
     let is_copied =
         |it: &Mismatch<'_>| is_copied_at_start(it, &before, &roles, &session.database());
     let mut refused = globals::sync_selected(
@@ -46,30 +46,30 @@ pub(crate) async fn copy_globals(
         pairing,
         is_copied,
     )
-            .await?;
-        refused.retain(|it| !(is_password(&it.object) && it.change == Change::Missing));
-        Ok((
+    .await?;
+    refused.retain(|it| !(is_password(&it.object) && it.change == Change::Missing));
+    Ok((
         Baseline::new(&wanted, &before, &globals::globals(to, pairing).await?),
-            refused,
-        ))
-    }
+        refused,
+    ))
+}
 
-    /// Copies what has changed only here since the baseline, and reports the other differences. Returns the names of what it copied.
+/// Copies what has changed only here since the baseline, and reports the other differences. Returns the names of what it copied.
 pub(crate) async fn reconcile_globals(
     session: &Session,
     to: &Session,
-        (pairing, baseline): (&Pairing, &Baseline),
-        report: &mut Report,
-    ) -> Result<BTreeSet<String>, SessionError> {
+    (pairing, baseline): (&Pairing, &Baseline),
+    report: &mut Report,
+) -> Result<BTreeSet<String>, SessionError> {
     let (wanted, found) = (
         globals::globals(session, pairing).await?,
         globals::globals(to, pairing).await?,
     );
-        let all = baseline
+    let all = baseline
         .resolve(&wanted, &found, &session.database())
-            .into_iter();
-        let copied = all.filter(|(_, resolution)| *resolution == Resolution::Copy);
-        let mut copied: BTreeSet<_> = copied.map(|(it, _)| it.name.to_owned()).collect();
+        .into_iter();
+    let copied = all.filter(|(_, resolution)| *resolution == Resolution::Copy);
+    let mut copied: BTreeSet<_> = copied.map(|(it, _)| it.name.to_owned()).collect();
     let failed =
         globals::sync_selected(to, (&wanted, found), pairing, |it| copied.contains(it.name))
             .await?;
@@ -78,52 +78,52 @@ pub(crate) async fn reconcile_globals(
         &globals::globals(to, pairing).await?,
         &session.database(),
     ) {
-            copied.remove(it.name);
-            let difference = failed
-                .iter()
-                .find(|failed| failed.object == it.name)
-                .cloned();
-            match resolution {
-                Resolution::Ignore => {}
-                _ if resolution == Resolution::List || is_password(it.name) => {
-                    report.not_compared.push(it.name.to_owned());
-                }
-                _ => report
-                    .differences
-                    .push(difference.unwrap_or_else(|| it.difference()).to_string()),
+        copied.remove(it.name);
+        let difference = failed
+            .iter()
+            .find(|failed| failed.object == it.name)
+            .cloned();
+        match resolution {
+            Resolution::Ignore => {}
+            _ if resolution == Resolution::List || is_password(it.name) => {
+                report.not_compared.push(it.name.to_owned());
             }
+            _ => report
+                .differences
+                .push(difference.unwrap_or_else(|| it.difference()).to_string()),
         }
-        report.objects += wanted.0.len() as u64;
-        Ok(copied)
     }
+    report.objects += wanted.0.len() as u64;
+    Ok(copied)
+}
 
-    /// Stores it in a materialized view, which is durable, private, and in no publication.
+/// Stores it in a materialized view, which is durable, private, and in no publication.
 pub(crate) async fn store_baseline(
     session: &Session,
     baseline: &Baseline,
 ) -> Result<(), SessionError> {
-        let json = serde_json::to_string(baseline)
-            .map_err(|error| SessionError::unexpected(error.to_string()))?;
-        let sql = format!(
-            "SET LOCAL pgha.baseline = {}; CREATE MATERIALIZED VIEW {NAME}.baseline AS SELECT current_setting('pgha.baseline');",
-            quote_literal(&json)?
-        );
+    let json = serde_json::to_string(baseline)
+        .map_err(|error| SessionError::unexpected(error.to_string()))?;
+    let sql = format!(
+        "SET LOCAL pgha.baseline = {}; CREATE MATERIALIZED VIEW {NAME}.baseline AS SELECT current_setting('pgha.baseline');",
+        quote_literal(&json)?
+    );
     session.query(&sql, SHORT).await.map(drop)
-    }
+}
 
-    /// None if pgha 0.3 has begun the move.
+/// None if pgha 0.3 has begun the move.
 pub(crate) async fn stored_baseline(session: &Session) -> Result<Option<Baseline>, SessionError> {
     if !super::has_any(
         session,
         &format!("SELECT WHERE to_regclass('{NAME}.baseline') IS NOT NULL"),
     )
-            .await?
-        {
-            return Ok(None);
-        }
+    .await?
+    {
+        return Ok(None);
+    }
     let json = session
         .value(&format!("TABLE {NAME}.baseline"), SHORT)
         .await?;
-        serde_json::from_str(&json.unwrap_or_default())
-            .map_err(|error| SessionError::unexpected(error.to_string()))
-    }
+    serde_json::from_str(&json.unwrap_or_default())
+        .map_err(|error| SessionError::unexpected(error.to_string()))
+}

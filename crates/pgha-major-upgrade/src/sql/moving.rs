@@ -10,49 +10,49 @@ use super::{globals, obstacles};
 
 /// On the server that the database leaves.
 
-    /// Which roles may not be able to log in on the target with the passwords that they bring, and the way out.
+/// Which roles may not be able to log in on the target with the passwords that they bring, and the way out.
 pub(crate) async fn doubtful_passwords(session: &Session) -> Result<Option<String>, SessionError> {
     if !globals::reads_passwords(session).await? {
-            let sentence = "the source does not show passwords: give the roles theirs on the target, by ALTER ROLE";
-            return Ok(Some(sentence.to_owned()));
-        }
+        let sentence = "the source does not show passwords: give the roles theirs on the target, by ALTER ROLE";
+        return Ok(Some(sentence.to_owned()));
+    }
     obstacles::names(session, (
             "SELECT quote_ident(rolname) FROM pg_authid WHERE rolcanlogin AND rolpassword LIKE 'md5%' ORDER BY 1",
             "the passwords of {} are stored as md5, which a rule with scram-sha-256 refuses: set them again on the target, by ALTER ROLE",
         ))
         .await
-    }
+}
 
-    /// What keeps this session's role from moving the database to the server of `target`.
+/// What keeps this session's role from moving the database to the server of `target`.
 pub(crate) async fn move_obstacles(
     session: &Session,
     target: &Session,
 ) -> Result<Vec<String>, SessionError> {
-        let hidden = format!(
-            "SELECT c.oid::regclass FROM {PUBLISHED} AND (row_security_active(c.oid) OR NOT has_table_privilege(c.oid, 'SELECT'))"
-        );
-        let sentence = "the role cannot read all rows of {}: give it SELECT and BYPASSRLS, or disable row security there";
+    let hidden = format!(
+        "SELECT c.oid::regclass FROM {PUBLISHED} AND (row_security_active(c.oid) OR NOT has_table_privilege(c.oid, 'SELECT'))"
+    );
+    let sentence = "the role cannot read all rows of {}: give it SELECT and BYPASSRLS, or disable row security there";
     let mut found = Vec::from_iter(obstacles::names_here(session, (&hidden, sentence)).await?);
-        let logins = (
-            "SELECT evtname FROM pg_event_trigger WHERE evtevent = 'login' AND evtenabled <> 'D'",
-            "the login triggers {} would fire for pgha's sessions on both servers: disable them for the move",
-        );
+    let logins = (
+        "SELECT evtname FROM pg_event_trigger WHERE evtevent = 'login' AND evtenabled <> 'D'",
+        "the login triggers {} would fire for pgha's sessions on both servers: disable them for the move",
+    );
     found.extend(obstacles::names_here(session, logins).await?);
     if !skips_triggers(target).await? {
-            let question = (
-                "SELECT evtname FROM pg_event_trigger WHERE evtenabled = 'O'",
-                "the event triggers {} would fire on the target: disable them, or let the role there set session_replication_role",
-            );
+        let question = (
+            "SELECT evtname FROM pg_event_trigger WHERE evtenabled = 'O'",
+            "the event triggers {} would fire on the target: disable them, or let the role there set session_replication_role",
+        );
         found.extend(obstacles::names_here(session, question).await?);
-        }
-        Ok(found)
     }
+    Ok(found)
+}
 
-    /// Names the columns that store 64-bit transaction IDs, by their type or their default.
+/// Names the columns that store 64-bit transaction IDs, by their type or their default.
 pub(crate) async fn transaction_id_columns(
     session: &Session,
 ) -> Result<Option<String>, SessionError> {
-        let sql = r"WITH RECURSIVE calls AS (SELECT '\m(txid_current|pg_current_xact_id|pg_current_snapshot)'::text),
+    let sql = r"WITH RECURSIVE calls AS (SELECT '\m(txid_current|pg_current_xact_id|pg_current_snapshot)'::text),
             types AS (SELECT oid FROM pg_type WHERE typname IN ('xid8', 'pg_snapshot', 'txid_snapshot') OR typdefault ~ (TABLE calls)
                 UNION SELECT t.oid FROM pg_type t JOIN types ON types.oid IN (typbasetype, typelem)),
             functions AS (SELECT oid FROM pg_proc WHERE oid >= 16384 AND prosrc ~* (TABLE calls))
@@ -63,15 +63,15 @@ pub(crate) async fn transaction_id_columns(
                 WHERE classid = 'pg_attrdef'::regclass AND refclassid = 'pg_proc'::regclass AND refobjid IN (TABLE functions)))
             UNION ALL SELECT format('the trigger %I on %s', tgname, tgrelid::regclass) FROM pg_trigger WHERE tgfoid IN (TABLE functions)";
     obstacles::names_here(session, (sql, "64-bit transaction IDs are stored by {}")).await
-    }
+}
 
-    /// Makes new transactions of this session's database read-only, and ends the other sessions. Or lets them write again.
+/// Makes new transactions of this session's database read-only, and ends the other sessions. Or lets them write again.
 pub(crate) async fn stop_writes(session: &Session, stops: bool) -> Result<(), SessionError> {
-        let change = if stops {
-            "SET default_transaction_read_only = on"
-        } else {
-            "RESET default_transaction_read_only"
-        };
+    let change = if stops {
+        "SET default_transaction_read_only = on"
+    } else {
+        "RESET default_transaction_read_only"
+    };
     session
         .query(
             &format!(
@@ -81,51 +81,51 @@ pub(crate) async fn stop_writes(session: &Session, stops: bool) -> Result<(), Se
             SHORT,
         )
         .await?;
-        let others = "FROM pg_stat_activity WHERE datname = current_database() AND backend_type = 'client backend' \
-                      AND pid <> pg_backend_pid() AND usename NOT IN ('pgha_sidecar', 'rdsadmin', 'cloudsqladmin', 'azuresu')";
-        let ended = format!("SELECT pid, pg_terminate_backend(pid) {others}");
+    let others = "FROM pg_stat_activity WHERE datname = current_database() AND backend_type = 'client backend' \
+                  AND pid <> pg_backend_pid() AND usename NOT IN ('pgha_sidecar', 'rdsadmin', 'cloudsqladmin', 'azuresu')";
+    let ended = format!("SELECT pid, pg_terminate_backend(pid) {others}");
     let pids = session.rows(&ended, SHORT).await?.first_column();
-        // A session may still commit until it has ended.
-        while stops
+    // A session may still commit until it has ended.
+    while stops
         && super::has_any(
             session,
             &format!("SELECT {others} AND pid = ANY ('{{{}}}')", pids.join(",")),
         )
-                .await?
-        {
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        }
-        Ok(())
+        .await?
+    {
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
+    Ok(())
+}
 
 /// Returns true if an interrupted `--finish` has left the database read-only. [`Session::last_commit`] writes the comment.
 pub(crate) async fn has_stopped_writes(session: &Session) -> Result<bool, SessionError> {
     super::has_any(session, &format!(
             "SELECT FROM pg_publication p, pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase \
-             WHERE pubname = '{NAME}' AND obj_description(p.oid, 'pg_publication') IS NOT NULL \
-             AND datname = current_database() AND setrole = 0 AND 'default_transaction_read_only=on' = ANY (setconfig)"
+         WHERE pubname = '{NAME}' AND obj_description(p.oid, 'pg_publication') IS NOT NULL \
+         AND datname = current_database() AND setrole = 0 AND 'default_transaction_read_only=on' = ANY (setconfig)"
         )).await
-    }
+}
 
-    /// How many bytes of WAL before `end` the subscriber of this slot has not confirmed. None without such a slot.
+/// How many bytes of WAL before `end` the subscriber of this slot has not confirmed. None without such a slot.
 pub(crate) async fn unconfirmed(
     session: &Session,
-        slot: &str,
-        end: pgha_core::Lsn,
-    ) -> Result<Option<u64>, SessionError> {
-        let sql = format!(
-            "SELECT confirmed_flush_lsn AS lsn FROM pg_replication_slots WHERE slot_name = {}",
-            quote_literal(slot)?
-        );
+    slot: &str,
+    end: pgha_core::Lsn,
+) -> Result<Option<u64>, SessionError> {
+    let sql = format!(
+        "SELECT confirmed_flush_lsn AS lsn FROM pg_replication_slots WHERE slot_name = {}",
+        quote_literal(slot)?
+    );
     let rows = session.rows(&sql, SHORT).await?;
-        let confirmed = rows
-            .first()
-            .map(|row| row.required::<pgha_core::Lsn>("lsn"))
-            .transpose()?;
-        Ok(confirmed.map(|confirmed| confirmed.bytes_behind(end)))
-    }
+    let confirmed = rows
+        .first()
+        .map(|row| row.required::<pgha_core::Lsn>("lsn"))
+        .transpose()?;
+    Ok(confirmed.map(|confirmed| confirmed.bytes_behind(end)))
+}
 
-    /// Flushes what was committed without a wait for the disk, and returns the position behind it.
+/// Flushes what was committed without a wait for the disk, and returns the position behind it.
 pub(crate) async fn last_commit(session: &Session) -> Result<pgha_core::Lsn, SessionError> {
     session
         .query(
@@ -134,105 +134,105 @@ pub(crate) async fn last_commit(session: &Session) -> Result<pgha_core::Lsn, Ses
         )
         .await?;
     session.position().await
-    }
+}
 
-    /// Removes what a move has made in this session's database, and its slots.
+/// Removes what a move has made in this session's database, and its slots.
 pub(crate) async fn remove_feed(
     session: &Session,
-        database: &Database,
-        say: &(dyn Fn(String) + Sync),
-    ) -> Result<(), SessionError> {
+    database: &Database,
+    say: &(dyn Fn(String) + Sync),
+) -> Result<(), SessionError> {
     feed::unpublish(session).await?;
-        let own = [database.first_slot(), database.slot_of_move()];
+    let own = [database.first_slot(), database.slot_of_move()];
     feed::drop_slots_that(session, |name| own.iter().any(|own| own == name)).await?;
     feed::remove_guard(session, say).await
 }
 
 /// On the server that it comes to.
 
-    /// Whether this session's database has tables of users.
+/// Whether this session's database has tables of users.
 pub(crate) async fn has_tables(session: &Session) -> Result<bool, SessionError> {
     super::has_any(
         session,
-            "SELECT FROM pg_class WHERE relkind = 'r' AND relpersistence <> 't' AND oid >= 16384",
-        )
-        .await
-    }
+        "SELECT FROM pg_class WHERE relkind = 'r' AND relpersistence <> 't' AND oid >= 16384",
+    )
+    .await
+}
 
-    /// Subscribes, and copies the rows that the tables have. The subscription's name has this server's timeline.
+/// Subscribes, and copies the rows that the tables have. The subscription's name has this server's timeline.
 pub(crate) async fn subscribe_and_copy(
     session: &Session,
-        source: &Conninfo,
-        slot: &str,
-    ) -> Result<(), SessionError> {
-        let sql = format!(
-            "CREATE SUBSCRIPTION {NAME}_{} CONNECTION {} PUBLICATION {NAME} WITH ({})",
+    source: &Conninfo,
+    slot: &str,
+) -> Result<(), SessionError> {
+    let sql = format!(
+        "CREATE SUBSCRIPTION {NAME}_{} CONNECTION {} PUBLICATION {NAME} WITH ({})",
         timeline_now(session).await?,
-            quote_literal(source.as_str())?,
+        quote_literal(source.as_str())?,
         subscribe::subscription_options(session, slot).await?
-        );
-        // The statement has a password, and cannot be part of a transaction.
+    );
+    // The statement has a password, and cannot be part of a transaction.
     if globals::is_superuser(session).await? {
         session.query("SET log_statement = 'none'; SET log_min_duration_statement = -1; SET log_min_error_statement = 'panic'", SHORT).await?;
-        }
-    session.query(&sql, LONG).await.map(drop)
     }
+    session.query(&sql, LONG).await.map(drop)
+}
 
 async fn timeline_now(session: &Session) -> Result<String, SessionError> {
     let timeline = session
-            .value(
-                "SELECT lower(left(pg_walfile_name(pg_current_wal_lsn()), 8))",
-                SHORT,
-            )
-            .await?;
-        Ok(timeline.unwrap_or_default())
-    }
+        .value(
+            "SELECT lower(left(pg_walfile_name(pg_current_wal_lsn()), 8))",
+            SHORT,
+        )
+        .await?;
+    Ok(timeline.unwrap_or_default())
+}
 
-    /// None without a subscription. Otherwise whether the server has stayed on its timeline since: a failover may lose rows that
-    /// the source does not send again.
+/// None without a subscription. Otherwise whether the server has stayed on its timeline since: a failover may lose rows that
+/// the source does not send again.
 pub(crate) async fn has_all_it_confirmed(session: &Session) -> Result<Option<bool>, SessionError> {
     let name = session
-            .value(&format!("SELECT subname FROM {OWN}"), SHORT)
-            .await?;
+        .value(&format!("SELECT subname FROM {OWN}"), SHORT)
+        .await?;
     let wanted = format!("{NAME}_{}", timeline_now(session).await?);
-        Ok(name.map(|name| name == wanted))
-    }
+    Ok(name.map(|name| name == wanted))
+}
 
-    /// Drops the subscription, and the slots that its unfinished table copies have on the source.
+/// Drops the subscription, and the slots that its unfinished table copies have on the source.
 pub(crate) async fn cancel_subscription(
     session: &Session,
     source: &Session,
 ) -> Result<(), SessionError> {
-        let sql = format!(
-            "SELECT format('pg_%s_sync_%s_', srsubid, srrelid) FROM pg_subscription_rel, {OWN} AND srsubid = s.oid AND srsubstate <> 'r'"
-        );
+    let sql = format!(
+        "SELECT format('pg_%s_sync_%s_', srsubid, srrelid) FROM pg_subscription_rel, {OWN} AND srsubid = s.oid AND srsubstate <> 'r'"
+    );
     let prefixes = session.rows(&sql, SHORT).await?.first_column();
     subscribe::unsubscribe(session).await?;
     feed::drop_slots_that(source, |name| {
         prefixes.iter().any(|it| name.starts_with(it))
     })
-            .await
-    }
+    .await
+}
 
-    /// Empties the tables that extensions have filled when they were created. The source's rows take their place.
+/// Empties the tables that extensions have filled when they were created. The source's rows take their place.
 pub(crate) async fn empty_tables(session: &Session) -> Result<(), SessionError> {
     super::run_each(session, &format!(
-            "SELECT 'TRUNCATE ' || string_agg(c.oid::regclass::text, ', ') || ' CASCADE' FROM {PUBLISHED} AND pg_relation_size(c.oid) > 0 \
-             AND c.oid IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e')"
-        ))
-        .await
-    }
+        "SELECT 'TRUNCATE ' || string_agg(c.oid::regclass::text, ', ') || ' CASCADE' FROM {PUBLISHED} AND pg_relation_size(c.oid) > 0 \
+         AND c.oid IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e')"
+    ))
+    .await
+}
 
-    /// Gives the schema `public` the owner and privileges that it has in `source`, or drops it. `pg_dump` assumes the defaults of
-    /// its own version.
+/// Gives the schema `public` the owner and privileges that it has in `source`, or drops it. `pg_dump` assumes the defaults of
+/// its own version.
 pub(crate) async fn copy_public_schema(
     session: &Session,
     source: &Session,
 ) -> Result<(), SessionError> {
-        let sql = "SELECT format('ALTER SCHEMA public OWNER TO %s; REVOKE ALL ON SCHEMA public FROM PUBLIC; ', nspowner::regrole) || \
-                   coalesce((SELECT 'GRANT ' || string_agg(privilege_type, ', ') || ' ON SCHEMA public TO PUBLIC' \
-                   FROM aclexplode(nspacl) WHERE grantee = 0), '') FROM pg_namespace WHERE nspname = 'public'";
-        let statements = source.value(sql, SHORT).await?;
+    let sql = "SELECT format('ALTER SCHEMA public OWNER TO %s; REVOKE ALL ON SCHEMA public FROM PUBLIC; ', nspowner::regrole) || \
+               coalesce((SELECT 'GRANT ' || string_agg(privilege_type, ', ') || ' ON SCHEMA public TO PUBLIC' \
+               FROM aclexplode(nspacl) WHERE grantee = 0), '') FROM pg_namespace WHERE nspname = 'public'";
+    let statements = source.value(sql, SHORT).await?;
     session
         .query(
             statements
@@ -242,21 +242,21 @@ pub(crate) async fn copy_public_schema(
         )
         .await
         .map(drop)
-    }
+}
 
-    /// Fills the materialized views that are filled in the database of `like`. One that reads another comes after it, as
-    /// `pg_dump` has made them in that order.
+/// Fills the materialized views that are filled in the database of `like`. One that reads another comes after it, as
+/// `pg_dump` has made them in that order.
 pub(crate) async fn refresh_views(session: &Session, like: &Session) -> Result<(), SessionError> {
-        let views = "SELECT oid::regclass FROM pg_class WHERE relkind = 'm'";
-        let filled = like
-            .rows(&format!("{views} AND relispopulated"), SHORT)
-            .await?
-            .first_column();
+    let views = "SELECT oid::regclass FROM pg_class WHERE relkind = 'm'";
+    let filled = like
+        .rows(&format!("{views} AND relispopulated"), SHORT)
+        .await?
+        .first_column();
     let all = session
-            .rows(&format!("{views} ORDER BY oid"), SHORT)
-            .await?
-            .first_column();
-        for view in all.iter().filter(|view| filled.contains(view)) {
+        .rows(&format!("{views} ORDER BY oid"), SHORT)
+        .await?
+        .first_column();
+    for view in all.iter().filter(|view| filled.contains(view)) {
         session
             .query(
                 &format!(
@@ -265,9 +265,9 @@ pub(crate) async fn refresh_views(session: &Session, like: &Session) -> Result<(
                 LONG,
             )
             .await?;
-        }
-        Ok(())
     }
+    Ok(())
+}
 
 /// On either server.
 

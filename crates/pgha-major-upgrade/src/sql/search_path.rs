@@ -32,49 +32,49 @@ const NOT_FOUND: [SqlState; 3] = [
     SqlState::UNDEFINED_OBJECT,
 ];
 
-    /// Evaluates each such expression for some rows, as the table's owner, in a read-only transaction.
+/// Evaluates each such expression for some rows, as the table's owner, in a read-only transaction.
 pub(super) async fn search_path_obstacles(session: &Session) -> Result<Vec<String>, SessionError> {
-        let calls = CALLS.replace(
-            "{generated}",
+    let calls = CALLS.replace(
+        "{generated}",
         if session.version().major >= 12 {
-                "attgenerated = 's'"
-            } else {
-                "false"
-            },
-        );
-        let sql = format!(
-            "SELECT f.oid::regprocedure AS function, name, ({UNQUALIFIED}) AS unqualified, format( \
-             'CREATE FUNCTION pg_temp.pgha() RETURNS bigint LANGUAGE sql SECURITY DEFINER SET search_path = '''' AS %L; \
-             ALTER FUNCTION pg_temp.pgha() OWNER TO %s; SET LOCAL transaction_read_only = on; SELECT pg_temp.pgha()', \
-             format('SELECT sum(n) FROM (SELECT num_nulls(%s) FROM (SELECT) AS pgha LEFT JOIN %s ON true LIMIT 100) AS s (n)', \
-             expression, input), relowner::regrole) AS probe FROM ({calls}) AS f"
-        );
-        let mut found = Vec::new();
+            "attgenerated = 's'"
+        } else {
+            "false"
+        },
+    );
+    let sql = format!(
+        "SELECT f.oid::regprocedure AS function, name, ({UNQUALIFIED}) AS unqualified, format( \
+         'CREATE FUNCTION pg_temp.pgha() RETURNS bigint LANGUAGE sql SECURITY DEFINER SET search_path = '''' AS %L; \
+         ALTER FUNCTION pg_temp.pgha() OWNER TO %s; SET LOCAL transaction_read_only = on; SELECT pg_temp.pgha()', \
+         format('SELECT sum(n) FROM (SELECT num_nulls(%s) FROM (SELECT) AS pgha LEFT JOIN %s ON true LIMIT 100) AS s (n)', \
+         expression, input), relowner::regrole) AS probe FROM ({calls}) AS f"
+    );
+    let mut found = Vec::new();
     for row in session.rows(&sql, SHORT).await?.iter() {
-            let probe = format!("{}; {UNDO}", row.required::<String>("probe")?);
+        let probe = format!("{}; {UNDO}", row.required::<String>("probe")?);
         let failure = match session.query(&probe, SHORT).await {
-                // Other errors come from the NULL that stands in for the rows of an empty table.
-                Err(SessionError::Server { code, message }) => NOT_FOUND
-                    .iter()
-                    .any(|it| it.code() == code)
-                    .then_some(message),
-                done => done.map(|_| None)?,
-            };
-            let call = row
-                .text("unqualified")
-                .map(|name| format!("it calls {name}() without a schema"));
-            if let Some(why) = failure.or(call) {
-                let (function, table): (String, String) =
-                    (row.required("function")?, row.required("name")?);
-                found.push(format!(
-                    "database {}: table {table} needs the function {function}, which fails with the empty search_path of logical \
-                     replication ({why}): run ALTER FUNCTION {function} SET search_path = its schemas",
+            // Other errors come from the NULL that stands in for the rows of an empty table.
+            Err(SessionError::Server { code, message }) => NOT_FOUND
+                .iter()
+                .any(|it| it.code() == code)
+                .then_some(message),
+            done => done.map(|_| None)?,
+        };
+        let call = row
+            .text("unqualified")
+            .map(|name| format!("it calls {name}() without a schema"));
+        if let Some(why) = failure.or(call) {
+            let (function, table): (String, String) =
+                (row.required("function")?, row.required("name")?);
+            found.push(format!(
+                "database {}: table {table} needs the function {function}, which fails with the empty search_path of logical \
+                 replication ({why}): run ALTER FUNCTION {function} SET search_path = its schemas",
                 session.database()
-                ));
-            }
+            ));
         }
-        // The functions may have prepared statements under the names that this session uses.
+    }
+    // The functions may have prepared statements under the names that this session uses.
     session.query("DEALLOCATE ALL", SHORT).await?;
     session.forget_prepared();
-        Ok(found)
-    }
+    Ok(found)
+}

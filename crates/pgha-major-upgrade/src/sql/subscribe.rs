@@ -30,114 +30,114 @@ pub(crate) fn sender_options(major: u32, is_superuser: bool) -> String {
     format!("{} {SENDER}{timeout}", startup_options(major, is_superuser))
 }
 
-    /// The options that all subscriptions of pgha have.
+/// The options that all subscriptions of pgha have.
 pub(super) async fn subscription_options(
     session: &Session,
     slot: &str,
 ) -> Result<String, SessionError> {
-        let mut options = format!("create_slot = false, slot_name = '{slot}'");
+    let mut options = format!("create_slot = false, slot_name = '{slot}'");
     if session.version().major >= 14 {
-            // What the subscriber confirms is then what it has committed.
-            options.push_str(", streaming = off");
-        }
-        // As the owner of such a table the worker would be refused.
-        let restricted = "SELECT FROM pg_class, unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE', 'TRUNCATE']) AS privilege \
-                          WHERE relkind = 'r' AND (relforcerowsecurity OR NOT has_table_privilege(relowner, oid, privilege))";
+        // What the subscriber confirms is then what it has committed.
+        options.push_str(", streaming = off");
+    }
+    // As the owner of such a table the worker would be refused.
+    let restricted = "SELECT FROM pg_class, unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE', 'TRUNCATE']) AS privilege \
+                      WHERE relkind = 'r' AND (relforcerowsecurity OR NOT has_table_privilege(relowner, oid, privilege))";
     if session.version().major >= 16 && super::has_any(session, restricted).await? {
-            options.push_str(", run_as_owner = true");
-        }
-        Ok(options)
+        options.push_str(", run_as_owner = true");
     }
+    Ok(options)
+}
 
-    /// Whether the subscription with this number knows where it goes on.
+/// Whether the subscription with this number knows where it goes on.
 pub(crate) async fn is_subscribed(session: &Session, number: u64) -> Result<bool, SessionError> {
-        let sql = format!(
-            "SELECT FROM {OWN} AND subname = '{NAME}_{number}' AND pg_replication_origin_progress('pg_' || s.oid, false) IS NOT NULL"
-        );
+    let sql = format!(
+        "SELECT FROM {OWN} AND subname = '{NAME}_{number}' AND pg_replication_origin_progress('pg_' || s.oid, false) IS NOT NULL"
+    );
     super::has_any(session, &sql).await
-    }
+}
 
-    /// Subscribes this database, which has every commit of the source before `from` and none after it. The subscription is off.
+/// Subscribes this database, which has every commit of the source before `from` and none after it. The subscription is off.
 pub(crate) async fn subscribe(
     session: &Session,
-        number: u64,
-        (source, slot): (&Conninfo, &str),
-        from: Lsn,
-    ) -> Result<(), SessionError> {
+    number: u64,
+    (source, slot): (&Conninfo, &str),
+    from: Lsn,
+) -> Result<(), SessionError> {
     unsubscribe(session).await?;
     let options = subscription_options(session, slot).await?;
-        let source = quote_literal(source.as_str())?;
-        let create = format!(
-            "CREATE SUBSCRIPTION {NAME}_{number} CONNECTION {source} PUBLICATION {NAME} WITH (enabled = false, copy_data = false, {options})"
-        );
+    let source = quote_literal(source.as_str())?;
+    let create = format!(
+        "CREATE SUBSCRIPTION {NAME}_{number} CONNECTION {source} PUBLICATION {NAME} WITH (enabled = false, copy_data = false, {options})"
+    );
     session.query(&create, LONG).await?;
-        let begin =
-            format!("SELECT pg_replication_origin_advance('pg_' || s.oid, '{from}') FROM {OWN}");
+    let begin =
+        format!("SELECT pg_replication_origin_advance('pg_' || s.oid, '{from}') FROM {OWN}");
     session.query(&begin, SHORT).await.map(drop)
-    }
+}
 
-    /// Gives the workers of subscriptions the settings of this session. Those of a role override those of a database.
+/// Gives the workers of subscriptions the settings of this session. Those of a role override those of a database.
 pub(crate) async fn pin_worker_settings(session: &Session) -> Result<(), SessionError> {
     super::run_each(
         session,
         &format!(
             "SELECT string_agg(format('ALTER ROLE CURRENT_USER SET %I FROM CURRENT', name), '; ') \
-             FROM unnest(ARRAY['role', {WORKER}]) AS name WHERE current_setting(name, true) IS NOT NULL"
+         FROM unnest(ARRAY['role', {WORKER}]) AS name WHERE current_setting(name, true) IS NOT NULL"
         ),
     )
-        .await
-    }
+    .await
+}
 
-    /// Turns the subscription of this database on or off.
+/// Turns the subscription of this database on or off.
 pub(crate) async fn take_changes(session: &Session, takes: bool) -> Result<(), SessionError> {
-        let word = if takes { "ENABLE" } else { "DISABLE" };
-        let sql = format!(
-            "SELECT format('ALTER SUBSCRIPTION %I {word}', subname) FROM {OWN} AND subenabled <> {takes}"
-        );
+    let word = if takes { "ENABLE" } else { "DISABLE" };
+    let sql = format!(
+        "SELECT format('ALTER SUBSCRIPTION %I {word}', subname) FROM {OWN} AND subenabled <> {takes}"
+    );
     super::run_each(session, &sql).await
-    }
+}
 
-    /// Drops the subscription of this database, and leaves its source alone.
+/// Drops the subscription of this database, and leaves its source alone.
 pub(crate) async fn unsubscribe(session: &Session) -> Result<(), SessionError> {
-        let sql = format!(
-            "SELECT format(statement, subname) FROM unnest(ARRAY['ALTER SUBSCRIPTION %I DISABLE', \
-             'ALTER SUBSCRIPTION %I SET (slot_name = NONE)', 'DROP SUBSCRIPTION %I']) WITH ORDINALITY AS u (statement, n), \
-             {OWN} ORDER BY n"
-        );
+    let sql = format!(
+        "SELECT format(statement, subname) FROM unnest(ARRAY['ALTER SUBSCRIPTION %I DISABLE', \
+         'ALTER SUBSCRIPTION %I SET (slot_name = NONE)', 'DROP SUBSCRIPTION %I']) WITH ORDINALITY AS u (statement, n), \
+         {OWN} ORDER BY n"
+    );
     super::run_each(session, &sql).await
-    }
+}
 
-    /// Gives the planner statistics of all databases: `pg_upgrade` keeps none before PostgreSQL 18, and not all since.
+/// Gives the planner statistics of all databases: `pg_upgrade` keeps none before PostgreSQL 18, and not all since.
 pub(crate) async fn analyze_all(
     session: &Session,
     target: Option<u32>,
 ) -> Result<(), SessionError> {
     for database in session.databases().await? {
         let visited = session.visit(&database.name, SHORT).await?;
-            let set = match target {
-                Some(target) => format!("SET default_statistics_target = {target}"),
-                None => "RESET default_statistics_target".to_owned(),
-            };
+        let set = match target {
+            Some(target) => format!("SET default_statistics_target = {target}"),
+            None => "RESET default_statistics_target".to_owned(),
+        };
         visited.query(&set, SHORT).await?;
         analyze(&visited).await?;
-        }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// Gives the planner statistics of this session's database. An index expression that fails costs only those of its table.
+/// Gives the planner statistics of this session's database. An index expression that fails costs only those of its table.
 pub(crate) async fn analyze(session: &Session) -> Result<(), SessionError> {
     match session.query("ANALYZE", LONG).await {
-            Err(error) if error.is_permanent() => {}
-            done => return done.map(drop),
-        }
-        let sql = "SELECT oid::regclass FROM pg_class WHERE relkind IN ('r', 'm', 'p') AND relpersistence <> 't'";
+        Err(error) if error.is_permanent() => {}
+        done => return done.map(drop),
+    }
+    let sql = "SELECT oid::regclass FROM pg_class WHERE relkind IN ('r', 'm', 'p') AND relpersistence <> 't'";
     for table in session.rows(sql, SHORT).await?.first_column() {
         match session.query(&format!("ANALYZE {table}"), LONG).await {
-                Err(error) if error.is_permanent() => {
-                    tracing::warn!(table, %error, "ANALYZE failed");
-                }
-                done => drop(done?),
+            Err(error) if error.is_permanent() => {
+                tracing::warn!(table, %error, "ANALYZE failed");
             }
+            done => drop(done?),
         }
-        Ok(())
     }
+    Ok(())
+}

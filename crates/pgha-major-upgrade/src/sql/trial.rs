@@ -75,60 +75,60 @@ fn problem(session: &Session, table: &Table, what: &str) -> String {
     )
 }
 
-    /// Publishes all tables of a copy that may lack the guard.
+/// Publishes all tables of a copy that may lack the guard.
 pub(crate) async fn publish_for_trial(session: &Session) -> Result<(), SessionError> {
     session
         .query(&format!("CREATE SCHEMA IF NOT EXISTS {NAME}"), SHORT)
-            .await?;
+        .await?;
     feed::publish_all(session, &drop).await
-    }
+}
 
-    /// Rebuilds the indexes of a database whose files were emptied.
+/// Rebuilds the indexes of a database whose files were emptied.
 pub(crate) async fn reindex_empty_tables(session: &Session) -> Result<(), SessionError> {
-        // REINDEX would bring the remains of a failed CREATE INDEX CONCURRENTLY into use.
+    // REINDEX would bring the remains of a failed CREATE INDEX CONCURRENTLY into use.
     super::run_each(
         session,
         "SELECT format('DROP INDEX %s', indexrelid::regclass) FROM pg_index WHERE NOT indisready",
     )
     .await?;
     super::run_each(session, 
-            "SELECT format('REINDEX TABLE %s', oid::regclass) FROM pg_class WHERE relkind = 'r' AND relpersistence = 'p' AND oid >= 16384",
-        )
-        .await
-    }
+        "SELECT format('REINDEX TABLE %s', oid::regclass) FROM pg_class WHERE relkind = 'r' AND relpersistence = 'p' AND oid >= 16384",
+    )
+    .await
+}
 
-    /// None for a table without columns.
-    async fn rewrite_rows(
+/// None for a table without columns.
+async fn rewrite_rows(
     session: &Session,
-        table: &Table,
-        incomparable: &str,
-    ) -> Result<Option<String>, SessionError> {
-        let sql = format!(
-            "SELECT string_agg(quote_ident(attname), ', ') AS columns, min(quote_ident(attname)) \
-             FILTER (WHERE attidentity = '' AND NOT ({incomparable})) AS updated FROM pg_attribute, pg_class c \
-             WHERE c.oid = {} AND attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''",
-            table.regclass
-        );
+    table: &Table,
+    incomparable: &str,
+) -> Result<Option<String>, SessionError> {
+    let sql = format!(
+        "SELECT string_agg(quote_ident(attname), ', ') AS columns, min(quote_ident(attname)) \
+         FILTER (WHERE attidentity = '' AND NOT ({incomparable})) AS updated FROM pg_attribute, pg_class c \
+         WHERE c.oid = {} AND attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''",
+        table.regclass
+    );
     let (rows, name) = (session.rows(&sql, SHORT).await?, &table.name);
-        let Some(columns) = rows.one()?.text("columns") else {
-            return Ok(None);
-        };
-        let written = "SELECT format('ctid = ANY (%L::tid[])', array_agg(ctid)) FROM written";
-        // Sorting makes all deletes precede the inserts.
-        let insert = format!(
-            "WITH deleted AS (DELETE FROM ONLY {name} WHERE ctid = ANY (ARRAY(SELECT ctid FROM ONLY {name} LIMIT {ROWS})) RETURNING {columns}), \
-             written AS (INSERT INTO {name} ({columns}) OVERRIDING SYSTEM VALUE SELECT * FROM deleted ORDER BY random() RETURNING ctid) {written}"
-        );
-        match (
+    let Some(columns) = rows.one()?.text("columns") else {
+        return Ok(None);
+    };
+    let written = "SELECT format('ctid = ANY (%L::tid[])', array_agg(ctid)) FROM written";
+    // Sorting makes all deletes precede the inserts.
+    let insert = format!(
+        "WITH deleted AS (DELETE FROM ONLY {name} WHERE ctid = ANY (ARRAY(SELECT ctid FROM ONLY {name} LIMIT {ROWS})) RETURNING {columns}), \
+         written AS (INSERT INTO {name} ({columns}) OVERRIDING SYSTEM VALUE SELECT * FROM deleted ORDER BY random() RETURNING ctid) {written}"
+    );
+    match (
         session.value(&insert, LONG).await?,
-            rows.one()?.text("updated"),
-        ) {
-            (Some(rows), Some(column)) => {
-                let update = format!(
-                    "WITH written AS (UPDATE ONLY {name} SET {column} = {column} WHERE {rows} RETURNING ctid) {written}"
-                );
+        rows.one()?.text("updated"),
+    ) {
+        (Some(rows), Some(column)) => {
+            let update = format!(
+                "WITH written AS (UPDATE ONLY {name} SET {column} = {column} WHERE {rows} RETURNING ctid) {written}"
+            );
             session.value(&update, LONG).await
-            }
-            (rows, _) => Ok(rows),
         }
+        (rows, _) => Ok(rows),
     }
+}

@@ -26,87 +26,87 @@ pub(crate) struct Workers {
     pub running: Vec<(u32, u32)>,
 }
 
-    /// The state of this database's subscription.
+/// The state of this database's subscription.
 pub(crate) async fn workers(session: &Session) -> Result<Workers, SessionError> {
     let errors = match session.version().major {
-            15.. => {
-                "(SELECT sum(value::bigint) FROM pg_stat_subscription_stats t, jsonb_each_text(to_jsonb(t)) \
-                     WHERE subid = s.oid AND key LIKE '%error_count')"
-            }
-            _ => "0",
-        };
-        let sql = format!(
-            "SELECT (SELECT count(*) FROM pg_subscription_rel WHERE srsubid = s.oid AND srsubstate NOT IN ('r', 's')) AS waiting, \
-             (SELECT count(*) FROM pg_subscription_rel WHERE srsubid = s.oid) AS tables, {errors} AS errors, coalesce(relid, 0) AS relid, pid \
-             FROM (SELECT subid, relid, pid FROM pg_stat_subscription) AS w, {OWN} AND w.subid = s.oid"
-        );
+        15.. => {
+            "(SELECT sum(value::bigint) FROM pg_stat_subscription_stats t, jsonb_each_text(to_jsonb(t)) \
+                 WHERE subid = s.oid AND key LIKE '%error_count')"
+        }
+        _ => "0",
+    };
+    let sql = format!(
+        "SELECT (SELECT count(*) FROM pg_subscription_rel WHERE srsubid = s.oid AND srsubstate NOT IN ('r', 's')) AS waiting, \
+         (SELECT count(*) FROM pg_subscription_rel WHERE srsubid = s.oid) AS tables, {errors} AS errors, coalesce(relid, 0) AS relid, pid \
+         FROM (SELECT subid, relid, pid FROM pg_stat_subscription) AS w, {OWN} AND w.subid = s.oid"
+    );
     let rows = session.rows(&sql, SHORT).await?;
-        let running = rows.iter().filter(|row| row.text("pid").is_some());
-        let running = running.map(|row| Ok((row.required("relid")?, row.required("pid")?)));
-        Ok(Workers {
-            waiting: rows.one()?.required("waiting")?,
-            tables: rows.one()?.required("tables")?,
-            errors: rows.one()?.required("errors")?,
-            running: running.collect::<Result<_, SessionError>>()?,
-        })
-    }
+    let running = rows.iter().filter(|row| row.text("pid").is_some());
+    let running = running.map(|row| Ok((row.required("relid")?, row.required("pid")?)));
+    Ok(Workers {
+        waiting: rows.one()?.required("waiting")?,
+        tables: rows.one()?.required("tables")?,
+        errors: rows.one()?.required("errors")?,
+        running: running.collect::<Result<_, SessionError>>()?,
+    })
+}
 
-    /// PostgreSQL's error for a worker that fails: from its log if this session may read that, else by repeating the copy of a table.
+/// PostgreSQL's error for a worker that fails: from its log if this session may read that, else by repeating the copy of a table.
 pub(crate) async fn worker_error(
     session: &Session,
     source: &Session,
 ) -> Result<Option<String>, SessionError> {
-        let tail = format!(
-            "SELECT encode(pg_read_binary_file(path, greatest(size - {LOG_BYTES}, 0), {LOG_BYTES}), 'escape') \
+    let tail = format!(
+        "SELECT encode(pg_read_binary_file(path, greatest(size - {LOG_BYTES}, 0), {LOG_BYTES}), 'escape') \
          FROM coalesce(pg_current_logfile('stderr'), '/proc/session/fd/2') AS path, pg_stat_file(path) WHERE size > 0"
-        );
+    );
     let log = session.value(&tail, SHORT).await.ok().flatten();
-        if let Some(error) = log.and_then(|log| worker_errors(&log).pop()) {
-            return Ok(Some(error));
-        }
-        let sql = format!(
-            "SELECT srrelid::regclass FROM pg_subscription_rel, {OWN} AND srsubid = s.oid AND srsubstate = 'd' \
-             AND NOT EXISTS (SELECT FROM pg_stat_subscription WHERE relid = srrelid)"
-        );
+    if let Some(error) = log.and_then(|log| worker_errors(&log).pop()) {
+        return Ok(Some(error));
+    }
+    let sql = format!(
+        "SELECT srrelid::regclass FROM pg_subscription_rel, {OWN} AND srsubid = s.oid AND srsubstate = 'd' \
+         AND NOT EXISTS (SELECT FROM pg_stat_subscription WHERE relid = srrelid)"
+    );
     for table in session.rows(&sql, SHORT).await?.first_column() {
         let sessions = [source, session];
         for visited in sessions {
             visited.query(&format!("BEGIN; {PINNED}"), SHORT).await?;
-            }
+        }
         let copied = copy_table(session, source, &table).await;
         for visited in sessions {
             visited.query("ROLLBACK", SHORT).await?;
-            }
-            if let Some(error) = copied
-                .as_ref()
-                .err()
-                .and_then(tokio_postgres::Error::as_db_error)
-            {
-                return Ok(Some(format!("table {table}: {}", error.message())));
-            }
         }
-        Ok(None)
+        if let Some(error) = copied
+            .as_ref()
+            .err()
+            .and_then(tokio_postgres::Error::as_db_error)
+        {
+            return Ok(Some(format!("table {table}: {}", error.message())));
+        }
     }
+    Ok(None)
+}
 
 async fn copy_table(
     session: &Session,
     source: &Session,
     table: &str,
 ) -> Result<u64, tokio_postgres::Error> {
-        let mut rows = pin!(
-            source
+    let mut rows = pin!(
+        source
             .client()
-                .copy_out(&format!("COPY {table} TO STDOUT"))
-                .await?
-        );
-        let mut sink = pin!(
+            .copy_out(&format!("COPY {table} TO STDOUT"))
+            .await?
+    );
+    let mut sink = pin!(
         session
             .client()
-                .copy_in::<_, Bytes>(&format!("COPY {table} FROM STDIN"))
-                .await?
-        );
-        sink.send_all(&mut rows).await?;
-        sink.finish().await
+            .copy_in::<_, Bytes>(&format!("COPY {table} FROM STDIN"))
+            .await?
+    );
+    sink.send_all(&mut rows).await?;
+    sink.finish().await
 }
 
 /// The errors with which logical replication workers have exited, each with the context that names its table.
