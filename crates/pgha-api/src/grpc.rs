@@ -9,7 +9,8 @@ use anyhow::Context as _;
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::Response;
-use pgha_backup::{BackupService, Backups};
+use pgha_backup::BackupService;
+use pgha_health::drill::ReadinessService;
 use pgha_major_upgrade::UpgradeService;
 use pgha_node::access::{self, Checked, Link};
 use pgha_node::context::Context;
@@ -30,8 +31,9 @@ use tonic::Status;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
+use crate::Features;
 use crate::services::{
-    AdminService, MemberService, ObjectsService, OperateService, ReadinessService, order_by_leader,
+    AdminService, MemberService, ObjectsService, OperateService, order_by_leader,
 };
 
 /// Finds connections of hosts that are gone, to close them; nothing waits for that.
@@ -46,7 +48,7 @@ const WAITING_MAX: usize = 64;
 pub fn start(
     listener: TcpListener,
     context: &Arc<Context>,
-    backups: Option<Arc<Backups>>,
+    features: &Arc<Features>,
     raft: RaftService,
     lease: LeaseSlot,
 ) -> anyhow::Result<()> {
@@ -55,7 +57,7 @@ pub fn start(
         .enable_all()
         .build()?;
     let thread = std::thread::Builder::new().name("lease-grantor".to_owned());
-    let routes = routes(context, backups, raft, lease, &main);
+    let routes = routes(context, features, raft, lease, &main);
     let (others, people) = mpsc::channel(WAITING_MAX);
     tokio::spawn(serve(routes.clone(), people));
     tokio::spawn(access::serve_this_host(
@@ -86,24 +88,33 @@ pub fn start(
 /// All services, each behind the check of its callers.
 fn routes(
     context: &Arc<Context>,
-    backups: Option<Arc<Backups>>,
+    features: &Arc<Features>,
     raft: RaftService,
     lease: LeaseSlot,
     main: &Handle,
 ) -> Routes {
     let access = &context.node.access;
-    let member = MemberServer::new(MemberService(Arc::clone(context)));
-    let admin = AdminServer::new(AdminService(Arc::clone(context)));
-    let operate = OperateServer::new(OperateService(Arc::clone(context)));
+    let member = MemberServer::new(MemberService {
+        context: Arc::clone(context),
+        features: Arc::clone(features),
+    });
+    let admin = AdminServer::new(AdminService {
+        context: Arc::clone(context),
+        features: Arc::clone(features),
+    });
+    let operate = OperateServer::new(OperateService {
+        context: Arc::clone(context),
+        features: Arc::clone(features),
+    });
     let upgrade = UpgradeServer::new(UpgradeService {
         node: Arc::clone(&context.node),
         submit: |node, request| Box::pin(order_by_leader(node, request)),
     });
-    let readiness = ReadinessServer::new(ReadinessService(Arc::clone(context)));
+    let readiness = ReadinessServer::new(ReadinessService(Arc::clone(&features.health)));
     let objects = ObjectsServer::new(ObjectsService(Arc::clone(context)));
     let backup = BackupServer::new(BackupService {
         node: Arc::clone(&context.node),
-        backups,
+        backups: features.backups.clone(),
     });
     let member = member.max_decoding_message_size(MESSAGE_BYTES_MAX);
     let admin = admin.max_decoding_message_size(MESSAGE_BYTES_MAX);

@@ -13,6 +13,33 @@ pub mod services;
 #[path = "../../pgha-node/src/single_member.rs"]
 mod single_member;
 
+use std::sync::Arc;
+
+use pgha_backup::Backups;
+use pgha_health::HealthMonitor;
+use pgha_node::context::Context;
+use pgha_notify::Targets;
+use tokio::sync::watch;
+
+/// The state of the features that the API serves.
+pub struct Features {
+    pub health: Arc<HealthMonitor>,
+    /// `None` without a backup repository.
+    pub backups: Option<Arc<Backups>>,
+    pub notify_targets: watch::Sender<Targets>,
+}
+
+impl Features {
+    pub fn new(context: &Context) -> Arc<Self> {
+        let notify_targets = watch::Sender::default();
+        Arc::new(Self {
+            health: HealthMonitor::new(&context.node, &context.gate, notify_targets.subscribe()),
+            backups: Backups::new(&context.node.config),
+            notify_targets,
+        })
+    }
+}
+
 /// For tests: what a data member reports first.
 #[cfg(test)]
 fn begun(name: &str) -> pgha_core::report::MemberReport {

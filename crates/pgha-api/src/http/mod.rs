@@ -23,11 +23,13 @@ use pgha_core::Epoch;
 use pgha_core::report::{MemberState, Role};
 use pgha_core::sync::Method;
 use pgha_guard::clock;
+use pgha_health::HealthMonitor;
 use pgha_node::context::Context;
 use pgha_node::lag::{end_now, lag_of};
 use pgha_proto::json::patroni::{Tags, tags};
 use pgha_proto::json::status::Check;
 
+use crate::Features;
 use cluster::{awaited, cluster};
 use history::history;
 use metrics::{PostgresStatistics, statistics};
@@ -41,17 +43,19 @@ pub use token::Tokens;
 #[derive(Clone)]
 struct HttpState {
     context: Arc<Context>,
+    monitor: Arc<HealthMonitor>,
     /// What PostgreSQL tells about itself. None on a witness.
     statistics: Option<Arc<PostgresStatistics>>,
 }
 
 impl HttpState {
-    fn of(context: &Arc<Context>) -> Self {
+    fn of(context: &Arc<Context>, features: &Features) -> Self {
         let server = context.node.server.as_ref();
         let server = server.map(|server| server.session_options());
         let statistics = statistics(&context.node.config, server);
         Self {
             context: Arc::clone(context),
+            monitor: Arc::clone(&features.health),
             statistics: statistics.map(Arc::new),
         }
     }

@@ -21,6 +21,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::{HttpState, Tokens, as_patroni, router, ui};
+use crate::Features;
 
 /// Clients at the same time. The next ones wait to be accepted.
 const CLIENTS_MAX: usize = 128;
@@ -100,11 +101,15 @@ impl Port {
 }
 
 /// Answers on the port for as long as this process lives.
-pub fn start(listener: TcpListener, context: &Arc<Context>) -> anyhow::Result<()> {
+pub fn start(
+    listener: TcpListener,
+    context: &Arc<Context>,
+    features: &Arc<Features>,
+) -> anyhow::Result<()> {
     let tokens = tokens(&context.node.config.http)?;
-    let page = ui::open(context, tokens.clone());
+    let page = ui::open(context, features, tokens.clone());
     // The other way round, paths that are not there would be answered without the token.
-    let router = page.merge(router(HttpState::of(context), tokens));
+    let router = page.merge(router(HttpState::of(context, features), tokens));
     serve(listener, as_patroni(router), https(context)?)
 }
 

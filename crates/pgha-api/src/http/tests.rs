@@ -21,9 +21,14 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{HttpState, Tokens, as_patroni, router};
+use crate::Features;
 
 fn member(dir: &TempDir, tokens: Option<Arc<Tokens>>) -> Router {
-    as_patroni(router(HttpState::of(&context(dir)), tokens))
+    let context = context(dir);
+    as_patroni(router(
+        HttpState::of(&context, &Features::new(&context)),
+        tokens,
+    ))
 }
 
 /// A member that waits for others.

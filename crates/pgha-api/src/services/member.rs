@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_care::doctor::examine;
 use pgha_core::lease::Release;
 use pgha_core::membership::may_leave;
 use pgha_core::{Epoch, MemberName, Nonce, StoreId};
 use pgha_guard::clock;
+use pgha_health::doctor::examine;
 use pgha_node::access::{SecretFile, Sender};
 use pgha_node::context::{Context, Joined};
 use pgha_node::membership::take_back;
@@ -20,6 +20,8 @@ use pgha_tls::{ProvenNames, SecretError, Secrets};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
+
+use crate::Features;
 
 /// How many reports a member sends per lease while nothing changes. A report counts for half a lease.
 const BEATS_PER_LEASE: u32 = 4;
@@ -39,21 +41,24 @@ fn stands_still(age: Duration, stall: Duration) -> Option<Status> {
 
 /// Serves `Member`.
 #[derive(Clone)]
-pub struct MemberService(pub Arc<Context>);
+pub struct MemberService {
+    pub context: Arc<Context>,
+    pub features: Arc<Features>,
+}
 
 impl MemberService {
     fn joined(&self) -> Result<&Joined, Status> {
         let absent = || {
-            let text = &self.0.node.waiting.borrow().1;
+            let text = &self.context.node.waiting.borrow().1;
             Status::unavailable(format!("this member does not report yet: {text}"))
         };
-        self.0.node.joined().ok_or_else(absent)
+        self.context.node.joined().ok_or_else(absent)
     }
 
     /// Whether a quorum confirms, within this call, that the cluster lives: by this member as its
     /// leader, or by the leader that it has just heard.
     async fn confirmed(&self) -> bool {
-        let Some(joined) = self.0.node.joined() else {
+        let Some(joined) = self.context.node.joined() else {
             return false;
         };
         let role = joined.raft.role().borrow().clone();
@@ -64,12 +69,12 @@ impl MemberService {
     }
 
     fn relay(&self, request: &v1::ReleaseRequest) {
-        let Some(joined) = self.0.node.joined() else {
+        let Some(joined) = self.context.node.joined() else {
             return;
         };
         let state = joined.raft.state().borrow().state.clone();
         for (name, member) in state.members {
-            if name == self.0.node.config.name || name.as_str() == request.holder {
+            if name == self.context.node.config.name || name.as_str() == request.holder {
                 continue;
             }
             let request = v1::ReleaseRequest {
@@ -101,14 +106,14 @@ impl Member for MemberService {
     async fn hello(&self, request: Request<v1::HelloRequest>) -> Answer<v1::HelloReply> {
         ProvenNames::of(&request).check(&request.get_ref().from_name)?;
         let confirmed = self.confirmed().await;
-        let mut reply = self.0.formation.hello_reply(confirmed);
+        let mut reply = self.context.formation.hello_reply(confirmed);
         let request = request.into_inner();
         if let Some(range) = request.compare {
-            let context = Arc::clone(&self.0);
+            let context = Arc::clone(&self.context);
             let hash = tokio::task::spawn_blocking(move || context.formation.wal_hash(&range));
             reply.wal_hash = hash.await.unwrap_or_default();
         }
-        if let Some(joined) = self.0.node.joined() {
+        if let Some(joined) = self.context.node.joined() {
             reply.leader_address = joined.raft.leader().map(|l| l.address).unwrap_or_default();
             let name = MemberName(request.from_name);
             let view = joined.raft.state().borrow().clone();
@@ -123,12 +128,12 @@ impl Member for MemberService {
             reply.your_store_sequence =
                 store_rollback::wire(joined.peers.written(&asker).as_ref()).0;
         }
-        reply.detail = self.0.node.waiting.borrow().1.clone();
+        reply.detail = self.context.node.waiting.borrow().1.clone();
         Ok(Response::new(reply))
     }
 
     async fn form(&self, request: Request<v1::FormRequest>) -> Answer<v1::FormReply> {
-        let outcome = self.0.formation.accept(request.into_inner()).await;
+        let outcome = self.context.formation.accept(request.into_inner()).await;
         let accepted = outcome.is_ok();
         let reason = outcome.err().unwrap_or_default();
         Ok(Response::new(v1::FormReply { accepted, reason }))
@@ -140,7 +145,7 @@ impl Member for MemberService {
         let request = request.into_inner();
         let member = request.member.as_ref();
         member.map_or(Ok(()), |member| names.check(&member.name))?;
-        let reply = take_back::answer(&self.0, joined, request).await;
+        let reply = take_back::answer(&self.context, joined, request).await;
         Ok(Response::new(reply))
     }
 
@@ -158,7 +163,10 @@ impl Member for MemberService {
         let from_store = Some(parties.from_store);
         let identity = joined.raft.identity_to(parties.from, from_store);
         let mut published = joined.published.clone();
-        let (holder, stall) = (Arc::clone(&self.0.holder), self.0.node.config.standstill());
+        let (holder, stall) = (
+            Arc::clone(&self.context.holder),
+            self.context.node.config.standstill(),
+        );
         let state = joined.raft.state();
         let (reports, receiver) = mpsc::channel(REPORTS_MAX);
         tokio::spawn(async move {
@@ -238,9 +246,10 @@ impl Member for MemberService {
         joined.raft.check_identity(request.identity.as_ref())?;
         let secrets: Result<Secrets, SecretError> = request.secrets.parse();
         let secrets = secrets.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let file = SecretFile::of(&self.0.node.config).map_err(Status::failed_precondition)?;
+        let file =
+            SecretFile::of(&self.context.node.config).map_err(Status::failed_precondition)?;
         file.save(&secrets).map_err(Status::failed_precondition)?;
-        self.0
+        self.context
             .node
             .use_secrets(&secrets)
             .map_err(Status::internal)?;
@@ -253,14 +262,16 @@ impl Member for MemberService {
         let request = request.into_inner();
         let raft = &joined.raft;
         raft.check_sender(&names, request.identity.as_ref())?;
-        Ok(Response::new(examine::answer(&self.0, request).await))
+        Ok(Response::new(
+            examine::answer(&self.features.health, request).await,
+        ))
     }
 
     async fn sizes(&self, request: Request<v1::SizesRequest>) -> Answer<v1::MemberSizes> {
         let raft = &self.joined()?.raft;
         let names = ProvenNames::of(&request);
         raft.check_sender(&names, request.get_ref().identity.as_ref())?;
-        let server = self.0.node.server.as_ref();
+        let server = self.context.node.server.as_ref();
         let server = server.ok_or_else(|| Status::failed_precondition("a witness has no sizes"))?;
         let state = raft.state().borrow().state.clone();
         Ok(Response::new(server.sizes(&state)))

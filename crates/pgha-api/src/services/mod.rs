@@ -4,7 +4,6 @@ mod admin;
 mod member;
 mod objects;
 mod operate;
-mod readiness;
 
 pub use admin::AdminService;
 
@@ -12,4 +11,3 @@ pub use member::MemberService;
 pub use objects::ObjectsService;
 pub(crate) use operate::order_by_leader;
 pub use operate::{OperateService, tell_what_cannot_be_copied};
-pub use readiness::{ReadinessService, rehearse_when_due};

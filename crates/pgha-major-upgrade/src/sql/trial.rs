@@ -91,7 +91,8 @@ pub(crate) async fn reindex_empty_tables(session: &Session) -> Result<(), Sessio
         "SELECT format('DROP INDEX %s', indexrelid::regclass) FROM pg_index WHERE NOT indisready",
     )
     .await?;
-    super::run_each(session, 
+    super::run_each(
+        session,
         "SELECT format('REINDEX TABLE %s', oid::regclass) FROM pg_class WHERE relkind = 'r' AND relpersistence = 'p' AND oid >= 16384",
     )
     .await

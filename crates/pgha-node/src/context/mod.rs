@@ -1,7 +1,6 @@
 //! What every service may see of this member.
 
 mod agent;
-mod checks;
 mod measured;
 mod node;
 
@@ -11,7 +10,6 @@ use std::time::Duration;
 use pgha_config::Config;
 use pgha_core::rehearsal::Rehearsal;
 use pgha_core::{MemberName, Mono, RaftId};
-use pgha_notify_targets::Target;
 use pgha_proto::v1;
 use pgha_proxy::{Gate, ReadOnlyAdmission, Routes, Stats, Visits};
 use pgha_raft::{RaftNode, RoleView};
@@ -28,7 +26,7 @@ use crate::postgres::LocalPostgres;
 use crate::store_rollback::OwnStore;
 
 pub use agent::{Binaries, Event, Published, StandbysApplied};
-pub use checks::{Checks, Verifying};
+
 pub use node::Node;
 
 /// Limit for a proposal, and for the proof that a quorum is there.
@@ -61,10 +59,6 @@ pub struct Context {
     pub holder: Arc<HolderShared>,
     /// The handover, by its Raft index, for which the pooler holds its clients.
     pub pools_paused: watch::Sender<Option<u64>>,
-    /// What the checks of the data and of the sessions have found.
-    pub checks: Checks,
-    /// Who hears of what happens.
-    pub notified: watch::Sender<Arc<Vec<Target>>>,
     /// Which client each session belongs to.
     pub visits: OnceLock<Arc<Visits>>,
 }
@@ -183,9 +177,7 @@ impl Context {
             routes: watch::Sender::new(Arc::new(Routes::hold("the cluster is starting"))),
             stats,
             holder: Arc::new(HolderShared::default()),
-            checks: Checks::default(),
             pools_paused: watch::Sender::new(None),
-            notified: watch::Sender::default(),
             visits: OnceLock::new(),
         }
     }

@@ -3,6 +3,7 @@
 
 mod claim;
 mod end;
+mod features;
 mod group;
 mod identity;
 mod leave;
@@ -18,9 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use pgha_api::services::{rehearse_when_due, tell_what_cannot_be_copied};
-use pgha_backup::Backups;
-use pgha_care::{doctor, upkeep};
+use pgha_api::Features;
 use pgha_config::Config;
 use pgha_core::Reason;
 use pgha_guard::clock;
@@ -29,14 +28,12 @@ use pgha_node::agent::Agent;
 use pgha_node::context::{Context, Joined};
 use pgha_node::formation::join::note_name;
 use pgha_node::membership::{follow_members, take_back};
-use pgha_node::operations::own_orders;
 use pgha_node::postgres::Running;
+use pgha_node::rundir;
 use pgha_node::store_rollback::OwnStore;
-use pgha_node::{facts, hba_reload, prewarm, rundir};
 use pgha_notify::callbacks::Callbacks;
-use pgha_notify::{ProblemSource, Problems};
 use pgha_raft::RaftNode;
-use pgha_routing::{Routing, pooler, virtual_ip};
+use pgha_routing::{pooler, virtual_ip};
 use pgha_runtime::logging;
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
@@ -121,9 +118,9 @@ async fn take_part(
     }
     let config = &context.node.config;
     let is_new = claimed.is_new();
-    let backups = Backups::new(config);
+    let features = Features::new(context);
     let pooler_fence = claimed.bound.ports.pooler_fence();
-    let front = Front::open(context, &backups, claimed.bound)?;
+    let front = Front::open(context, &features, claimed.bound)?;
     tokio::spawn(tell::service_manager(Arc::clone(context), shutdown.clone()));
     tokio::spawn(tell::watchdog(Arc::clone(context)));
     tracing::info!(
@@ -173,37 +170,14 @@ async fn take_part(
     );
     let running = claimed.leftovers.settled().await?;
     let mut agent = assemble(context, raft, own_store, lease, running, shutdown.clone())?;
-    if let Some(backups) = &backups {
+    if let Some(backups) = &features.backups {
         let catch_up = pgha_backup::catch_up(&context.node, backups);
         agent.spares_the_primary(pgha_backup::copies(&context.node, backups), catch_up);
     }
     context.node.obeys(agent.events());
-    tell_what_cannot_be_copied(context);
-    pgha_notify::start(
-        &context.node,
-        context.notified.clone(),
-        Doctor(Arc::clone(context)),
-    )?;
-    let node = &context.node;
-    own_orders::begin(node);
-    tokio::spawn(facts::watch(Arc::clone(node), pgha_disk::start(node)));
-    tokio::spawn(hba_reload::watch_rules(Arc::clone(node)));
-    tokio::spawn(prewarm::keep(Arc::clone(context)));
-    upkeep::start(context);
-    pgha_major_upgrade::start(node);
-    let routing = Arc::new(Routing {
-        node: Arc::clone(node),
-        gate: Arc::clone(&context.gate),
-        routes: context.routes.subscribe(),
-        pools_paused: context.pools_paused.subscribe(),
-    });
-    pooler::start(&routing, &pooler_fence);
-    if let Some(backups) = &backups {
-        pgha_backup::start(&context.node, backups)?;
-    }
+    let routing = features::start(context, &features, &pooler_fence)?;
     secret::watch(context);
-    rehearse_when_due(context);
-    let callbacks = Callbacks::start(node);
+    let callbacks = Callbacks::start(&context.node);
     let _given_back_at_the_end = virtual_ip::start(&routing)?;
     tokio::spawn(end::pass_on(hurry, agent.events()));
     tokio::spawn(replace::watch(replacement, Arc::clone(context)));
@@ -246,17 +220,4 @@ fn assemble(
     }
     context.node.join(joined);
     Ok(agent)
-}
-
-/// Feeds the notifications with what `doctor` finds.
-struct Doctor(Arc<Context>);
-
-impl ProblemSource for Doctor {
-    fn reported(&self) -> Problems {
-        doctor::problems(&self.0)
-    }
-
-    async fn takeover(&self) -> Problems {
-        doctor::obstacles(&self.0).await
-    }
 }

@@ -4,8 +4,7 @@ use std::net::TcpListener;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use pgha_api::{grpc, http};
-use pgha_backup::Backups;
+use pgha_api::{Features, grpc, http};
 use pgha_config::Config;
 use pgha_core::ClusterId;
 use pgha_node::context::Context;
@@ -122,7 +121,7 @@ impl Front {
     /// Starts to answer gRPC and HTTP, and to hold the clients of PostgreSQL.
     pub(super) fn open(
         context: &Arc<Context>,
-        backups: &Option<Arc<Backups>>,
+        features: &Arc<Features>,
         bound: Bound,
     ) -> anyhow::Result<Self> {
         let front = Self {
@@ -133,11 +132,11 @@ impl Front {
         grpc::start(
             bound.grpc,
             context,
-            backups.clone(),
+            features,
             front.raft.clone(),
             front.lease.clone(),
         )?;
-        http::start(bound.http, context)?;
+        http::start(bound.http, context, features)?;
         Ok(front)
     }
 }

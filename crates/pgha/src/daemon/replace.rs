@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use pgha_api::services::AdminService;
 use pgha_core::report::MemberState;
 use pgha_core::{Epoch, MemberName};
 use pgha_node::context::{Context, Joined};
 use pgha_node::membership::leave_the_lead;
+use pgha_node::operations::primary_change::PrimaryChange;
 use pgha_proto::v1;
-use pgha_proto::v1::admin_server::Admin as _;
 use pgha_proto::v1::outcome::Kind;
 use pgha_runtime::restart;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -109,8 +108,9 @@ async fn switch(
         ..v1::SwitchoverRequest::default()
     };
     let failed = |status: tonic::Status| anyhow!("{}", status.message());
-    let service = AdminService(Arc::clone(context));
-    let told = service.switchover(tonic::Request::new(order)).await;
+    let told = PrimaryChange::Switchover(order)
+        .request(&context.node)
+        .await;
     let mut told = told.map_err(failed)?.into_inner();
     while let Some(progress) = told.next().await {
         // The transport's message would not help the operator: the connection was to the Raft leader, which may

@@ -1,7 +1,6 @@
 //! What `/metrics` answers, in Prometheus' text format.
 
 pub(super) mod cached;
-mod checks;
 mod cluster;
 mod member;
 mod postgres;
@@ -53,7 +52,17 @@ fn families(http: &HttpState) -> Vec<MetricFamily> {
     families.push(of_the_clients(http));
     families.extend(of_the_pools(http));
     families.extend(of_the_disks(http));
-    families.extend(checks::of_the_checks(http));
+    families.extend(
+        pgha_health::metrics::read(&http.monitor)
+            .iter()
+            .map(|metric| {
+                let kind = match metric.name.ends_with("_total") {
+                    true => MetricType::COUNTER,
+                    false => MetricType::GAUGE,
+                };
+                family(metric.name, metric.help, kind, metric.value)
+            }),
+    );
     families.extend(of_the_backups(http));
     families.extend(of_the_ports(&http.stats));
     families.extend(http.holder.renewal_times.collect());

@@ -4,8 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pgha_care::doctor;
-use pgha_node::context::Context;
+use pgha_health::{HealthMonitor, doctor};
 use pgha_proto::v1::Finding;
 use serde::Serialize;
 
@@ -20,7 +19,7 @@ const TIMES: Times = Times {
 };
 
 /// Runs the checks.
-pub(super) struct Checks(Arc<Context>);
+pub(super) struct Checks(Arc<HealthMonitor>);
 
 impl Source for Checks {
     /// When they were run, and what they found.
@@ -33,8 +32,8 @@ impl Source for Checks {
 }
 
 impl Checks {
-    pub(super) fn of(context: &Arc<Context>) -> Cached<Self> {
-        Cached::new(Self(Arc::clone(context)), TIMES)
+    pub(super) fn of(monitor: &Arc<HealthMonitor>) -> Cached<Self> {
+        Cached::new(Self(Arc::clone(monitor)), TIMES)
     }
 }
 

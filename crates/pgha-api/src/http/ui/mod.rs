@@ -18,9 +18,9 @@ use axum::routing::get;
 use axum::{Json, Router};
 use pgha_node::context::Context;
 
-use super::Tokens;
 use super::metrics::cached::Cached;
-use super::token;
+use super::{Tokens, token};
+use crate::Features;
 use crate::services::AdminService;
 use checks::Checks;
 use data::Data;
@@ -60,12 +60,19 @@ impl Page {
 }
 
 /// The routes of the page, behind the token where there is one. From now on the member keeps the lag of the last hour.
-pub(super) fn open(context: &Arc<Context>, tokens: Option<Arc<Tokens>>) -> Router {
+pub(super) fn open(
+    context: &Arc<Context>,
+    features: &Arc<Features>,
+    tokens: Option<Arc<Tokens>>,
+) -> Router {
     let page = Arc::new(Page {
         context: Arc::clone(context),
-        service: AdminService(Arc::clone(context)),
+        service: AdminService {
+            context: Arc::clone(context),
+            features: Arc::clone(features),
+        },
         lag: Mutex::default(),
-        checks: Checks::of(context),
+        checks: Checks::of(&features.health),
     });
     tokio::spawn(lag::follow(Arc::clone(&page)));
     let mut router = Router::new()

@@ -9,6 +9,7 @@ use axum::http::{Request, StatusCode};
 use serde_json::Value;
 
 use super::{FILES, open};
+use crate::Features;
 use crate::http::Tokens;
 use crate::http::tests::{ask, context};
 
@@ -27,7 +28,8 @@ async fn a_browser_asks_for_the_token_as_a_password() {
     std::fs::write(&file, "0123456789abcdef").expect("written");
     std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).expect("own file");
     let tokens = Arc::new(Tokens::read(&file).expect("a token"));
-    let router = open(&context(&dir), Some(tokens));
+    let context = context(&dir);
+    let router = open(&context, &Features::new(&context), Some(tokens));
     let paths = FILES.iter().map(|(path, ..)| *path);
     for path in paths.chain(["/ui/data"]) {
         let (head, _) = get(&router, path, "").await;
@@ -45,7 +47,9 @@ async fn a_browser_asks_for_the_token_as_a_password() {
 #[tokio::test]
 async fn a_member_without_a_cluster_tells_what_it_waits_for() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (head, body) = get(&open(&context(&dir), None), "/ui/data", "").await;
+    let context = context(&dir);
+    let router = open(&context, &Features::new(&context), None);
+    let (head, body) = get(&router, "/ui/data", "").await;
     assert_eq!(head.status, StatusCode::OK);
     let data: Value = serde_json::from_str(&body).expect("JSON");
     assert_eq!(data["status"]["answered_by"], "n1");

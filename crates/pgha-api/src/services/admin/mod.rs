@@ -6,8 +6,8 @@ mod settings;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_care::doctor;
 use pgha_core::Epoch;
+use pgha_health::doctor;
 use pgha_node::context::Context;
 use pgha_node::operations::explain;
 use pgha_node::operations::primary_change::PrimaryChange;
@@ -19,18 +19,23 @@ use pgha_proto::v1::admin_server::Admin;
 use pgha_tls::Role;
 use tonic::{Request, Response, Status};
 
+use crate::Features;
+
 /// How long the member that passed a change on waits until it has applied it itself.
 const APPLY_MAX: Duration = Duration::from_secs(1);
 
 /// Serves `Admin`.
 #[derive(Clone)]
-pub struct AdminService(pub Arc<Context>);
+pub struct AdminService {
+    pub context: Arc<Context>,
+    pub features: Arc<Features>,
+}
 
 impl AdminService {
     /// Changes the settings here if this member is the Raft leader, else there.
     async fn change_settings(&self, request: v1::SetSettingsRequest) -> Answer<v1::SettingsReply> {
-        let joined = self.0.node.require_joined()?;
-        if let Some(leader) = self.0.node.leader().await? {
+        let joined = self.context.node.require_joined()?;
+        if let Some(leader) = self.context.node.leader().await? {
             let reply = leader.forward::<v1::SettingsReply>(request).await?;
             // The next change is asked of this member again, and has to begin with what this one has left.
             let mut state = joined.raft.state();
@@ -40,12 +45,13 @@ impl AdminService {
             return Ok(reply);
         }
         let state = settings::current(joined, request.expected_version).await?;
-        let server = self.0.node.server.as_deref();
+        let server = self.context.node.server.as_deref();
         let changed = settings::resolve(server, &state, &request).await?;
         if changed.require_secret && !state.settings.require_secret {
-            access::closing::check(&self.0.node.access, &state).await?;
+            access::closing::check(&self.context.node.access, &state).await?;
         }
-        let restarts = settings::try_on_members(&self.0, &state.settings, &changed).await?;
+        let restarts =
+            settings::try_on_members(&self.features.health, &state.settings, &changed).await?;
         let command = settings::command(&state, &changed, &request.by)?;
         // The trial takes a while, in which another member may have become the Raft leader.
         let leads = joined.raft.role().borrow().is_leader;
@@ -67,18 +73,25 @@ impl Admin for AdminService {
     type FailoverStream = Progressing;
 
     async fn status(&self, _request: Request<v1::StatusRequest>) -> Answer<v1::StatusReply> {
-        Ok(Response::new(status::status(&self.0)))
+        Ok(Response::new(status::status(&self.context)))
     }
 
     async fn history(&self, _request: Request<v1::HistoryRequest>) -> Answer<v1::HistoryReply> {
-        let view = self.0.node.require_joined()?.raft.state().borrow().clone();
+        let view = self
+            .context
+            .node
+            .require_joined()?
+            .raft
+            .state()
+            .borrow()
+            .clone();
         Ok(Response::new(v1::HistoryReply {
             entries: explain::history(&view.state),
         }))
     }
 
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> Answer<v1::ExplainReply> {
-        let joined = self.0.node.require_joined()?;
+        let joined = self.context.node.require_joined()?;
         let (view, seen) = (joined.raft.state().borrow().clone(), joined.latest());
         let wanted = request.into_inner().epoch.map(Epoch);
         let mut journal = view.state.journal.iter().rev();
@@ -97,14 +110,14 @@ impl Admin for AdminService {
     }
 
     async fn doctor(&self, _request: Request<v1::DoctorRequest>) -> Answer<v1::DoctorReply> {
-        Ok(Response::new(doctor::doctor(&self.0).await))
+        Ok(Response::new(doctor::doctor(&self.features.health).await))
     }
 
     async fn settings(&self, request: Request<v1::SettingsRequest>) -> Answer<v1::SettingsReply> {
-        let joined = self.0.node.require_joined()?;
+        let joined = self.context.node.require_joined()?;
         let mut reply = settings::settings(joined);
         if request.into_inner().sizes {
-            reply.sizes = settings::sizes(&self.0, joined).await;
+            reply.sizes = settings::sizes(&self.context, joined).await;
         }
         Ok(Response::new(reply))
     }
@@ -113,7 +126,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::SetSettingsRequest>,
     ) -> Answer<v1::SettingsReply> {
-        let (sender, mut request) = self.0.node.accept(request)?;
+        let (sender, mut request) = self.context.node.accept(request)?;
         request.by = sender.signature(&request.by);
         with_leader(|| self.change_settings(request.clone())).await
     }
@@ -122,39 +135,46 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::SetSettingsRequest>,
     ) -> Answer<v1::TrySettingsReply> {
-        let (sender, mut request) = self.0.node.accept(request)?;
+        let (sender, mut request) = self.context.node.accept(request)?;
         request.by = sender.signature(&request.by);
-        if let Some(leader) = self.0.node.leader().await? {
+        if let Some(leader) = self.context.node.leader().await? {
             return leader.forward(request).await;
         }
-        let state =
-            settings::current(self.0.node.require_joined()?, request.expected_version).await?;
-        let changed = settings::resolve(self.0.node.server.as_deref(), &state, &request).await?;
-        let restarts = settings::try_on_members(&self.0, &state.settings, &changed).await?;
+        let state = settings::current(
+            self.context.node.require_joined()?,
+            request.expected_version,
+        )
+        .await?;
+        let changed =
+            settings::resolve(self.context.node.server.as_deref(), &state, &request).await?;
+        let restarts =
+            settings::try_on_members(&self.features.health, &state.settings, &changed).await?;
         let restarts = settings::all_of(&restarts).into_iter().collect();
         Ok(Response::new(v1::TrySettingsReply { restarts }))
     }
 
     async fn switchover(&self, request: Request<v1::SwitchoverRequest>) -> Answer<Progressing> {
-        let (sender, mut request) = self.0.node.accept(request)?;
+        let (sender, mut request) = self.context.node.accept(request)?;
         request.by = sender.signature(&request.by);
         PrimaryChange::Switchover(request)
-            .request(&self.0.node)
+            .request(&self.context.node)
             .await
     }
 
     async fn failover(&self, request: Request<v1::FailoverRequest>) -> Answer<Progressing> {
-        let (sender, mut request) = self.0.node.accept(request)?;
+        let (sender, mut request) = self.context.node.accept(request)?;
         if request.allow_data_loss {
             sender.must_be(Role::Admin)?;
         }
         request.by = sender.signature(&request.by);
-        PrimaryChange::Failover(request).request(&self.0.node).await
+        PrimaryChange::Failover(request)
+            .request(&self.context.node)
+            .await
     }
 
     async fn quorum(&self, _request: Request<v1::QuorumRequest>) -> Answer<v1::QuorumReply> {
         Ok(Response::new(
-            quorum::view(&self.0, self.0.node.require_joined()?).await,
+            quorum::view(&self.context, self.context.node.require_joined()?).await,
         ))
     }
 
@@ -162,8 +182,12 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::RecoverQuorumRequest>,
     ) -> Answer<v1::RecoverQuorumReply> {
-        let reply =
-            quorum::recover(&self.0, self.0.node.require_joined()?, request.into_inner()).await?;
+        let reply = quorum::recover(
+            &self.context,
+            self.context.node.require_joined()?,
+            request.into_inner(),
+        )
+        .await?;
         Ok(Response::new(reply))
     }
 }

@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_care::doctor::examine;
 use pgha_core::order::Change;
 use pgha_core::settings::{KEYS, MEMBER_PREFIX, PARAMETER_PREFIX};
 use pgha_core::{ClusterState, Command, Level, MemberName, Refusal, Settings};
 use pgha_guard::clock;
-use pgha_node::context::{Context, Joined, PROPOSE_MAX};
+use pgha_health::HealthMonitor;
+use pgha_health::doctor::examine;
+use pgha_node::context::{Joined, PROPOSE_MAX};
 use pgha_node::operations::ordered;
 use pgha_node::peers::LatestReports;
 use pgha_proto::v1;
@@ -77,7 +78,7 @@ pub(super) fn command(
 /// memory may be missing on one member only, which would otherwise show at its next start. Returns the parameters that
 /// will wait for one, by member.
 pub(super) async fn try_on_members(
-    context: &Context,
+    monitor: &HealthMonitor,
     current: &Settings,
     changed: &Settings,
 ) -> Result<Restarts, Status> {
@@ -88,7 +89,7 @@ pub(super) async fn try_on_members(
     if same_parameters && !new_lines {
         return Ok(Restarts::new());
     }
-    let examined = examine::all(context, Some(changed)).await;
+    let examined = examine::all(monitor, Some(changed)).await;
     if new_lines && !examined.values().any(|found| found.tried) {
         // It would read none of the files any more, on any member, and at its next start not even start.
         let text = "nothing is changed: no PostgreSQL answers that could judge these lines: start a data member";

@@ -4,11 +4,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_care::{checks, upkeep};
 use pgha_core::decide::Maintenance;
 use pgha_core::report::{MemberState, OwnOrder, Role, Trouble};
 use pgha_core::{ClusterState, MemberName, Reason};
-use pgha_node::context::{Context, Event, Joined, Published, Verifying, wall_clock};
+use pgha_health::state::Verifying;
+use pgha_health::{HealthMonitor, checks, tasks};
+use pgha_node::context::{Context, Event, Joined, Published, wall_clock};
 use pgha_node::operations::{own_orders, signed, within_ms};
 use pgha_node::postgres::LocalPostgres;
 use pgha_node::rpc::progress::{Progressing, Sender, events, outcome, progress};
@@ -45,6 +46,7 @@ fn done(text: String) -> Ended {
 /// Works on this member's own PostgreSQL.
 pub(super) async fn own(
     context: &Arc<Context>,
+    monitor: &Arc<HealthMonitor>,
     joined: &Joined,
     request: &v1::MaintainRequest,
 ) -> Answer<Progressing> {
@@ -68,6 +70,7 @@ pub(super) async fn own(
     let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
     let here = Here {
         context: Arc::clone(context),
+        monitor: Arc::clone(monitor),
         server: Arc::clone(server),
         published: joined.published.clone(),
         sender: sender.clone(),
@@ -87,7 +90,7 @@ pub(super) async fn own(
         (What::AcceptSorting, _) => (
             "may become primary although it sorts text differently",
             Box::pin(
-                async move { done(checks::accept_sorting(&here.context, &here.server).await) },
+                async move { done(checks::accept_sorting(&here.monitor, &here.server).await) },
             ),
         ),
         (What::Restart, Some(_)) if view.state.paused && !serves(joined) => {
@@ -176,6 +179,7 @@ fn serves(joined: &Joined) -> bool {
 /// This member and whoever ordered something of it.
 struct Here {
     context: Arc<Context>,
+    monitor: Arc<HealthMonitor>,
     server: Arc<LocalPostgres>,
     published: watch::Receiver<Arc<Published>>,
     sender: Sender,
@@ -224,7 +228,7 @@ impl Here {
 
     /// What PostgreSQL refuses of its files. It says nothing of that to whoever has it read them, and goes on with what it had.
     async fn refuses(&self, state: &ClusterState) -> Option<String> {
-        if let Some(Trouble { text, way_out }) = upkeep::refused_lines(&self.server).await {
+        if let Some(Trouble { text, way_out }) = tasks::refused_lines(&self.server).await {
             return Some(format!("{}: {text}; {way_out}", self.name()));
         }
         // Rules for logins and certificates are judged by a start.
@@ -252,13 +256,8 @@ impl Here {
         let name = self.name();
         // So that a caller that does not wait can leave.
         progress(&self.sender, format!("{name} reads its pages")).await;
-        self.context.checks.collations.send_modify(String::clear);
         let (listener, mut heard) = mpsc::channel(PROGRESS_MAX);
-        if let Some(orders) = self.context.checks.verify.get() {
-            let _ = orders.send(listener).await;
-        } else {
-            drop(listener);
-        }
+        self.monitor.verify(listener).await;
         while let Some(news) = heard.recv().await {
             match news {
                 Verifying::Progress(text) => progress(&self.sender, format!("{name} {text}")).await,

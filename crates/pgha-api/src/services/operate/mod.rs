@@ -22,26 +22,33 @@ use pgha_proto::v1::operate_server::Operate;
 use pgha_raft::StateView;
 use tonic::{Request, Response, Status};
 
+use crate::Features;
+
 pub use preflight::tell_what_cannot_be_copied;
 
 /// Serves `Operate`.
 #[derive(Clone)]
-pub struct OperateService(pub Arc<Context>);
+pub struct OperateService {
+    pub context: Arc<Context>,
+    pub features: Arc<Features>,
+}
 
 impl OperateService {
     /// Has the present Raft leader send the test, as it sends everything else.
     async fn notify_by_leader(&self) -> Answer<v1::TestNotifyReply> {
-        if let Some(leader) = self.0.node.leader().await? {
+        if let Some(leader) = self.context.node.leader().await? {
             return leader.forward(v1::TestNotifyRequest::default()).await;
         }
-        let targets = self.0.notified.borrow().clone();
-        let sent = pgha_notify::test(&self.0.node, targets).await.into_iter();
+        let targets = self.features.notify_targets.borrow().clone();
+        let sent = pgha_notify::test(&self.context.node, targets)
+            .await
+            .into_iter();
         let results = sent.map(|(target, result)| v1::Notified {
             target,
             error: result.err(),
         });
         Ok(Response::new(v1::TestNotifyReply {
-            member: self.0.node.config.name.to_string(),
+            member: self.context.node.config.name.to_string(),
             results: results.collect(),
         }))
     }
@@ -108,21 +115,21 @@ impl Operate for OperateService {
     type RotateSecretStream = Progressing;
 
     async fn order(&self, request: Request<v1::OrderRequest>) -> Answer<v1::OrderReply> {
-        let (sender, mut request) = self.0.node.accept(request)?;
+        let (sender, mut request) = self.context.node.accept(request)?;
         if let Some(change) = &request.change {
             sender.must_be(access::needed_for(change))?;
         }
         request.by = sender.signature(&request.by);
-        with_leader(|| order_by_leader(&self.0.node, request.clone())).await
+        with_leader(|| order_by_leader(&self.context.node, request.clone())).await
     }
 
     async fn maintain(&self, request: Request<v1::MaintainRequest>) -> Answer<Progressing> {
-        let (sender, mut request) = self.0.node.accept(request)?;
+        let (sender, mut request) = self.context.node.accept(request)?;
         request.by = sender.signature(&request.by);
-        let joined = self.0.node.require_joined()?;
+        let joined = self.context.node.require_joined()?;
         let name = MemberName(request.name.clone());
-        if name == self.0.node.config.name {
-            return maintain::own(&self.0, joined, &request).await;
+        if name == self.context.node.config.name {
+            return maintain::own(&self.context, &self.features.health, joined, &request).await;
         }
         let name = known(&joined.raft.state().borrow().state, name.0)?;
         joined.relay(&name, request).await
@@ -132,8 +139,8 @@ impl Operate for OperateService {
         &self,
         request: Request<v1::RotateSecretRequest>,
     ) -> Answer<Progressing> {
-        let (sender, mut request) = self.0.node.accept(request)?;
-        check_level(self.0.node.require_joined()?)?;
+        let (sender, mut request) = self.context.node.accept(request)?;
+        check_level(self.context.node.require_joined()?)?;
         request.by = sender.signature(&request.by);
         rotate::rotate(self, request).await
     }
@@ -142,17 +149,17 @@ impl Operate for OperateService {
         &self,
         request: Request<v1::TestNotifyRequest>,
     ) -> Answer<v1::TestNotifyReply> {
-        self.0.node.accept(request)?;
+        self.context.node.accept(request)?;
         with_leader(|| self.notify_by_leader()).await
     }
 
     async fn settled(&self, request: Request<v1::SettledRequest>) -> Answer<v1::SettledReply> {
-        let (_, request) = self.0.node.accept(request)?;
+        let (_, request) = self.context.node.accept(request)?;
         settled(self, request).await
     }
 
     async fn events(&self, _request: Request<v1::EventsRequest>) -> Answer<v1::EventsReply> {
-        let joined = self.0.node.require_joined()?;
+        let joined = self.context.node.require_joined()?;
         let view = joined.raft.state().borrow().clone();
         let events = view.state.events.iter().map(|event| v1::Event {
             index: event.index,
@@ -178,7 +185,7 @@ async fn settled(
     service: &OperateService,
     request: v1::SettledRequest,
 ) -> Answer<v1::SettledReply> {
-    let node = &service.0.node;
+    let node = &service.context.node;
     let awaits = match node.leader().await {
         Ok(Some(_)) if request.passed_on_by.is_some() => {
             return Err(Status::unavailable("the Raft lead has moved"));
@@ -193,7 +200,7 @@ async fn settled(
         Err(_) => Vec::new(),
     };
     Ok(Response::new(v1::SettledReply {
-        status: Some(status(&service.0)),
+        status: Some(status(&service.context)),
         awaits,
     }))
 }

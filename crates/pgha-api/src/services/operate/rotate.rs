@@ -34,8 +34,8 @@ pub(super) async fn rotate(
     request: v1::RotateSecretRequest,
 ) -> Answer<Progressing> {
     let refused = Status::failed_precondition;
-    let context = &service.0;
-    let node = &service.0.node;
+    let context = &service.context;
+    let node = &service.context.node;
     let joined = node.require_joined()?;
     let state = joined.raft.state().borrow().state.clone();
     if context.node.access.marks().is_empty() {
@@ -129,15 +129,15 @@ struct Rotation {
 impl Rotation {
     fn use_file(&self) {
         let secrets = self.file.read();
-        let used = secrets.and_then(|secrets| self.service.0.node.use_secrets(&secrets));
+        let used = secrets.and_then(|secrets| self.service.context.node.use_secrets(&secrets));
         used.unwrap_or_else(|why| tracing::warn!("the secret before stays in use: {why}"));
     }
 
     async fn run(&self, sender: &Sender) -> Result<String, String> {
-        let node = &self.service.0.node;
+        let node = &self.service.context.node;
         let joined = node.require_joined();
         let joined = joined.map_err(|refusal| refusal.message().to_owned())?;
-        let me = &self.service.0.node.config.name;
+        let me = &self.service.context.node.config.name;
         let mark = self.new.mark();
         for step in Step::ALL {
             let state = joined.raft.state().borrow().state.clone();
@@ -154,7 +154,7 @@ impl Rotation {
                 if name == *me {
                     self.file.save(&secrets)?;
                     if step != Step::Drop {
-                        self.service.0.node.use_secrets(&secrets)?;
+                        self.service.context.node.use_secrets(&secrets)?;
                     }
                 } else {
                     let given = self.give(joined, &state, &name, &secrets).await;
@@ -187,7 +187,7 @@ impl Rotation {
         let member = state.members.get(name).ok_or("it is no member any more")?;
         let dialer = self
             .service
-            .0
+            .context
             .node
             .access
             .strict_dialer()
@@ -210,7 +210,10 @@ impl Rotation {
 
     /// What an operator can do where a member cannot write its file.
     fn by_hand(&self, step: Step, name: &MemberName, why: &str) -> String {
-        let (me, file) = (&self.service.0.node.config.name, self.file.path().display());
+        let (me, file) = (
+            &self.service.context.node.config.name,
+            self.file.path().display(),
+        );
         let do_so = match step {
             Step::Accept | Step::Use => format!("put what {file} of {me} has into its secret file"),
             Step::Drop => "delete the second line of its secret file".to_owned(),

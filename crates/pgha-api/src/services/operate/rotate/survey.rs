@@ -92,7 +92,7 @@ pub(super) fn survey(
     state: &ClusterState,
     without: &BTreeSet<MemberName>,
 ) -> Result<Survey, String> {
-    let context = &service.0;
+    let context = &service.context;
     let me = &context.node.config.name;
     let heard = joined.peers.heard();
     let now = clock::now();

@@ -1,0 +1,82 @@
+//! Warns of databases whose `pgha_commits.status()` ignores `sync.mode`.
+//!
+//! The sidecar does not replace the function: it runs with its owner's rights, in a schema that the owner controls.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use pgha_node::postgres::{STATEMENT_MAX, opened_here};
+use pgha_postgres::{Session, SessionError};
+use pgha_runtime::beat;
+use tokio::time::Instant;
+
+use super::{NAMED_MAX, warning_about};
+use crate::HealthMonitor;
+
+const NAME: &str = "commit status";
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// A full scan connects to every database, so the time between scans doubles up to this.
+const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(600);
+
+pub(super) async fn watch(
+    monitor: &HealthMonitor,
+    session: &Session,
+) -> Result<Infallible, SessionError> {
+    let (mut interval, mut next_scan) = (POLL_INTERVAL, Instant::now());
+    let mut suspects = Vec::new();
+    loop {
+        beat::next(POLL_INTERVAL).await;
+        if !is_synchronous_primary(monitor) {
+            (interval, next_scan) = (POLL_INTERVAL, Instant::now());
+            clear(monitor);
+            continue;
+        }
+        let is_scan = Instant::now() >= next_scan;
+        if !is_scan && suspects.is_empty() {
+            continue;
+        }
+        let mut databases = session.databases().await?;
+        databases.retain(|database| is_scan || suspects.contains(&database.name));
+        suspects.clear();
+        let mut listed = Vec::new();
+        for name in databases.into_iter().map(|database| database.name) {
+            // Between scans, only as many suspects are checked again as the warning names.
+            let is_outdated = match is_scan || listed.len() < NAMED_MAX {
+                true => {
+                    session
+                        .has_outdated_commit_status(&name, STATEMENT_MAX)
+                        .await
+                }
+                false => Ok(true),
+            };
+            listed.push(match is_outdated {
+                Ok(false) => continue,
+                Ok(true) => name.clone(),
+                Err(error) => format!("possibly {name} ({error})"),
+            });
+            suspects.push(name);
+        }
+        if is_scan {
+            next_scan = Instant::now() + interval;
+            interval = (interval * 2).min(SCAN_INTERVAL_MAX);
+        }
+        let warning = warning_about(
+            listed.into_iter(),
+            "an outdated pgha_commits.status() can answer `committed` before a replica has the commit, in databases",
+            "run `pgha-ctl commit-status-sql | psql DATABASE` as the owner of each",
+        );
+        monitor.node.troubles.warn(NAME, warning);
+    }
+}
+
+pub(super) fn clear(monitor: &HealthMonitor) {
+    monitor.node.troubles.warn(NAME, None);
+}
+
+fn is_synchronous_primary(monitor: &HealthMonitor) -> bool {
+    monitor.node.joined().is_some_and(|joined| {
+        let view = joined.raft.state();
+        let state = &view.borrow().state;
+        state.synchronous.is_some() && opened_here(state, &monitor.node.config.name).is_some()
+    })
+}

@@ -1,0 +1,251 @@
+//! Keeps the users' subscriptions within `sync.mode`, and reports subscriptions and slots that a failover can break.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use pgha_core::journal::JournalEntry;
+use pgha_core::report::Trouble;
+use pgha_core::settings::switch;
+use pgha_core::{ClusterState, Epoch, MemberName, StartKind};
+use pgha_node::postgres::{STATEMENT_MAX, opened_here};
+use pgha_postgres::session::durability::{ConsumerSlot, ExternalReplication, Subscription};
+use pgha_postgres::{Session, SessionError};
+use pgha_runtime::beat;
+
+use super::{GLANCE, note_event, warning_about};
+use crate::HealthMonitor;
+
+/// The names of the results of [`warnings`].
+const WARNINGS: [&str; 4] = [
+    "subscriptions",
+    "logical consumers",
+    "undeclared slots",
+    "unused slots",
+];
+const DIVERGED_EVENT: &str = "logical_divergence";
+
+pub(super) async fn watch(
+    monitor: &HealthMonitor,
+    session: &Session,
+) -> Result<Infallible, SessionError> {
+    let mut reported = Epoch::NONE;
+    loop {
+        beat::next(GLANCE).await;
+        let Some(joined) = monitor.node.joined() else {
+            continue;
+        };
+        let view = Arc::clone(&joined.raft.state().borrow());
+        let (state, member) = (&view.state, &monitor.node.config.name);
+        let mut found = session.external_replication(STATEMENT_MAX).await?;
+        if let Some(primary) = state.primary().filter(|it| it.opened && it.node == *member) {
+            // An earlier session may have reported this epoch.
+            let published = Arc::clone(&joined.published.borrow());
+            let mut events = published.own_orders.iter();
+            if std::mem::replace(&mut reported, primary.epoch) != primary.epoch
+                && !events.any(|event| event.kind == DIVERGED_EVENT && event.index >= primary.index)
+            {
+                for Trouble { text, way_out } in divergence(state, &found) {
+                    note_event(monitor, DIVERGED_EVENT, &format!("{text}; {way_out}")).await;
+                }
+            }
+            if state.synchronous.is_some() && protect(monitor, session, &found).await {
+                found = session.external_replication(STATEMENT_MAX).await?;
+            }
+        }
+        for (name, warning) in WARNINGS.into_iter().zip(warnings(state, member, &found)) {
+            monitor.node.troubles.warn(name, warning);
+        }
+    }
+}
+
+pub(super) fn clear(monitor: &HealthMonitor) {
+    for name in WARNINGS {
+        monitor.node.troubles.warn(name, None);
+    }
+}
+
+/// Replaces PostgreSQL's default of `off`; any other value is the user's choice. Returns true if it changed a subscription.
+async fn protect(monitor: &HealthMonitor, session: &Session, found: &ExternalReplication) -> bool {
+    let is_off = |it: &&Subscription| switch(&it.synchronous_commit) == Some(false);
+    let mut changed = Vec::new();
+    for subscription in found.subscriptions.iter().filter(is_off) {
+        match session.make_synchronous(subscription, STATEMENT_MAX).await {
+            Ok(()) => changed.push(describe(subscription)),
+            // The warning names it.
+            Err(error) => tracing::debug!(%error, "cannot alter a subscription"),
+        }
+    }
+    let event = warning_about(
+        changed.into_iter(),
+        "set synchronous_commit = on, as sync.mode requires, for subscriptions",
+        "set it to local to opt out",
+    );
+    if let Some(Trouble { text, way_out }) = &event {
+        note_event(monitor, "subscription", &format!("{text}; {way_out}")).await;
+    }
+    event.is_some()
+}
+
+fn describe(subscription: &Subscription) -> String {
+    format!(
+        "{} in database {}",
+        subscription.name, subscription.database
+    )
+}
+
+fn waits_for_flush(subscription: &Subscription) -> bool {
+    let value = &subscription.synchronous_commit;
+    switch(value) == Some(true) || value.eq_ignore_ascii_case("remote_apply")
+}
+
+fn slots(
+    found: &ExternalReplication,
+    filter: impl Fn(&ConsumerSlot) -> bool,
+) -> impl Iterator<Item = String> {
+    let slots = found.slots.iter().filter(move |slot| filter(slot));
+    slots.map(|slot| slot.name.clone())
+}
+
+fn warnings(
+    state: &ClusterState,
+    member: &MemberName,
+    found: &ExternalReplication,
+) -> [Option<Trouble>; 4] {
+    let is_primary = opened_here(state, member).is_some();
+    let is_replica = state.source.is_some() || state.primary().is_some_and(|it| it.node != *member);
+    let is_synchronous = is_primary && state.sync_set().count() > 0;
+    let can_fail_over = is_primary && state.data_members().count() > 1;
+    let is_declared =
+        |slot: &ConsumerSlot| matches!(state.settings.slots.get(&slot.name), Some(Some(_)));
+    let subscriptions = found.subscriptions.iter();
+    [
+        warning_about(
+            subscriptions
+                .filter(|it| is_synchronous && !waits_for_flush(it))
+                .map(describe),
+            "despite sync.mode, a failover can permanently lose rows of subscriptions",
+            "run `ALTER SUBSCRIPTION name SET (synchronous_commit = on)`",
+        ),
+        warning_about(
+            slots(found, |slot| {
+                is_synchronous && slot.is_logical && !slot.is_held_back
+            }),
+            "despite sync.mode, consumers can get ahead of the replicas and keep rows that a failover loses, through logical slots",
+            "use PostgreSQL 17.7, 18.1 or later and slots with failover = true, or compare the consumers' data after each failover",
+        ),
+        warning_about(
+            slots(found, |slot| {
+                can_fail_over
+                    && slot.is_logical
+                    && !slot.fails_over.unwrap_or_else(|| is_declared(slot))
+            }),
+            "a switchover or failover leaves behind logical slots that exist only on this member",
+            "declare each: `pgha-ctl settings set slots.NAME=logical:DATABASE:PLUGIN`; from PostgreSQL 17 on, it also needs failover = true",
+        ),
+        warning_about(
+            slots(found, |slot| {
+                is_replica && slot.is_unused && !is_declared(slot)
+            }),
+            "this replica retains WAL for slots without a consumer",
+            "if no consumer will return, run `SELECT pg_drop_replication_slot('NAME')` on this member",
+        ),
+    ]
+}
+
+/// What the failover to the current primary may have done to consumers and subscriptions.
+fn divergence(state: &ClusterState, found: &ExternalReplication) -> Vec<Trouble> {
+    // Promotions that did not open are part of the same failover.
+    let entries = state.journal.iter().rev();
+    let mut entries = entries.take_while(|entry| entry.epoch == state.epoch || !entry.opened);
+    // A restart keeps all flushed WAL, and logical replication passes on nothing else.
+    let is_failover = |entry: &JournalEntry| {
+        entry.kind == Some(StartKind::Promotion) && entry.is_lossless() == Some(false)
+    };
+    if !entries.clone().any(is_failover) {
+        return Vec::new();
+    }
+    let kept_promise =
+        state.promised().is_some() && entries.all(|entry| entry.cause.accepts_loss_for().is_none());
+    let subscriptions = found.subscriptions.iter();
+    // A declared slot without a usable copy may not have been recreated yet.
+    let missing = state.settings.declared_slots().filter(|(name, declared)| {
+        let exists = |slot: &ConsumerSlot| slot.is_logical && slot.name == **name;
+        !declared.is_physical() && !found.slots.iter().any(exists)
+    });
+    let events = [
+        warning_about(
+            slots(found, |slot| {
+                slot.is_logical && !(kept_promise && slot.is_held_back)
+            })
+            .chain(missing.map(|(name, _)| name.clone())),
+            "after the failover, consumers may be ahead of the cluster, with rows that it lost, for logical slots",
+            "compare their tables with the cluster's, or copy them again",
+        ),
+        warning_about(
+            subscriptions
+                .filter(|it| !(kept_promise && waits_for_flush(it)))
+                .map(describe),
+            "the failover may have lost rows that the publisher will not send again, for subscriptions",
+            "compare their tables with the publisher's, or copy them again",
+        ),
+    ];
+    events.into_iter().flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use pgha_core::journal::Cause;
+    use pgha_core::state::Synchronous;
+    use pgha_core::sync::{InForce, SyncSet};
+
+    use super::*;
+
+    #[test]
+    fn protected_replication_diverges_only_where_the_promise_did_not_hold() {
+        let found = ExternalReplication {
+            slots: vec![ConsumerSlot {
+                is_logical: true,
+                is_held_back: true,
+                ..ConsumerSlot::default()
+            }],
+            subscriptions: vec![Subscription {
+                synchronous_commit: "on".into(),
+                ..Subscription::default()
+            }],
+        };
+        let restore = Cause::OperatorFailover {
+            target: "n2".into(),
+            allow_data_loss: true,
+        };
+        for (cause, kind, is_promised, events) in [
+            (Cause::Switchover, StartKind::Promotion, false, 0),
+            (Cause::HolderRestarted, StartKind::Restart, false, 0),
+            (Cause::HolderRestarted, StartKind::Promotion, false, 2),
+            (Cause::HolderRestarted, StartKind::Promotion, true, 0),
+            (restore, StartKind::Promotion, true, 2),
+        ] {
+            let entry = JournalEntry {
+                kind: Some(kind),
+                opened: true,
+                ..JournalEntry::begun(Epoch(2), cause, String::new())
+            };
+            let state = ClusterState {
+                epoch: entry.epoch,
+                journal: vec![entry],
+                synchronous: Some(Synchronous {
+                    index: 1,
+                    in_force: InForce::settled(SyncSet::empty()),
+                    is_promised,
+                    since: String::new(),
+                }),
+                ..ClusterState::default()
+            };
+            assert_eq!(
+                divergence(&state, &found).len(),
+                events,
+                "{:?}",
+                state.journal
+            );
+        }
+    }
+}

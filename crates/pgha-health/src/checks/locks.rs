@@ -1,0 +1,105 @@
+//! A schema change that waits for a table keeps every later statement from that table. `lock_queue_max` cancels it.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use pgha_core::report::Trouble;
+use pgha_node::postgres::STATEMENT_MAX;
+use pgha_postgres::session::LockQueue;
+use pgha_postgres::{Session, SessionError};
+use tokio::time::Instant;
+
+use super::note_event;
+use crate::HealthMonitor;
+
+const NAME: &str = "locks";
+/// A shorter queue is part of any schema change.
+const TOLD_AFTER: Duration = Duration::from_secs(2);
+/// The name of the table must not delay the cancel.
+const NAMING_MAX: Duration = Duration::from_millis(500);
+
+struct Seen {
+    queue: LockQueue,
+    /// PostgreSQL 13 does not know since when a session waits, and no version knows since when others wait behind it.
+    since: Instant,
+    /// What waits for what. It stays the same, as each new text is a line in the log.
+    text: String,
+}
+
+/// The queues that there were at the last look, the oldest first.
+#[derive(Default)]
+pub(super) struct Queues(Vec<Seen>);
+
+impl Queues {
+    pub(super) async fn look(
+        &mut self,
+        monitor: &HealthMonitor,
+        session: &Session,
+        max: Option<Duration>,
+    ) -> Result<(), SessionError> {
+        let before = std::mem::take(&mut self.0);
+        for queue in session.lock_queues(STATEMENT_MAX).await? {
+            let (since, text) = match before.iter().find(|seen| seen.queue.is_same(&queue)) {
+                Some(seen) => (seen.since, seen.text.clone()),
+                None => (Instant::now(), describe(session, &queue).await),
+            };
+            let seen = Seen { queue, since, text };
+            match max.filter(|max| since.elapsed() >= *max) {
+                Some(max) => cancel(monitor, session, &seen, max).await?,
+                None => self.0.push(seen),
+            }
+        }
+        self.tell(monitor);
+        Ok(())
+    }
+
+    pub(super) fn tell(&self, monitor: &HealthMonitor) {
+        let behind = self.0.iter().map(|seen| seen.queue.behind).sum();
+        monitor.checks.lock_queue.store(behind, Relaxed);
+        let lasting = self
+            .0
+            .iter()
+            .find(|seen| seen.since.elapsed() >= TOLD_AFTER);
+        let trouble = lasting.map(|seen| Trouble {
+            text: format!("sessions queue behind a statement that waits: {}", seen.text),
+            way_out: format!(
+                "`SELECT pg_cancel_backend({})` lets them go on; `pgha-ctl settings set lock_queue_max=2s` does that from now on",
+                seen.queue.pid
+            ),
+        });
+        monitor.node.troubles.note(NAME, trouble);
+    }
+}
+
+async fn describe(session: &Session, queue: &LockQueue) -> String {
+    let LockQueue {
+        pid,
+        user,
+        mode,
+        holders,
+        ..
+    } = queue;
+    let table = session.awaited(queue, NAMING_MAX).await;
+    format!("process {pid} of {user} wants {mode} on {table}, which is held by {holders}")
+}
+
+async fn cancel(
+    monitor: &HealthMonitor,
+    session: &Session,
+    seen: &Seen,
+    max: Duration,
+) -> Result<(), SessionError> {
+    let why = format!(
+        "lock_queue_max of {max:?} cancelled a statement with {} sessions behind it: {}",
+        seen.queue.behind, seen.text
+    );
+    let why = why.replace(char::is_control, " ");
+    if session
+        .cancel_head(&seen.queue, &why, STATEMENT_MAX)
+        .await?
+    {
+        monitor.checks.heads_cancelled.fetch_add(1, Relaxed);
+        note_event(monitor, "lock_queue", &why).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,137 @@
+//! Finds what would serve wrong rows or stop clients later: another order of text, damaged pages, what holds vacuum back, and
+//! queues for locks (decision 0043).
+
+mod commit_status;
+mod external_replication;
+mod locks;
+mod pages;
+mod sorting;
+mod vacuum;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use pgha_core::Settings;
+use pgha_core::report::{OwnOrder, Trouble};
+use pgha_node::context::wall_clock;
+use pgha_node::operations::own_orders::note_order;
+use pgha_node::postgres::STATEMENT_MAX;
+use pgha_postgres::{Session, SessionError};
+use pgha_runtime::beat;
+use tokio::time::Instant;
+
+use crate::HealthMonitor;
+
+pub use sorting::accept as accept_sorting;
+
+const GLANCE: Duration = Duration::from_secs(2);
+/// While `lock_queue_max` is set: a queue is cancelled at most twice this late.
+const LOCKS_LOOK: Duration = Duration::from_millis(200);
+const VACUUM_LOOK: Duration = Duration::from_secs(10);
+/// How many objects a warning names.
+const NAMED_MAX: usize = 10;
+
+/// Works until the process ends.
+pub(crate) fn start(monitor: &Arc<HealthMonitor>) {
+    if let Some(server) = &monitor.node.server {
+        tokio::spawn(sorting::watch(Arc::clone(monitor), Arc::clone(server)));
+        pages::start(monitor, server);
+    }
+}
+
+/// Returns when PostgreSQL does not answer the session.
+pub(crate) async fn watch_sessions(monitor: &HealthMonitor, session: &Session) {
+    let Err(error) = tokio::select! {
+        failed = look_on(monitor, session) => failed,
+        failed = external_replication::watch(monitor, session) => failed,
+        failed = commit_status::watch(monitor, session) => failed,
+    };
+    tracing::debug!(%error, "the sessions are not watched");
+    if error.shows_damage() {
+        // PostgreSQL's own count may be out of reach now.
+        monitor.checks.checksum_failures.fetch_add(1, Relaxed);
+    }
+    locks::Queues::default().tell(monitor);
+    vacuum::tell(monitor, &[], None);
+    external_replication::clear(monitor);
+    commit_status::clear(monitor);
+}
+
+async fn look_on(
+    monitor: &HealthMonitor,
+    session: &Session,
+) -> Result<std::convert::Infallible, SessionError> {
+    let mut queues = locks::Queues::default();
+    let mut vacuum_due = Instant::now();
+    loop {
+        let glance = session.glance(STATEMENT_MAX).await?;
+        let checks = &monitor.checks;
+        checks
+            .checksum_failures
+            .store(glance.checksum_failures, Relaxed);
+        if *checks.collations.borrow() != glance.collations {
+            checks.collations.send_replace(glance.collations.clone());
+        }
+        let settings = settings(monitor);
+        if Instant::now() >= vacuum_due {
+            vacuum::look(monitor, session, &glance, &settings).await?;
+            vacuum_due = Instant::now() + VACUUM_LOOK;
+        }
+        if glance.in_recovery {
+            beat::next(GLANCE).await;
+            continue;
+        }
+        let max =
+            Some(Duration::from_millis(settings.lock_queue_max_ms)).filter(|max| !max.is_zero());
+        let next_glance = Instant::now() + beat::until_next(GLANCE);
+        while Instant::now() < next_glance {
+            queues.look(monitor, session, max).await?;
+            beat::next(max.map_or(GLANCE, |_| LOCKS_LOOK)).await;
+        }
+    }
+}
+
+fn settings(monitor: &HealthMonitor) -> Settings {
+    let joined = monitor.node.joined();
+    joined.map_or_else(Settings::default, |it| {
+        it.raft.state().borrow().state.settings.clone()
+    })
+}
+
+/// Puts what pgha has found or done by itself into its log and into `pgha-ctl events`.
+pub(crate) async fn note_event(monitor: &HealthMonitor, kind: &str, text: &str) {
+    let text = text.replace(char::is_control, " ");
+    tracing::warn!("{text}");
+    let joined = monitor.node.joined();
+    let order = OwnOrder {
+        index: joined.map_or(0, |joined| joined.raft.state().borrow().applied_index()),
+        at: wall_clock(),
+        by: "pgha".to_owned(),
+        kind: kind.to_owned(),
+        text,
+    };
+    note_order(&monitor.node, order).await;
+}
+
+/// The first `most` of `items`, and how many more there are.
+pub(crate) fn some_of(
+    items: impl ExactSizeIterator<Item = String>,
+    most: usize,
+    separator: &str,
+) -> String {
+    let more = items.len().checked_sub(most).filter(|more| *more > 0);
+    let told = items
+        .take(most)
+        .chain(more.map(|more| format!("and {more} more")));
+    told.collect::<Vec<_>>().join(separator)
+}
+
+/// A warning that lists `names` after `text`, unless there are none.
+fn warning_about(names: impl Iterator<Item = String>, text: &str, hint: &str) -> Option<Trouble> {
+    let names: Vec<_> = names.collect();
+    (!names.is_empty()).then(|| Trouble {
+        text: format!("{text}: {}", some_of(names.into_iter(), NAMED_MAX, ", ")),
+        way_out: hint.to_owned(),
+    })
+}

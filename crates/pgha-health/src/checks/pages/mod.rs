@@ -1,0 +1,489 @@
+//! Reads this member's pages: slowly all the time, and at once where there is a reason. The core decides what follows from
+//! a damaged one.
+
+mod inventory;
+mod known;
+mod pass;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use pgha_core::flaws::{Damage, Flaws};
+use pgha_core::report::{KeptBackups, MemberReport, Role, Trouble};
+use pgha_core::text::human_bytes;
+use pgha_node::context::Event;
+use pgha_node::findings::PAGES;
+use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX, room};
+use pgha_postgres::pages::{PageFormat, RelationFile};
+use pgha_postgres::{FileError, SessionError};
+use pgha_runtime::beat;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{note_event, settings};
+use crate::HealthMonitor;
+use crate::state::Verifying;
+use inventory::Inventory;
+use known::Known;
+use pass::{Finding, Pass};
+
+const LOOK: Duration = Duration::from_secs(1);
+const TELL: Duration = Duration::from_secs(2);
+/// A member that has just started has better things to read.
+const FIRST_PASS_AFTER: Duration = Duration::from_secs(60);
+/// How much of the slow pass a restart repeats at most.
+const SAVE: Duration = Duration::from_secs(60);
+/// After a pass that failed or explained nothing, the member rests ten times as long as it took, and at least this.
+const REST_MIN: Duration = Duration::from_secs(10);
+/// The longest rest after a failure, and the interval between scrubs that skip a file.
+const RETRY_MAX: Duration = Duration::from_secs(600);
+/// A `DROP` ends the damage on all members. A proof before the others have noticed would cost a handover for nothing.
+const OTHERS_NOTICE: Duration = Duration::from_secs(5);
+const ORDERS_MAX: usize = 8;
+
+type Listener = mpsc::Sender<Verifying>;
+
+/// Works until the process ends.
+pub(super) fn start(monitor: &Arc<HealthMonitor>, server: &Arc<LocalPostgres>) {
+    let (sender, orders) = mpsc::channel(ORDERS_MAX);
+    let _ = monitor.checks.verify.set(sender);
+    let mut pages = Pages {
+        monitor: Arc::clone(monitor),
+        server: Arc::clone(server),
+        known: Known::read(&monitor.node.config.data_dir),
+        saved: Instant::now(),
+        flaws: Flaws::default(),
+        inventory: Inventory::default(),
+        format: None,
+        slow: None,
+        slow_from: Instant::now() + FIRST_PASS_AFTER,
+        rests_until: Instant::now(),
+    };
+    // Before the member answers an election.
+    pages.publish();
+    tokio::spawn(pages.run(orders));
+}
+
+struct Pages {
+    monitor: Arc<HealthMonitor>,
+    server: Arc<LocalPostgres>,
+    known: Known,
+    saved: Instant,
+    flaws: Flaws,
+    inventory: Inventory,
+    format: Option<PageFormat>,
+    /// The slow pass that is under way.
+    slow: Option<Pass>,
+    slow_from: Instant,
+    rests_until: Instant,
+}
+
+impl Pages {
+    async fn run(mut self, mut orders: mpsc::Receiver<Listener>) {
+        loop {
+            self.find_missing().await;
+            let pause = if self.slow.is_some() {
+                Duration::ZERO
+            } else {
+                beat::until_next(LOOK)
+            };
+            if let Ok(Some(listener)) = timeout(pause, orders.recv()).await {
+                let result = self.read_all(Some(&listener)).await;
+                if let Err(error) = &result {
+                    self.record_failure(error);
+                }
+                let outcome = match (result, self.known.text()) {
+                    (Ok(text), None) => Verifying::Clean(text),
+                    (_, Some(text)) => Verifying::Failed(format!("has {text}")),
+                    (Err(error), None) => {
+                        Verifying::Failed(format!("has not read all pages: {error:#}"))
+                    }
+                };
+                let _ = listener.send(outcome).await;
+            } else if !self.monitor.node.is_serving() {
+                // The files may be others by the time that PostgreSQL is back.
+                (self.slow, self.format) = (None, None);
+            } else {
+                let began = Instant::now();
+                if let Err(error) = self.look().await {
+                    self.slow = None;
+                    self.rests_until =
+                        Instant::now() + REST_MIN.max(began.elapsed() * 10).min(RETRY_MAX);
+                    self.record_failure(&error);
+                }
+            }
+        }
+    }
+
+    fn record_failure(&mut self, error: &anyhow::Error) {
+        tracing::debug!(error = format!("{error:#}"), "the pages are not read");
+        if error.is::<FileError>() {
+            self.known.skipped = Some(error.to_string());
+            self.publish();
+        } else if error.is::<SessionError>() {
+            // The scan needs a session too, and warns if that keeps failing.
+            self.inventory.make_due();
+        }
+    }
+
+    /// Searches for missing files if that is due. Also runs on a replica without a primary, which may be elected next.
+    async fn find_missing(&mut self) {
+        let mut missing = None;
+        if self.has_role() {
+            missing = self.inventory.poll(&self.server, &self.known.missing).await;
+        }
+        if !self.has_role() {
+            // A re-clone may be replacing the files.
+            return self.inventory.make_due();
+        }
+        let was_damaged = self.known.damage.is_some();
+        match missing.map(|missing| self.known.set_missing(missing)) {
+            Some(true) => self.announce(was_damaged).await,
+            Some(false) => self.publish(),
+            None => {}
+        }
+    }
+
+    fn has_role(&self) -> bool {
+        let joined = self.monitor.node.joined();
+        joined.is_some_and(|joined| joined.published.borrow().why.role != Role::None)
+    }
+
+    /// Asked as soon as PostgreSQL serves: with a damaged catalog it may let no session in later.
+    async fn format(&mut self) -> anyhow::Result<PageFormat> {
+        if let Some(format) = self.format {
+            return Ok(format);
+        }
+        let session = pass::connect(&self.server).await?;
+        Ok(*self
+            .format
+            .insert(session.page_format(STATEMENT_MAX).await?))
+    }
+
+    async fn look(&mut self) -> anyhow::Result<()> {
+        self.format().await?;
+        self.look_again().await?;
+        if Instant::now() < self.rests_until {
+            self.slow = None;
+            return Ok(());
+        }
+        let counted = self.monitor.checks.checksum_failures.load(Relaxed);
+        let backup = self.backups().and_then(|kept| kept.damaged);
+        // PostgreSQL counts from zero after a crash and in a new copy.
+        self.known.checksum_failures = self.known.checksum_failures.min(counted);
+        let has_counted = counted > self.known.checksum_failures;
+        let is_suspect = has_counted || (backup.is_some() && backup != self.known.damaged_backup);
+        let lacks_proof = !self.damage_of_others().is_subset(&self.flaws.clean_after);
+        if self.known.damage.is_some() || !(is_suspect || lacks_proof) {
+            return self.go_on_slowly().await;
+        }
+        let began = Instant::now();
+        self.read_all(None).await?;
+        (self.known.checksum_failures, self.known.damaged_backup) = (counted, backup);
+        self.save();
+        if has_counted && self.known.damage.is_none() {
+            self.rests_until = Instant::now() + REST_MIN.max(began.elapsed() * 10);
+        }
+        Ok(())
+    }
+
+    /// Whether the damage is still there: people drop and rebuild, and pgha copies.
+    async fn look_again(&mut self) -> anyhow::Result<()> {
+        if self.known.damage.is_none() {
+            return Ok(());
+        }
+        let format = self.format().await?;
+        let mut changed = BTreeSet::new();
+        for (path, damage) in &self.known.files {
+            let file = RelationFile::parse(path).context("no file of a relation")?;
+            let checked = pass::check(&self.server, &file, format, (damage.first, 1)).await;
+            changed.extend(
+                checked
+                    .is_ok_and(|it| it.damaged.is_empty())
+                    .then(|| path.clone()),
+            );
+        }
+        if !changed.is_empty() {
+            let mut pass = Pass::new(&self.server, format, |path| changed.contains(path)).await?;
+            while let Some(finding) = pass.step().await {
+                changed.remove(&finding.path);
+                self.note(finding).await?;
+            }
+        }
+        for path in changed {
+            let gone = Finding {
+                path,
+                damage: None,
+                is_whole: true,
+            };
+            self.note(gone).await?;
+        }
+        // Clients that hit the known pages are no reason for another pass.
+        self.known.checksum_failures = self.monitor.checks.checksum_failures.load(Relaxed);
+        self.publish();
+        Ok(())
+    }
+
+    /// Takes half of the disk's time.
+    async fn read_all(&mut self, listener: Option<&Listener>) -> anyhow::Result<String> {
+        let (heard, began) = (self.damage_of_others(), Instant::now());
+        self.inventory.make_due();
+        self.find_missing().await;
+        self.look_again().await?;
+        let format = self.format().await?;
+        let mut pass = Pass::new(&self.server, format, |_| true).await?;
+        pass.follow_log().await;
+        let (mut told, mut owed) = (began, Duration::ZERO);
+        loop {
+            let step = Instant::now();
+            let Some(finding) = pass.step().await else {
+                break;
+            };
+            self.note(finding).await?;
+            owed += step.elapsed().min(LOOK);
+            self.find_missing().await;
+            // A timer cannot wait as briefly as a small file takes.
+            if owed >= Duration::from_millis(10) {
+                sleep(std::mem::take(&mut owed)).await;
+            }
+            if let Some(listener) = listener.filter(|_| told.elapsed() >= TELL) {
+                told = Instant::now();
+                let (read, total) = (human_bytes(pass.read_bytes), human_bytes(pass.total_bytes));
+                let _ =
+                    listener.try_send(Verifying::Progress(format!("has read {read} of {total}")));
+            }
+        }
+        if self.inventory.failure.is_some() {
+            self.inventory.make_due();
+            self.find_missing().await;
+        }
+        self.known.skipped = pass.skipped;
+        let unknown = self
+            .known
+            .skipped
+            .clone()
+            .or_else(|| self.inventory.failure.clone());
+        if self.known.damage.is_some() || unknown.is_some() {
+            self.flaws.clean_after.clear();
+        } else if Instant::now() >= self.rests_until {
+            self.flaws.clean_after = heard;
+        }
+        self.has_read_all();
+        if let Some(why) = unknown {
+            bail!(why);
+        }
+        let (read, seconds) = (human_bytes(pass.read_bytes), began.elapsed().as_secs());
+        let how = match format.checksums {
+            true => "",
+            false => ", as far as their headers show: the data has no checksums",
+        };
+        Ok(format!(
+            "has read {read} in {seconds} s and found no damaged page{how}"
+        ))
+    }
+
+    /// Reads for about one [`LOOK`], if a pass is due.
+    async fn go_on_slowly(&mut self) -> anyhow::Result<()> {
+        let settings = settings(&self.monitor);
+        // A clock that was set back must not put the next pass off.
+        let age = Duration::from_secs(now().abs_diff(self.known.verified_at));
+        let every = Duration::from_millis(settings.verify_every_ms);
+        let under_way = self.slow.take();
+        let is_due = age >= every || self.known.skipped.is_some();
+        if every.is_zero() || !is_due || Instant::now() < self.slow_from {
+            return Ok(());
+        }
+        let passed = self.known.passed.clone();
+        let mut pass = match under_way {
+            Some(pass) => pass,
+            None => {
+                let format = self.format().await?;
+                let mut pass =
+                    Pass::new(&self.server, format, |path| Some(path) > passed.as_deref()).await?;
+                // A resumed scrub does not return to a file that it has skipped.
+                pass.skipped = self.known.skipped.clone().filter(|_| passed.is_some());
+                pass
+            }
+        };
+        let (began, before) = (Instant::now(), pass.read_bytes);
+        let most = Some(settings.verify_max_rate).filter(|rate| *rate > 0);
+        while began.elapsed() < LOOK {
+            let step = Instant::now();
+            let Some(finding) = pass.step().await else {
+                self.known.skipped = pass.skipped;
+                self.has_read_all();
+                return Ok(());
+            };
+            if finding.is_whole {
+                self.known.passed = Some(finding.path.clone());
+            }
+            self.note(finding).await?;
+            if pass.skipped.is_some() && pass.skipped != self.known.skipped {
+                self.known.skipped.clone_from(&pass.skipped);
+                self.publish();
+            }
+            let read = (pass.read_bytes - before) as f64;
+            let due = most.map_or(Duration::ZERO, |rate| {
+                Duration::from_secs_f64(read / rate as f64)
+            });
+            sleep(
+                due.saturating_sub(began.elapsed())
+                    .max(step.elapsed().min(LOOK)),
+            )
+            .await;
+        }
+        self.slow = Some(pass);
+        if self.saved.elapsed() >= SAVE {
+            self.save();
+        }
+        Ok(())
+    }
+
+    fn has_read_all(&mut self) {
+        (self.known.passed, self.slow) = (None, None);
+        match self.known.skipped {
+            None => self.known.verified_at = now(),
+            Some(_) => self.slow_from = Instant::now() + RETRY_MAX,
+        }
+        self.save();
+        self.publish();
+    }
+
+    async fn note(&mut self, finding: Finding) -> anyhow::Result<()> {
+        // Until recovery is over, a page may be half written.
+        ensure!(self.monitor.node.is_serving(), "PostgreSQL does not serve");
+        let was_damaged = self.known.damage.is_some();
+        let is_known = self.known.files.contains_key(&finding.path);
+        let tells = finding.is_whole || (finding.damage.is_some() && !is_known);
+        if tells && self.known.finds(&finding.path, finding.damage) {
+            self.announce(was_damaged).await;
+        }
+        Ok(())
+    }
+
+    /// Publishes and stores a change of the known corruption.
+    async fn announce(&mut self, was_damaged: bool) {
+        let name = &self.monitor.node.config.name;
+        let event = match self.known.text() {
+            Some(_) if was_damaged => None,
+            Some(text) => {
+                self.monitor.checks.damage_found.fetch_add(1, Relaxed);
+                Some(("damaged_pages", format!("{name} has {text}")))
+            }
+            None => Some((
+                "pages_mended",
+                format!("{name} has no damaged page any more"),
+            )),
+        };
+        if let Some((kind, text)) = event {
+            note_event(&self.monitor, kind, &text).await;
+        }
+        if self.known.damage.is_none() {
+            self.rests_until = Instant::now() + OTHERS_NOTICE;
+        }
+        self.flaws.lacks_room_for_copy = self.known.damage.is_some() && self.lacks_room().await;
+        self.publish();
+        self.save();
+    }
+
+    async fn lacks_room(&self) -> bool {
+        let has = async {
+            anyhow::Ok(
+                pass::connect(&self.server)
+                    .await?
+                    .data_bytes(STATEMENT_MAX)
+                    .await?,
+            )
+        };
+        let sizes = has.await.ok().zip(room(&self.server.layout.data_dir));
+        sizes.is_some_and(|(has, left)| has > left)
+    }
+
+    fn save(&mut self) {
+        self.known.write(&self.monitor.node.config.data_dir);
+        self.saved = Instant::now();
+    }
+
+    fn publish(&mut self) {
+        let (monitor, known) = (&self.monitor, &self.known);
+        self.flaws.damage = known.damage;
+        let mut flaws = self.flaws.clone();
+        // A re-clone would fill the disk below the empty mount point.
+        flaws.lacks_room_for_copy |= known.may_be_unmounted();
+        monitor.node.send(Event::Pages(flaws));
+        let count =
+            known.files.values().map(|file| file.count).sum::<u64>() + known.missing.len() as u64;
+        monitor.checks.damaged_pages.store(count, Relaxed);
+        monitor.checks.verified_at.store(known.verified_at, Relaxed);
+        monitor.node.troubles.note(PAGES, self.trouble());
+        let failure = self
+            .inventory
+            .failure
+            .as_ref()
+            .filter(|_| self.inventory.keeps_failing);
+        let warning = known.skipped.as_ref().or(failure).map(|why| Trouble {
+            text: format!("not all files and pages are checked: {why}"),
+            way_out: "fix that, then run `pgha-ctl verify`".to_owned(),
+        });
+        monitor.node.troubles.warn_unchecked(PAGES, warning);
+    }
+
+    fn trouble(&self) -> Option<Trouble> {
+        let (name, lacks_room) = (
+            self.monitor.node.config.name.as_str(),
+            self.flaws.lacks_room_for_copy,
+        );
+        let sound = self.backups().and_then(|kept| kept.sound);
+        let others_are_damaged = self.of_others(|other| Some(other.flaws.damage.is_some()));
+        self.known.trouble(
+            name,
+            lacks_room,
+            !others_are_damaged.contains(&false),
+            sound.as_ref(),
+        )
+    }
+
+    fn damage_of_others(&self) -> BTreeSet<Damage> {
+        self.of_others(|other| other.flaws.damage)
+            .into_iter()
+            .collect()
+    }
+
+    /// Only the primary reports them.
+    fn backups(&self) -> Option<KeptBackups> {
+        let kept = |report: &MemberReport| report.backup.as_ref()?.kept.clone();
+        let own = self
+            .monitor
+            .node
+            .joined()?
+            .published
+            .borrow()
+            .report
+            .as_ref()
+            .and_then(kept);
+        own.or_else(|| self.of_others(kept).pop())
+    }
+
+    /// Something of each other data member that answers.
+    fn of_others<T>(&self, read: impl Fn(&MemberReport) -> Option<T>) -> Vec<T> {
+        let heard = self
+            .monitor
+            .node
+            .joined()
+            .map(|joined| joined.peers.heard());
+        let now = pgha_guard::clock::now();
+        let living = heard.iter().flatten().filter(|(_, heard)| heard.lives(now));
+        let reports = living.map(|(_, heard)| &heard.report);
+        reports
+            .filter(|report| report.kind == pgha_core::MemberKind::Data)
+            .filter_map(read)
+            .collect()
+    }
+}
+
+fn now() -> u64 {
+    jiff::Timestamp::now().as_second().unsigned_abs()
+}

@@ -1,0 +1,300 @@
+//! Keeps the note about sorting up to date on the primary, compares it on the others, and names the indexes that are hit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use pgha_core::report::{MemberState, Role, Trouble};
+use pgha_core::{Reason, StartKind};
+use pgha_node::context::{Joined, Published};
+use pgha_node::postgres::{CLIENTS_FIRST, LocalPostgres, STATEMENT_MAX};
+use pgha_postgres::config::quote_identifier;
+use pgha_postgres::session::sorting::{Indexes, Occasion};
+use pgha_postgres::{Session, SessionError};
+use pgha_runtime::beat;
+use tokio::time::{Instant, sleep};
+
+use super::some_of;
+use crate::HealthMonitor;
+
+const NAME: &str = "sorting";
+const VERSIONS: &str = "collation versions";
+const AMCHECK: &str = "index order";
+/// A look visits every database, so the pause after it grows with them.
+const PAUSE_MIN: Duration = Duration::from_secs(60);
+const PAUSE_FACTOR: u32 = 500;
+/// While people mend it, and after a look that failed.
+const AGAIN_MIN: Duration = Duration::from_secs(3);
+const AGAIN_FACTOR: u32 = 20;
+/// The other databases follow once these are mended.
+const DATABASES_MAX: usize = 5;
+const INDEXES_MAX: usize = 10;
+
+/// What this member's PostgreSQL is, as far as that matters here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Part {
+    Primary(Occasion),
+    Replica,
+    None,
+}
+
+fn part(published: &Published) -> Part {
+    let why = &published.why;
+    match (why.role, why.state, why.reason) {
+        (Role::Primary, MemberState::Running, _) => Part::Primary(Occasion::Serves),
+        (Role::None, MemberState::Fenced, Some(Reason::SortsDifferently)) => {
+            Part::Primary(Occasion::Waits)
+        }
+        (Role::Replica, ..) => Part::Replica,
+        _ => Part::None,
+    }
+}
+
+/// Works until the process ends.
+pub(super) async fn watch(monitor: Arc<HealthMonitor>, server: Arc<LocalPostgres>) {
+    let mut published = loop {
+        match monitor.node.joined() {
+            Some(joined) => break joined.published.clone(),
+            None => sleep(Duration::from_secs(1)).await,
+        }
+    };
+    let mut collations = monitor.checks.collations.subscribe();
+    let mut look = Look {
+        monitor: &monitor,
+        server: &server,
+        part: Part::None,
+        stale_versions: None,
+    };
+    let mut has_failed = false;
+    loop {
+        let (now, began) = (part(&published.borrow()), Instant::now());
+        collations.mark_unchanged();
+        if std::mem::replace(&mut look.part, now) != now {
+            look.stale_versions = None;
+            has_failed = false;
+            monitor.node.troubles.warn_unchecked(AMCHECK, None);
+        }
+        let result = look.run().await;
+        let again = AGAIN_MIN.max(began.elapsed() * AGAIN_FACTOR);
+        let pause = match &result {
+            Ok(true) => PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR),
+            Ok(false) => again,
+            // A stop of PostgreSQL or a dropped database explains a single failure.
+            Err(_) if !has_failed => AGAIN_MIN,
+            Err(error) => {
+                tracing::debug!(%error, "the order of text indexes is not known");
+                server.set_collations_unchecked(error);
+                monitor.node.wake.wake();
+                again.min(PAUSE_MIN)
+            }
+        };
+        has_failed = result.is_err();
+        tokio::select! {
+            () = sleep(pause) => {}
+            () = until_unchecked(&server), if !has_failed => {}
+            _ = collations.changed() => {}
+            Ok(_) = published.wait_for(|published| part(published) != now) => {}
+        }
+        let next = part(&published.borrow());
+        if next != now && next == Part::Primary(Occasion::Serves) {
+            sleep(CLIENTS_FIRST).await;
+        }
+    }
+}
+
+/// Returns once a comparison at a start or in an election has failed.
+async fn until_unchecked(server: &LocalPostgres) {
+    loop {
+        beat::next(super::GLANCE).await;
+        if server.collations_unchecked().is_some() {
+            return;
+        }
+    }
+}
+
+struct Look<'a> {
+    monitor: &'a HealthMonitor,
+    server: &'a LocalPostgres,
+    part: Part,
+    /// The databases with other versions of libraries. Absent until all were visited in this part.
+    stale_versions: Option<BTreeSet<String>>,
+}
+
+impl Look<'_> {
+    /// Returns whether the next look can wait.
+    async fn run(&mut self) -> Result<bool, SessionError> {
+        let (monitor, server) = (self.monitor, self.server);
+        // Any but a first primary is about to stop then, and must leave the note as it is.
+        let is_leaving = self.part == Part::Primary(Occasion::Waits) && !moves_in(monitor);
+        if self.part == Part::None || is_leaving {
+            return Ok(true);
+        }
+        let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
+        let mut indexes = Indexes::default();
+        if let Part::Primary(occasion) = self.part {
+            let status = session.note_sorting(occasion, STATEMENT_MAX).await?;
+            indexes = status.stale;
+            let warning = status.amcheck_error.map(|error| Trouble {
+text: format!("amcheck could not verify that indexes built without pgha match this host's collations: {error}"),
+way_out: "install PostgreSQL's contrib modules if amcheck is missing; pgha retries automatically".to_owned(),
+});
+            monitor.node.troubles.warn_unchecked(AMCHECK, warning);
+        }
+        let stale = indexes.0.values().map(|names| names.len() as u64).sum();
+        monitor.checks.stale_indexes.store(stale, Relaxed);
+        server.compare_sorting(&session).await?;
+        monitor.node.wake.wake();
+        let differing = server.differing_collations();
+        if self.part == Part::Replica && !differing.is_empty() {
+            // Without the locale it cannot even open the database.
+            let listed = session.indexes_sorted_by(&differing, STATEMENT_MAX).await;
+            indexes = listed.unwrap_or_default();
+        }
+        let trouble = self.trouble(&differing, &indexes);
+        // A replica is mended by a restart, and may differ for weeks.
+        let is_being_mended = trouble.is_some() && self.part != Part::Replica;
+        monitor.node.troubles.note(NAME, trouble);
+        // Without a locale it cannot visit every database.
+        let versions_are_well = !differing.is_empty() || self.versions(&session).await?;
+        Ok(versions_are_well && !is_being_mended)
+    }
+
+    fn trouble(&self, differing: &[String], indexes: &Indexes) -> Option<Trouble> {
+        let name = &self.monitor.node.config.name;
+        let (rebuild, accept) = (
+            rebuild(indexes),
+            format!("`pgha-ctl accept-sorting {name}`"),
+        );
+        let differs = format!(
+            "this host sorts text in another order than the indexes have ({})",
+            differing.join(", ")
+        );
+        let (text, way_out) = match self.part {
+            Part::Primary(Occasion::Serves) if !indexes.is_empty() => (
+                "indexes were built in another order of text than this host's: they may miss rows, and unique ones take duplicates".to_owned(),
+                rebuild,
+            ),
+            _ if differing.is_empty() => return None,
+            Part::Primary(Occasion::Serves) => (
+                format!("this host lacks a locale that the data uses ({})", differing.join(", ")),
+                "install it, then `pgha-ctl switchover`".to_owned(),
+            ),
+            Part::Primary(_) => {
+                let options = self.server.session_options();
+                let psql = format!("psql -h {} -p {} -U {}", options.socket_dir.display(), options.port, options.superuser);
+                (
+                    format!("{differs}, so clients are kept out"),
+                    format!("on this host, by `{psql}`: {rebuild}. Then clients get in. {accept} lets them in before, and they may write duplicates"),
+                )
+            }
+            Part::Replica | Part::None => (
+                format!("{differs}, so it gets no readers and is not promoted"),
+                format!("give it the primary's locales and libraries, and `pgha-ctl restart {name}`. Or {accept}, make it the primary, and then {rebuild}"),
+            ),
+        };
+        Some(Trouble { text, way_out })
+    }
+
+    /// Returns whether nothing is left that people could mend now.
+    async fn versions(&mut self, session: &Session) -> Result<bool, SessionError> {
+        let among = self.stale_versions.as_ref();
+        if among.is_some_and(BTreeSet::is_empty) {
+            return Ok(true);
+        }
+        let writes = self.part != Part::Replica;
+        let found = session
+            .stale_collation_versions(writes, among, STATEMENT_MAX)
+            .await?;
+        self.monitor
+            .node
+            .troubles
+            .warn(VERSIONS, versions_warning(&found, writes));
+        let is_well = found.is_empty() || !writes;
+        self.stale_versions = Some(found.into_keys().collect());
+        Ok(is_well)
+    }
+}
+
+fn moves_in(monitor: &HealthMonitor) -> bool {
+    let kind = |joined: &Joined| Some(joined.raft.state().borrow().state.primary()?.kind);
+    monitor.node.joined().and_then(kind) == Some(StartKind::Initial)
+}
+
+/// The statements, by database. Many indexes are rebuilt together.
+fn rebuild(indexes: &Indexes) -> String {
+    if indexes.is_empty() {
+        return "rebuild the indexes that `status` names, if any".to_owned();
+    }
+    let each = indexes.0.iter().map(|(database, names)| {
+        let statements: Vec<String> = match (names.len() > INDEXES_MAX, quote_identifier(database))
+        {
+            (true, Ok(quoted)) => vec![format!("REINDEX DATABASE {quoted}")],
+            _ => names
+                .iter()
+                .map(|name| format!("REINDEX INDEX {name}"))
+                .collect(),
+        };
+        format!("in {database} `{}`", statements.join("; "))
+    });
+    some_of(each, DATABASES_MAX, ", ")
+}
+
+fn versions_warning(found: &BTreeMap<String, Vec<String>>, writes: bool) -> Option<Trouble> {
+    let each = found
+        .iter()
+        .map(|(name, statements)| format!("in {name} `{}`", statements.join("; ")));
+    let when = if writes {
+        ""
+    } else {
+        "once this member is the primary, "
+    };
+    (!found.is_empty()).then(|| Trouble {
+        text: format!(
+            "another version of a library than this host's has sorted the text of {}: the order may differ",
+            some_of(found.keys().cloned(), DATABASES_MAX, ", ")
+        ),
+        way_out: format!("{when}run {}", some_of(each, DATABASES_MAX, ", ")),
+    })
+}
+
+/// An operator lets this member lead although it sorts differently. Returns what to do then.
+pub async fn accept(monitor: &HealthMonitor, server: &LocalPostgres) -> String {
+    let listed = async {
+        let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
+        session
+            .indexes_sorted_by(&server.differing_collations(), STATEMENT_MAX)
+            .await
+    };
+    let indexes = listed.await.unwrap_or_default();
+    let minutes = server.accept_sorting().as_secs() / 60;
+    monitor.node.wake.wake();
+    let name = &monitor.node.config.name;
+    format!(
+        "{name} may become primary within {minutes} minutes. As soon as it is: {}",
+        rebuild(&indexes)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_way_out_names_databases_and_statements() {
+        let named = |count: usize| {
+            (0..count)
+                .map(|number| format!("public.i{number}"))
+                .collect()
+        };
+        let indexes = Indexes(
+            [
+                ("a".to_owned(), named(2)),
+                ("my shop".to_owned(), named(11)),
+            ]
+            .into(),
+        );
+        let way_out = "in a `REINDEX INDEX public.i0; REINDEX INDEX public.i1`, in my shop `REINDEX DATABASE \"my shop\"`";
+        assert_eq!(rebuild(&indexes), way_out);
+    }
+}

@@ -1,0 +1,207 @@
+//! Names what holds vacuum back, long before the transaction numbers run out. `vacuum.hold_max` ends it.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use pgha_core::Settings;
+use pgha_core::decide::is_member_slot;
+use pgha_core::report::Trouble;
+use pgha_core::settings::HolderKind;
+use pgha_node::postgres::STATEMENT_MAX;
+use pgha_postgres::session::{Glance, Holder, Unfrozen};
+use pgha_postgres::{Session, SessionError};
+
+use super::{note_event, some_of};
+use crate::HealthMonitor;
+
+const NAME: &str = "vacuum";
+const WARNS_AT: u64 = 50_000_000;
+const WARNS_AFTER: Duration = Duration::from_secs(24 * 3600);
+/// Autovacuum begins to freeze by force here, and cannot. At a thousand transactions a second three weeks are left.
+const PROBLEM_AT: u64 = 200_000_000;
+/// Half of the numbers.
+const UNFROZEN_MAX: u64 = 1_000_000_000;
+const TOLD_MAX: usize = 3;
+
+pub(super) async fn look(
+    monitor: &HealthMonitor,
+    session: &Session,
+    glance: &Glance,
+    settings: &Settings,
+) -> Result<(), SessionError> {
+    let mut holders = Vec::new();
+    if glance.holds_vacuum {
+        for holder in session.vacuum_holders(STATEMENT_MAX).await? {
+            if !(is_due(&holder, settings) && end(monitor, session, &holder, settings).await) {
+                holders.push(holder);
+            }
+        }
+    }
+    let oldest = holders.first().map_or(0, |holder| holder.age);
+    monitor.checks.vacuum_held.store(oldest, Relaxed);
+    holders.retain(|holder| is_worth_naming(holder, settings));
+    let mut unfrozen = None;
+    if !glance.in_recovery && oldest < PROBLEM_AT {
+        unfrozen = too_old(session).await?;
+    }
+    tell(monitor, &holders, unfrozen);
+    Ok(())
+}
+
+/// A slot with a reader is left to that reader's own member, or to people.
+fn is_due(holder: &Holder, settings: &Settings) -> bool {
+    let is_read = holder.kind == HolderKind::Slot && holder.state.is_some();
+    (1..=holder.age).contains(&settings.vacuum_hold_max)
+        && holder.kind <= settings.vacuum_ends
+        && !is_read
+}
+
+fn is_worth_naming(holder: &Holder, settings: &Settings) -> bool {
+    let nears_its_end = (1..=holder.age).contains(&(settings.vacuum_hold_max / 2));
+    nears_its_end || holder.age >= WARNS_AT || holder.lasts >= WARNS_AFTER
+}
+
+async fn end(
+    monitor: &HealthMonitor,
+    session: &Session,
+    holder: &Holder,
+    settings: &Settings,
+) -> bool {
+    let what = describe(holder);
+    if let Err(error) = session.end_holder(holder, STATEMENT_MAX).await {
+        tracing::warn!(%error, what, "vacuum.hold_max could not end it");
+        return false;
+    }
+    monitor.checks.holders_ended.fetch_add(1, Relaxed);
+    let (max, name) = (settings.vacuum_hold_max, &monitor.node.config.name);
+    let text = format!("vacuum.hold_max of {max} ended on {name}: {what}");
+    note_event(monitor, "vacuum_holder", &text).await;
+    true
+}
+
+/// A holder explains old rows, so it goes first.
+pub(super) fn tell(monitor: &HealthMonitor, holders: &[Holder], unfrozen: Option<Trouble>) {
+    let held = holders.first().map(|_| Trouble {
+        text: format!(
+            "vacuum is held back by {}",
+            some_of(holders.iter().map(describe), TOLD_MAX, "; ")
+        ),
+        way_out: some_of(holders.iter().map(way_out), TOLD_MAX, "; "),
+    });
+    let (problem, warning) = match holders.first() {
+        Some(oldest) if oldest.age >= PROBLEM_AT => (held, None),
+        _ => (unfrozen, held),
+    };
+    monitor.node.troubles.note(NAME, problem);
+    monitor.node.troubles.warn(NAME, warning);
+}
+
+async fn too_old(session: &Session) -> Result<Option<Trouble>, SessionError> {
+    let Unfrozen { database, age } = session.unfrozen(STATEMENT_MAX).await?;
+    if age < UNFROZEN_MAX {
+        return Ok(None);
+    }
+    let table = session.oldest_table(&database, STATEMENT_MAX).await;
+    let way_out = match table.ok().flatten() {
+        Some(table) if table.contains("_temp_") => {
+            format!(
+                "end the session with the temporary table {table} in {database}: no vacuum reaches it"
+            )
+        }
+        Some(table) => format!("`VACUUM (FREEZE)` in {database}, first of {table}"),
+        None => "`vacuumdb --all --freeze`; autovacuum does template0".to_owned(),
+    };
+    let text = format!(
+        "database {database} has rows that are {} transactions old and not frozen: writes stop at 2,100 million",
+        rounded(age)
+    );
+    Ok(Some(Trouble { text, way_out }))
+}
+
+fn describe(holder: &Holder) -> String {
+    let Holder { id, state, .. } = holder;
+    let what = match holder.kind {
+        HolderKind::Session => format!("process {id} ({})", state.as_deref().unwrap_or("unknown")),
+        HolderKind::Prepared => format!("the prepared transaction '{id}'"),
+        HolderKind::Slot if is_member_slot(id) && state.is_some() => {
+            format!("a reader on the replica with the slot {id}")
+        }
+        HolderKind::Slot => format!("the slot {id}"),
+    };
+    let part = |word, value: &Option<String>| {
+        value
+            .as_ref()
+            .map_or_else(String::new, |it| format!(" {word} {it}"))
+    };
+    let parts = [
+        part("of", &holder.role),
+        part("in", &holder.database),
+        part("since", &holder.since),
+    ];
+    format!(
+        "{what}{}, {} transactions old",
+        parts.concat(),
+        rounded(holder.age)
+    )
+}
+
+fn way_out(holder: &Holder) -> String {
+    let statement = holder.statement().unwrap_or_default();
+    match (holder.kind, &holder.database) {
+        (HolderKind::Prepared, Some(database)) => {
+            format!(
+                "`{statement}` in {database}, or COMMIT PREPARED if its coordinator has committed"
+            )
+        }
+        (HolderKind::Slot, _) if holder.state.is_some() => {
+            format!("end the oldest query or slot where {} is read", holder.id)
+        }
+        (HolderKind::Slot, _) => format!("start its reader, or `{statement}`"),
+        _ => format!("`{statement}`"),
+    }
+}
+
+/// Two digits: each new text is a line in the log.
+fn rounded(age: u64) -> String {
+    let unit = 10_u64.pow(age.max(10).ilog10() - 1);
+    match age / unit * unit {
+        about @ 10_000_000.. => format!("{} million", about / 1_000_000),
+        about => about.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rule_ends_only_what_it_names() {
+        let due = |kind, age, state: Option<&str>, vacuum_hold_max, vacuum_ends| {
+            let holder = Holder {
+                kind,
+                id: "7".to_owned(),
+                age,
+                since: None,
+                lasts: Duration::ZERO,
+                role: None,
+                database: None,
+                state: state.map(str::to_owned),
+            };
+            let settings = Settings {
+                vacuum_hold_max,
+                vacuum_ends,
+                ..Settings::default()
+            };
+            is_due(&holder, &settings)
+        };
+        let (session, prepared, slot) =
+            (HolderKind::Session, HolderKind::Prepared, HolderKind::Slot);
+        assert!(!due(session, 2_000_000_000, None, 0, slot));
+        assert!(!due(session, 9_999, None, 10_000, slot));
+        assert!(due(session, 10_000, Some("active"), 10_000, session));
+        assert!(!due(prepared, 10_000, None, 10_000, session));
+        assert!(!due(slot, 10_000, None, 10_000, prepared));
+        assert!(due(slot, 10_000, None, 10_000, slot));
+        assert!(!due(slot, 10_000, Some("active"), 10_000, slot));
+    }
+}

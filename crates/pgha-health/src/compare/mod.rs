@@ -1,0 +1,162 @@
+//! Compares this member with the others, so that what a change of primary would break is known before (decision 0049).
+
+mod own;
+mod profile;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures_util::future::join_all;
+use pgha_core::MemberName;
+use pgha_core::profile::{Profile, differences};
+use pgha_core::report::Trouble;
+use pgha_node::context::Joined;
+use pgha_node::findings::DIFFERS;
+use pgha_postgres::Session;
+use pgha_proto::v1;
+use pgha_runtime::beat;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::HealthMonitor;
+use crate::checks::{note_event, some_of};
+
+pub(crate) use own::answer;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
+/// A member visits each of its databases.
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
+const DIFFERENCES_SHOWN: usize = 12;
+
+/// Works until the process ends.
+pub(crate) fn start(monitor: &Arc<HealthMonitor>, session: watch::Receiver<Option<Arc<Session>>>) {
+    tokio::spawn(own::watch(Arc::clone(monitor), session));
+    tokio::spawn(compare_continuously(Arc::clone(monitor)));
+    tokio::spawn(log_handovers(Arc::clone(monitor)));
+}
+
+/// The profile of a member, which may be this one. `read` has it read its catalogs first.
+pub async fn profile_of(
+    monitor: &HealthMonitor,
+    name: &MemberName,
+    read: bool,
+) -> anyhow::Result<Profile> {
+    Ok(serde_json::from_str(
+        &ask(monitor, name, read).await?.profile,
+    )?)
+}
+
+/// Names the unlogged tables of the primary, if it has any with rows. `read` has it read its catalogs first.
+pub async fn unlogged_tables(
+    monitor: &HealthMonitor,
+    read: bool,
+) -> anyhow::Result<Option<String>> {
+    let joined = monitor.node.joined().context("there is no cluster")?;
+    let view = joined.raft.state().borrow().clone();
+    match joined.latest().primary(&view) {
+        Some(primary) => Ok(ask(monitor, &primary, read).await?.unlogged),
+        None => Ok(None),
+    }
+}
+
+async fn ask(
+    monitor: &HealthMonitor,
+    name: &MemberName,
+    read: bool,
+) -> anyhow::Result<v1::SurveyReply> {
+    let reply = async {
+        if *name == monitor.node.config.name {
+            return answer(monitor, read).await;
+        }
+        let message = |status: tonic::Status| anyhow::anyhow!("{}", status.message());
+        let joined = monitor.node.joined().context("there is no cluster")?;
+        let request = v1::SurveyRequest {
+            read_profile: Some(read),
+            ..Default::default()
+        };
+        let reply = joined.forward(name, request).await;
+        Ok(reply.map_err(message)?.into_inner())
+    };
+    let limit = if read { READ_TIMEOUT } else { ANSWER_TIMEOUT };
+    timeout(limit, reply)
+        .await
+        .with_context(|| format!("{name} does not answer"))?
+}
+
+/// The last profile of each member, with its hash. That of a lost primary stays: the election needs it most.
+type Known = BTreeMap<MemberName, (u64, Profile)>;
+
+async fn compare_continuously(monitor: Arc<HealthMonitor>) {
+    let (monitor, mut known) = (&*monitor, Known::new());
+    while let Some(joined) = monitor.node.joined() {
+        let (view, seen) = (joined.raft.state().borrow().clone(), joined.latest());
+        known.retain(|name, _| view.state.members.contains_key(name));
+        let changed: Vec<_> = view
+            .state
+            .members
+            .keys()
+            .filter_map(|name| {
+                let hash = seen.report(name)?.profile?;
+                known
+                    .get(name)
+                    .is_none_or(|it| it.0 != hash)
+                    .then(|| (name.clone(), hash))
+            })
+            .collect();
+        let fetched = join_all(changed.into_iter().map(|(name, hash)| async move {
+            let profile = profile_of(monitor, &name, false).await.ok()?;
+            Some((name, (hash, profile)))
+        }));
+        known.extend(fetched.await.into_iter().flatten());
+        monitor
+            .node
+            .troubles
+            .note(DIFFERS, problem(joined, &monitor.node.config.name, &known));
+        beat::next(POLL_INTERVAL).await;
+    }
+}
+
+fn problem(joined: &Joined, me: &MemberName, known: &Known) -> Option<Trouble> {
+    let view = joined.raft.state().borrow().clone();
+    let primary = view.state.last_primary.as_ref().map(|last| &last.node);
+    let compared =
+        view.state.members.iter().filter(|(name, member)| {
+            member.kept_from_leading().is_none() || Some(*name) == primary
+        });
+    let profiles =
+        compared.filter_map(|(name, _)| Some((name.clone(), known.get(name)?.1.clone())));
+    let found = differences(me, &profiles.collect(), primary);
+    (!found.is_empty()).then(|| Trouble {
+        text: format!("{me} {}", some_of(found.into_iter(), DIFFERENCES_SHOWN, "; ")),
+        way_out: format!(
+            "give all members the same settings, files and packages, and restart what was changed; until then {me} is the last choice as primary"
+        ),
+    })
+}
+
+/// Records what a handover empties. No operator is asked before one that a shutdown, a schedule or a repair begins.
+async fn log_handovers(monitor: Arc<HealthMonitor>) {
+    let Some(joined) = monitor.node.joined() else {
+        return;
+    };
+    let (mut views, mut logged) = (joined.raft.state().clone(), None);
+    while views.changed().await.is_ok() {
+        let view = views.borrow_and_update().clone();
+        let Some(handover) = &view.state.handover else {
+            continue;
+        };
+        let me = Some(&monitor.node.config.name);
+        let leaves = view.state.primary().map(|record| &record.node) == me
+            && handover.target.as_ref() != me
+            && view.state.data_members().count() > 1;
+        let unlogged = monitor.checks.unlogged.borrow().clone().filter(|_| leaves);
+        if let Some(text) = unlogged
+            && logged.replace(handover.index) != Some(handover.index)
+        {
+            note_event(&monitor, "unlogged", &text).await;
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Keeps this member's profile current.
+
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use pgha_core::Lsn;
+use pgha_core::report::Trouble;
+use pgha_node::context::Event;
+use pgha_node::postgres::STATEMENT_MAX;
+use pgha_postgres::Session;
+use pgha_postgres::session::Inventory;
+use pgha_proto::v1;
+use pgha_runtime::beat;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::profile::{self, Server};
+use crate::HealthMonitor;
+use crate::checks::some_of;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The catalogs are read again after this many times as long as the last reading took, within the next two bounds.
+const PAUSE_FACTOR: u32 = 50;
+const PAUSE_MIN: Duration = Duration::from_secs(10);
+/// Also without new WAL: the configuration files name libraries too.
+const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// A restart or a dropped database explains fewer failures in a row.
+const FAILURES_MIN: u32 = 3;
+const TABLES_SHOWN: usize = 10;
+
+/// When the catalogs were last read.
+struct Reading {
+    at: Instant,
+    pause: Duration,
+    position: Option<Lsn>,
+}
+
+/// Polls until the process ends. While PostgreSQL is down, its last answers stand.
+pub(super) async fn watch(
+    monitor: Arc<HealthMonitor>,
+    session: watch::Receiver<Option<Arc<Session>>>,
+) {
+    let (mut server, mut last, mut failures) = (Server::default(), None, 0);
+    loop {
+        let session = session
+            .borrow()
+            .clone()
+            .filter(|_| monitor.node.is_serving());
+        if let Some(session) = session {
+            let error = refresh(&monitor, &session, &mut server, &mut last)
+                .await
+                .err();
+            failures = error.as_ref().map_or(0, |_| failures + 1);
+            let warning = error.filter(|_| failures >= FAILURES_MIN).map(|error| Trouble {
+                text: format!("it is unknown whether this host has the files that the databases need: {error:#}"),
+                way_out: "check that a superuser can connect to each database; until then this member is the last choice as primary".to_owned(),
+            });
+            monitor.node.troubles.warn_unchecked("catalog", warning);
+        }
+        if let Ok(profile) = profile::read(&monitor, server.clone()).await {
+            let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&profile);
+            monitor.checks.profile.send_replace(profile);
+            monitor.node.send(Event::Profile(hash));
+        }
+        monitor
+            .checks
+            .unlogged
+            .send_replace(unlogged(&server.inventory));
+        beat::next(POLL_INTERVAL).await;
+    }
+}
+
+async fn refresh(
+    monitor: &HealthMonitor,
+    session: &Session,
+    server: &mut Server,
+    last: &mut Option<Reading>,
+) -> anyhow::Result<()> {
+    server.parameters = session.takeover_parameters(STATEMENT_MAX).await?;
+    server.version = Some(session.version());
+    let joined = monitor.node.joined().context("there is no cluster")?;
+    let position = (joined.published.borrow().report.as_ref()).and_then(|it| it.replayed);
+    let is_due = last.as_ref().is_none_or(|last| {
+        let pause = if last.position == position {
+            PAUSE_MAX
+        } else {
+            last.pause
+        };
+        last.at.elapsed() >= pause
+    });
+    if !is_due {
+        return Ok(());
+    }
+    let (view, seen) = (joined.raft.state().borrow().clone(), joined.latest());
+    let primary = seen.primary(&view).and_then(|name| seen.report(&name));
+    let slots = primary.iter().flat_map(|report| report.logical.values());
+    let plugins: Vec<_> = slots.map(|(_, plugin)| plugin.clone()).collect();
+    let began = Instant::now();
+    server.inventory = session.inventory(&plugins, STATEMENT_MAX).await?;
+    *last = Some(Reading {
+        at: began,
+        pause: (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX),
+        position,
+    });
+    Ok(())
+}
+
+/// This member's profile and unlogged tables. `read` reads the catalogs first.
+pub(crate) async fn answer(monitor: &HealthMonitor, read: bool) -> anyhow::Result<v1::SurveyReply> {
+    let (profile, unlogged) = match monitor.node.server.as_ref().filter(|_| read) {
+        Some(local) => {
+            let session = Session::connect(&local.session_options(), STATEMENT_MAX).await?;
+            let mut server = Server::default();
+            refresh(monitor, &session, &mut server, &mut None).await?;
+            let unlogged = unlogged(&server.inventory);
+            (profile::read(monitor, server).await?, unlogged)
+        }
+        None => (
+            monitor.checks.profile.borrow().clone(),
+            monitor.checks.unlogged.borrow().clone(),
+        ),
+    };
+    Ok(v1::SurveyReply {
+        profile: serde_json::to_string(&profile)?,
+        unlogged,
+        ..Default::default()
+    })
+}
+
+fn unlogged(inventory: &Inventory) -> Option<String> {
+    let names = inventory
+        .unlogged
+        .iter()
+        .map(|name| name.replace(char::is_control, " "));
+    let names = some_of(names, TABLES_SHOWN, ", ");
+    (!names.is_empty()).then(|| format!("a change of primary empties the unlogged tables {names}"))
+}

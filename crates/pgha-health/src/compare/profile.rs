@@ -1,0 +1,173 @@
+//! What goes into a member's profile. Addresses, paths and credentials may differ between hosts, so only their presence does.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
+use std::io::Read as _;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use pgha_config::{BackupConfig, Config};
+use pgha_core::ClusterState;
+use pgha_core::profile::Profile;
+use pgha_node::postgres::LocalPostgres;
+use pgha_notify_targets::{Channel, Target};
+use pgha_postgres::Version;
+use pgha_postgres::session::Inventory;
+
+use crate::HealthMonitor;
+
+const BACKUP_KEYS: [&str; 4] = [
+    "backup.full",
+    "backup.differential",
+    "backup.incremental",
+    "backup.keep",
+];
+/// Of a larger file, this much and its size are compared.
+const CONTENT_BYTES_MAX: u64 = 256 << 10;
+
+/// What the running PostgreSQL has answered.
+#[derive(Clone, Default)]
+pub(super) struct Server {
+    pub(super) version: Option<Version>,
+    pub(super) parameters: BTreeMap<String, String>,
+    pub(super) inventory: Inventory,
+}
+
+pub(super) async fn read(monitor: &HealthMonitor, server: Server) -> anyhow::Result<Profile> {
+    let mut profile = Profile {
+        pgha: env!("CARGO_PKG_VERSION").to_owned(),
+        postgres: server.version.map(|it| (it.major, it.minor)),
+        items: server.parameters,
+        ..Profile::default()
+    };
+    profile.items.insert(
+        "notify_file".to_owned(),
+        notifications(&monitor.notify_targets.borrow()),
+    );
+    let (Some(local), Some(joined)) = (monitor.node.server.clone(), monitor.node.joined()) else {
+        return Ok(profile);
+    };
+    let settings = settings(&monitor.node.config).into_iter();
+    profile
+        .items
+        .extend(settings.map(|(key, value)| (key.to_owned(), value)));
+    let view = joined.raft.state().borrow().clone();
+    // A disk that hangs blocks this thread, and no other.
+    let with_files = tokio::task::spawn_blocking(move || {
+        add_files(&mut profile, &local.layout.data_dir, &server.inventory);
+        add_certificate(&mut profile, &local, &view.state);
+        profile
+    });
+    Ok(with_files.await?)
+}
+
+fn presence(is_present: bool) -> String {
+    if is_present { "set" } else { "" }.to_owned()
+}
+
+/// Too short to guess a secret by.
+fn checksum(value: impl Hash) -> String {
+    let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(value);
+    format!("(checksum {:04x})", hash >> 48)
+}
+
+fn settings(config: &Config) -> Vec<(&'static str, String)> {
+    let effective = |key| {
+        let found = config.effective.iter().find(|it| it.key == key);
+        (key, found.map(|it| it.value.clone()).unwrap_or_default())
+    };
+    let (pooler, postgres) = (config.pooler.as_ref(), &config.postgres);
+    let present = [
+        (
+            "pooler.listen",
+            pooler.is_some_and(|it| it.read_write.is_some()),
+        ),
+        (
+            "pooler.read_only",
+            pooler.is_some_and(|it| it.read_only.is_some()),
+        ),
+        ("postgres.hba", !postgres.hba.is_empty()),
+        (
+            "scripts.on_role_change",
+            !config.scripts.on_role_change.0.is_empty(),
+        ),
+        ("virtual_ip", config.virtual_ip.primary.is_some()),
+    ];
+    let mut all = Vec::from(present.map(|(key, is_present)| (key, presence(is_present))));
+    all.push(effective("backup.repository"));
+    if let Some(backup) = &config.backup {
+        all.extend(BACKUP_KEYS.map(effective));
+        all.push(("backup repository options", repository_options(backup)));
+    }
+    if let Some(pooler) = pooler {
+        all.extend([
+            effective("pooler.mode"),
+            ("pooler.size", pooler.size.to_string()),
+            ("pooler.clients", pooler.clients.to_string()),
+            ("pooler.parameters", checksum(&pooler.parameters)),
+        ]);
+    }
+    all
+}
+
+fn repository_options(backup: &BackupConfig) -> String {
+    let options = backup.options.iter().chain(&backup.credentials);
+    let options = options
+        .filter(|(name, _)| name.starts_with("repo"))
+        .map(|(name, value)| {
+            let is_own = ["-key", "-token", "-role", "-file"]
+                .iter()
+                .any(|part| name.contains(part));
+            (name, Some(value).filter(|_| !is_own))
+        });
+    let options: BTreeMap<_, _> = options.collect();
+    match options.is_empty() {
+        true => String::new(),
+        false => checksum(options),
+    }
+}
+
+fn notifications(targets: &[Target]) -> String {
+    let each = targets.iter().map(|target| {
+        let recipient = match &target.channel {
+            Channel::Mail(mail) => format!("{:?}", mail.to),
+            Channel::Hook(hook) => format!("{} {:?}", hook.url, hook.form),
+            Channel::Script(_) => String::new(),
+        };
+        let events: BTreeSet<_> = target.events.iter().map(|it| format!("{it:?}")).collect();
+        format!("{} {}", target.name, checksum((recipient, events)))
+    });
+    Vec::from_iter(each.collect::<BTreeSet<_>>()).join(", ")
+}
+
+fn add_files(profile: &mut Profile, data_dir: &Path, inventory: &Inventory) {
+    // Opening a FIFO would block.
+    let open = |path: &Path| File::open(Some(data_dir.join(path)).filter(|it| it.is_file())?).ok();
+    for (name, paths) in &inventory.installed {
+        let is_present = paths.iter().any(|path| open(path).is_some());
+        profile.items.insert(name.clone(), presence(is_present));
+    }
+    for (name, path) in &inventory.contents {
+        let content = open(path).and_then(|file| {
+            let (size, mut start) = (file.metadata().ok()?.len(), Vec::new());
+            file.take(CONTENT_BYTES_MAX).read_to_end(&mut start).ok()?;
+            Some(checksum((size, start)))
+        });
+        profile
+            .items
+            .insert(name.clone(), content.unwrap_or_default());
+    }
+}
+
+fn add_certificate(profile: &mut Profile, local: &LocalPostgres, state: &ClusterState) {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+    let file = local.users_certificate(&local.given_parameters(state));
+    let found = file.and_then(|file| pgha_tls::issuer_and_names(&file, now));
+    let found = found.map(|(issuer, names)| (format!("signed by {issuer}"), names));
+    let (issuer, names) = found.unwrap_or_default();
+    profile
+        .items
+        .insert("a valid certificate in ssl_cert_file".to_owned(), issuer);
+    profile.certificate_names.extend(names);
+}

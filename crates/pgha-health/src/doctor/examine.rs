@@ -1,0 +1,165 @@
+//! Asks every data member what only it can know: whether its PostgreSQL would start, and could take over.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use pgha_core::settings::Sizes;
+use pgha_core::{Level, Member, MemberKind, MemberName, Settings};
+use pgha_node::context::Joined;
+use pgha_postgres::config::{CheckError, Trial};
+use pgha_proto::v1;
+use pgha_proto::v1::member_client::MemberClient;
+use tonic::Code;
+
+use crate::HealthMonitor;
+
+/// A member that does not answer within this time counts as not tried.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// Parameters that decide how much memory PostgreSQL asks for at its start.
+const MEMORY: [&str; 5] = [
+    "huge_page_size",
+    "huge_pages",
+    "min_dynamic_shared_memory",
+    "shared_buffers",
+    "shared_memory_type",
+];
+
+/// What each data member finds that answers. With `changed` settings: why PostgreSQL would not start with them.
+/// Without: all that would keep the member from taking over.
+pub async fn all(
+    monitor: &HealthMonitor,
+    changed: Option<&Settings>,
+) -> BTreeMap<MemberName, v1::ExamineReply> {
+    let Some(joined) = monitor.node.joined() else {
+        return BTreeMap::new();
+    };
+    let state = joined.raft.state().borrow().state.clone();
+    let seen = joined.latest();
+    let data = |(_, member): &(&MemberName, &Member)| member.kind == MemberKind::Data;
+    let members = state.members.iter().filter(data);
+    // Where nothing is to change, a member that is silent already is not waited for.
+    let is_silent = |name: &MemberName| changed.is_none() && seen.report(name).is_none();
+    let answers = members.map(|(name, member)| async move {
+        let found = if *name == monitor.node.config.name {
+            own(monitor, changed).await
+        } else if is_silent(name) {
+            v1::ExamineReply::default()
+        } else {
+            let ask = ask(joined, member, changed);
+            let answer = tokio::time::timeout(ANSWER_MAX, ask).await;
+            let found = answer.ok().flatten().map(|found| v1::ExamineReply {
+                // Releases before 0.4.0 set it only for changed settings.
+                tried: found.tried || changed.is_none() && state.level < Level::FOURTH,
+                ..found
+            });
+            found.unwrap_or_default()
+        };
+        (name.clone(), found)
+    });
+    join_all(answers).await.into_iter().collect()
+}
+
+/// Each obstacle with the name of its member.
+pub fn obstacles(examined: BTreeMap<MemberName, v1::ExamineReply>) -> Vec<(MemberName, String)> {
+    let each = examined.into_iter().flat_map(|(name, found)| {
+        let each = found.obstacles.into_iter();
+        each.map(move |text| (name.clone(), text))
+    });
+    each.collect()
+}
+
+/// This member's own answer. A witness has none, and neither has a member without a cluster.
+pub async fn own(monitor: &HealthMonitor, changed: Option<&Settings>) -> v1::ExamineReply {
+    let (Some(joined), Some(server)) = (monitor.node.joined(), &monitor.node.server) else {
+        return v1::ExamineReply::default();
+    };
+    let mut state = joined.raft.state().borrow().state.clone();
+    let current = server.parameters(&state);
+    let Some(changed) = changed else {
+        monitor.checks.binaries_due.notify_one();
+        let ((mut obstacles, untried), turned_away) = tokio::join!(
+            server.obstacles(&current),
+            server.turns_members_away(&state)
+        );
+        obstacles.extend(turned_away);
+        return v1::ExamineReply {
+            obstacles,
+            tried: untried.is_none(),
+            ..v1::ExamineReply::default()
+        };
+    };
+    let of_roles = changed.new_of_roles(&state.settings);
+    let old_lines = std::mem::replace(&mut state.settings, changed.clone()).lines;
+    let wanted = server.parameters(&state);
+    let memory = MEMORY
+        .iter()
+        .any(|name| current.get(name) != wanted.get(name));
+    let trial = Trial::Beside { memory };
+    let outcome = match changed.lines == old_lines {
+        true => server.try_start(&wanted, trial).await,
+        false => server.try_start_under(&state, &wanted, trial).await,
+    };
+    if let Err(error @ CheckError::CannotRun { .. }) = &outcome {
+        tracing::debug!(%error, "a start was not tried");
+    }
+    v1::ExamineReply {
+        tried: !matches!(outcome, Err(CheckError::CannotRun { .. })),
+        obstacles: match outcome {
+            Err(CheckError::Refused(why)) => vec![why],
+            Err(CheckError::CannotRun { .. }) | Ok(()) => {
+                Vec::from_iter(server.refuses_certificate(&wanted).await)
+            }
+        },
+        restarts: server.need_restart(&current, &wanted, &of_roles).await,
+    }
+}
+
+async fn ask(
+    joined: &Joined,
+    member: &Member,
+    changed: Option<&Settings>,
+) -> Option<v1::ExamineReply> {
+    let channel = pgha_runtime::net::channel(&member.addresses.raft)?;
+    let store = Some(member.store_id.clone());
+    let changed = changed.cloned();
+    let request = v1::ExamineRequest {
+        identity: Some(joined.raft.identity_to(member.raft_id, store)),
+        parameters: changed.as_ref().map(|changed| v1::Parameters {
+            values: changed.postgres_parameters.clone(),
+        }),
+        lines: changed
+            .as_ref()
+            .map(|changed| changed.lines.clone())
+            .unwrap_or_default(),
+        fits_sizes: changed.as_ref().is_some_and(|it| it.sizes == Sizes::Host),
+        scoped_parameters: changed
+            .map(|changed| changed.scoped_parameters)
+            .unwrap_or_default(),
+    };
+    let mut client = MemberClient::new(channel);
+    match client.examine(request).await {
+        Ok(reply) => Some(reply.into_inner()),
+        Err(status) => {
+            if status.code() != Code::Unimplemented {
+                tracing::debug!(%status, "a member did not examine itself");
+            }
+            None
+        }
+    }
+}
+
+/// The answer to another member.
+pub async fn answer(monitor: &HealthMonitor, request: v1::ExamineRequest) -> v1::ExamineReply {
+    let changed = request.parameters.map(|given| Settings {
+        postgres_parameters: given.values,
+        lines: request.lines,
+        scoped_parameters: request.scoped_parameters,
+        sizes: match request.fits_sizes {
+            true => Sizes::Host,
+            false => Sizes::Postgres,
+        },
+        ..Settings::default()
+    });
+    own(monitor, changed.as_ref()).await
+}

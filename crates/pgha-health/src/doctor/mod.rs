@@ -1,0 +1,205 @@
+//! Checks the promises and the usual causes of trouble, and returns findings.
+
+pub mod examine;
+mod hiccups;
+mod links;
+mod promises;
+mod reports;
+mod takeover;
+mod timing;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pgha_config::Warning;
+use pgha_core::report::Trouble;
+use pgha_core::{MemberName, Reason, Severity};
+use pgha_node::access::Access;
+use pgha_node::context::Joined;
+use pgha_node::latency::slow_disks;
+use pgha_proto::v1;
+
+use crate::HealthMonitor;
+use links::Links;
+use takeover::Takeover;
+
+/// After which time a problem has to be there still. While the Raft leadership moves, for a tenth of a second, no member
+/// has a quorum: that is no fault, and would look like the worst one.
+const SECOND_LOOK: Duration = Duration::from_secs(1);
+const PROBLEM: &str = "problem";
+
+/// Looks for what is wrong, or soon will be. A problem that a second look does not find is none. The answer has to come
+/// within ten seconds, however many members are silent: `pgha-ctl` waits no longer.
+pub async fn doctor(monitor: &HealthMonitor) -> v1::DoctorReply {
+    let (takeover, links) = tokio::join!(Takeover::ask(monitor), links(monitor, None));
+    let reply = judge(monitor, &takeover, &links);
+    if reply.findings.iter().all(|found| found.level != PROBLEM) {
+        return reply;
+    }
+    tokio::time::sleep(SECOND_LOOK).await;
+    // What a member finds out about its own PostgreSQL takes long, and holds for a second.
+    let links = self::links(monitor, Some(&links)).await;
+    judge(monitor, &takeover, &links)
+}
+
+/// Adds what the reports show. If slow disks keep the quorum away, the usual hint about lost members would mislead.
+fn look(joined: &Joined, findings: &mut Findings) {
+    reports::look(joined, findings);
+    if let Some(hint) = slow_disks(joined) {
+        let found = findings.0.iter_mut();
+        let misleading = found.filter(|found| found.way_out == Reason::NoQuorum.sentence());
+        misleading.for_each(|found| found.way_out.clone_from(&hint));
+    }
+}
+
+async fn links(monitor: &HealthMonitor, before: Option<&Links>) -> Links {
+    match monitor.node.joined() {
+        Some(joined) => Links::ask(joined, before).await,
+        None => Links::default(),
+    }
+}
+
+/// A problem's text, and the way out.
+pub type Problem = (String, String);
+
+/// The problems that this member sees by itself, by their names.
+pub fn problems(monitor: &HealthMonitor) -> BTreeMap<String, Problem> {
+    let mut findings = Findings::default();
+    if let Some(joined) = monitor.node.joined() {
+        look(joined, &mut findings);
+    }
+    findings.problems()
+}
+
+/// What would keep a member from taking over. Each member tries a start of PostgreSQL for it.
+pub async fn obstacles(monitor: &HealthMonitor) -> BTreeMap<String, Problem> {
+    let mut findings = Findings::default();
+    Takeover::ask(monitor).await.judge(monitor, &mut findings);
+    findings.problems()
+}
+
+fn judge(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1::DoctorReply {
+    let mut findings = Findings::default();
+    match monitor.node.joined() {
+        None => {
+            let (reason, text) = monitor.node.waiting.borrow().clone();
+            findings.add(level(reason), "formation", &text, reason.sentence());
+        }
+        Some(joined) => {
+            look(joined, &mut findings);
+            links.judge(&mut findings);
+            timing::judge(joined, &mut findings);
+            takeover.judge(monitor, &mut findings);
+            access(&monitor.node.access, &mut findings);
+            preload(monitor, joined, &mut findings);
+            let state = joined.raft.state().borrow().state.clone();
+            let server = monitor.node.server.as_ref();
+            let hidden = server.and_then(|server| server.hidden_clients(&state));
+            if let Some(Trouble { text, way_out }) = hidden {
+                findings.add("warning", "addresses of clients", &text, &way_out);
+            }
+        }
+    }
+    let members = monitor
+        .node
+        .joined()
+        .map(|joined| joined.raft.state().borrow().state.members.len());
+    let has_others = members.is_some_and(|members| members > 1);
+    // These may have been mended since the start.
+    let may_be_over = |warning: &Warning| {
+        matches!(
+            warning,
+            Warning::NotifyFile { .. } | Warning::NoWatchdog { .. }
+        ) || matches!(warning, Warning::ClusterOfOne) && has_others
+    };
+    let warnings = monitor.node.config.warnings.iter();
+    for warning in warnings.filter(|warning| !may_be_over(warning)) {
+        let way_out = "see docs/configuration.md";
+        findings.add("warning", "configuration", &warning.to_string(), way_out);
+    }
+    v1::DoctorReply {
+        findings: findings.0,
+        reaches: links.into(),
+    }
+}
+
+/// A step that ends by itself is no problem, however long it keeps the member from serving.
+const fn level(reason: Reason) -> &'static str {
+    match reason.severity() {
+        Severity::Normal => "warning",
+        Severity::Notice | Severity::Trouble => PROBLEM,
+    }
+}
+
+#[derive(Default)]
+struct Findings(Vec<v1::Finding>);
+
+impl Findings {
+    fn add(&mut self, level: &str, check: &str, text: &str, way_out: &str) {
+        self.0.push(v1::Finding {
+            level: level.to_owned(),
+            check: check.to_owned(),
+            text: text.to_owned(),
+            way_out: way_out.to_owned(),
+        });
+    }
+
+    fn problems(self) -> BTreeMap<String, Problem> {
+        let found = self.0.into_iter();
+        let problems = found.filter(|found| found.level == PROBLEM);
+        let each = problems.map(|found| {
+            let text = format!("{}: {}", found.check, found.text);
+            (found.check, (text, found.way_out))
+        });
+        each.collect()
+    }
+
+    fn check(&mut self, name: &str, good: Option<&str>, bad: Option<(&str, String, &str)>) {
+        match (good, bad) {
+            (_, Some((level, text, way_out))) => self.add(level, name, &text, way_out),
+            (Some(text), None) => self.add("ok", name, text, ""),
+            (None, None) => {}
+        }
+    }
+}
+
+/// Names the library that pgha loads into PostgreSQL. A member on which it does not work reports a warning.
+fn preload(monitor: &HealthMonitor, joined: &Joined, findings: &mut Findings) {
+    let (state, seen) = (joined.raft.state().borrow().state.clone(), joined.latest());
+    let is_verified =
+        |name: &&MemberName| seen.report(name).is_some_and(|it| it.facts.is_preloaded);
+    let names: Vec<_> = state
+        .members
+        .keys()
+        .filter(is_verified)
+        .map(MemberName::as_str)
+        .collect();
+    let members = match names.is_empty() {
+        true if monitor.node.config.reserve.is_none() => return,
+        true => "no member yet".to_owned(),
+        false => names.join(", "),
+    };
+    let text = format!(
+        "pgha loads run/pgha-floor.so into PostgreSQL by LD_PRELOAD (verified on {members}); `disk.reserve: 0` turns that off"
+    );
+    findings.add("ok", "disk reserve", &text, "");
+}
+
+/// Who may change the cluster.
+fn access(access: &Access, findings: &mut Findings) {
+    let (text, way_out) = match (access.is_open(), access.has_secret()) {
+        (false, _) => {
+            let text = "callers have to prove that they belong to the cluster";
+            return findings.add("ok", "access", text, "");
+        }
+        (true, true) => (
+            "members have the secret, and callers without it are let in too",
+            "once every member has it: `pgha-ctl settings set require_secret=true`",
+        ),
+        (true, false) => (
+            "the cluster is open: every host that reaches the gRPC port can change the primary and the settings",
+            "`pgha secret new` prints a secret; docs/security.md says how every member gets it",
+        ),
+    };
+    findings.add("warning", "access", text, way_out);
+}

@@ -1,0 +1,93 @@
+//! Whether each data member could take over, and what a change of primary would empty.
+
+use std::collections::BTreeMap;
+
+use pgha_core::MemberName;
+use pgha_core::profile::Readiness;
+use pgha_proto::v1;
+
+use super::{Findings, PROBLEM, examine};
+use crate::HealthMonitor;
+use crate::compare::unlogged_tables;
+
+/// What the members answered.
+pub(super) struct Takeover {
+    examined: BTreeMap<MemberName, v1::ExamineReply>,
+    unlogged: Option<String>,
+}
+
+impl Takeover {
+    pub(super) async fn ask(monitor: &HealthMonitor) -> Self {
+        let (examined, unlogged) =
+            tokio::join!(examine::all(monitor, None), unlogged_tables(monitor, false));
+        Self {
+            examined,
+            unlogged: unlogged.ok().flatten(),
+        }
+    }
+
+    pub(super) fn judge(&self, monitor: &HealthMonitor, findings: &mut Findings) {
+        let Some(joined) = monitor.node.joined() else {
+            return;
+        };
+        let seen = joined.latest();
+        self.judge_with(|name| Some(seen.report(name)?.readiness), findings);
+    }
+
+    /// A member that is silent or not ready has a finding of its own already.
+    fn judge_with(
+        &self,
+        readiness: impl Fn(&MemberName) -> Option<Readiness>,
+        findings: &mut Findings,
+    ) {
+        let mut is_good = true;
+        for (name, found) in &self.examined {
+            let check = format!("takeover by {name}");
+            for text in &found.obstacles {
+                let hint = "fix it before the primary is lost: this member could not take over, or would not come back";
+                findings.add(PROBLEM, &check, text, hint);
+            }
+            if !found.tried && readiness(name).is_some() {
+                let text = "unknown: its trial start of PostgreSQL gave no result in time";
+                findings.add(
+                    "warning",
+                    &check,
+                    text,
+                    "check its load and disks, and run `pgha-ctl doctor` again",
+                );
+            }
+            is_good &= found.tried
+                && found.obstacles.is_empty()
+                && readiness(name) == Some(Readiness::Ready);
+        }
+        let good = "nothing is known that would keep a data member from taking over";
+        findings.check("takeover", is_good.then_some(good), None);
+        findings.check("unlogged tables", self.unlogged.as_deref(), None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_member_that_was_checked_passes() {
+        let levels = |tried, readiness| {
+            let reply = v1::ExamineReply {
+                tried,
+                ..Default::default()
+            };
+            let takeover = Takeover {
+                examined: [("n1".into(), reply)].into(),
+                unlogged: None,
+            };
+            let mut findings = Findings::default();
+            takeover.judge_with(|_| readiness, &mut findings);
+            Vec::from_iter(findings.0.into_iter().map(|it| it.level))
+        };
+        assert_eq!(levels(true, Some(Readiness::Ready)), ["ok"]);
+        assert_eq!(levels(false, Some(Readiness::Ready)), ["warning"]);
+        assert!(levels(true, Some(Readiness::Differs)).is_empty());
+        assert!(levels(false, None).is_empty());
+    }
+}

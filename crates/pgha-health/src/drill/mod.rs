@@ -1,0 +1,111 @@
+//! Serves `Readiness`: rehearsals of the failover, and the primary's note of its pages.
+
+mod due;
+mod obstacle;
+mod rehearse;
+mod report;
+
+use std::sync::Arc;
+
+use pgha_core::rehearsal::Rehearsal;
+use pgha_node::prewarm;
+use pgha_node::rpc::tunnel::RemoteStream;
+use pgha_node::rpc::{Answer, Refused, ReplyStream};
+use pgha_proto::v1;
+use pgha_proto::v1::readiness_server::Readiness;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+use crate::{HealthMonitor, compare, survey};
+
+pub use due::rehearse_when_due;
+
+/// More than a person reads while a message is on its way.
+const PROGRESS_MAX: usize = 256;
+
+type Replies = ReplyStream<v1::RehearseReply>;
+
+/// Serves `Readiness`.
+#[derive(Clone)]
+pub struct ReadinessService(pub Arc<HealthMonitor>);
+
+fn reply(report: Option<&Rehearsal>) -> v1::RehearseReply {
+    v1::RehearseReply {
+        text: String::new(),
+        report: report.and_then(|report| serde_json::to_string(report).ok()),
+    }
+}
+
+#[tonic::async_trait]
+impl Readiness for ReadinessService {
+    type RehearseStream = Replies;
+    type HotPagesStream = RemoteStream;
+
+    async fn rehearse(&self, request: Request<v1::RehearseRequest>) -> Answer<Replies> {
+        let (sender, mut request) = self.0.node.accept(request)?;
+        request.by = sender.signature(&request.by);
+        let joined = self.0.node.require_joined()?;
+        let primary = obstacle::primary(joined)?;
+        if primary != self.0.node.config.name {
+            if request.passed_on_by.is_some() {
+                return Err(Refused::because(
+                    "changed_meanwhile",
+                    "the primary has just changed: try again",
+                )
+                .into());
+            }
+            return joined.relay(&primary, request).await;
+        }
+        let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
+        let monitor = Arc::clone(&self.0);
+        tokio::spawn(async move {
+            // A caller that does not read must not hold the rehearsal up.
+            let say = |text| drop(sender.try_send(Ok(v1::RehearseReply { text, report: None })));
+            let last = rehearse::run(&monitor, &request.by, &say).await;
+            let _gone = sender.send(last.map(|report| reply(Some(&report)))).await;
+        });
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+    }
+
+    async fn last_rehearsal(
+        &self,
+        _request: Request<v1::LastRehearsalRequest>,
+    ) -> Answer<v1::RehearseReply> {
+        let last = self.0.node.require_joined()?.rehearsal();
+        Ok(Response::new(reply(last.as_ref())))
+    }
+
+    async fn unlogged_tables(
+        &self,
+        _request: Request<v1::UnloggedTablesRequest>,
+    ) -> Answer<v1::UnloggedTablesReply> {
+        let warning = compare::unlogged_tables(&self.0, true).await;
+        let warning = warning.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
+        Ok(Response::new(v1::UnloggedTablesReply { warning }))
+    }
+
+    async fn note_rehearsal(
+        &self,
+        request: Request<v1::NoteRehearsalRequest>,
+    ) -> Answer<v1::RehearseReply> {
+        let (_, request) = self.0.node.accept(request)?;
+        let noted = serde_json::from_str(&request.report);
+        let noted = noted.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        report::commit(self.0.node.require_joined()?, &request.by, noted).await
+    }
+
+    async fn survey(&self, request: Request<v1::SurveyRequest>) -> Answer<v1::SurveyReply> {
+        let (_, request) = self.0.node.accept(request)?;
+        let reply = survey::answer(&self.0, &request).await;
+        let reply = reply.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
+        Ok(Response::new(reply))
+    }
+
+    async fn hot_pages(&self, request: Request<v1::HotPagesRequest>) -> Answer<RemoteStream> {
+        self.0.node.accept(request)?;
+        let server = self.0.node.server.as_ref();
+        let server = server.ok_or_else(|| Status::failed_precondition("a witness has no data"))?;
+        Ok(Response::new(prewarm::serve(server).await?))
+    }
+}

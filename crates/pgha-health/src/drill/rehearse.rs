@@ -1,0 +1,317 @@
+//! The rehearsal: ordinary switchovers from this member to each replica and back, with a look at the clients after each.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use futures_util::StreamExt as _;
+use pgha_core::MemberName;
+use pgha_core::profile::differences;
+use pgha_core::rehearsal::{Program, Rehearsal, Switchover};
+use pgha_node::context::Joined;
+use pgha_node::operations::primary_change::PrimaryChange;
+use pgha_node::rpc::Refused;
+use pgha_proto::v1;
+use pgha_proto::v1::outcome::Kind;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Status;
+
+use super::{obstacle, report};
+use crate::doctor::examine;
+use crate::{HealthMonitor, compare, survey};
+
+const LOOK: Duration = Duration::from_millis(250);
+/// For the former primary to stream again.
+const RETURN_MAX: Duration = Duration::from_secs(120);
+/// A member visits each of its databases for it.
+const SURVEY_MAX: Duration = Duration::from_secs(120);
+/// Every snapshot has the report.
+const MISSING_MAX: usize = 20;
+const REASON_CHARS_MAX: usize = 500;
+
+static RUNS: Mutex<()> = Mutex::const_new(());
+
+type Say<'a> = dyn Fn(String) + Send + Sync + 'a;
+
+/// Seconds since 1970.
+pub(super) fn now() -> u64 {
+    u64::try_from(jiff::Timestamp::now().as_second()).unwrap_or_default()
+}
+
+/// On the primary. An error means that nothing was changed.
+pub(super) async fn run(
+    monitor: &HealthMonitor,
+    by: &str,
+    say: &Say<'_>,
+) -> Result<Rehearsal, Status> {
+    let runs = RUNS.try_lock();
+    let _runs = runs.map_err(|_| Refused::from("a rehearsal runs already: wait for its end"))?;
+    let joined = monitor.node.require_joined()?;
+    let candidates = obstacle::candidates(joined)?;
+    let mut run = Run {
+        monitor,
+        joined,
+        say,
+        epoch: joined.raft.state().borrow().state.epoch.0,
+        report: Rehearsal {
+            at: now(),
+            primary: monitor.node.config.name.clone(),
+            runs_in: Some(monitor.node.nonce),
+            ..Rehearsal::default()
+        },
+    };
+    // Noted first: a rehearsal that ends a sidecar must not begin anew at once.
+    report::note(monitor, by, &run.report).await?;
+    let stopped = run.visit(candidates).await.err();
+    let report = Rehearsal {
+        runs_in: None,
+        stopped: stopped.map(|error| short(&format!("{error:#}"))),
+        ..run.report
+    };
+    tracing::info!("{}", report.sentence());
+    if let Err(status) = report::note(monitor, by, &report).await {
+        tracing::warn!(
+            why = status.message(),
+            "the report of the rehearsal is not kept"
+        );
+    }
+    Ok(report)
+}
+
+fn short(text: &str) -> String {
+    let text = text.replace(char::is_control, " ");
+    text.chars().take(REASON_CHARS_MAX).collect()
+}
+
+struct Run<'a> {
+    monitor: &'a HealthMonitor,
+    joined: &'a Joined,
+    say: &'a Say<'a>,
+    /// After a change of primary that it has not ordered, the rehearsal orders no other.
+    epoch: u64,
+    report: Rehearsal,
+}
+
+impl Run<'_> {
+    async fn visit(&mut self, candidates: Vec<MemberName>) -> anyhow::Result<()> {
+        self.report.unfit = self.unfit(&candidates).await;
+        let home = self.report.primary.clone();
+        for name in candidates {
+            if self.report.unfit.contains_key(&name) {
+                continue;
+            }
+            let has_lost = |it: &Switchover| it.missing.iter().any(|program| !program.was_idle);
+            ensure!(
+                !self.report.switchovers.iter().any(has_lost),
+                "it stopped before {name}"
+            );
+            obstacle::candidates(self.joined)
+                .map_err(|why| anyhow!("it stopped before {name}: {}", why.text))?;
+            let mut programs = self.programs(&home, true).await?;
+            let there = self.switch(&home, &name, &mut programs).await;
+            // The primary goes home also where the look at the clients has failed.
+            if obstacle::primary(self.joined).is_ok_and(|primary| primary == name) {
+                let back = self.switch(&name, &home, &mut programs).await;
+                back.with_context(|| format!("the way back from {name} has failed"))?;
+            }
+            there.with_context(|| format!("the switchover to {name} has failed"))?;
+        }
+        Ok(())
+    }
+
+    /// The members that are known beforehand not to serve as the primary does.
+    async fn unfit(&self, candidates: &[MemberName]) -> BTreeMap<MemberName, String> {
+        (self.say)(
+            "each member tries a start of PostgreSQL, is compared with the primary, and loads the libraries of its extensions"
+                .to_owned(),
+        );
+        let obstacles = examine::obstacles(examine::all(self.monitor, None).await);
+        let mut unfit = BTreeMap::new();
+        for name in candidates {
+            let of_start = obstacles
+                .iter()
+                .find(|(of, _)| of == name)
+                .map(|(_, why)| why.clone());
+            let why = match obstacle::of_member(self.joined, name).or(of_start) {
+                Some(why) => Some(why),
+                None => self
+                    .difference(name)
+                    .await
+                    .unwrap_or_else(|error| Some(format!("{error:#}"))),
+            };
+            unfit.extend(why.map(|why| (name.clone(), short(&why))));
+        }
+        unfit
+    }
+
+    /// What the primary has, and that member does not.
+    async fn difference(&self, name: &MemberName) -> anyhow::Result<Option<String>> {
+        let (primary, mut profiles) = (&self.report.primary, BTreeMap::new());
+        for member in [primary, name] {
+            let profile = compare::profile_of(self.monitor, member, true).await?;
+            profiles.insert(member.clone(), profile);
+        }
+        match &differences(name, &profiles, Some(primary))[..] {
+            [] => self.broken_library(name).await,
+            found => Ok(Some(format!("it {}", found.join("; ")))),
+        }
+    }
+
+    /// The error of a library that the primary loads, and that member does not.
+    async fn broken_library(&self, name: &MemberName) -> anyhow::Result<Option<String>> {
+        let request = || v1::SurveyRequest {
+            libraries: true,
+            ..Default::default()
+        };
+        let mut broken = self.survey(name, request()).await?.broken_libraries;
+        if !broken.is_empty() {
+            let here = self
+                .survey(&self.report.primary, request())
+                .await?
+                .broken_libraries;
+            broken.retain(|library, _| !here.contains_key(library));
+        }
+        Ok(broken.into_values().next())
+    }
+
+    /// One switchover. It takes the programs that did not connect again out of `programs`.
+    async fn switch(
+        &mut self,
+        from: &MemberName,
+        to: &MemberName,
+        programs: &mut Vec<Program>,
+    ) -> anyhow::Result<()> {
+        let mut logs = Vec::new();
+        for name in [from, to] {
+            logs.push((
+                name,
+                self.survey(name, v1::SurveyRequest::default())
+                    .await?
+                    .log_end,
+            ));
+        }
+        (self.say)(format!("{from} hands over to {to}"));
+        let mut switchover = Switchover {
+            to: to.clone(),
+            gap_ms: self.hand_over(to).await?,
+            ..Switchover::default()
+        };
+        let looked = async {
+            self.streams(from).await?;
+            let missing = self.missing(to, programs.clone()).await?;
+            programs.retain(|program| !missing.contains(program));
+            switchover.missing = missing.into_iter().take(MISSING_MAX).collect();
+            let mut failed = Vec::new();
+            for (name, end) in logs {
+                let request = v1::SurveyRequest {
+                    log_from: Some(end),
+                    ..Default::default()
+                };
+                failed.push(self.survey(name, request).await?.failed_statements);
+            }
+            switchover.failed_statements = failed.into_iter().sum();
+            Ok(())
+        };
+        let looked = looked.await;
+        self.report.switchovers.push(switchover);
+        looked
+    }
+
+    /// Returns for how many milliseconds no member took writes.
+    async fn hand_over(&mut self, to: &MemberName) -> anyhow::Result<u64> {
+        let said = |status: Status| anyhow!("{}", status.message());
+        let request = v1::SwitchoverRequest {
+            to: Some(to.to_string()),
+            seen_epoch: Some(self.epoch),
+            by: "rehearsal".to_owned(),
+            ..Default::default()
+        };
+        let mut progress = PrimaryChange::Switchover(request)
+            .request(&self.monitor.node)
+            .await
+            .map_err(said)?
+            .into_inner();
+        while let Some(message) = progress.next().await {
+            let Some(outcome) = message.map_err(said)?.outcome else {
+                continue;
+            };
+            ensure!(outcome.kind() == Kind::Done, "{}", outcome.text);
+            let entry = outcome.entry.unwrap_or_default();
+            self.epoch = entry.epoch;
+            return Ok(entry
+                .steps
+                .iter()
+                .map(|step| step.ms)
+                .max()
+                .unwrap_or_default());
+        }
+        bail!("the Raft leader has ended without an outcome")
+    }
+
+    async fn streams(&self, former: &MemberName) -> anyhow::Result<()> {
+        let until = Instant::now() + RETURN_MAX;
+        while let Some(why) = obstacle::of_member(self.joined, former) {
+            ensure!(Instant::now() < until, "{why}");
+            sleep(LOOK).await;
+        }
+        Ok(())
+    }
+
+    /// Waits for the programs that were busy. Returns all that have not come, the busy ones first.
+    async fn missing(
+        &self,
+        primary: &MemberName,
+        mut before: Vec<Program>,
+    ) -> anyhow::Result<Vec<Program>> {
+        let wait = Duration::from_millis(
+            self.joined
+                .raft
+                .state()
+                .borrow()
+                .state
+                .settings
+                .rehearse_wait_ms,
+        );
+        if wait.is_zero() {
+            return Ok(Vec::new());
+        }
+        before.sort_by_key(|program| program.was_idle);
+        let (until, mut told, mut came) = (Instant::now() + wait, None, BTreeMap::new());
+        loop {
+            for it in self.programs(primary, false).await? {
+                came.insert([&it.name, &it.user, &it.host].map(String::clone), it);
+            }
+            let missing = Program::missing(&before, &came.values().cloned().collect::<Vec<_>>());
+            let Some(busy) = missing
+                .first()
+                .filter(|it| !it.was_idle && Instant::now() < until)
+            else {
+                return Ok(missing);
+            };
+            if told.replace(busy.clone()).as_ref() != Some(busy) {
+                (self.say)(format!("waiting up to {wait:?} for {busy}"));
+            }
+            sleep(LOOK).await;
+        }
+    }
+
+    async fn programs(&self, primary: &MemberName, lasting: bool) -> anyhow::Result<Vec<Program>> {
+        let request = v1::SurveyRequest {
+            lasting,
+            ..Default::default()
+        };
+        Ok(serde_json::from_str(
+            &self.survey(primary, request).await?.programs,
+        )?)
+    }
+
+    async fn survey(
+        &self,
+        name: &MemberName,
+        request: v1::SurveyRequest,
+    ) -> anyhow::Result<v1::SurveyReply> {
+        let asked = timeout(SURVEY_MAX, survey::ask(self.monitor, name, request)).await;
+        asked.with_context(|| format!("{name} does not answer"))?
+    }
+}

@@ -1,0 +1,46 @@
+//! Puts the report of a rehearsal into the replicated state. Events, notifications, `doctor`, metrics and the page have it from there.
+
+use pgha_core::order::Change;
+use pgha_core::rehearsal::Rehearsal;
+use pgha_core::{Command, Refusal};
+use pgha_node::context::{Joined, PROPOSE_MAX};
+use pgha_node::operations::ordered;
+use pgha_node::rpc::{Answer, with_leader};
+use pgha_proto::v1;
+use tonic::{Response, Status};
+
+use crate::HealthMonitor;
+
+/// Has the Raft leader commit it.
+pub(super) async fn note(
+    monitor: &HealthMonitor,
+    by: &str,
+    report: &Rehearsal,
+) -> Result<(), Status> {
+    let attempt = || async {
+        let Some(leader) = monitor.node.leader().await? else {
+            return commit(monitor.node.require_joined()?, by, report.clone()).await;
+        };
+        let request = v1::NoteRehearsalRequest {
+            identity: None,
+            by: by.to_owned(),
+            report: serde_json::to_string(report).unwrap_or_default(),
+        };
+        leader.forward(request).await
+    };
+    with_leader(attempt).await.map(drop)
+}
+
+/// On the Raft leader. It may be repeated.
+pub(super) async fn commit(
+    joined: &Joined,
+    by: &str,
+    report: Rehearsal,
+) -> Answer<v1::RehearseReply> {
+    let command = Command::Order(ordered(by, Change::Rehearsal(Box::new(report))));
+    match joined.raft.propose(command, PROPOSE_MAX).await {
+        Ok(Ok(()) | Err(Refusal::Unchanged)) => Ok(Response::new(v1::RehearseReply::default())),
+        Ok(Err(refusal)) => Err(Status::failed_precondition(refusal.to_string())),
+        Err(error) => Err(Status::unavailable(error.to_string())),
+    }
+}

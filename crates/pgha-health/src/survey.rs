@@ -1,0 +1,112 @@
+//! Answers what a rehearsal of the failover asks about one member's PostgreSQL.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, Read as _, Seek as _, SeekFrom};
+use std::path::Path;
+
+use anyhow::Context as _;
+use pgha_core::MemberName;
+use pgha_node::postgres::STATEMENT_MAX;
+use pgha_postgres::Session;
+use pgha_proto::v1;
+
+use crate::HealthMonitor;
+
+/// Of PostgreSQL's log.
+const READ_BYTES_MAX: u64 = 256 << 20;
+
+/// Asks a member, which may be this one.
+pub async fn ask(
+    monitor: &HealthMonitor,
+    name: &MemberName,
+    request: v1::SurveyRequest,
+) -> anyhow::Result<v1::SurveyReply> {
+    if *name == monitor.node.config.name {
+        return answer(monitor, &request).await;
+    }
+    let said = |status: tonic::Status| anyhow::anyhow!("{}", status.message());
+    let joined = monitor.node.joined().context("there is no cluster")?;
+    let reply = joined.forward(name, request).await;
+    Ok(reply.map_err(said)?.into_inner())
+}
+
+/// This member's answer.
+pub async fn answer(
+    monitor: &HealthMonitor,
+    request: &v1::SurveyRequest,
+) -> anyhow::Result<v1::SurveyReply> {
+    if let Some(read) = request.read_profile {
+        return crate::compare::answer(monitor, read).await;
+    }
+    let server = monitor
+        .node
+        .server
+        .as_ref()
+        .context("a witness has no data")?;
+    let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
+    let programs = match monitor.gate.is_open() {
+        true => session.programs(request.lasting, STATEMENT_MAX).await?,
+        false => Vec::new(),
+    };
+    let log = server.log_path();
+    let mut reply = v1::SurveyReply {
+        programs: serde_json::to_string(&programs)?,
+        log_end: fs::metadata(&log).map_or(0, |file| file.len()),
+        ..v1::SurveyReply::default()
+    };
+    if let Some(from) = request.log_from.filter(|from| *from <= reply.log_end)
+        && session.logs_failures(STATEMENT_MAX).await?
+    {
+        let counted = tokio::task::spawn_blocking(move || failed_since(&log, from));
+        reply.failed_statements = counted.await?.ok();
+    }
+    if request.libraries {
+        reply.broken_libraries = session.broken_libraries(STATEMENT_MAX).await?;
+    }
+    Ok(reply)
+}
+
+fn failed_since(log: &Path, from: u64) -> io::Result<u64> {
+    let mut file = File::open(log)?;
+    file.seek(SeekFrom::Start(from))?;
+    failed_in(BufReader::new(file.take(READ_BYTES_MAX)))
+}
+
+/// Counts the statements that follow an error, but for those of replicas and of pgha.
+fn failed_in(log: impl BufRead) -> io::Result<u64> {
+    let (mut count, mut is_error) = (0, false);
+    for line in log.split(b'\n') {
+        let line = line?;
+        let line = String::from_utf8_lossy(&line);
+        let Some((head, text)) = line.split_once(":  ") else {
+            continue;
+        };
+        match head.rsplit(|c: char| !c.is_ascii_uppercase()).next() {
+            Some("ERROR" | "FATAL") => is_error = true,
+            Some("LOG" | "WARNING") => is_error = false,
+            Some("STATEMENT") if std::mem::take(&mut is_error) => {
+                let is_own =
+                    text.starts_with("START_REPLICATION") || text.contains("pg_catalog.pg_");
+                count += u64::from(!is_own);
+            }
+            _ => {}
+        }
+    }
+    Ok(count)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_the_failed_statements_of_users_count() {
+        let log = "12:00:00 [7] FATAL:  terminating connection due to administrator command\n\
+                   12:00:00 [7] CONTEXT:  while updating\n\
+                   12:00:00 [7] STATEMENT:  UPDATE t SET a = 1\n\
+                   12:00:01 [8] LOG:  temporary file\n\
+                   12:00:01 [8] STATEMENT:  SELECT 1\n\
+                   12:00:02 [9] ERROR:  requested WAL segment is gone\n\
+                   12:00:02 [9] STATEMENT:  START_REPLICATION 0/1\n\
+                   12:00:03 [9] FATAL:  the database system is shutting down\n";
+        assert_eq!(super::failed_in(log.as_bytes()).ok(), Some(1));
+    }
+}

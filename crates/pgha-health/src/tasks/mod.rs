@@ -1,0 +1,96 @@
+//! Looks after the local PostgreSQL while it runs: what people change there must not cost a failover, rows or clients.
+
+mod binaries;
+mod takeover;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pgha_node::postgres::STATEMENT_MAX;
+use pgha_postgres::Session;
+use pgha_proxy::Visits;
+use pgha_runtime::beat;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+
+use crate::{HealthMonitor, checks, compare};
+
+pub use takeover::refused_lines;
+
+/// Works until the process ends.
+pub fn start(monitor: &Arc<HealthMonitor>, visits: Option<Arc<Visits>>) {
+    let (latest, session) = watch::channel(None);
+    tokio::spawn(binaries::watch(Arc::clone(monitor), session.clone()));
+    compare::start(monitor, session.clone());
+    tokio::spawn(takeover::watch(Arc::clone(monitor), session));
+    tokio::spawn(keep_session(Arc::clone(monitor), visits, latest));
+    checks::start(monitor);
+}
+
+/// How soon a change of `log_connections`, or of pgha's own role, is noticed.
+const LOOK: Duration = Duration::from_secs(5);
+const RECONNECT: Duration = Duration::from_secs(1);
+/// Connections that wait to be told of. Those beyond are left out of the log.
+const WAITING_MAX: usize = 10_000;
+/// Told of by one statement.
+const TOGETHER_MAX: usize = 500;
+
+/// Works until the process ends. One session does for all lasting watches: users count their connections, and a failover
+/// waits for each process of the old primary to end. `latest` keeps a session open until another replaces it.
+async fn keep_session(
+    monitor: Arc<HealthMonitor>,
+    visits: Option<Arc<Visits>>,
+    latest: watch::Sender<Option<Arc<Session>>>,
+) {
+    let (Some(server), Some(visits)) = (monitor.node.server.clone(), &visits) else {
+        return;
+    };
+    loop {
+        if let Ok(session) = Session::connect(&server.session_options(), STATEMENT_MAX).await {
+            let session = Arc::new(session);
+            latest.send_replace(Some(Arc::clone(&session)));
+            let rights = async {
+                while !session.has_lost_rights(STATEMENT_MAX).await {
+                    beat::next(LOOK).await;
+                }
+            };
+            let log = async {
+                while let Err(error) = tell_log(&session, visits).await {
+                    tracing::debug!(%error, "PostgreSQL's log does not get the clients");
+                    beat::next(LOOK).await;
+                }
+            };
+            tokio::select! {
+                () = rights => {}
+                () = log => {}
+                () = checks::watch_sessions(&monitor, &session) => {}
+            }
+        }
+        visits.tell(None);
+        sleep(RECONNECT).await;
+    }
+}
+
+/// Returns only when a statement fails.
+async fn tell_log(session: &Session, visits: &Visits) -> anyhow::Result<()> {
+    visits.tell(None);
+    let mut clients: Option<mpsc::Receiver<(SocketAddr, SocketAddr)>> = None;
+    loop {
+        let is_wanted = session.logs_connections(STATEMENT_MAX).await?;
+        if is_wanted != clients.is_some() {
+            let (sender, receiver) = mpsc::channel(WAITING_MAX);
+            visits.tell(is_wanted.then_some(sender));
+            clients = is_wanted.then_some(receiver);
+        }
+        let Some(clients) = &mut clients else {
+            beat::next(LOOK).await;
+            continue;
+        };
+        let mut together = Vec::new();
+        let heard = timeout(LOOK, clients.recv_many(&mut together, TOGETHER_MAX)).await;
+        if heard.is_ok() {
+            session.log_clients(&together, STATEMENT_MAX).await?;
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! Keeps this member able to take over, whatever people change. `status` says what keeps it from that before the primary is lost.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+use pgha_core::ClusterState;
+use pgha_core::report::Trouble;
+use pgha_node::context::Event;
+use pgha_node::findings::TAKEOVER;
+use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX, SYNCS_SINCE};
+use pgha_postgres::config::{
+    self, UserParameters, altered, fingerprint, lines_left_out, restore_include,
+};
+use pgha_postgres::{FileError, Session, has_unread_rules};
+use pgha_runtime::beat;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::HealthMonitor;
+
+const LOOK: Duration = Duration::from_secs(5);
+/// A start is tried once more after this time, or once a file has changed: a port, memory or a disk may be the cause as well.
+const TRIED_FOR: Duration = Duration::from_secs(600);
+/// The same while something is in the way.
+const REFUSED_FOR: Duration = Duration::from_secs(20);
+
+/// What was found when a start was last tried.
+struct Tried {
+    at: Instant,
+    /// Of all that the start depends on.
+    fingerprint: u64,
+    has_passed: bool,
+}
+
+struct Watch {
+    monitor: Arc<HealthMonitor>,
+    server: Arc<LocalPostgres>,
+    /// Shows without a new login who may log in where.
+    session: watch::Receiver<Option<Arc<Session>>>,
+    database: Option<String>,
+    tried: Option<Tried>,
+    /// What `ALTER SYSTEM` has set, as it was last told.
+    altered: BTreeMap<String, u64>,
+    /// The sizes that fitted at the last look.
+    fitted: BTreeMap<String, String>,
+}
+
+/// Looks until the process ends.
+pub(super) async fn watch(
+    monitor: Arc<HealthMonitor>,
+    session: watch::Receiver<Option<Arc<Session>>>,
+) {
+    let Some(server) = monitor.node.server.clone() else {
+        return;
+    };
+    let mut watch = Watch {
+        monitor,
+        server,
+        session,
+        database: None,
+        tried: None,
+        altered: BTreeMap::new(),
+        fitted: BTreeMap::new(),
+    };
+    loop {
+        beat::next(LOOK).await;
+        watch.look().await;
+    }
+}
+
+/// What one look finds in files. A disk that hangs keeps the thread that reads them, and no other.
+struct Found {
+    has_moved: bool,
+    is_written_over: bool,
+    /// None while a job may replace the data.
+    data: Option<InData>,
+}
+
+struct InData {
+    /// Whether `postgresql.conf` had lost the line by which PostgreSQL reads pgha's settings.
+    lost_include: Result<bool, FileError>,
+    has_unread_rules: bool,
+    altered: BTreeMap<String, String>,
+    fitted: BTreeMap<String, String>,
+    parameters: UserParameters,
+    /// Of all that a start depends on.
+    fingerprint: u64,
+}
+
+impl Found {
+    fn read(server: &LocalPostgres, state: &ClusterState, serves: bool) -> Self {
+        let written = server.hash_of_written();
+        Self {
+            is_written_over: server.has_not_written(written),
+            has_moved: server.has_moved(),
+            data: serves.then(|| InData::read(server, state, written)),
+        }
+    }
+}
+
+impl InData {
+    fn read(server: &LocalPostgres, state: &ClusterState, written: u64) -> Self {
+        let data_dir = &server.layout.data_dir;
+        let lost_include = restore_include(data_dir);
+        let fitted = server.fitted(state);
+        let parameters = server.parameters_with(state, fitted.clone());
+        let mut hasher = DefaultHasher::new();
+        (fingerprint(data_dir), written).hash(&mut hasher);
+        parameters.iter().for_each(|pair| pair.hash(&mut hasher));
+        Self {
+            lost_include,
+            has_unread_rules: has_unread_rules(data_dir),
+            altered: altered(data_dir),
+            fitted,
+            parameters,
+            fingerprint: hasher.finish(),
+        }
+    }
+}
+
+impl Watch {
+    async fn look(&mut self) {
+        let Some(joined) = self.monitor.node.joined() else {
+            return;
+        };
+        let (server, serves) = (Arc::clone(&self.server), self.monitor.node.is_serving());
+        let state = joined.raft.state().borrow().state.clone();
+        let found = tokio::task::spawn_blocking(move || Found::read(&server, &state, serves));
+        let Ok(found) = found.await else { return };
+        if found.has_moved {
+            tracing::info!("this host has other addresses: the rules for logins are written again");
+            self.tell(Event::WriteAccess);
+        }
+        if found.is_written_over {
+            tracing::warn!("somebody changed a file of pgha's: the sidecar writes it again");
+            self.tell(Event::WriteAccess);
+        }
+        let Some(data) = found.data else { return };
+        match data.lost_include {
+            Ok(true) => {
+                tracing::warn!("somebody wrote postgresql.conf anew: it has pgha's settings again");
+                self.tell(Event::ApplyParameters);
+            }
+            Ok(false) => {}
+            Err(error) => tracing::warn!(%error, "postgresql.conf lacks pgha's settings"),
+        }
+        self.note_by_hand(data.has_unread_rules, data.altered);
+        // People set a size in PostgreSQL's files, or change the limit of a container, without a word to pgha.
+        if std::mem::replace(&mut self.fitted, data.fitted) != self.fitted {
+            self.tell(Event::ApplyParameters);
+        }
+        self.look_at_roles().await;
+        self.try_start(&data.parameters, data.fingerprint).await;
+    }
+
+    fn tell(&self, event: Event) {
+        self.monitor.node.send(event);
+    }
+
+    /// What people changed in PostgreSQL's own files, and what does not go as far as they may think.
+    fn note_by_hand(&mut self, has_unread_rules: bool, altered: BTreeMap<String, String>) {
+        let unread = has_unread_rules.then(|| Trouble {
+            text: "pg_hba.conf in the data directory was edited, and PostgreSQL does not read it".to_owned(),
+            way_out: "`pgha-ctl settings set postgres.hba.NAME=LINE` for each rule, then put the file back as it was, or delete its first line".to_owned(),
+        });
+        self.monitor.node.troubles.note("pg_hba.conf", unread);
+        let altered = altered.into_iter().map(|(name, value)| {
+            let mut hasher = DefaultHasher::new();
+            value.hash(&mut hasher);
+            (name, hasher.finish())
+        });
+        let altered: BTreeMap<_, _> = altered.collect();
+        if altered != self.altered {
+            self.altered.clone_from(&altered);
+            self.tell(Event::Altered(altered));
+        }
+    }
+
+    /// Learns where sessions are taken, and who is a superuser, while a session is still open.
+    async fn look_at_roles(&mut self) {
+        let Some(session) = self.session.borrow().clone() else {
+            return;
+        };
+        // Only a primary can make it, and replicas get it from there.
+        if let Err(error) = session.ensure_clients_function(STATEMENT_MAX).await {
+            tracing::debug!(%error, "there is no function pgha.clients()");
+        }
+        let found = session.superuser(&self.server.config.postgres.superuser, STATEMENT_MAX);
+        let found = found.await.ok().flatten();
+        let database = session.database().to_owned();
+        if found.is_some_and(|name| self.server.knows_superuser(name)) {
+            self.tell(Event::WriteAccess);
+        }
+        if self.server.check_own_role(&session).await {
+            self.tell(Event::WriteAccess);
+        }
+        let before = self.database.replace(database);
+        let syncs = self.server.installation().version.major >= SYNCS_SINCE;
+        if syncs && before.is_some() && before != self.database {
+            // The worker that copies logical slots reads them in a database.
+            self.tell(Event::ApplyParameters);
+        }
+    }
+
+    /// Tries a start where anything that it depends on has changed.
+    async fn try_start(&mut self, parameters: &UserParameters, fingerprint: u64) {
+        if self.tried.as_ref().map(|tried| tried.fingerprint) != Some(fingerprint) {
+            let refused = refused_lines(&self.server).await;
+            self.monitor.node.troubles.note("configuration", refused);
+        }
+        let holds = |tried: &Tried| {
+            let limit = match tried.has_passed {
+                true => TRIED_FOR,
+                false => REFUSED_FOR,
+            };
+            tried.fingerprint == fingerprint && tried.at.elapsed() < limit
+        };
+        if self.tried.as_ref().is_some_and(holds) {
+            return;
+        }
+        let (obstacles, untried) = self.server.obstacles(parameters).await;
+        // A server that was stopped meanwhile refused the login for that.
+        if !self.monitor.node.is_serving() {
+            return;
+        }
+        self.monitor.node.troubles.note(TAKEOVER, keeps(&obstacles));
+        self.tried = Some(Tried {
+            at: Instant::now(),
+            fingerprint,
+            has_passed: obstacles.is_empty() && untried.is_none(),
+        });
+        let warning = untried.map(|why| Trouble {
+            text: format!("it is unknown whether PostgreSQL would start again: {why}"),
+            way_out: "check its installation and the load of its host; until then this member is the last choice as primary".to_owned(),
+        });
+        self.monitor.node.troubles.warn_unchecked("start", warning);
+    }
+}
+
+/// What PostgreSQL refuses of its configuration files, and what was left out of them for that.
+pub async fn refused_lines(server: &Arc<LocalPostgres>) -> Option<Trouble> {
+    let server = Arc::clone(server);
+    let asked = tokio::task::spawn_blocking(move || refused(&server)).await;
+    asked.ok().flatten()
+}
+
+fn refused(server: &LocalPostgres) -> Option<Trouble> {
+    let data_dir = &server.layout.data_dir;
+    let program = server.installation().program("postgres");
+    let mut lines = config::refused_lines(&program, data_dir).unwrap_or_default();
+    lines.extend(lines_left_out(data_dir));
+    (!lines.is_empty()).then(|| Trouble {
+        text: format!("PostgreSQL refuses a line of its files: {}", lines.join("; ")),
+        way_out: "correct the line, then `pgha-ctl reload`. pgha turns it into a comment where PostgreSQL has to read its files"
+            .to_owned(),
+    })
+}
+
+fn keeps(obstacles: &[String]) -> Option<Trouble> {
+    (!obstacles.is_empty()).then(|| Trouble {
+        text: obstacles.join("; "),
+        way_out: "mend it before the primary is lost: this member could not take over, or would not come back"
+            .to_owned(),
+    })
+}

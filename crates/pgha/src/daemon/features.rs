@@ -1,0 +1,59 @@
+//! Starts the background tasks of all features. Features do not import each other, so this is where they are connected.
+
+use std::sync::Arc;
+
+use pgha_api::Features;
+use pgha_api::services::tell_what_cannot_be_copied;
+use pgha_health::{HealthMonitor, doctor, drill};
+use pgha_node::context::Context;
+use pgha_node::operations::own_orders;
+use pgha_node::{facts, hba_reload, prewarm};
+use pgha_notify::{ProblemSource, Problems};
+use pgha_proxy::PoolerFence;
+use pgha_routing::{Routing, pooler};
+
+/// Starts the tasks that run until the process exits. The agent must already accept events.
+pub(super) fn start(
+    context: &Arc<Context>,
+    features: &Features,
+    pooler_fence: &Arc<PoolerFence>,
+) -> anyhow::Result<Arc<Routing>> {
+    let (node, health) = (&context.node, &features.health);
+    let routing = Arc::new(Routing {
+        node: Arc::clone(node),
+        gate: Arc::clone(&context.gate),
+        routes: context.routes.subscribe(),
+        pools_paused: context.pools_paused.subscribe(),
+    });
+    tell_what_cannot_be_copied(context);
+    pgha_notify::start(
+        node,
+        features.notify_targets.clone(),
+        Doctor(Arc::clone(health)),
+    )?;
+    own_orders::begin(node);
+    tokio::spawn(facts::watch(Arc::clone(node), pgha_disk::start(node)));
+    tokio::spawn(hba_reload::watch_rules(Arc::clone(node)));
+    tokio::spawn(prewarm::keep(Arc::clone(context)));
+    pgha_health::tasks::start(health, context.visits.get().cloned());
+    pgha_major_upgrade::start(node);
+    pooler::start(&routing, pooler_fence);
+    if let Some(backups) = &features.backups {
+        pgha_backup::start(node, backups)?;
+    }
+    drill::rehearse_when_due(health);
+    Ok(routing)
+}
+
+/// Feeds the notifications with what `doctor` finds.
+struct Doctor(Arc<HealthMonitor>);
+
+impl ProblemSource for Doctor {
+    fn reported(&self) -> Problems {
+        doctor::problems(&self.0)
+    }
+
+    async fn takeover(&self) -> Problems {
+        doctor::obstacles(&self.0).await
+    }
+}
