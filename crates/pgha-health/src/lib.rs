@@ -11,6 +11,7 @@ pub mod compare;
 pub mod doctor;
 pub mod drill;
 pub mod metrics;
+pub mod sql;
 pub mod state;
 pub mod survey;
 pub mod tasks;

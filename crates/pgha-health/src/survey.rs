@@ -10,7 +10,7 @@ use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::Session;
 use pgha_proto::v1;
 
-use crate::HealthMonitor;
+use crate::{HealthMonitor, sql};
 
 /// Of PostgreSQL's log.
 const READ_BYTES_MAX: u64 = 256 << 20;
@@ -45,7 +45,7 @@ pub async fn answer(
         .context("a witness has no data")?;
     let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
     let programs = match monitor.gate.is_open() {
-        true => session.programs(request.lasting, STATEMENT_MAX).await?,
+        true => sql::survey::programs(&session, request.lasting, STATEMENT_MAX).await?,
         false => Vec::new(),
     };
     let log = server.log_path();
@@ -55,13 +55,13 @@ pub async fn answer(
         ..v1::SurveyReply::default()
     };
     if let Some(from) = request.log_from.filter(|from| *from <= reply.log_end)
-        && session.logs_failures(STATEMENT_MAX).await?
+        && sql::survey::logs_failures(&session, STATEMENT_MAX).await?
     {
         let counted = tokio::task::spawn_blocking(move || failed_since(&log, from));
         reply.failed_statements = counted.await?.ok();
     }
     if request.libraries {
-        reply.broken_libraries = session.broken_libraries(STATEMENT_MAX).await?;
+        reply.broken_libraries = sql::survey::broken_libraries(&session, STATEMENT_MAX).await?;
     }
     Ok(reply)
 }

@@ -11,7 +11,7 @@ use pgha_runtime::beat;
 use tokio::time::Instant;
 
 use super::{NAMED_MAX, warning_about};
-use crate::HealthMonitor;
+use crate::{HealthMonitor, sql};
 
 const NAME: &str = "commit status";
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -43,9 +43,7 @@ pub(super) async fn watch(
             // Between scans, only as many suspects are checked again as the warning names.
             let is_outdated = match is_scan || listed.len() < NAMED_MAX {
                 true => {
-                    session
-                        .has_outdated_commit_status(&name, STATEMENT_MAX)
-                        .await
+                    sql::durability::has_outdated_commit_status(session, &name, STATEMENT_MAX).await
                 }
                 false => Ok(true),
             };

@@ -8,12 +8,12 @@ use pgha_core::report::Trouble;
 use pgha_core::settings::switch;
 use pgha_core::{ClusterState, Epoch, MemberName, StartKind};
 use pgha_node::postgres::{STATEMENT_MAX, opened_here};
-use pgha_postgres::session::durability::{ConsumerSlot, ExternalReplication, Subscription};
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::beat;
 
 use super::{GLANCE, note_event, warning_about};
-use crate::HealthMonitor;
+use crate::sql::durability::{ConsumerSlot, ExternalReplication, Subscription};
+use crate::{HealthMonitor, sql};
 
 /// The names of the results of [`warnings`].
 const WARNINGS: [&str; 4] = [
@@ -36,7 +36,7 @@ pub(super) async fn watch(
         };
         let view = Arc::clone(&joined.raft.state().borrow());
         let (state, member) = (&view.state, &monitor.node.config.name);
-        let mut found = session.external_replication(STATEMENT_MAX).await?;
+        let mut found = sql::durability::external_replication(session, STATEMENT_MAX).await?;
         if let Some(primary) = state.primary().filter(|it| it.opened && it.node == *member) {
             // An earlier session may have reported this epoch.
             let published = Arc::clone(&joined.published.borrow());
@@ -49,7 +49,7 @@ pub(super) async fn watch(
                 }
             }
             if state.synchronous.is_some() && protect(monitor, session, &found).await {
-                found = session.external_replication(STATEMENT_MAX).await?;
+                found = sql::durability::external_replication(session, STATEMENT_MAX).await?;
             }
         }
         for (name, warning) in WARNINGS.into_iter().zip(warnings(state, member, &found)) {
@@ -69,7 +69,7 @@ async fn protect(monitor: &HealthMonitor, session: &Session, found: &ExternalRep
     let is_off = |it: &&Subscription| switch(&it.synchronous_commit) == Some(false);
     let mut changed = Vec::new();
     for subscription in found.subscriptions.iter().filter(is_off) {
-        match session.make_synchronous(subscription, STATEMENT_MAX).await {
+        match sql::durability::make_synchronous(session, subscription, STATEMENT_MAX).await {
             Ok(()) => changed.push(describe(subscription)),
             // The warning names it.
             Err(error) => tracing::debug!(%error, "cannot alter a subscription"),

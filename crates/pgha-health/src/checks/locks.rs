@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use pgha_core::report::Trouble;
 use pgha_node::postgres::STATEMENT_MAX;
-use pgha_postgres::session::LockQueue;
 use pgha_postgres::{Session, SessionError};
 use tokio::time::Instant;
 
 use super::note_event;
-use crate::HealthMonitor;
+use crate::sql::lock_queues::LockQueue;
+use crate::{HealthMonitor, sql};
 
 const NAME: &str = "locks";
 /// A shorter queue is part of any schema change.
@@ -38,7 +38,7 @@ impl Queues {
         max: Option<Duration>,
     ) -> Result<(), SessionError> {
         let before = std::mem::take(&mut self.0);
-        for queue in session.lock_queues(STATEMENT_MAX).await? {
+        for queue in sql::lock_queues::lock_queues(session, STATEMENT_MAX).await? {
             let (since, text) = match before.iter().find(|seen| seen.queue.is_same(&queue)) {
                 Some(seen) => (seen.since, seen.text.clone()),
                 None => (Instant::now(), describe(session, &queue).await),
@@ -79,7 +79,7 @@ async fn describe(session: &Session, queue: &LockQueue) -> String {
         holders,
         ..
     } = queue;
-    let table = session.awaited(queue, NAMING_MAX).await;
+    let table = sql::lock_queues::awaited(session, queue, NAMING_MAX).await;
     format!("process {pid} of {user} wants {mode} on {table}, which is held by {holders}")
 }
 
@@ -94,10 +94,7 @@ async fn cancel(
         seen.queue.behind, seen.text
     );
     let why = why.replace(char::is_control, " ");
-    if session
-        .cancel_head(&seen.queue, &why, STATEMENT_MAX)
-        .await?
-    {
+    if sql::lock_queues::cancel_head(session, &seen.queue, &why, STATEMENT_MAX).await? {
         monitor.checks.heads_cancelled.fetch_add(1, Relaxed);
         note_event(monitor, "lock_queue", &why).await;
     }

@@ -21,7 +21,7 @@ use pgha_postgres::{Session, SessionError};
 use pgha_runtime::beat;
 use tokio::time::Instant;
 
-use crate::HealthMonitor;
+use crate::{HealthMonitor, sql};
 
 pub use sorting::accept as accept_sorting;
 
@@ -65,7 +65,7 @@ async fn look_on(
     let mut queues = locks::Queues::default();
     let mut vacuum_due = Instant::now();
     loop {
-        let glance = session.glance(STATEMENT_MAX).await?;
+        let glance = sql::glance::glance(session, STATEMENT_MAX).await?;
         let checks = &monitor.checks;
         checks
             .checksum_failures

@@ -8,11 +8,12 @@ use pgha_core::decide::is_member_slot;
 use pgha_core::report::Trouble;
 use pgha_core::settings::HolderKind;
 use pgha_node::postgres::STATEMENT_MAX;
-use pgha_postgres::session::{Glance, Holder, Unfrozen};
 use pgha_postgres::{Session, SessionError};
 
 use super::{note_event, some_of};
-use crate::HealthMonitor;
+use crate::sql::glance::Glance;
+use crate::sql::horizon::{Holder, Unfrozen};
+use crate::{HealthMonitor, sql};
 
 const NAME: &str = "vacuum";
 const WARNS_AT: u64 = 50_000_000;
@@ -31,7 +32,7 @@ pub(super) async fn look(
 ) -> Result<(), SessionError> {
     let mut holders = Vec::new();
     if glance.holds_vacuum {
-        for holder in session.vacuum_holders(STATEMENT_MAX).await? {
+        for holder in sql::horizon::vacuum_holders(session, STATEMENT_MAX).await? {
             if !(is_due(&holder, settings) && end(monitor, session, &holder, settings).await) {
                 holders.push(holder);
             }
@@ -68,7 +69,7 @@ async fn end(
     settings: &Settings,
 ) -> bool {
     let what = describe(holder);
-    if let Err(error) = session.end_holder(holder, STATEMENT_MAX).await {
+    if let Err(error) = sql::horizon::end_holder(session, holder, STATEMENT_MAX).await {
         tracing::warn!(%error, what, "vacuum.hold_max could not end it");
         return false;
     }
@@ -97,11 +98,11 @@ pub(super) fn tell(monitor: &HealthMonitor, holders: &[Holder], unfrozen: Option
 }
 
 async fn too_old(session: &Session) -> Result<Option<Trouble>, SessionError> {
-    let Unfrozen { database, age } = session.unfrozen(STATEMENT_MAX).await?;
+    let Unfrozen { database, age } = sql::horizon::unfrozen(session, STATEMENT_MAX).await?;
     if age < UNFROZEN_MAX {
         return Ok(None);
     }
-    let table = session.oldest_table(&database, STATEMENT_MAX).await;
+    let table = sql::horizon::oldest_table(session, &database, STATEMENT_MAX).await;
     let way_out = match table.ok().flatten() {
         Some(table) if table.contains("_temp_") => {
             format!(

@@ -10,15 +10,15 @@ use pgha_core::report::Trouble;
 use pgha_node::context::Event;
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::Session;
-use pgha_postgres::session::Inventory;
 use pgha_proto::v1;
 use pgha_runtime::beat;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::profile::{self, Server};
-use crate::HealthMonitor;
 use crate::checks::some_of;
+use crate::sql::inventory::Inventory;
+use crate::{HealthMonitor, sql};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The catalogs are read again after this many times as long as the last reading took, within the next two bounds.
@@ -78,7 +78,7 @@ async fn refresh(
     server: &mut Server,
     last: &mut Option<Reading>,
 ) -> anyhow::Result<()> {
-    server.parameters = session.takeover_parameters(STATEMENT_MAX).await?;
+    server.parameters = sql::inventory::takeover_parameters(session, STATEMENT_MAX).await?;
     server.version = Some(session.version());
     let joined = monitor.node.joined().context("there is no cluster")?;
     let position = (joined.published.borrow().report.as_ref()).and_then(|it| it.replayed);
@@ -98,7 +98,7 @@ async fn refresh(
     let slots = primary.iter().flat_map(|report| report.logical.values());
     let plugins: Vec<_> = slots.map(|(_, plugin)| plugin.clone()).collect();
     let began = Instant::now();
-    server.inventory = session.inventory(&plugins, STATEMENT_MAX).await?;
+    server.inventory = sql::inventory::inventory(session, &plugins, STATEMENT_MAX).await?;
     *last = Some(Reading {
         at: began,
         pause: (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX),

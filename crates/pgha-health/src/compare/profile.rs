@@ -13,9 +13,9 @@ use pgha_core::profile::Profile;
 use pgha_node::postgres::LocalPostgres;
 use pgha_notify_targets::{Channel, Target};
 use pgha_postgres::Version;
-use pgha_postgres::session::Inventory;
 
 use crate::HealthMonitor;
+use crate::sql::inventory::Inventory;
 
 const BACKUP_KEYS: [&str; 4] = [
     "backup.full",

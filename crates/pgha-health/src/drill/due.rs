@@ -11,7 +11,7 @@ use pgha_postgres::Session;
 use tokio::time::{Instant, sleep};
 
 use super::rehearse;
-use crate::{HealthMonitor, compare};
+use crate::{HealthMonitor, compare, sql};
 
 const NAME: &str = "rehearsal";
 const QUIET_FOR: Duration = Duration::from_secs(60);
@@ -100,5 +100,5 @@ async fn transactions(monitor: &HealthMonitor) -> anyhow::Result<u64> {
         .as_ref()
         .context("a witness has no data")?;
     let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
-    Ok(session.transactions(STATEMENT_MAX).await?)
+    Ok(sql::survey::transactions(&session, STATEMENT_MAX).await?)
 }

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use pgha_data::config::quote_literal;
+use pgha_data::control::StandbyFloor;
+use pgha_data::pages::PageFormat;
 
 use super::receiver::signal;
 use super::{Session, SessionError};
-use pgha_data::config::quote_literal;
-use pgha_data::control::StandbyFloor;
 
 const CHECKPOINTER: &str =
     "SELECT pid FROM pg_catalog.pg_stat_get_activity(NULL) WHERE backend_type = 'checkpointer'";
@@ -26,6 +27,19 @@ pub enum SessionFilter {
 }
 
 impl Session {
+    /// How this server's pages are made.
+    pub async fn page_format(&self, limit: Duration) -> Result<PageFormat, SessionError> {
+        let sql = "SELECT database_block_size AS bytes, blocks_per_segment AS pages, current_setting('data_checksums') = 'on' AS checksums
+            FROM pg_control_init()";
+        let rows = self.rows(sql, limit).await?;
+        let row = rows.one()?;
+        Ok(PageFormat {
+            page_bytes: row.required("bytes")?,
+            pages_per_file: row.required("pages")?,
+            checksums: row.flag("checksums"),
+        })
+    }
+
     /// A checkpoint; on a standby a restartpoint.
     pub async fn checkpoint(&self, limit: Duration) -> Result<(), SessionError> {
         self.query("CHECKPOINT", limit).await.map(|_| ())

@@ -69,7 +69,7 @@ impl Session {
     }
 
     /// The name of a database. None if it is gone, or admits no sessions.
-    pub(super) async fn database_name(
+    pub async fn database_name(
         &self,
         oid: u32,
         limit: Duration,

@@ -1,7 +1,7 @@
 //! pgha's own sessions: what they tell, that nobody's settings reach them, and that full or slow is told from dead.
 
 mod collations;
-mod files;
+
 mod privileges;
 
 use std::time::Duration;
@@ -153,19 +153,5 @@ fn slow_is_told_from_dead() {
         assert!(matches!(error, SessionError::Silent { .. }), "{error:?}");
         // The statement was cancelled: the lock is still held, and the session answers.
         session.probe(LIMIT).await.unwrap();
-    });
-}
-
-/// This session has opened before pgha's own role existed.
-#[test]
-fn a_session_as_the_superuser_sees_that_roles_old_transactions() {
-    common::run(async {
-        let (node, session) = Node::primary("n1").await;
-        let (idle, other) = (node.client().await, node.client().await);
-        execute(&idle, "BEGIN; SELECT txid_current()").await;
-        execute(&other, "SELECT txid_current()").await;
-        let holders = session.vacuum_holders(LIMIT).await.unwrap();
-        let roles: Vec<_> = holders.iter().map(|it| it.role.as_deref()).collect();
-        assert_eq!(roles, [Some("postgres")]);
     });
 }

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::known::Missing;
 use super::pass::connect;
+use crate::sql;
 
 /// A scan of the catalog visits every database, so the interval grows with its duration.
 const INTERVAL_MIN: Duration = Duration::from_secs(60);
@@ -97,9 +98,13 @@ impl Inventory {
 async fn scan(server: &LocalPostgres, missing: &mut Missing) -> anyhow::Result<()> {
     let session = connect(server).await?;
     let format = session.page_format(STATEMENT_MAX).await?;
-    let (found, failure) = session
-        .missing_files(&server.layout.data_dir, format, STATEMENT_MAX)
-        .await;
+    let (found, failure) = sql::relations::missing::missing_files(
+        &session,
+        &server.layout.data_dir,
+        format,
+        STATEMENT_MAX,
+    )
+    .await;
     missing.extend(found);
     failure.map_or(Ok(()), |why| Err(anyhow::Error::msg(why)))
 }

@@ -15,6 +15,7 @@ use pgha_postgres::pages::{
 use tokio::task::spawn_blocking;
 
 use super::known::DamagedFile;
+use crate::sql;
 
 const STEP_PAGES: u32 = 128;
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -129,7 +130,7 @@ impl Pass {
         }
         let flushed = async {
             let session = Session::connect(&self.server.session_options(), STATEMENT_MAX).await?;
-            session.flush_recovered_pages(CHECKPOINT_TIMEOUT).await
+            sql::relations::flush_recovered_pages(&session, CHECKPOINT_TIMEOUT).await
         };
         let unflushed = match flushed.await {
             // The corruption itself may be the cause.
@@ -169,12 +170,7 @@ pub(super) async fn connect(server: &LocalPostgres) -> anyhow::Result<Session> {
 /// None if no relation has the file. The damage may be in the catalog that would tell.
 async fn relation(server: &LocalPostgres, file: &RelationFile) -> Option<String> {
     let asked = async {
-        anyhow::Ok(
-            connect(server)
-                .await?
-                .relation_of(file, STATEMENT_MAX)
-                .await?,
-        )
+        anyhow::Ok(sql::relations::relation_of(&connect(server).await?, file, STATEMENT_MAX).await?)
     };
     let unknown = |_| Some("a relation that PostgreSQL cannot name".to_owned());
     asked.await.unwrap_or_else(unknown)

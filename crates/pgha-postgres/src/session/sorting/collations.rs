@@ -22,7 +22,7 @@ pub(super) const MISSING: &str = "missing";
 
 /// The databases, each with a name for its default collation, or NULL if PostgreSQL sorts that without a library. The
 /// columns differ by version, so they are read through JSON. A session in a template would keep it from being copied.
-pub(in crate::session) const OF_DATABASES: &str = "SELECT oid, datname, CASE
+pub const OF_DATABASES: &str = "SELECT oid, datname, CASE
         WHEN j->>'datlocprovider' = 'i'
             THEN concat_ws(' ', 'ICU', j->>'daticulocale', j->>'datlocale', hashtext(j->>'daticurules'))
         WHEN coalesce(j->>'datlocprovider', 'c') = 'c' AND datcollate NOT IN ('C', 'POSIX') THEN 'libc ' || datcollate

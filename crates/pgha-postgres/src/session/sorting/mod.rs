@@ -14,13 +14,13 @@ use pgha_data::config::quote_literal;
 use serde::{Deserialize, Serialize};
 
 use super::{Session, SessionError};
-pub(super) use collations::OF_DATABASES;
+pub use collations::OF_DATABASES;
 use collations::{MISSING, Place};
 use indexes::Budget;
 pub use indexes::Indexes;
 
 /// The note is the comment on the tablespace `pg_global`: every database sees it, and no dump has it.
-pub(super) const NOTE: &str = "shobj_description(1664, 'pg_tablespace')";
+pub const NOTE: &str = "shobj_description(1664, 'pg_tablespace')";
 /// The order of indexes that were built on a host without pgha, and differ from this one's.
 const UNKNOWN: &str = "unknown";
 

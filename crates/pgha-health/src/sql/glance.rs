@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::sorting::{NOTE, OF_DATABASES};
-use super::{Session, SessionError};
+use pgha_postgres::session::sorting::{NOTE, OF_DATABASES};
+use pgha_postgres::session::{Session, SessionError};
 
 /// What [`Session::glance`] returns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,21 +18,19 @@ pub struct Glance {
     pub collations: String,
 }
 
-impl Session {
-    /// See [`Glance`].
-    pub async fn glance(&self, limit: Duration) -> Result<Glance, SessionError> {
-        let sql = format!(
+/// See [`Glance`].
+pub async fn glance(session: &Session, limit: Duration) -> Result<Glance, SessionError> {
+    let sql = format!(
             "SELECT pg_is_in_recovery() AS in_recovery, current_setting('hot_standby_feedback')::bool AS feedback,
             (SELECT sum(pg_stat_get_db_checksum_failures(oid)) FROM (SELECT oid FROM pg_database UNION ALL SELECT 0) AS d) AS failures,
             concat(hashtext({NOTE}), (SELECT string_agg(DISTINCT name, '') FROM ({OF_DATABASES}) AS d)) AS collations"
         );
-        let rows = self.repeated_rows(("pgha_glance", &sql), limit).await?;
-        let row = rows.one()?;
-        Ok(Glance {
-            in_recovery: row.flag("in_recovery"),
-            holds_vacuum: !row.flag("in_recovery") || row.flag("feedback"),
-            checksum_failures: row.optional("failures")?.unwrap_or_default(),
-            collations: row.required("collations")?,
-        })
-    }
+    let rows = session.repeated_rows(("pgha_glance", &sql), limit).await?;
+    let row = rows.one()?;
+    Ok(Glance {
+        in_recovery: row.flag("in_recovery"),
+        holds_vacuum: !row.flag("in_recovery") || row.flag("feedback"),
+        checksum_failures: row.optional("failures")?.unwrap_or_default(),
+        collations: row.required("collations")?,
+    })
 }

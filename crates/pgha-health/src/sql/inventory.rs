@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{Session, SessionError};
+use pgha_postgres::session::{Session, SessionError};
 
 /// pgha's sessions override the preload parameters, so the files have to say what clients get.
 const OF_SERVER: &str = "RESET dynamic_library_path;
@@ -24,22 +24,21 @@ pub struct Inventory {
     pub unlogged: BTreeSet<String>,
 }
 
-impl Session {
     /// Reads the catalog of each database. `plugins` are the output plugins of logical slots, which a standby may not have yet.
     pub async fn inventory(
-        &self,
+    session: &Session,
         plugins: &[String],
         limit: Duration,
     ) -> Result<Inventory, SessionError> {
-        let server = self.rows(OF_SERVER, limit).await?;
+    let server = session.rows(OF_SERVER, limit).await?;
         let server = server.one()?;
         let share: PathBuf = server.required("sharedir")?;
         let preload = server.text("preload").unwrap_or_default().split(',');
         let preload = preload.map(|name| name.trim_matches([' ', '"']).to_owned());
         let mut libraries: BTreeSet<_> = preload.chain(plugins.iter().cloned()).collect();
         let mut inventory = Inventory::default();
-        for database in self.databases().await? {
-            let there = self.visit(&database.name, limit).await?;
+    for database in session.databases().await? {
+        let there = session.visit(&database.name, limit).await?;
             for row in there
                 .rows(include_str!("inventory.sql"), limit)
                 .await?
@@ -83,18 +82,17 @@ impl Session {
 
     /// The parameters in force that a member can set for itself, and that the next primary needs too. Empty values are unset.
     pub async fn takeover_parameters(
-        &self,
+    session: &Session,
         limit: Duration,
     ) -> Result<BTreeMap<String, String>, SessionError> {
         let sql = "SELECT name, CASE WHEN setting IN ('', 'off', '(disabled)') THEN '' \
              WHEN name IN ('shared_preload_libraries', 'wal_level') THEN replace(setting, ' ', '') ELSE 'set' END AS value \
              FROM unnest('{archive_command,archive_library,shared_preload_libraries,ssl,ssl_ca_file,wal_level}'::text[]) AS name, \
              current_setting(name, true) AS setting WHERE setting IS NOT NULL";
-        let rows = self.repeated_rows(("pgha_takeover", sql), limit).await?;
+    let rows = session.repeated_rows(("pgha_takeover", sql), limit).await?;
         rows.iter()
             .map(|row| Ok((row.required("name")?, row.required("value")?)))
             .collect()
-    }
 }
 
 /// Where PostgreSQL looks for a library (manual, "Dynamic Loading"). `plugins` is for `local_preload_libraries`.

@@ -6,11 +6,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use pgha_data::pages::{PageFormat, RelationFile, RequiredFile};
+use pgha_postgres::session::answer::Rows;
+use pgha_postgres::session::{Session, SessionError};
 use tokio::task::spawn_blocking;
 use tokio_postgres::error::SqlState;
-
-use crate::session::answer::Rows;
-use crate::session::{Session, SessionError};
 
 const CLUSTER_FILES: &str = include_str!("cluster_files.sql");
 
@@ -37,30 +36,28 @@ struct Scan<'a> {
     limit: Duration,
 }
 
-impl Session {
-    /// Returns the missing files by path, each with what it belongs to, and the reason if the list may be incomplete.
-    pub async fn missing_files(
-        &self,
-        data_dir: &Path,
-        format: PageFormat,
-        limit: Duration,
-    ) -> (BTreeMap<String, String>, Option<String>) {
-        let scan = Scan {
-            data_dir,
-            format,
-            limit,
-        };
-        let (mut suspects, mut missing) = (Missing::new(), Missing::new());
-        let mut result = scan.cluster(self, &mut suspects).await;
-        if !suspects.is_empty() {
-            // PostgreSQL removes a file only after the catalog change is visible, also in replay. So a file that the catalog still
-            // names after it was found absent was not dropped or rewritten.
-            tokio::time::sleep(CONFIRM_DELAY).await;
-            result = scan.cluster(self, &mut missing).await.and(result);
-            missing.retain(|path, _| suspects.contains_key(path));
-        }
-        (missing, result.err().map(|error| error.to_string()))
+/// Returns the missing files by path, each with what it belongs to, and the reason if the list may be incomplete.
+pub async fn missing_files(
+    session: &Session,
+    data_dir: &Path,
+    format: PageFormat,
+    limit: Duration,
+) -> (BTreeMap<String, String>, Option<String>) {
+    let scan = Scan {
+        data_dir,
+        format,
+        limit,
+    };
+    let (mut suspects, mut missing) = (Missing::new(), Missing::new());
+    let mut result = scan.cluster(session, &mut suspects).await;
+    if !suspects.is_empty() {
+        // PostgreSQL removes a file only after the catalog change is visible, also in replay. So a file that the catalog still
+        // names after it was found absent was not dropped or rewritten.
+        tokio::time::sleep(CONFIRM_DELAY).await;
+        result = scan.cluster(session, &mut missing).await.and(result);
+        missing.retain(|path, _| suspects.contains_key(path));
     }
+    (missing, result.err().map(|error| error.to_string()))
 }
 
 impl Scan<'_> {

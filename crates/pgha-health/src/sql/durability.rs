@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use pgha_core::decide::is_member_slot;
 use pgha_data::config::quote_identifier;
-
-use super::logical::NAME;
-use super::{Session, SessionError};
+use pgha_postgres::session::logical::NAME;
+use pgha_postgres::session::{Session, SessionError};
 
 /// A permanent replication slot that serves no member, major upgrade or initial table copy.
 #[derive(Clone, Debug, Default)]
@@ -43,13 +42,12 @@ pub struct ExternalReplication {
     pub subscriptions: Vec<Subscription>,
 }
 
-impl Session {
     /// Lists the users' slots and subscriptions in all databases.
     pub async fn external_replication(
-        &self,
+    session: &Session,
         limit: Duration,
     ) -> Result<ExternalReplication, SessionError> {
-        let (failover, synced) = match self.version.major {
+    let (failover, synced) = match session.version().major {
             17.. => ("failover", "synced"),
             _ => ("false", "false"),
         };
@@ -64,7 +62,7 @@ impl Session {
              WHERE NOT starts_with(subname, '{NAME}') ORDER BY 1, 2"
         );
         let mut found = ExternalReplication::default();
-        let rows = self
+    let rows = session
             .repeated_rows(("pgha_consumer_slots", &slots), limit)
             .await?;
         for row in rows.iter() {
@@ -72,12 +70,12 @@ impl Session {
                 name: row.required("slot_name")?,
                 is_logical: row.flag("logical"),
                 is_unused: row.flag("unused"),
-                fails_over: (self.version.major >= 17).then(|| row.flag("fails_over")),
+            fails_over: (session.version().major >= 17).then(|| row.flag("fails_over")),
                 is_held_back: row.flag("held_back"),
             });
         }
         found.slots.retain(|slot| !is_member_slot(&slot.name));
-        let rows = self
+    let rows = session
             .repeated_rows(("pgha_subscriptions", &subscriptions), limit)
             .await?;
         for row in rows.iter() {
@@ -92,7 +90,7 @@ impl Session {
 
     /// Makes a subscription wait for the synchronous standbys before it confirms changes to its publisher.
     pub async fn make_synchronous(
-        &self,
+    session: &Session,
         subscription: &Subscription,
         limit: Duration,
     ) -> Result<(), SessionError> {
@@ -100,19 +98,18 @@ impl Session {
         let sql = format!(
             "SET lock_timeout = '1s'; ALTER SUBSCRIPTION {name} SET (synchronous_commit = 'on')"
         );
-        let session = self.visit(&subscription.database, limit).await?;
-        session.query(&sql, limit).await.map(drop)
+    let visited = session.visit(&subscription.database, limit).await?;
+    visited.query(&sql, limit).await.map(drop)
     }
 
     /// Returns true if `database` has the `pgha_commits.status()` of release 0.3.0, which ignores synchronous standbys.
     pub async fn has_outdated_commit_status(
-        &self,
+    session: &Session,
         database: &str,
         limit: Duration,
     ) -> Result<bool, SessionError> {
         let sql = "SELECT 1 FROM pg_proc WHERE proname = 'status' AND pronamespace = to_regnamespace('pgha_commits') \
                    AND strpos(prosrc, 'synchronous_standby_names') = 0";
-        let session = self.visit(database, limit).await?;
-        Ok(session.value(sql, limit).await?.is_some())
-    }
+    let visited = session.visit(database, limit).await?;
+    Ok(visited.value(sql, limit).await?.is_some())
 }

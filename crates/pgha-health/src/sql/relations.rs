@@ -1,40 +1,25 @@
 //! Tables and indexes by the names that people know.
 
-mod missing;
+pub mod missing;
 
 use std::time::Duration;
 
 use pgha_core::TimelineId;
-use pgha_data::pages::{PageFormat, RelationFile, WalRange};
-
-use super::{Session, SessionError};
-
-impl Session {
-    /// How this server's pages are made.
-    pub async fn page_format(&self, limit: Duration) -> Result<PageFormat, SessionError> {
-        let sql = "SELECT database_block_size AS bytes, blocks_per_segment AS pages, current_setting('data_checksums') = 'on' AS checksums
-            FROM pg_control_init()";
-        let rows = self.rows(sql, limit).await?;
-        let row = rows.one()?;
-        Ok(PageFormat {
-            page_bytes: row.required("bytes")?,
-            pages_per_file: row.required("pages")?,
-            checksums: row.flag("checksums"),
-        })
-    }
+use pgha_data::pages::{RelationFile, WalRange};
+use pgha_postgres::session::{Session, SessionError};
 
     /// Writes out the pages that recovery has restored in memory: a crash or a base backup may have left them torn on disk. A standby
     /// can do that only at a checkpoint of the primary. Until then this returns the WAL whose pages may be unwritten.
     pub async fn flush_recovered_pages(
-        &self,
+    session: &Session,
         limit: Duration,
     ) -> Result<Option<WalRange>, SessionError> {
         let pending = "SELECT pg_is_in_recovery() AS in_recovery, timeline_id, redo_lsn, pg_last_wal_replay_lsn() AS replayed
             FROM pg_control_checkpoint() WHERE checkpoint_time <= pg_postmaster_start_time()";
-        if self.value(pending, limit).await?.is_some() {
-            self.checkpoint(limit).await?;
+    if session.value(pending, limit).await?.is_some() {
+        session.checkpoint(limit).await?;
         }
-        let rows = self.rows(pending, limit).await?;
+    let rows = session.rows(pending, limit).await?;
         let Some(row) = rows.first().filter(|row| row.flag("in_recovery")) else {
             return Ok(None);
         };
@@ -47,7 +32,7 @@ impl Session {
 
     /// Such as `table public.orders of database shop`. None for a file that a crash has left, or that is not committed yet.
     pub async fn relation_of(
-        &self,
+    session: &Session,
         file: &RelationFile,
         limit: Duration,
     ) -> Result<Option<String>, SessionError> {
@@ -55,12 +40,12 @@ impl Session {
             "pg_filenode_relation({}, {})",
             file.tablespace, file.filenode
         );
-        self.relation(file.database, &oid, limit).await
+    relation(session, file.database, &oid, limit).await
     }
 
     /// The same of the relation that the expression `oid` gives in `database`. Long values count as their table's.
     pub(super) async fn relation(
-        &self,
+    session: &Session,
         database: u32,
         oid: &str,
         limit: Duration,
@@ -71,14 +56,17 @@ impl Session {
             FROM pg_class AS c LEFT JOIN pg_class AS owner ON owner.reltoastrelid = c.oid WHERE c.oid = {oid}"
         );
         if database == 0 {
-            return self.value(&sql, limit).await;
+        return session.value(&sql, limit).await;
         }
-        let Some(name) = self.database_name(database, limit).await? else {
+    let Some(name) = session.database_name(database, limit).await? else {
             return Ok(Some(format!(
                 "a relation of the database with the number {database}"
             )));
         };
-        let relation = self.visit(&name, limit).await?.value(&sql, limit).await?;
+    let relation = session
+        .visit(&name, limit)
+        .await?
+        .value(&sql, limit)
+        .await?;
         Ok(relation.map(|relation| format!("{relation} of database {name}")))
     }
-}

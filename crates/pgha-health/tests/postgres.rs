@@ -1,19 +1,27 @@
-//! The data directory compared with the catalog, and pages that only replay has restored.
+//! The queries of the health checks on real PostgreSQL servers.
+
+#[allow(
+    dead_code,
+    unused_imports,
+    reason = "the tests of pgha-postgres use the rest"
+)]
+#[path = "../../pgha-postgres/tests/postgres/common/mod.rs"]
+mod common;
 
 use std::cell::Cell;
 use std::fs;
 
 use nix::sys::signal::Signal;
+use pgha_health::sql;
 use pgha_postgres::Session;
 use pgha_postgres::pages::{RelationFile, replayed_blocks};
 
-use crate::common::{self, LIMIT, Node, caught_up, execute, installation, value};
+use crate::common::{LIMIT, Node, caught_up, execute, installation, value};
 
 async fn missing(node: &Node, session: &Session) -> (Vec<String>, Option<String>) {
     let format = session.page_format(LIMIT).await.unwrap();
-    let (found, failure) = session
-        .missing_files(&node.layout.data_dir, format, LIMIT)
-        .await;
+    let (found, failure) =
+        sql::relations::missing::missing_files(session, &node.layout.data_dir, format, LIMIT).await;
     (found.into_keys().collect(), failure)
 }
 
@@ -91,19 +99,35 @@ fn a_crashed_standby_names_the_blocks_that_it_has_not_written_again() {
         standby.stop(Signal::SIGQUIT).await;
         let mut session = standby.follow(&primary, &on_primary).await;
         caught_up(&on_primary, &standby, &mut session).await;
-        let wal = session.flush_recovered_pages(LIMIT).await.unwrap().unwrap();
+        let wal = sql::relations::flush_recovered_pages(&session, LIMIT)
+            .await
+            .unwrap()
+            .unwrap();
         let path: String = value(&client, "SELECT pg_relation_filepath('t')").await;
         let file = RelationFile::parse(&path).unwrap();
         let blocks = replayed_blocks(&installation(), &standby.layout.data_dir, &file, wal);
         assert_eq!(blocks.unwrap(), [2].into());
         // A checkpoint's time has whole seconds, so the first ones may not count.
-        while session
-            .flush_recovered_pages(LIMIT)
+        while sql::relations::flush_recovered_pages(&session, LIMIT)
             .await
             .unwrap()
             .is_some()
         {
             execute(&client, "CHECKPOINT").await;
         }
+    });
+}
+
+/// This session has opened before pgha's own role existed.
+#[test]
+fn a_session_as_the_superuser_sees_that_roles_old_transactions() {
+    common::run(async {
+        let (node, session) = Node::primary("n1").await;
+        let (idle, other) = (node.client().await, node.client().await);
+        execute(&idle, "BEGIN; SELECT txid_current()").await;
+        execute(&other, "SELECT txid_current()").await;
+        let holders = sql::horizon::vacuum_holders(&session, LIMIT).await.unwrap();
+        let roles: Vec<_> = holders.iter().map(|it| it.role.as_deref()).collect();
+        assert_eq!(roles, [Some("postgres")]);
     });
 }

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use pgha_data::config::quote_literal;
+use pgha_postgres::session::{Session, SessionError};
 
-use super::{Session, SessionError};
+use super::relations;
 
 /// `pg_locks` stops all locking for a moment, so it is read only if two sessions wait.
 const ANY: &str =
@@ -62,59 +63,60 @@ impl LockQueue {
     }
 }
 
-impl Session {
-    /// The oldest first.
-    pub async fn lock_queues(&self, limit: Duration) -> Result<Vec<LockQueue>, SessionError> {
-        if self.value(ANY, limit).await?.as_deref() != Some("t") {
-            return Ok(Vec::new());
-        }
-        let rows = self.rows(QUEUES, limit).await?;
-        let queues = rows.iter().map(|row| {
-            Ok(LockQueue {
-                pid: row.required("pid")?,
-                user: row.optional("usename")?.unwrap_or_default(),
-                mode: row.required("mode")?,
-                holders: row.optional("holders")?.unwrap_or_default(),
-                behind: row.required("behind")?,
-                began: row.optional("query_start")?.unwrap_or_default(),
-                database: row.required("database")?,
-                relation: row.required("relation")?,
-            })
-        });
-        queues.collect()
+/// The oldest first.
+pub async fn lock_queues(
+    session: &Session,
+    limit: Duration,
+) -> Result<Vec<LockQueue>, SessionError> {
+    if session.value(ANY, limit).await?.as_deref() != Some("t") {
+        return Ok(Vec::new());
     }
+    let rows = session.rows(QUEUES, limit).await?;
+    let queues = rows.iter().map(|row| {
+        Ok(LockQueue {
+            pid: row.required("pid")?,
+            user: row.optional("usename")?.unwrap_or_default(),
+            mode: row.required("mode")?,
+            holders: row.optional("holders")?.unwrap_or_default(),
+            behind: row.required("behind")?,
+            began: row.optional("query_start")?.unwrap_or_default(),
+            database: row.required("database")?,
+            relation: row.required("relation")?,
+        })
+    });
+    queues.collect()
+}
 
-    /// The table that it waits for, in words. The queue may have taken the last connection, so a number has to do then.
-    pub async fn awaited(&self, queue: &LockQueue, limit: Duration) -> String {
-        let number = queue.relation.to_string();
-        let named = self.relation(queue.database, &number, limit).await;
-        named
-            .ok()
-            .flatten()
-            .unwrap_or_else(|| format!("relation {number}"))
-    }
+/// The table that it waits for, in words. The queue may have taken the last connection, so a number has to do then.
+pub async fn awaited(session: &Session, queue: &LockQueue, limit: Duration) -> String {
+    let number = queue.relation.to_string();
+    let named = relations::relation(session, queue.database, &number, limit).await;
+    named
+        .ok()
+        .flatten()
+        .unwrap_or_else(|| format!("relation {number}"))
+}
 
-    /// Cancels the statement if it still waits, and writes `why` into PostgreSQL's log. Returns whether it did.
-    pub async fn cancel_head(
-        &self,
-        queue: &LockQueue,
-        why: &str,
-        limit: Duration,
-    ) -> Result<bool, SessionError> {
-        let LockQueue { pid, relation, .. } = queue;
-        let sql = format!(
-            "SELECT pg_cancel_backend(pid) FROM pg_locks WHERE pid = {pid} AND relation = {relation} AND NOT granted"
-        );
-        let is_cancelled = self.value(&sql, limit).await?.as_deref() == Some("t");
-        if is_cancelled {
-            let raise = format!("BEGIN RAISE LOG '%', {}; END", quote_literal(why)?);
-            if let Err(error) = self
-                .query(&format!("DO {}", quote_literal(&raise)?), limit)
-                .await
-            {
-                tracing::debug!(%error, "PostgreSQL's log does not say why a statement was cancelled");
-            }
+/// Cancels the statement if it still waits, and writes `why` into PostgreSQL's log. Returns whether it did.
+pub async fn cancel_head(
+    session: &Session,
+    queue: &LockQueue,
+    why: &str,
+    limit: Duration,
+) -> Result<bool, SessionError> {
+    let LockQueue { pid, relation, .. } = queue;
+    let sql = format!(
+        "SELECT pg_cancel_backend(pid) FROM pg_locks WHERE pid = {pid} AND relation = {relation} AND NOT granted"
+    );
+    let is_cancelled = session.value(&sql, limit).await?.as_deref() == Some("t");
+    if is_cancelled {
+        let raise = format!("BEGIN RAISE LOG '%', {}; END", quote_literal(why)?);
+        if let Err(error) = session
+            .query(&format!("DO {}", quote_literal(&raise)?), limit)
+            .await
+        {
+            tracing::debug!(%error, "PostgreSQL's log does not say why a statement was cancelled");
         }
-        Ok(is_cancelled)
     }
+    Ok(is_cancelled)
 }

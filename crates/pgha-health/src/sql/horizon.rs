@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use pgha_core::settings::HolderKind;
 use pgha_data::config::quote_literal;
-
-use super::{OWN_ROLE, Session, SessionError};
+use pgha_postgres::session::{OWN_ROLE, Session, SessionError};
 
 /// Every snapshot is as old as the oldest open transaction, through no fault of its own. So a snapshot counts only where it
 /// is older than this statement's, and where its session has had a minute to end after that transaction did. A replica's
@@ -71,64 +70,74 @@ pub struct Unfrozen {
     pub age: u64,
 }
 
-impl Session {
-    /// The oldest first.
-    pub async fn vacuum_holders(&self, limit: Duration) -> Result<Vec<Holder>, SessionError> {
-        let rows = self.rows(&holders_sql(), limit).await?;
-        let holders = rows.iter().map(|row| {
-            let seconds: Option<i64> = row.optional("seconds")?;
-            Ok(Holder {
-                kind: match row.text("kind") {
-                    Some("session") => HolderKind::Session,
-                    Some("prepared") => HolderKind::Prepared,
-                    _ => HolderKind::Slot,
-                },
-                id: row.required("id")?,
-                age: row.required("age")?,
-                since: row.optional("since")?,
-                lasts: Duration::from_secs(seconds.unwrap_or_default().max(0).unsigned_abs()),
-                role: row.optional("role")?,
-                database: row.optional("database")?,
-                state: row.optional("state")?,
-            })
-        });
-        holders.collect()
-    }
-
-    /// Runs [`Holder::statement`].
-    pub async fn end_holder(&self, holder: &Holder, limit: Duration) -> Result<(), SessionError> {
-        let statement = holder.statement()?;
-        let ended = match (holder.kind, &holder.database) {
-            (HolderKind::Prepared, Some(database)) => {
-                self.visit(database, limit)
-                    .await?
-                    .query(&statement, limit)
-                    .await
-            }
-            _ => self.query(&statement, limit).await,
-        };
-        ended.map(drop)
-    }
-
-    /// See [`Unfrozen`].
-    pub async fn unfrozen(&self, limit: Duration) -> Result<Unfrozen, SessionError> {
-        let sql = "SELECT datname, greatest(age(datfrozenxid), mxid_age(datminmxid)) AS age FROM pg_database ORDER BY 2 DESC, oid DESC LIMIT 1";
-        let rows = self.rows(sql, limit).await?;
-        let row = rows.one()?;
-        Ok(Unfrozen {
-            database: row.required("datname")?,
+/// The oldest first.
+pub async fn vacuum_holders(
+    session: &Session,
+    limit: Duration,
+) -> Result<Vec<Holder>, SessionError> {
+    let rows = session.rows(&holders_sql(), limit).await?;
+    let holders = rows.iter().map(|row| {
+        let seconds: Option<i64> = row.optional("seconds")?;
+        Ok(Holder {
+            kind: match row.text("kind") {
+                Some("session") => HolderKind::Session,
+                Some("prepared") => HolderKind::Prepared,
+                _ => HolderKind::Slot,
+            },
+            id: row.required("id")?,
             age: row.required("age")?,
+            since: row.optional("since")?,
+            lasts: Duration::from_secs(seconds.unwrap_or_default().max(0).unsigned_abs()),
+            role: row.optional("role")?,
+            database: row.optional("database")?,
+            state: row.optional("state")?,
         })
-    }
+    });
+    holders.collect()
+}
 
-    /// The table of `database` that has these rows.
-    pub async fn oldest_table(
-        &self,
-        database: &str,
-        limit: Duration,
-    ) -> Result<Option<String>, SessionError> {
-        let sql = "SELECT oid::regclass FROM pg_class WHERE relkind IN ('r', 'm', 't')
+/// Runs [`Holder::statement`].
+pub async fn end_holder(
+    session: &Session,
+    holder: &Holder,
+    limit: Duration,
+) -> Result<(), SessionError> {
+    let statement = holder.statement()?;
+    let ended = match (holder.kind, &holder.database) {
+        (HolderKind::Prepared, Some(database)) => {
+            session
+                .visit(database, limit)
+                .await?
+                .query(&statement, limit)
+                .await
+        }
+        _ => session.query(&statement, limit).await,
+    };
+    ended.map(drop)
+}
+
+/// See [`Unfrozen`].
+pub async fn unfrozen(session: &Session, limit: Duration) -> Result<Unfrozen, SessionError> {
+    let sql = "SELECT datname, greatest(age(datfrozenxid), mxid_age(datminmxid)) AS age FROM pg_database ORDER BY 2 DESC, oid DESC LIMIT 1";
+    let rows = session.rows(sql, limit).await?;
+    let row = rows.one()?;
+    Ok(Unfrozen {
+        database: row.required("datname")?,
+        age: row.required("age")?,
+    })
+}
+
+/// The table of `database` that has these rows.
+pub async fn oldest_table(
+    session: &Session,
+    database: &str,
+    limit: Duration,
+) -> Result<Option<String>, SessionError> {
+    let sql = "SELECT oid::regclass FROM pg_class WHERE relkind IN ('r', 'm', 't')
             ORDER BY greatest(age(relfrozenxid), mxid_age(relminmxid)) DESC, oid DESC LIMIT 1";
-        self.visit(database, limit).await?.value(sql, limit).await
-    }
+    session
+        .visit(database, limit)
+        .await?
+        .value(sql, limit)
+        .await
 }

@@ -6,20 +6,18 @@ use std::time::Duration;
 use pgha_core::rehearsal::Program;
 use pgha_core::stand_in::POOLED;
 use pgha_data::config::quote_literal;
-
-use super::{Session, SessionError};
+use pgha_postgres::session::{Session, SessionError};
 
 const PROGRAMS_MAX: usize = 10_000;
 
-impl Session {
     /// The programs with sessions through the ports of this primary. A pooler opens its sessions when it needs them, and is left
     /// out. `lasting` leaves out sessions of less than a second too.
     pub async fn programs(
-        &self,
+    session: &Session,
         lasting: bool,
         limit: Duration,
     ) -> Result<Vec<Program>, SessionError> {
-        self.ensure_clients_function(limit).await?;
+    session.ensure_clients_function(limit).await?;
         let sql = format!(
             "SELECT application_name AS name, usename, host(c.client_addr) AS host, count(*) AS sessions, \
              bool_and(state = 'idle' AND state_change < now() - interval '1 min') AS was_idle \
@@ -28,7 +26,7 @@ impl Session {
              AND usename IS NOT NULL AND NOT ({lasting} AND backend_start > now() - interval '1 s') \
              GROUP BY 1, 2, 3 ORDER BY 1, 2, 3 LIMIT {PROGRAMS_MAX}"
         );
-        let rows = self.rows(&sql, limit).await?;
+    let rows = session.rows(&sql, limit).await?;
         let programs = rows.iter().map(|row| {
             Ok(Program {
                 name: row.required("name")?,
@@ -44,31 +42,31 @@ impl Session {
     }
 
     /// Grows by one with each transaction that writes.
-    pub async fn transactions(&self, limit: Duration) -> Result<u64, SessionError> {
+pub async fn transactions(session: &Session, limit: Duration) -> Result<u64, SessionError> {
         let sql = "SELECT pg_snapshot_xmax(pg_current_snapshot()) AS next";
-        self.rows(sql, limit).await?.one()?.required("next")
+    session.rows(sql, limit).await?.one()?.required("next")
     }
 
     /// Whether PostgreSQL writes each failed statement to its standard error, in English.
-    pub async fn logs_failures(&self, limit: Duration) -> Result<bool, SessionError> {
+pub async fn logs_failures(session: &Session, limit: Duration) -> Result<bool, SessionError> {
         let sql = "SELECT current_setting('logging_collector') = 'off' AND current_setting('log_destination') ~ 'stderr' \
              AND NOT EXISTS (SELECT FROM pg_file_settings WHERE applied AND CASE name \
               WHEN 'lc_messages' THEN setting !~ '^(C|POSIX|en|$)' \
               WHEN 'log_min_error_statement' THEN lower(setting) IN ('log', 'fatal', 'panic') END)";
-        Ok(self.value(sql, limit).await?.as_deref() == Some("t"))
+    Ok(session.value(sql, limit).await?.as_deref() == Some("t"))
     }
 
     /// Loads the library of each C function in all databases. Returns the errors by library. A standby replays without them, so
     /// nothing else shows a missing one before a client calls it.
     pub async fn broken_libraries(
-        &self,
+    session: &Session,
         limit: Duration,
     ) -> Result<BTreeMap<String, String>, SessionError> {
         let sql = "RESET dynamic_library_path; SELECT DISTINCT probin FROM pg_proc WHERE probin IS NOT NULL AND oid >= 16384 \
                    AND prolang = (SELECT oid FROM pg_language WHERE lanname = 'c')";
         let (mut tried, mut broken) = (BTreeSet::new(), BTreeMap::new());
-        for database in self.databases().await? {
-            let there = self.visit(&database.name, limit).await?;
+    for database in session.databases().await? {
+        let there = session.visit(&database.name, limit).await?;
             for library in there.rows(sql, limit).await?.first_column() {
                 if !tried.insert(library.clone()) {
                     continue;
@@ -86,4 +84,3 @@ impl Session {
         }
         Ok(broken)
     }
-}
