@@ -24,75 +24,75 @@ pub struct Inventory {
     pub unlogged: BTreeSet<String>,
 }
 
-    /// Reads the catalog of each database. `plugins` are the output plugins of logical slots, which a standby may not have yet.
-    pub async fn inventory(
+/// Reads the catalog of each database. `plugins` are the output plugins of logical slots, which a standby may not have yet.
+pub async fn inventory(
     session: &Session,
-        plugins: &[String],
-        limit: Duration,
-    ) -> Result<Inventory, SessionError> {
+    plugins: &[String],
+    limit: Duration,
+) -> Result<Inventory, SessionError> {
     let server = session.rows(OF_SERVER, limit).await?;
-        let server = server.one()?;
-        let share: PathBuf = server.required("sharedir")?;
-        let preload = server.text("preload").unwrap_or_default().split(',');
-        let preload = preload.map(|name| name.trim_matches([' ', '"']).to_owned());
-        let mut libraries: BTreeSet<_> = preload.chain(plugins.iter().cloned()).collect();
-        let mut inventory = Inventory::default();
+    let server = server.one()?;
+    let share: PathBuf = server.required("sharedir")?;
+    let preload = server.text("preload").unwrap_or_default().split(',');
+    let preload = preload.map(|name| name.trim_matches([' ', '"']).to_owned());
+    let mut libraries: BTreeSet<_> = preload.chain(plugins.iter().cloned()).collect();
+    let mut inventory = Inventory::default();
     for database in session.databases().await? {
         let there = session.visit(&database.name, limit).await?;
-            for row in there
-                .rows(include_str!("inventory.sql"), limit)
-                .await?
-                .iter()
-            {
-                let Some(name) = row.optional::<String>("name")? else {
-                    continue;
-                };
-                match row.text("kind") {
-                    Some("library") => {
-                        libraries.insert(name);
-                    }
-                    Some("extension") => {
-                        let path = share.join(format!("extension/{name}.control"));
-                        inventory.contents.insert(format!("extension {name}"), path);
-                    }
-                    Some("dictionary") => {
-                        let path = share.join("tsearch_data").join(&name);
-                        inventory
-                            .contents
-                            .insert(format!("text search file {name}"), path);
-                    }
-                    Some("file") => {
-                        inventory
-                            .installed
-                            .insert(format!("file {name}"), vec![name.into()]);
-                    }
-                    _ => {
-                        inventory.unlogged.insert(name);
-                    }
+        for row in there
+            .rows(include_str!("inventory.sql"), limit)
+            .await?
+            .iter()
+        {
+            let Some(name) = row.optional::<String>("name")? else {
+                continue;
+            };
+            match row.text("kind") {
+                Some("library") => {
+                    libraries.insert(name);
+                }
+                Some("extension") => {
+                    let path = share.join(format!("extension/{name}.control"));
+                    inventory.contents.insert(format!("extension {name}"), path);
+                }
+                Some("dictionary") => {
+                    let path = share.join("tsearch_data").join(&name);
+                    inventory
+                        .contents
+                        .insert(format!("text search file {name}"), path);
+                }
+                Some("file") => {
+                    inventory
+                        .installed
+                        .insert(format!("file {name}"), vec![name.into()]);
+                }
+                _ => {
+                    inventory.unlogged.insert(name);
                 }
             }
         }
-        let [search, libdir] = ["search", "libdir"].map(|it| server.text(it).unwrap_or_default());
-        for name in libraries.iter().filter(|name| !name.is_empty()) {
-            let paths = library_paths(name, search, libdir);
-            inventory.installed.insert(format!("library {name}"), paths);
-        }
-        Ok(inventory)
     }
+    let [search, libdir] = ["search", "libdir"].map(|it| server.text(it).unwrap_or_default());
+    for name in libraries.iter().filter(|name| !name.is_empty()) {
+        let paths = library_paths(name, search, libdir);
+        inventory.installed.insert(format!("library {name}"), paths);
+    }
+    Ok(inventory)
+}
 
-    /// The parameters in force that a member can set for itself, and that the next primary needs too. Empty values are unset.
-    pub async fn takeover_parameters(
+/// The parameters in force that a member can set for itself, and that the next primary needs too. Empty values are unset.
+pub async fn takeover_parameters(
     session: &Session,
-        limit: Duration,
-    ) -> Result<BTreeMap<String, String>, SessionError> {
-        let sql = "SELECT name, CASE WHEN setting IN ('', 'off', '(disabled)') THEN '' \
-             WHEN name IN ('shared_preload_libraries', 'wal_level') THEN replace(setting, ' ', '') ELSE 'set' END AS value \
-             FROM unnest('{archive_command,archive_library,shared_preload_libraries,ssl,ssl_ca_file,wal_level}'::text[]) AS name, \
-             current_setting(name, true) AS setting WHERE setting IS NOT NULL";
+    limit: Duration,
+) -> Result<BTreeMap<String, String>, SessionError> {
+    let sql = "SELECT name, CASE WHEN setting IN ('', 'off', '(disabled)') THEN '' \
+         WHEN name IN ('shared_preload_libraries', 'wal_level') THEN replace(setting, ' ', '') ELSE 'set' END AS value \
+         FROM unnest('{archive_command,archive_library,shared_preload_libraries,ssl,ssl_ca_file,wal_level}'::text[]) AS name, \
+         current_setting(name, true) AS setting WHERE setting IS NOT NULL";
     let rows = session.repeated_rows(("pgha_takeover", sql), limit).await?;
-        rows.iter()
-            .map(|row| Ok((row.required("name")?, row.required("value")?)))
-            .collect()
+    rows.iter()
+        .map(|row| Ok((row.required("name")?, row.required("value")?)))
+        .collect()
 }
 
 /// Where PostgreSQL looks for a library (manual, "Dynamic Loading"). `plugins` is for `local_preload_libraries`.

@@ -10,77 +10,77 @@ use pgha_postgres::session::{Session, SessionError};
 
 const PROGRAMS_MAX: usize = 10_000;
 
-    /// The programs with sessions through the ports of this primary. A pooler opens its sessions when it needs them, and is left
-    /// out. `lasting` leaves out sessions of less than a second too.
-    pub async fn programs(
+/// The programs with sessions through the ports of this primary. A pooler opens its sessions when it needs them, and is left
+/// out. `lasting` leaves out sessions of less than a second too.
+pub async fn programs(
     session: &Session,
-        lasting: bool,
-        limit: Duration,
-    ) -> Result<Vec<Program>, SessionError> {
+    lasting: bool,
+    limit: Duration,
+) -> Result<Vec<Program>, SessionError> {
     session.ensure_clients_function(limit).await?;
-        let sql = format!(
-            "SELECT application_name AS name, usename, host(c.client_addr) AS host, count(*) AS sessions, \
-             bool_and(state = 'idle' AND state_change < now() - interval '1 min') AS was_idle \
-             FROM pg_stat_activity a JOIN pgha.clients() c USING (pid) \
-             WHERE (a.client_addr, a.client_port) <> (c.client_addr, c.client_port) AND c.client_addr <> '{POOLED}' \
-             AND usename IS NOT NULL AND NOT ({lasting} AND backend_start > now() - interval '1 s') \
-             GROUP BY 1, 2, 3 ORDER BY 1, 2, 3 LIMIT {PROGRAMS_MAX}"
-        );
+    let sql = format!(
+        "SELECT application_name AS name, usename, host(c.client_addr) AS host, count(*) AS sessions, \
+         bool_and(state = 'idle' AND state_change < now() - interval '1 min') AS was_idle \
+         FROM pg_stat_activity a JOIN pgha.clients() c USING (pid) \
+         WHERE (a.client_addr, a.client_port) <> (c.client_addr, c.client_port) AND c.client_addr <> '{POOLED}' \
+         AND usename IS NOT NULL AND NOT ({lasting} AND backend_start > now() - interval '1 s') \
+         GROUP BY 1, 2, 3 ORDER BY 1, 2, 3 LIMIT {PROGRAMS_MAX}"
+    );
     let rows = session.rows(&sql, limit).await?;
-        let programs = rows.iter().map(|row| {
-            Ok(Program {
-                name: row.required("name")?,
-                user: row
-                    .required::<String>("usename")?
-                    .replace(char::is_control, " "),
-                host: row.required("host")?,
-                sessions: row.required("sessions")?,
-                was_idle: row.flag("was_idle"),
-            })
-        });
-        programs.collect()
-    }
+    let programs = rows.iter().map(|row| {
+        Ok(Program {
+            name: row.required("name")?,
+            user: row
+                .required::<String>("usename")?
+                .replace(char::is_control, " "),
+            host: row.required("host")?,
+            sessions: row.required("sessions")?,
+            was_idle: row.flag("was_idle"),
+        })
+    });
+    programs.collect()
+}
 
-    /// Grows by one with each transaction that writes.
+/// Grows by one with each transaction that writes.
 pub async fn transactions(session: &Session, limit: Duration) -> Result<u64, SessionError> {
-        let sql = "SELECT pg_snapshot_xmax(pg_current_snapshot()) AS next";
+    let sql = "SELECT pg_snapshot_xmax(pg_current_snapshot()) AS next";
     session.rows(sql, limit).await?.one()?.required("next")
-    }
+}
 
-    /// Whether PostgreSQL writes each failed statement to its standard error, in English.
+/// Whether PostgreSQL writes each failed statement to its standard error, in English.
 pub async fn logs_failures(session: &Session, limit: Duration) -> Result<bool, SessionError> {
-        let sql = "SELECT current_setting('logging_collector') = 'off' AND current_setting('log_destination') ~ 'stderr' \
-             AND NOT EXISTS (SELECT FROM pg_file_settings WHERE applied AND CASE name \
-              WHEN 'lc_messages' THEN setting !~ '^(C|POSIX|en|$)' \
-              WHEN 'log_min_error_statement' THEN lower(setting) IN ('log', 'fatal', 'panic') END)";
+    let sql = "SELECT current_setting('logging_collector') = 'off' AND current_setting('log_destination') ~ 'stderr' \
+         AND NOT EXISTS (SELECT FROM pg_file_settings WHERE applied AND CASE name \
+          WHEN 'lc_messages' THEN setting !~ '^(C|POSIX|en|$)' \
+          WHEN 'log_min_error_statement' THEN lower(setting) IN ('log', 'fatal', 'panic') END)";
     Ok(session.value(sql, limit).await?.as_deref() == Some("t"))
-    }
+}
 
-    /// Loads the library of each C function in all databases. Returns the errors by library. A standby replays without them, so
-    /// nothing else shows a missing one before a client calls it.
-    pub async fn broken_libraries(
+/// Loads the library of each C function in all databases. Returns the errors by library. A standby replays without them, so
+/// nothing else shows a missing one before a client calls it.
+pub async fn broken_libraries(
     session: &Session,
-        limit: Duration,
-    ) -> Result<BTreeMap<String, String>, SessionError> {
-        let sql = "RESET dynamic_library_path; SELECT DISTINCT probin FROM pg_proc WHERE probin IS NOT NULL AND oid >= 16384 \
-                   AND prolang = (SELECT oid FROM pg_language WHERE lanname = 'c')";
-        let (mut tried, mut broken) = (BTreeSet::new(), BTreeMap::new());
+    limit: Duration,
+) -> Result<BTreeMap<String, String>, SessionError> {
+    let sql = "RESET dynamic_library_path; SELECT DISTINCT probin FROM pg_proc WHERE probin IS NOT NULL AND oid >= 16384 \
+               AND prolang = (SELECT oid FROM pg_language WHERE lanname = 'c')";
+    let (mut tried, mut broken) = (BTreeSet::new(), BTreeMap::new());
     for database in session.databases().await? {
         let there = session.visit(&database.name, limit).await?;
-            for library in there.rows(sql, limit).await?.first_column() {
-                if !tried.insert(library.clone()) {
-                    continue;
+        for library in there.rows(sql, limit).await?.first_column() {
+            if !tried.insert(library.clone()) {
+                continue;
+            }
+            match there
+                .query(&format!("LOAD {}", quote_literal(&library)?), limit)
+                .await
+            {
+                Err(SessionError::Server { message, .. }) => {
+                    broken.insert(library, message);
                 }
-                match there
-                    .query(&format!("LOAD {}", quote_literal(&library)?), limit)
-                    .await
-                {
-                    Err(SessionError::Server { message, .. }) => {
-                        broken.insert(library, message);
-                    }
-                    loaded => drop(loaded?),
-                }
+                loaded => drop(loaded?),
             }
         }
-        Ok(broken)
     }
+    Ok(broken)
+}
