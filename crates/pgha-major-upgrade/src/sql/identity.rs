@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
 
 use super::feed::{KEYLESS, PUBLISHED};
-use super::obstacles;
+use super::names;
 
 /// An idle session reports its statistics within 10 s.
 pub(crate) const STATISTICS_DELAY: Duration = Duration::from_secs(11);
@@ -131,5 +131,5 @@ async fn name_tables(
     problem: &str,
 ) -> Result<Option<String>, SessionError> {
     let query = format!("SELECT c.oid::regclass FROM {tables}");
-    obstacles::names_here(session, (&query, &format!("the tables {{}} {problem}"))).await
+    names::names_here(session, (&query, &format!("the tables {{}} {problem}"))).await
 }

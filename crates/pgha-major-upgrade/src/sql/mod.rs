@@ -15,6 +15,7 @@ pub(crate) mod identity;
 pub(crate) mod limits;
 pub(crate) mod move_globals;
 pub(crate) mod moving;
+mod names;
 pub(crate) mod obstacles;
 pub(crate) mod search_path;
 pub(crate) mod sequences;

@@ -6,7 +6,7 @@ use pgha_postgres::session::{Session, SessionError};
 
 use super::feed::{self, PUBLISHED};
 use super::subscribe::{self, OWN};
-use super::{globals, obstacles};
+use super::{globals, names};
 
 /// On the server that the database leaves.
 
@@ -16,7 +16,7 @@ pub(crate) async fn doubtful_passwords(session: &Session) -> Result<Option<Strin
         let sentence = "the source does not show passwords: give the roles theirs on the target, by ALTER ROLE";
         return Ok(Some(sentence.to_owned()));
     }
-    obstacles::names(session, (
+    names::names(session, (
             "SELECT quote_ident(rolname) FROM pg_authid WHERE rolcanlogin AND rolpassword LIKE 'md5%' ORDER BY 1",
             "the passwords of {} are stored as md5, which a rule with scram-sha-256 refuses: set them again on the target, by ALTER ROLE",
         ))
@@ -32,18 +32,18 @@ pub(crate) async fn move_obstacles(
         "SELECT c.oid::regclass FROM {PUBLISHED} AND (row_security_active(c.oid) OR NOT has_table_privilege(c.oid, 'SELECT'))"
     );
     let sentence = "the role cannot read all rows of {}: give it SELECT and BYPASSRLS, or disable row security there";
-    let mut found = Vec::from_iter(obstacles::names_here(session, (&hidden, sentence)).await?);
+    let mut found = Vec::from_iter(names::names_here(session, (&hidden, sentence)).await?);
     let logins = (
         "SELECT evtname FROM pg_event_trigger WHERE evtevent = 'login' AND evtenabled <> 'D'",
         "the login triggers {} would fire for pgha's sessions on both servers: disable them for the move",
     );
-    found.extend(obstacles::names_here(session, logins).await?);
+    found.extend(names::names_here(session, logins).await?);
     if !skips_triggers(target).await? {
         let question = (
             "SELECT evtname FROM pg_event_trigger WHERE evtenabled = 'O'",
             "the event triggers {} would fire on the target: disable them, or let the role there set session_replication_role",
         );
-        found.extend(obstacles::names_here(session, question).await?);
+        found.extend(names::names_here(session, question).await?);
     }
     Ok(found)
 }
@@ -62,7 +62,7 @@ pub(crate) async fn transaction_id_columns(
             AND (atttypid IN (TABLE types) OR pg_get_expr(adbin, adrelid) ~ (TABLE calls) OR d.oid IN (SELECT objid FROM pg_depend
                 WHERE classid = 'pg_attrdef'::regclass AND refclassid = 'pg_proc'::regclass AND refobjid IN (TABLE functions)))
             UNION ALL SELECT format('the trigger %I on %s', tgname, tgrelid::regclass) FROM pg_trigger WHERE tgfoid IN (TABLE functions)";
-    obstacles::names_here(session, (sql, "64-bit transaction IDs are stored by {}")).await
+    names::names_here(session, (sql, "64-bit transaction IDs are stored by {}")).await
 }
 
 /// Makes new transactions of this session's database read-only, and ends the other sessions. Or lets them write again.

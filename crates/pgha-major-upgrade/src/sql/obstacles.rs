@@ -3,10 +3,8 @@
 use pgha_postgres::session::logical::SHORT;
 use pgha_postgres::session::{Session, SessionError};
 
+use super::names::{names, names_here};
 use super::{identity, search_path};
-
-/// So many names of one kind are shown.
-const NAMES_MAX: usize = 10;
 
 /// Something that keeps a change of version from beginning.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -177,15 +175,6 @@ pub(crate) async fn uncarried(session: &Session) -> Result<Option<String>, Sessi
     names_here(session, OF_DATABASE[0]).await
 }
 
-/// As [`Session::names`], with the name of the database.
-pub(super) async fn names_here(
-    session: &Session,
-    question: (&str, &str),
-) -> Result<Option<String>, SessionError> {
-    let text = names(session, question).await?;
-    Ok(text.map(|text| format!("database {}: {text}", session.database())))
-}
-
 /// Whether a transaction has begun to write and has not ended. On a standby whose primary has stopped that is a prepared one,
 /// which `pg_prepared_xacts` does not show there.
 pub(crate) async fn has_undecided(session: &Session) -> Result<bool, SessionError> {
@@ -222,16 +211,4 @@ pub(crate) async fn foreign_standbys(
         ),
     )
     .await
-}
-
-pub(super) async fn names(
-    session: &Session,
-    (query, sentence): (&str, &str),
-) -> Result<Option<String>, SessionError> {
-    let sql = format!("{query} LIMIT {}", NAMES_MAX + 1);
-    let mut names = session.rows(&sql, SHORT).await?.first_column();
-    if names.len() > NAMES_MAX {
-        "and more".clone_into(&mut names[NAMES_MAX]);
-    }
-    Ok((!names.is_empty()).then(|| sentence.replace("{}", &names.join(", "))))
 }

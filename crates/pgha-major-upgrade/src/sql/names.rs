@@ -1,0 +1,29 @@
+//! Turns the names that a catalog query returns into a sentence.
+
+use pgha_postgres::session::Session;
+use pgha_postgres::session::SessionError;
+use pgha_postgres::session::logical::SHORT;
+
+/// So many names of one kind are shown.
+const NAMES_MAX: usize = 10;
+
+/// As [`Session::names`], with the name of the database.
+pub(super) async fn names_here(
+    session: &Session,
+    question: (&str, &str),
+) -> Result<Option<String>, SessionError> {
+    let text = names(session, question).await?;
+    Ok(text.map(|text| format!("database {}: {text}", session.database())))
+}
+
+pub(super) async fn names(
+    session: &Session,
+    (query, sentence): (&str, &str),
+) -> Result<Option<String>, SessionError> {
+    let sql = format!("{query} LIMIT {}", NAMES_MAX + 1);
+    let mut names = session.rows(&sql, SHORT).await?.first_column();
+    if names.len() > NAMES_MAX {
+        "and more".clone_into(&mut names[NAMES_MAX]);
+    }
+    Ok((!names.is_empty()).then(|| sentence.replace("{}", &names.join(", "))))
+}
