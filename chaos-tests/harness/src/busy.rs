@@ -6,14 +6,15 @@
 use std::io::{self, IoSliceMut};
 use std::os::fd::AsRawFd;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{self, Poll};
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, setsockopt, sockopt};
 use nix::sys::time::TimeSpec;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_postgres::{Client, NoTls};
@@ -62,7 +63,7 @@ impl Busy {
     /// When the kernel had received each acknowledgement so far.
     pub fn acknowledged(&self) -> Vec<SystemTime> {
         let acknowledged = self.acknowledged.lock();
-        acknowledged.unwrap_or_else(PoisonError::into_inner).clone()
+        acknowledged.clone()
     }
 
     /// Waits until it has so many more.
@@ -92,7 +93,7 @@ impl Drop for Busy {
 async fn commit(client: Client, stamp: Stamp, acknowledged: Arc<Mutex<Vec<SystemTime>>>) {
     while client.batch_execute(COMMIT).await.is_ok() {
         let at = stamp.last();
-        let mut acknowledged = acknowledged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut acknowledged = acknowledged.lock();
         acknowledged.push(at);
     }
 }

@@ -2,8 +2,9 @@
 
 use std::fmt::Display;
 use std::io::Write;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Writes it to the terminal itself: of a test that passes the runner shows nothing that was printed.
 pub fn say(test: &str, reason: impl Display) {
@@ -45,7 +46,7 @@ impl TimeBudget {
     }
 
     fn clock(&self) -> MutexGuard<'_, Clock> {
-        self.clock.lock().unwrap_or_else(PoisonError::into_inner)
+        self.clock.lock()
     }
 
     /// Begins a test that has something to play; it ends with what is returned.

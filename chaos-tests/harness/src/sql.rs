@@ -2,10 +2,11 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use pgha_core::Lsn;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -195,10 +196,7 @@ impl Session {
                 match std::future::poll_fn(|cx| connection.poll_message(cx)).await? {
                     Ok(AsyncMessage::Notice(notice)) => {
                         let entry = (Instant::now(), notice.message().to_owned());
-                        heard
-                            .lock()
-                            .unwrap_or_else(PoisonError::into_inner)
-                            .push(entry);
+                        heard.lock().push(entry);
                     }
                     Ok(_) => {}
                     Err(error) => return Some(error),
@@ -214,10 +212,7 @@ impl Session {
 
     /// The notices so far, with the time of their arrival.
     pub fn notices(&self) -> Vec<(Instant, String)> {
-        self.notices
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.notices.lock().clone()
     }
 
     /// The client of tokio-postgres.

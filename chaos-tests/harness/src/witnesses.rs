@@ -2,10 +2,11 @@
 //! connect, ask one question, leave and connect again, without pause.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Interval, MissedTickBehavior};
@@ -72,7 +73,7 @@ impl<T> Notes<T> {
 
     /// What all of them noted so far, to read and to add to.
     pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
-        self.noted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.noted.lock()
     }
 
     /// True once a client has to end.

@@ -1,8 +1,9 @@
 //! Runs of many seeds.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
 
 use crate::faults::profile::Planned;
 use crate::judges::failure::Failure;
@@ -82,9 +83,7 @@ pub fn run_many(
                         return;
                     }
                     let outcome = run(seed, mutant, false);
-                    let mut summary = summary
-                        .lock()
-                        .unwrap_or_else(std::sync::PoisonError::into_inner);
+                    let mut summary = summary.lock();
                     summary.add(outcome);
                     if summary.failures.len() >= failures_max {
                         enough.store(true, Ordering::Relaxed);
@@ -93,9 +92,7 @@ pub fn run_many(
             });
         }
     });
-    summary
-        .into_inner()
-        .unwrap_or_else(std::sync::PoisonError::into_inner)
+    summary.into_inner()
 }
 
 impl Summary {

@@ -7,11 +7,11 @@ mod random;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use parking_lot::Mutex;
 use pgha_harness::ctl::{Answer, Ctl};
 use pgha_harness::member::Part;
 use pgha_harness::sql::Target;

@@ -28,13 +28,14 @@ mod sql;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
+use parking_lot::{Mutex, MutexGuard};
 use pgha_config::{BackupConfig, Config};
 use pgha_core::report::{BackupReport, KeptBackups, Proof, Restored};
 use pgha_core::{ClusterState, SystemIdentifier, TimelineId};
@@ -169,7 +170,7 @@ impl Backups {
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// Refuses while something else runs here.

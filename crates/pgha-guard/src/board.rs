@@ -7,14 +7,15 @@ use std::io;
 use std::num::NonZeroUsize;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::ptr::NonNull;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::mman::{MapFlags, ProtFlags, mmap, munmap};
 use nix::sys::stat::fstat;
+use parking_lot::Mutex;
 use pgha_core::lease::TreeDeadlines;
 use pgha_core::{Epoch, Mono};
 
@@ -148,11 +149,7 @@ impl LeaseBoard {
     /// Returns whether the guard releases the epoch no sooner than these deadlines. Only then may the gate stay open
     /// until them (P1): a guard that has killed a suspended tree may be sending the release right now.
     pub fn set_deadlines(&self, epoch: Epoch, tree: TreeDeadlines) -> bool {
-        let _turn = self
-            .shared
-            .writing
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.shared.writing.lock();
         let words = self.words();
         let before = (
             words.epoch.load(Ordering::Relaxed),

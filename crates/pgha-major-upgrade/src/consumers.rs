@@ -4,10 +4,10 @@
 //! confirmed to the primary. So the consumer gets at most its last changes again, and none where it had confirmed all.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::bail;
+use parking_lot::Mutex;
 use pgha_core::Lsn;
 use pgha_core::upgrade::TwinState;
 use pgha_postgres::Session;
@@ -27,18 +27,12 @@ pub(crate) struct Seen(Mutex<Vec<Consumer>>);
 
 impl Seen {
     pub(crate) fn get(&self) -> Vec<Consumer> {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.0.lock().clone()
     }
 
     async fn look(&self, primary: &Session) -> anyhow::Result<Vec<Consumer>> {
         let found = sql::consumers::consumers(primary).await?;
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone_from(&found);
+        self.0.lock().clone_from(&found);
         Ok(found)
     }
 

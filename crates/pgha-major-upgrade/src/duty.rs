@@ -1,9 +1,9 @@
 //! What the twins of one change of version have in common: their report, and when they give up.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use parking_lot::Mutex;
 use pgha_core::journal::Cause;
 use pgha_core::report::{MemberReport, Trouble};
 use pgha_core::upgrade::{ComparisonRequest, TwinReport, TwinState, Upgrade, Verdict};
@@ -39,10 +39,6 @@ pub(crate) fn is_lasting(error: &anyhow::Error) -> bool {
         _ => error.downcast_ref(),
     };
     error.is::<Lasting>() || of_session.is_some_and(SessionError::is_permanent)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// This member's part in one change of version.
@@ -86,7 +82,7 @@ impl<'a> Duty<'a> {
     }
 
     fn change(&self, change: impl FnOnce(&mut TwinReport)) {
-        let mut report = lock(&self.report);
+        let mut report = self.report.lock();
         let before = report.clone();
         change(&mut report);
         // Users name tables and roles, and must not write lines of the log by that.
@@ -110,11 +106,11 @@ impl<'a> Duty<'a> {
     }
 
     pub(crate) fn state(&self) -> TwinState {
-        lock(&self.report).state
+        self.report.lock().state
     }
 
     pub(crate) fn set_activity(&self, text: Option<String>) {
-        *lock(&self.activity) = text;
+        *self.activity.lock() = text;
     }
 
     pub(crate) fn set_verdict(&self, request: ComparisonRequest, equal: bool, text: &str) {
@@ -135,13 +131,13 @@ impl<'a> Duty<'a> {
 
     /// The comparison that this lead still has to run.
     pub(crate) fn open_request(&self, state: &ClusterState) -> Option<ComparisonRequest> {
-        let answered = lock(&self.report).verdict.as_ref().map(|it| it.request);
+        let answered = self.report.lock().verdict.as_ref().map(|it| it.request);
         policy::open_request(state.upgrade.as_ref()?, state.paused, answered)
     }
 
     pub(crate) fn is_verified(&self) -> bool {
         let upgrade = self.site.state().upgrade;
-        upgrade.is_some_and(|it| it.is_verified(&lock(&self.report)))
+        upgrade.is_some_and(|it| it.is_verified(&self.report.lock()))
     }
 
     /// Returns true while another member still copies the lead's twin.
@@ -171,7 +167,7 @@ impl<'a> Duty<'a> {
             handover,
             prepared,
         );
-        let activity = lock(&self.activity).clone();
+        let activity = self.activity.lock().clone();
         self.is(state, activity.unwrap_or(text));
     }
 

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
+use parking_lot::{Mutex, MutexGuard};
 use pgha_core::Lsn;
 use pgha_node::rpc::tunnel::{CHUNK_BYTES, bytes};
 use pgha_proto::v1;
@@ -44,7 +45,7 @@ impl Drop for Hold {
 
 impl Streams {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Stream>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn with<T>(&self, slot: &str, use_it: impl FnOnce(&mut Stream) -> T) -> T {

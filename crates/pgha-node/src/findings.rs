@@ -1,8 +1,8 @@
 //! What does not work on this member and needs people. `status`, `doctor`, the page and notifications have it from here.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use pgha_core::profile::Readiness;
 use pgha_core::report::Trouble;
 
@@ -68,12 +68,12 @@ impl Troubles {
 
     pub fn warnings(&self) -> BTreeMap<String, Trouble> {
         let warnings = self.warnings.lock();
-        warnings.unwrap_or_else(PoisonError::into_inner).clone()
+        warnings.clone()
     }
 
     /// The warning called `name` is this one from now on, or is over.
     pub fn warn(&self, name: &str, warning: Option<Trouble>) {
-        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warnings = self.warnings.lock();
         match warning {
             Some(warning) => warnings.insert(name.to_owned(), on_one_line(warning)),
             None => warnings.remove(name),
@@ -93,7 +93,7 @@ impl Troubles {
         {
             return Readiness::Differs;
         }
-        let warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let warnings = self.warnings.lock();
         match warnings.keys().any(|name| name.ends_with(UNCHECKED)) {
             true => Readiness::Doubtful,
             false => Readiness::Ready,
@@ -101,7 +101,7 @@ impl Troubles {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Trouble>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 }
 

@@ -31,10 +31,3 @@ mod single_member;
 pub mod status;
 pub mod store_rollback;
 mod wake;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// What a lock guards. A panic ends the whole process, so nobody finds it half changed.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -1,14 +1,14 @@
 //! Whether this member's own replica may serve reads.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
+use parking_lot::RwLock;
 use pgha_core::{Epoch, Mono};
 use tokio::sync::Notify;
 
-use crate::gate::BootClock;
-use crate::gate::{Cell, Pass};
+use crate::gate::{BootClock, Cell, Pass};
 
 /// An order for an epoch below that of the last order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -81,7 +81,7 @@ impl ReadOnlyAdmission {
     /// Admits or cuts the read-only sessions of the local replica. A new epoch alone cuts none: a
     /// replica goes on serving reads when the primary changes.
     pub fn set(&self, epoch: Epoch, allowed: bool) -> Result<(), AdmissionRefused> {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         if epoch < state.epoch {
             return Err(AdmissionRefused {
                 asked: epoch,
@@ -115,7 +115,7 @@ impl ReadOnlyAdmission {
     }
 
     pub(crate) fn cell(&self) -> Arc<Cell> {
-        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.read();
         Arc::clone(&state.cell)
     }
 

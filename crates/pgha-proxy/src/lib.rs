@@ -31,8 +31,6 @@ mod stats;
 mod unreachable;
 mod visits;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use admission::{AdmissionRefused, ReadOnlyAdmission};
 pub use gate::{BootClock, Clock, Gate, GateRefused};
 pub use limits::{Limits, raise_file_limit};
@@ -44,8 +42,3 @@ pub use routes::{ReadOnlyAddress, ReadOnlyTarget, Route, Routes};
 pub use shared::Wiring;
 pub use stats::Stats;
 pub use visits::Visits;
-
-/// Locks what threads share. A panic ends the process, so no other thread has left it half changed.
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
-}

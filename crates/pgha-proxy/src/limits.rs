@@ -2,13 +2,12 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-
-use crate::lock;
+use parking_lot::Mutex;
 
 /// Descriptors of one session: client and server.
 const DESCRIPTORS_PER_SESSION: u64 = 2;
@@ -106,7 +105,7 @@ pub(crate) struct StartupSlot {
 impl StartupSlot {
     /// `None` if the address has as many as it may.
     pub(crate) fn take(limit: &Arc<StartupLimit>, address: IpAddr) -> Option<Self> {
-        let mut silent = lock(&limit.silent);
+        let mut silent = limit.silent.lock();
         let count = silent.entry(address).or_insert(0);
         if *count >= limit.max {
             return None;
@@ -122,7 +121,7 @@ impl StartupSlot {
 
 impl Drop for StartupSlot {
     fn drop(&mut self) {
-        let mut silent = lock(&self.limit.silent);
+        let mut silent = self.limit.silent.lock();
         if let Some(count) = silent.get_mut(&self.address) {
             *count -= 1;
             if *count == 0 {
@@ -149,6 +148,6 @@ mod tests {
         assert!(StartupSlot::take(&limit, other).is_some());
         drop(slot);
         assert!(StartupSlot::take(&limit, one).is_some());
-        assert!(limit.silent.lock().unwrap().is_empty());
+        assert!(limit.silent.lock().is_empty());
     }
 }

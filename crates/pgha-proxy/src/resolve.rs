@@ -2,13 +2,12 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
-
-use crate::lock;
 
 /// How long an answer is used without asking again.
 const FRESH_FOR: Duration = Duration::from_secs(5);
@@ -71,13 +70,13 @@ impl Resolver {
         // is silent.
         let stale = self.remembered(host, None);
         let stale = stale.ok_or_else(|| format!("cannot resolve {host}: {error}"))?;
-        lock(&self.0).remember(host, stale.clone());
+        self.0.lock().remember(host, stale.clone());
         Ok(stale)
     }
 
     /// Asks the name service. The answer is remembered even if no connection waits for it any more.
     fn ask(&self, host: &str) -> watch::Receiver<Option<Answer>> {
-        let mut memory = lock(&self.0);
+        let mut memory = self.0.lock();
         if let Some(asked) = memory.asked.get(host) {
             return asked.clone();
         }
@@ -87,7 +86,7 @@ impl Resolver {
         tokio::spawn(async move {
             let found = tokio::net::lookup_host((host.as_str(), 0)).await;
             let found = found.map(|found| found.map(|address| address.ip()).collect::<Vec<_>>());
-            let mut memory = lock(&shared);
+            let mut memory = shared.lock();
             memory.asked.remove(&host);
             if let Ok(found) = &found {
                 memory.remember(&host, found.clone());
@@ -99,7 +98,7 @@ impl Resolver {
     }
 
     fn remembered(&self, host: &str, not_older: Option<Duration>) -> Option<Vec<IpAddr>> {
-        let memory = lock(&self.0);
+        let memory = self.0.lock();
         let entry = memory.known.get(host)?;
         let usable = not_older.is_none_or(|age_max| entry.at.elapsed() < age_max);
         usable.then(|| entry.addresses.clone())
@@ -138,7 +137,7 @@ impl HostNames {
             tracing::debug!(%address, "the name service does not tell the name of a client's host");
             None
         });
-        let mut known = lock(&self.0);
+        let mut known = self.0.lock();
         if known.len() >= ADDRESSES_MAX {
             known.clear();
         }
@@ -147,7 +146,7 @@ impl HostNames {
     }
 
     fn known(&self, address: IpAddr) -> Option<(Instant, Option<String>)> {
-        let known = lock(&self.0);
+        let known = self.0.lock();
         known.get(&address).cloned()
     }
 }
@@ -176,8 +175,8 @@ mod tests {
         let gone = "no-such-host.invalid";
         assert!(resolver.resolve(&format!("{gone}:1"), limit).await.is_err());
         let ip = IpAddr::from([10, 0, 0, 3]);
-        lock(&resolver.0).remember(gone, vec![ip]);
-        if let Some(known) = lock(&resolver.0).known.get_mut(gone) {
+        resolver.0.lock().remember(gone, vec![ip]);
+        if let Some(known) = resolver.0.lock().known.get_mut(gone) {
             known.at = Instant::now().checked_sub(FRESH_FOR * 2).expect("long up");
         }
         let found = resolver.resolve(&format!("{gone}:5432"), limit).await;

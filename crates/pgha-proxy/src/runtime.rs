@@ -5,15 +5,15 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
+use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 
-use crate::lock;
 use crate::stats::{Lane, Stats};
 
 /// Threads of one worker that resolve names.
@@ -106,7 +106,7 @@ impl Worker {
     }
 
     fn wake_sessions(&self) {
-        let sessions = lock(&self.sessions);
+        let sessions = self.sessions.lock();
         sessions.values().for_each(|waker| waker.wake());
     }
 }
@@ -138,7 +138,7 @@ impl Registration {
     pub(crate) fn enter(worker: &Arc<Worker>) -> Self {
         let key = worker.next.fetch_add(1, Ordering::Relaxed);
         let waker = Arc::new(AtomicWaker::new());
-        let mut sessions = lock(&worker.sessions);
+        let mut sessions = worker.sessions.lock();
         sessions.insert(key, Arc::clone(&waker));
         Self {
             worker: Arc::clone(worker),
@@ -150,7 +150,7 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let mut sessions = lock(&self.worker.sessions);
+        let mut sessions = self.worker.sessions.lock();
         sessions.remove(&self.key);
     }
 }

@@ -4,9 +4,10 @@
 //! sessions end at once as well.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use pgha_core::Epoch;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -15,7 +16,6 @@ use crate::admission::ReadOnlyAdmission;
 use crate::balance::Balancer;
 use crate::gate::{BootClock, Cell, Gate, Pass};
 use crate::limits::{Limits, StartupLimit};
-use crate::lock;
 use crate::pooler_fence::PoolerFence;
 use crate::preamble::ClusterTag;
 use crate::resolve::{HostNames, Resolver};
@@ -123,7 +123,7 @@ impl Shared {
     /// Ends forwarded sessions whose primary is no longer that of the routes. If the new route only
     /// holds connections, they go on: the primary's own gate decides about them.
     pub(crate) fn follow_routes(&self, routes: &Routes) {
-        let mut remote = lock(&self.remote);
+        let mut remote = self.remote.lock();
         if remote.epoch() < routes.session_epoch && !remote.is_over() {
             // Bytes from that primary have passed its own gate.
             remote.let_finish();
@@ -151,7 +151,7 @@ impl Shared {
     }
 
     fn remote_cell(&self) -> Arc<Cell> {
-        Arc::clone(&lock(&self.remote))
+        Arc::clone(&self.remote.lock())
     }
 
     pub(crate) fn tick(&self) {
@@ -179,7 +179,7 @@ pub(crate) struct Seldom(Mutex<Option<Instant>>);
 
 impl Seldom {
     pub(crate) fn is_due(&self) -> bool {
-        let mut said = lock(&self.0);
+        let mut said = self.0.lock();
         let is_due = said.is_none_or(|at| at.elapsed() >= SAID_EVERY);
         if is_due {
             *said = Some(Instant::now());

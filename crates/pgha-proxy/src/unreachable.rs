@@ -4,13 +4,11 @@
 //! tries would take the processors and the descriptors of the host that is to become the next primary.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pgha_core::Epoch;
 use tokio::time::Instant;
-
-use crate::lock;
 
 /// Pause after a failed try while nothing has changed: doubles up to the maximum.
 pub(crate) const RETRY_FIRST: Duration = Duration::from_millis(20);
@@ -39,7 +37,7 @@ impl Unreachable {
         now: Instant,
         within: Duration,
     ) -> Result<(), String> {
-        match lock(&self.0).get_mut(&(address.to_owned(), epoch)) {
+        match self.0.lock().get_mut(&(address.to_owned(), epoch)) {
             Some(failure) if now < failure.again => Err(failure.why.clone()),
             Some(failure) => {
                 failure.again = now + within;
@@ -51,7 +49,7 @@ impl Unreachable {
     }
 
     pub(crate) fn failed(&self, address: &str, epoch: Epoch, now: Instant, why: &str) {
-        let mut failures = lock(&self.0);
+        let mut failures = self.0.lock();
         // An epoch that is over is not asked for again.
         failures.retain(|(_, known), _| *known >= epoch);
         let failure = failures
@@ -72,7 +70,7 @@ impl Unreachable {
 
     /// Whether the address could not be reached before.
     pub(crate) fn reached(&self, address: &str, epoch: Epoch) -> bool {
-        let mut failures = lock(&self.0);
+        let mut failures = self.0.lock();
         !failures.is_empty() && failures.remove(&(address.to_owned(), epoch)).is_some()
     }
 }

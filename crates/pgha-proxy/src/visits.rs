@@ -11,11 +11,10 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
-
-use crate::lock;
 
 /// Every line has this length, so that one is written without a look at the others. Two IPv6 addresses with ports fit in.
 const LINE_BYTES: usize = 100;
@@ -59,12 +58,12 @@ impl Visits {
 
     /// Tells of each new session from now on. What the receiver has no room for is left out.
     pub fn tell(&self, to: Option<mpsc::Sender<(SocketAddr, SocketAddr)>>) {
-        *lock(&self.told) = to;
+        *self.told.lock() = to;
     }
 
     /// The addresses with the most sessions, and how many they have.
     pub fn busiest(&self, max: usize) -> Vec<(IpAddr, u64)> {
-        let sessions = lock(&self.lines).sessions.clone();
+        let sessions = self.lines.lock().sessions.clone();
         let mut clients: Vec<_> = sessions.into_iter().collect();
         clients.sort_unstable_by_key(|(ip, count)| (Reverse(*count), *ip));
         clients.truncate(max);
@@ -72,7 +71,7 @@ impl Visits {
     }
 
     pub(crate) fn begin(self: &Arc<Self>, seen: SocketAddr, client: SocketAddr) -> Visit {
-        let mut lines = lock(&self.lines);
+        let mut lines = self.lines.lock();
         let line = lines.free.pop().unwrap_or_else(|| {
             lines.next += 1;
             lines.next - 1
@@ -81,7 +80,7 @@ impl Visits {
         drop(lines);
         let fields = [seen, client].map(|address| format!("{} {}", address.ip(), address.port()));
         self.write(line, &fields.join(" "));
-        let told = lock(&self.told);
+        let told = self.told.lock();
         if let Some(told) = told.as_ref() {
             let _ = told.try_send((seen, client));
         }
@@ -104,7 +103,7 @@ impl Visits {
 impl Drop for Visit {
     fn drop(&mut self) {
         self.visits.write(self.line, "");
-        let mut lines = lock(&self.visits.lines);
+        let mut lines = self.visits.lines.lock();
         lines.free.push(self.line);
         if let Entry::Occupied(mut sessions) = lines.sessions.entry(self.client) {
             *sessions.get_mut() -= 1;

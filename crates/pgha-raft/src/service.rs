@@ -1,22 +1,22 @@
 //! What this member answers to the others.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::raft::VoteResponse;
+use parking_lot::RwLock;
 use pgha_proto::v1;
 use pgha_proto::v1::raft_server::{Raft, RaftServer};
 use pgha_tls::ProvenNames;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::clock;
 use crate::core::Core;
 use crate::core::leader_contact::Presence;
 use crate::election::{self, prevote};
 use crate::network::channels::{Replies, answer_each};
 use crate::network::codec::{self, invalid};
-use crate::ping;
 use crate::types::Vote;
+use crate::{clock, ping};
 
 /// How long this member may take to catch up with the log of a leader that hands over.
 const CATCH_UP_DEADLINE: Duration = Duration::from_millis(300);
@@ -40,11 +40,11 @@ impl RaftService {
     }
 
     pub(crate) fn attach(&self, core: Option<Arc<Core>>) {
-        *self.core.write().unwrap_or_else(PoisonError::into_inner) = core;
+        *self.core.write() = core;
     }
 
     fn core(&self) -> Result<Arc<Core>, Status> {
-        let core = self.core.read().unwrap_or_else(PoisonError::into_inner);
+        let core = self.core.read();
         let absent =
             || Status::unavailable("this member takes no part in Raft yet, or not any more");
         core.clone().ok_or_else(absent)

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use nix::sys::statfs::{FsType, statfs};
 use nix::sys::statvfs::statvfs;
+use parking_lot::{Mutex, MutexGuard};
 
 /// `nix` lacks this constant for musl.
 const XFS: FsType = FsType(0x5846_5342);
@@ -32,7 +32,7 @@ struct Scan {
 }
 
 fn scans() -> MutexGuard<'static, BTreeMap<u64, Scan>> {
-    SCANS.lock().unwrap_or_else(PoisonError::into_inner)
+    SCANS.lock()
 }
 
 fn available(directory: &Path) -> Option<u64> {

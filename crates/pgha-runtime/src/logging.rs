@@ -2,12 +2,11 @@
 //! the reader may stand still or be gone, and neither may stop a renewal of the lease.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt;
+use tracing_subscriber::{EnvFilter, fmt};
 
 /// Levels for libraries that would log too much at pgha's own level: each statement, with the secret of the
 /// replication role in it.
@@ -55,7 +54,7 @@ pub fn start(config: &LogConfig) {
         .unwrap_or_else(|_| EnvFilter::new("info"));
     let lines = NonBlockingBuilder::default().buffered_lines_limit(LINES_MAX);
     let (lines, writer) = lines.finish(std::io::stderr());
-    *WRITER.lock().unwrap_or_else(PoisonError::into_inner) = Some(writer);
+    *WRITER.lock() = Some(writer);
     // The library would report a line that cannot be written to the same standard error, which panics.
     let builder = fmt()
         .with_env_filter(filter)
@@ -82,7 +81,7 @@ pub fn for_programs(value: &str) -> Option<&str> {
 /// Writes the waiting lines, for about a second at the most. Call this before the process ends or is replaced;
 /// nothing is logged afterwards.
 pub fn end() {
-    let Some(writer) = WRITER.lock().unwrap_or_else(PoisonError::into_inner).take() else {
+    let Some(writer) = WRITER.lock().take() else {
         return;
     };
     // If the reader stands still, the writer reports that to standard output, which may have the same reader.

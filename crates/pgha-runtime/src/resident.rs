@@ -6,18 +6,17 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::ptr::NonNull;
-use std::sync::{Mutex, PoisonError};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use nix::libc::MCL_ONFAULT;
 use nix::sys::mman::{MlockAllFlags, MmapAdvise, madvise, mlockall};
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 use nix::unistd::{SysconfVar, sysconf};
+use parking_lot::Mutex;
 use pgha_core::report::Residence;
 use pgha_postgres::config::sizes::Memory;
 
@@ -38,11 +37,11 @@ static RESIDENCE: Mutex<Option<Residence>> = Mutex::new(None);
 
 /// What [`keep`] has achieved.
 pub fn residence() -> Option<Residence> {
-    *RESIDENCE.lock().unwrap_or_else(PoisonError::into_inner)
+    *RESIDENCE.lock()
 }
 
 fn set(residence: Residence) {
-    *RESIDENCE.lock().unwrap_or_else(PoisonError::into_inner) = Some(residence);
+    *RESIDENCE.lock() = Some(residence);
 }
 
 /// Locks the memory of this process. If that is refused under a memory limit, starts a thread that copies the code in use.

@@ -14,7 +14,9 @@ mod test_authority;
 mod trust;
 mod verify;
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
 
 pub use authority::{Caller, Role, server_certificate};
 pub use certificate::{CertificateFiles, FileError, read_private};
@@ -39,11 +41,11 @@ impl<T> Latest<T> {
     }
 
     fn get(&self) -> Arc<T> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.read())
     }
 
     fn set(&self, value: impl Into<Arc<T>>) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = value.into();
+        *self.0.write() = value.into();
     }
 }
 

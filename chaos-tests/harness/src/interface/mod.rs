@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::Context;
+use parking_lot::Mutex;
 
 use crate::binaries::Binaries;
 use crate::ctl::Answer;
@@ -32,7 +32,7 @@ const RELEASE_NOTE: &str = r#"{"cluster_id":"c","generation":1,"epoch":1,"holder
 
 /// The list without its introduction.
 pub fn promises() -> anyhow::Result<Vec<String>> {
-    let _alone = FILE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = FILE.lock();
     let text = std::fs::read_to_string(file()).context("docs/interface.txt")?;
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     Ok(lines.map(str::to_owned).collect())
@@ -99,7 +99,7 @@ fn add(lines: impl IntoIterator<Item = String>) -> anyhow::Result<()> {
     if std::env::var_os(UPDATE_VARIABLE).is_none() {
         return Ok(());
     }
-    let _alone = FILE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = FILE.lock();
     let text = std::fs::read_to_string(file())?;
     let (head, known): (Vec<&str>, Vec<&str>) = text.lines().partition(|l| l.starts_with('#'));
     let subjects: BTreeSet<&str> = known.iter().map(|line| parts(line).0).collect();

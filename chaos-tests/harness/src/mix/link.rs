@@ -1,10 +1,11 @@
 //! One session, whichever library holds it: tokio-postgres, or libpq inside psql.
 
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout};
 
@@ -219,10 +220,7 @@ impl Psql {
             let mut buffer = [0; 4096];
             while let Ok(read @ 1..) = stderr.read(&mut buffer).await {
                 let text = String::from_utf8_lossy(&buffer[..read]).into_owned();
-                shared
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .push_str(&text);
+                shared.lock().push_str(&text);
             }
         });
         Ok(Self {
@@ -257,11 +255,7 @@ impl Psql {
     /// What psql said last; it closes stderr as it ends, so the collector ends as well.
     async fn failure(&mut self) -> Failure {
         let _ended = tokio::time::timeout(Duration::from_secs(5), &mut self.collector).await;
-        let text = self
-            .errors
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let text = self.errors.lock().clone();
         Failure {
             code: sqlstate(&text),
             text,

@@ -4,9 +4,9 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Namespace, POSTGRES, obstacle, run};
 use crate::sweep::{self, FILES};
@@ -148,7 +148,7 @@ impl Network {
     }
 
     fn cuts(&self) -> MutexGuard<'_, Vec<(Cut, u64)>> {
-        self.cuts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cuts.lock()
     }
 
     fn nft(&self, command: &str) -> anyhow::Result<String> {

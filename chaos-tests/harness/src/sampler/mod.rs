@@ -9,8 +9,10 @@ mod writes;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::cluster::Cluster;
 use crate::http;
@@ -123,7 +125,7 @@ struct Desk {
 
 impl Desk {
     fn gates(&self) -> MutexGuard<'_, BTreeMap<String, Gate>> {
-        self.gates.lock().unwrap_or_else(PoisonError::into_inner)
+        self.gates.lock()
     }
 }
 

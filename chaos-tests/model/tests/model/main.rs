@@ -11,9 +11,9 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::io::Write;
-use std::sync::Mutex;
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 use crate::lease::{Fact, LeaseModel};

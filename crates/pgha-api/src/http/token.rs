@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
@@ -10,6 +10,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use parking_lot::RwLock;
 use pgha_config::read_tokens;
 use pgha_core::Secret;
 use subtle::{Choice, ConstantTimeEq};
@@ -26,7 +27,7 @@ impl Tokens {
     /// From now on the tokens that are in the file now count. If they are refused, those from before stay.
     pub(super) fn change(&self, path: &Path) -> io::Result<()> {
         let tokens = read_tokens(path)?;
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = tokens;
+        *self.0.write() = tokens;
         Ok(())
     }
 
@@ -34,7 +35,7 @@ impl Tokens {
         let header = headers.get(header::AUTHORIZATION);
         let token = header.and_then(|header| token_in(header.as_bytes()));
         let token = token.ok_or("this path asks for the header `Authorization: Bearer TOKEN`")?;
-        let tokens = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let tokens = self.0.read();
         // The time that this takes says nothing of how much of a guess was right.
         let equal = |known: &Secret| known.expose().as_bytes().ct_eq(&token);
         let fits = tokens.iter().map(equal);

@@ -5,8 +5,9 @@ use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use crate::fake::{Fake, run};
 use pgha_proto::v1;
+
+use crate::fake::{Fake, run};
 
 /// Stands in every place where an operator may have left a secret.
 const CANARY: &str = "canary4711";
@@ -51,7 +52,7 @@ fn leaky() -> Fake {
         way_out: format!("PGPASSWORD={CANARY} psql"),
     }];
     let before = format!("push --old {CANARY}-before %p");
-    *fake.events.lock().expect("free") = vec![v1::Event {
+    *fake.events.lock() = vec![v1::Event {
         index: 7,
         at: "2026-12-22T10:00:00Z".into(),
         by: "ann@db1".into(),

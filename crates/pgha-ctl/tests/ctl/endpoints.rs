@@ -145,7 +145,7 @@ async fn watch_shows_a_change_as_one_more_line_and_nothing_in_between() {
     let thrice = asked.wait_for(|times| *times >= 3);
     let thrice = tokio::time::timeout(DEADLINE, thrice).await;
     thrice.expect("in time").expect("serving");
-    *fake.later.lock().expect("no panic while held") = Some(without_quorum());
+    *fake.later.lock() = Some(without_quorum());
     let status: serde_json::Value = serde_json::from_str(&next(&mut lines).await).expect("json");
     assert_eq!(status["quorum"], false);
 }

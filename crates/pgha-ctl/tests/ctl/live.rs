@@ -4,11 +4,12 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::process::Stdio;
 
-use crate::fake::{DEADLINE, Fake, ctl, lines, next, without_quorum};
 use nix::pty::openpty;
 use nix::sys::termios::tcgetattr;
 use pgha_proto::v1;
 use tokio::process::Child;
+
+use crate::fake::{DEADLINE, Fake, ctl, lines, next, without_quorum};
 
 fn event(index: u64, text: &str) -> v1::Event {
     v1::Event {
@@ -29,8 +30,8 @@ async fn ends_well(mut child: Child) {
 #[tokio::test]
 async fn orders_are_followed_across_a_failover() {
     let (first, second) = (Fake::new(), Fake::new());
-    *first.events.lock().expect("free") = vec![event(1, "one"), event(2, "two")];
-    *second.events.lock().expect("free") = vec![event(1, "one")];
+    *first.events.lock() = vec![event(1, "one"), event(2, "two")];
+    *second.events.lock() = vec![event(1, "one")];
     let endpoints = [
         first.clone().serve_alone("").await,
         second.clone().serve_alone("").await,
@@ -41,13 +42,12 @@ async fn orders_are_followed_across_a_failover() {
     let mut lines = lines(&mut child);
     assert_eq!(next(&mut lines).await, "2026-12-22T10:00:01Z  ann  one");
     assert_eq!(next(&mut lines).await, "2026-12-22T10:00:02Z  ann  two");
-    *first.later.lock().expect("free") = Some(lonely());
+    *first.later.lock() = Some(lonely());
     let mut asked = second.asked.subscribe();
     let answers = asked.wait_for(|times| *times >= 2);
     let answers = tokio::time::timeout(DEADLINE, answers).await;
     answers.expect("in time").expect("serving");
-    *second.events.lock().expect("free") =
-        vec![event(1, "one"), event(2, "two"), event(3, "three")];
+    *second.events.lock() = vec![event(1, "one"), event(2, "two"), event(3, "three")];
     assert_eq!(next(&mut lines).await, "2026-12-22T10:00:03Z  ann  three");
     // Nothing more is written, and still it ends.
     drop(lines);

@@ -4,9 +4,10 @@ use std::fs::File;
 use std::io::Write;
 use std::process::Stdio;
 
-use crate::fake::{Change, Ended, Fake, ctl, ended, run, silent, without_quorum};
 use nix::pty::openpty;
 use pgha_proto::v1::QuorumMember;
+
+use crate::fake::{Change, Ended, Fake, ctl, ended, run, silent, without_quorum};
 
 const RECOVER: [&str; 5] = ["quorum", "recover", "--confirm", "c-1", "--yes"];
 
@@ -192,7 +193,7 @@ async fn on_a_terminal_the_members_name_has_to_be_typed() {
 async fn whoever_comes_back_while_the_operator_types_is_not_given_up() {
     let fake = with_one_more(3, 0x0500_2148);
     let before = lost().quorum;
-    fake.earlier.lock().expect("nobody else").push(before);
+    fake.earlier.lock().push(before);
     let member = fake.clone().serve().await;
     let refused = typed(&member, "n1\n", 1).await;
     for words in [

@@ -9,12 +9,13 @@ use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::Child;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{MsgFlags, send};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
+use parking_lot::Mutex;
 use pgha_core::Mono;
 
 use crate::board::LeaseBoard;
@@ -143,9 +144,9 @@ impl GuardHandle {
             error,
         };
         let frame = frame::encode(order).map_err(failed)?;
-        let _turn = self.sending.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.sending.lock();
         if matches!(order, GuardCommand::Assume(_)) {
-            lock(&self.state).asked_since = Some(clock::now());
+            self.state.lock().asked_since = Some(clock::now());
         }
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
         let sent = send(self.control.as_raw_fd(), &frame, flags).map_err(|e| failed(e.into()))?;
@@ -160,7 +161,7 @@ impl GuardHandle {
     /// The state of the guard at this moment. If it is doubtful, call this again when the answer says
     /// so: only the second look finds a stall.
     pub fn health(&self, now: Mono) -> Health {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let Some(since) = state.deadline_since.or(state.asked_since) else {
             state.doubt.clear();
             return Health::Alive;
@@ -175,7 +176,7 @@ impl GuardHandle {
             // If this does not kill the guard, `tree::empty` finds it by the lock, which it has open.
             let _ = held.kill();
         } else {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             if !state.reaped {
                 // The listener cannot reap a guard that has just ended before this lock is free.
                 let _ = kill(process::raw(self.pid), Signal::SIGKILL);
@@ -218,10 +219,6 @@ impl State {
     }
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// How the guard's end is seen.
 enum Process {
     /// This process has started the guard.
@@ -251,7 +248,7 @@ impl Listener {
         // sidecar.
         let _ = self.control.shutdown(Shutdown::Both);
         let status = self.await_end();
-        lock(&self.state).ask_nothing();
+        self.state.lock().ask_nothing();
         let status = match (status, broken) {
             (Ok(status), None) => status,
             (Ok(status), Some(error)) => format!("{status}, after {error}"),
@@ -278,7 +275,7 @@ impl Listener {
     }
 
     fn note(&self, event: &Event) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         match event {
             Event::Started { primary: true, .. } | Event::Assumed { .. } => {
                 state.deadline_since = Some(clock::now());
@@ -314,7 +311,7 @@ impl Listener {
         let ended = WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT;
         let guard = || Id::Pid(process::raw(child.id()));
         while let Err(nix::Error::EINTR) = waitid(guard(), ended) {}
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.reaped = true;
         child.wait().map(|status| status.to_string())
     }

@@ -1,9 +1,9 @@
 //! The steps of a move: check, begin, follow, finish and cancel.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use parking_lot::Mutex;
 use pgha_core::text::human_bytes;
 use pgha_core::upgrade::RowCheck;
 use pgha_postgres::session::logical::Database;
@@ -31,9 +31,7 @@ fn say(text: String) {
 /// For what is said again and again while something lasts.
 fn say_at_times(text: String) {
     static LAST: Mutex<Option<Instant>> = Mutex::new(None);
-    let mut last = LAST
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner);
+    let mut last = LAST.lock();
     if last.is_none_or(|at| at.elapsed() > TELL) {
         *last = Some(Instant::now());
         say(text);

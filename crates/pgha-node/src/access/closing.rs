@@ -4,17 +4,17 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
+use parking_lot::Mutex;
 use pgha_core::ClusterState;
 use pgha_raft::RaftNode;
 use pgha_runtime::net;
 use tonic::{Code, Status};
 
 use super::Access;
-use crate::lock;
 
 /// Exists below `data_dir` while the cluster asks for its secret. A started member would otherwise let every caller in until it
 /// has read its Raft store.
@@ -71,7 +71,7 @@ pub fn follow(access: &Arc<Access>, raft: &RaftNode, data_dir: &Path) {
         if !state.is_created() {
             return;
         }
-        lock(&access.revoked).clone_from(&state.revoked_identities);
+        access.revoked.lock().clone_from(&state.revoked_identities);
         let closed = state.settings.require_secret;
         let was_open = access.is_open.swap(!closed, Ordering::Relaxed);
         if was_open == closed || closed != is_closed(&data_dir) {
@@ -93,7 +93,7 @@ static KNOWN: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
 /// Notes how a call to the member at `address` ended, and logs what is new.
 pub fn note<T>(address: &str, outcome: &Result<T, Status>) {
     let why = outcome.as_ref().err().and_then(reason);
-    let mut known = lock(&KNOWN);
+    let mut known = KNOWN.lock();
     match why {
         Some(why) if known.get(address) != Some(&why) => {
             tracing::warn!("{address}: {why}");
@@ -106,7 +106,7 @@ pub fn note<T>(address: &str, outcome: &Result<T, Status>) {
 
 /// What spoke against the member at `address` at the last try.
 pub fn of(address: &str) -> Option<String> {
-    let known = lock(&KNOWN);
+    let known = KNOWN.lock();
     known.get(address).cloned()
 }
 

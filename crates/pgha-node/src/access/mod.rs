@@ -6,15 +6,15 @@ mod own;
 mod ports;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use pgha_config::Config;
 use pgha_core::MemberName;
 use pgha_tls::{Caller, Dialer, Keyring, OwnCertificate, ProvenNames, Role};
 use tonic::{Request, Status};
 
-use crate::lock;
 use calls::Needs;
 
 pub use calls::{Checked, needed_for};
@@ -100,7 +100,7 @@ impl Access {
     fn judge(&self, path: &str, from: &Sender) -> Result<(), Status> {
         if let Caller::Person { name, .. } = &from.caller
             && !from.address.is_empty()
-            && lock(&self.revoked).contains(name)
+            && self.revoked.lock().contains(name)
         {
             return Err(Status::unauthenticated(format!(
                 "the identity {name} was revoked: ask an admin for another one"

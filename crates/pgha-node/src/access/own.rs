@@ -15,7 +15,6 @@ use pgha_tls::{OwnCertificate, OwnFiles, ProvenNames, Secrets, read_private};
 use tonic::Status;
 
 use super::Access;
-use crate::lock;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// How long before its end an operator is warned.
@@ -56,13 +55,13 @@ impl Access {
 
     /// Notes the members of the cluster.
     pub(super) fn note_members(&self, state: &ClusterState) {
-        *lock(&self.members) = state.members.keys().cloned().collect();
+        *self.members.lock() = state.members.keys().cloned().collect();
     }
 
     /// Refuses orders under a certificate that names no member. A person's certificate without the URI of its role would
     /// otherwise make an admin.
     pub(super) fn check_names(&self, names: &ProvenNames) -> Result<(), Status> {
-        let members = lock(&self.members);
+        let members = self.members.lock();
         if names.fit_one_of(members.iter().map(MemberName::as_str)) {
             return Ok(());
         }

@@ -4,12 +4,13 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use nix::unistd::{Uid, User, geteuid};
+use parking_lot::Mutex;
 use pgha_tls::{Caller, Greeted, LocalCaller, ProvenNames, Role, listen_locally};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
@@ -19,7 +20,6 @@ use tokio::time::timeout;
 use tonic::transport::server::Connected;
 
 use super::{Access, Sender};
-use crate::lock;
 
 const HANDSHAKE_MAX: Duration = Duration::from_secs(3);
 /// After a failure to accept: the process or the system has no descriptors left.
@@ -264,7 +264,7 @@ pub(super) struct Place {
 impl Limits {
     /// Counts a connection, or refuses it: those that are there go on.
     pub(super) fn enter(self: &Arc<Self>, host: IpAddr) -> Option<Place> {
-        let mut hosts = lock(&self.0);
+        let mut hosts = self.0.lock();
         let all: usize = hosts.values().sum();
         let here = hosts.get(&host).copied().unwrap_or(0);
         if all >= ALL_MAX || here >= HOST_MAX {
@@ -278,7 +278,7 @@ impl Limits {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut hosts = lock(&self.limits.0);
+        let mut hosts = self.limits.0.lock();
         if let Some(here) = hosts.get_mut(&self.host) {
             *here -= 1;
             if *here == 0 {
@@ -308,6 +308,6 @@ mod tests {
             .collect();
         assert_eq!(greedy.len() + 1 + crowd.len(), ALL_MAX);
         drop((greedy, other, crowd));
-        assert!(limits.0.lock().expect("whole").is_empty());
+        assert!(limits.0.lock().is_empty());
     }
 }

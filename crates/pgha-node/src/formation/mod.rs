@@ -8,8 +8,9 @@ pub mod join;
 mod run;
 mod wire;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use pgha_config::Config;
 use pgha_core::formation::{Hello, Standing};
 use pgha_core::{Generation, Level};
@@ -19,7 +20,6 @@ use tokio::sync::{Notify, watch};
 
 use self::wire::wire_peers;
 use crate::adopt::Existing;
-use crate::lock;
 use crate::peers::Doors;
 
 pub use discover::resolve;
@@ -81,7 +81,7 @@ impl Formation {
             bound.map(|member| (member.name, member.address)).collect()
         };
         if config.discover.is_some() && peers.is_empty() {
-            peers.clone_from(&lock(&self.discovered));
+            peers.clone_from(&self.discovered.lock());
         }
         if peers.is_empty() {
             peers.insert(config.name.clone(), config.addresses().raft);

@@ -14,7 +14,6 @@ use super::discover::Found;
 use super::join::Refusal;
 use super::wire::hello;
 use crate::access::closing;
-use crate::lock;
 use crate::peers::{ANSWER_MAX, Doors, ask_peers};
 use crate::store_rollback::WentBack;
 
@@ -91,7 +90,7 @@ impl Formation {
                 Found::Doors(found) => doors.extend(found),
                 Found::Members(found) if found != me.peers => {
                     // Tell the others this list before any of them is asked to form a cluster.
-                    *lock(&self.discovered) = found;
+                    *self.discovered.lock() = found;
                     return Ok(None);
                 }
                 Found::Members(_) => {}

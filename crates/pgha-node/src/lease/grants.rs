@@ -1,8 +1,9 @@
 //! This member's grantor, shared by the lease service, the holder's own vote and the agent.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use pgha_core::decide::LocalGrant;
 use pgha_core::lease::{Answer, Deadlines, Grantor, LeaseTiming, Release, Renewal, RenewalRefusal};
 use pgha_core::report::ReleaseNote;
@@ -126,7 +127,7 @@ impl Grants {
     pub fn release(&self, epoch: Epoch, secret: &[u8], note: ReleaseNote) -> Release {
         let release = self.lock().release(epoch, secret);
         if release == Release::First {
-            let mut kept = self.release.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut kept = self.release.lock();
             if kept.as_ref().is_none_or(|(known, _)| *known < epoch) {
                 *kept = Some((epoch, note));
             }
@@ -150,7 +151,7 @@ impl Grants {
     /// What this member knows about the holder of `epoch`.
     pub fn view(&self, epoch: Epoch, timing: LeaseTiming) -> LocalGrant {
         let grantor = self.lock();
-        let release = self.release.lock().unwrap_or_else(PoisonError::into_inner);
+        let release = self.release.lock();
         let released = release
             .as_ref()
             .filter(|(of, _)| *of == epoch)
@@ -168,7 +169,7 @@ impl Grants {
     /// The grantor, updated to the membership that this member has acknowledged by now. If a membership
     /// came and was taken back between two calls, nothing was granted under it.
     fn lock(&self) -> MutexGuard<'_, Grantor<MembershipId>> {
-        let mut grantor = self.grantor.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut grantor = self.grantor.lock();
         if let Some(membership) = self.electorate.membership() {
             let wait = self.electorate.start_wait();
             grantor.set_membership(membership, clock::now(), wait);
@@ -237,6 +238,6 @@ impl Grants {
     }
 
     fn endless(&self) -> MutexGuard<'_, Endless> {
-        self.endless.lock().unwrap_or_else(PoisonError::into_inner)
+        self.endless.lock()
     }
 }

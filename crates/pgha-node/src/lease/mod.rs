@@ -8,10 +8,11 @@ mod renewals;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pgha_core::lease::{Deadlines, Quorums};
 use pgha_core::{Epoch, Mono, RaftId};
 use pgha_guard::{LeaseBoard, clock};
@@ -20,8 +21,6 @@ use pgha_proxy::Gate;
 use pgha_raft::{LogMembership, Peer, StateView, Store};
 use prometheus::{Histogram, HistogramOpts};
 use tokio::sync::watch;
-
-use crate::lock;
 
 pub use grants::Grants;
 pub use holder::{HolderHandle, HolderThread};
@@ -70,7 +69,7 @@ impl HolderShared {
 
     /// Moves the deadlines of guard and gate.
     pub(super) fn set_deadlines(&self, gate: &Gate, epoch: Epoch, deadlines: Deadlines) {
-        let board = lock(&self.board);
+        let board = self.board.lock();
         let is_kept = board
             .as_ref()
             .is_none_or(|board| board.set_deadlines(epoch, deadlines.into()));

@@ -2,8 +2,8 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use pgha_core::report::OwnOrder;
 use pgha_postgres::write_atomically;
 
@@ -38,7 +38,7 @@ fn noted(path: &Path) -> Vec<OwnOrder> {
 }
 
 fn add(path: &Path, order: OwnOrder) -> Vec<OwnOrder> {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = TURN.lock();
     let mut orders = noted(path);
     orders.push(order);
     orders.drain(..orders.len().saturating_sub(KEPT_MAX));

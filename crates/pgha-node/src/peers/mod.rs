@@ -3,9 +3,10 @@
 mod watch;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pgha_core::decide::Heard;
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, Lsn, MemberName, StoreId};
@@ -17,7 +18,6 @@ use tokio::task::JoinHandle;
 use tonic::{Response, Status};
 
 use crate::access::closing;
-use crate::lock;
 use crate::store_rollback::{OwnStore, Written};
 use crate::wake::Wake;
 use watch::{Table, Target, Watch, written_to};
@@ -72,7 +72,7 @@ impl Peers {
 
     /// Watches exactly the other members of `state`.
     pub fn follow_members(&self, state: &ClusterState) {
-        let mut watchers = lock(&self.watchers);
+        let mut watchers = self.watchers.lock();
         watchers.retain(|name, _| state.members.contains_key(name));
         for (name, member) in &state.members {
             let target = Target {
@@ -103,7 +103,7 @@ impl Peers {
 
     /// All members that have ever reported to this process.
     pub fn heard(&self) -> BTreeMap<MemberName, Heard> {
-        let table = lock(&self.table);
+        let table = self.table.lock();
         table
             .iter()
             .filter_map(|(name, known)| {
@@ -121,7 +121,7 @@ impl Peers {
 
     /// What a member waits for or refuses as the Raft leader, if its last report is younger than `age`.
     pub fn cluster_reason(&self, leader: &MemberName, age: Duration) -> Option<v1::ClusterReason> {
-        let table = lock(&self.table);
+        let table = self.table.lock();
         let known = table.get(leader)?;
         if clock::now().since(known.at) >= age {
             return None;
@@ -134,7 +134,7 @@ impl Peers {
 
     /// What the addresses of members answer while those do not report.
     pub fn answers(&self) -> BTreeMap<MemberName, String> {
-        let table = lock(&self.table);
+        let table = self.table.lock();
         let answers = table.iter();
         answers
             .filter_map(|(name, known)| Some((name.clone(), known.answer.clone()?)))

@@ -1,10 +1,11 @@
 //! The stream of one member's reports, opened again and again, and the check that they are its own.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::bail;
+use parking_lot::Mutex;
 use pgha_core::decide::Heard;
 use pgha_core::report::MemberReport;
 use pgha_core::{MemberName, Mono, Nonce, RaftId, StoreId};
@@ -14,7 +15,6 @@ use pgha_raft::RaftNode;
 use pgha_runtime::net;
 
 use crate::access::closing;
-use crate::lock;
 use crate::store_rollback::{self, OwnStore, Written};
 use crate::wake::Wake;
 
@@ -137,7 +137,7 @@ impl Watch {
     fn take(&self, by: &Parties, report: &v1::Report) -> anyhow::Result<()> {
         let now = clock::now();
         let news = self.target.report(&self.name, by, report)?;
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         let known = table.entry(self.name.clone()).or_default();
         known.follow_store(&self.name, news.as_ref())?;
         let refused = known.refused_at.is_some();
@@ -165,12 +165,12 @@ impl Watch {
         let address = &self.target.address;
         let answer = answer.map(|status| format!("{address} answers: {}", status.message()));
         let answer = closing::of(address).map_or(answer, |why| Some(format!("{address}: {why}")));
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         table.entry(self.name.clone()).or_default().answer = answer;
     }
 
     fn refused(&self) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         let known = table.entry(self.name.clone()).or_default();
         let news = known.refused_at.is_none();
         known.refused_at = Some(clock::now());
@@ -225,7 +225,7 @@ impl Target {
 }
 
 pub(super) fn written_to(table: &Table, store: &StoreId) -> Option<Written> {
-    let table = lock(table);
+    let table = table.lock();
     let written = table.values().filter_map(|known| known.written.as_ref());
     let written = written.filter(|written| written.store == *store);
     written.max_by_key(|written| written.times).cloned()

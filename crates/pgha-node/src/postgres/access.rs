@@ -17,7 +17,6 @@ use pgha_postgres::existing::{kept_access, with_names};
 use pgha_postgres::pooler_rules::{Rule, rules_of_lines};
 
 use super::{LocalPostgres, files};
-use crate::lock;
 
 impl LocalPostgres {
     /// Writes the generated files that depend on the members and on the settings. Returns whether PostgreSQL has to read
@@ -47,7 +46,7 @@ impl LocalPostgres {
         let is_another = self.finds_superuser();
         // With `local_trust` the rules depend on the data directory, which may be new.
         let depends_on_data = self.config.postgres.local_trust;
-        *lock(&self.known.has_own_role) = None;
+        *self.known.has_own_role.lock() = None;
         if (is_another || depends_on_data || self.is_written_over())
             && let Err(error) = self.write_access(state)
         {
@@ -159,7 +158,7 @@ impl LocalPostgres {
 
     /// As PostgreSQL does, goes on with the former lines while one of the new ones is wrong. Without any it leaves that line out.
     fn settle(&self, lines: Vec<String>) -> Vec<String> {
-        let mut known = lock(&self.known.of_server);
+        let mut known = self.known.of_server.lock();
         let Err(error) = lint_hba(&lines, None) else {
             known.clone_from(&lines);
             return lines;

@@ -10,7 +10,6 @@ use pgha_postgres::copies::{LogicalPosition, SlotFile, install};
 use pgha_postgres::{Session, SessionError};
 
 use super::{ExclusiveSession, LocalPostgres, STATEMENT_MAX, Worker};
-use crate::lock;
 
 /// PostgreSQL reads the WAL that the consumer had since the last time. That is much after an outage.
 const MOVE_MAX: Duration = Duration::from_secs(120);
@@ -38,7 +37,7 @@ impl Worker {
             files.extend(source.slot(name, STATEMENT_MAX).await?);
         }
         let ready = files.iter().map(|file| file.name.clone()).collect();
-        *lock(&self.loaded) = files;
+        *self.loaded.lock() = files;
         let mut safe = BTreeSet::new();
         for name in copies {
             let Some(original) = there.get(name).copied() else {
@@ -79,7 +78,7 @@ impl Worker {
 
     /// Takes the files that were read for the next start.
     pub(super) fn take_loaded(&self) -> Vec<SlotFile> {
-        std::mem::take(&mut lock(&self.loaded))
+        std::mem::take(&mut self.loaded.lock())
     }
 }
 

@@ -1,9 +1,10 @@
 //! What lies in the data directory, and the marks that this member leaves there.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pgha_core::decide::{Data, DataCluster};
 use pgha_core::lineage::Fork;
 use pgha_core::{ClusterState, Epoch, Lsn, Reason, SystemIdentifier, TimelineId};
@@ -12,7 +13,6 @@ use pgha_postgres::twin::major_in;
 use pgha_postgres::{DataDirectory, Marker, WalTail, end_of_wal, rewound_to, timeline};
 
 use super::LocalPostgres;
-use crate::lock;
 
 /// How often to try to read a directory that the system does not let the sidecar read.
 const LOOKS_MAX: u32 = 5;
@@ -119,7 +119,7 @@ impl LocalPostgres {
     }
 
     fn end_of_gone(&self, ended: &Ended) -> Option<Lsn> {
-        let tail = lock(ended.tail.as_ref()?);
+        let tail = ended.tail.as_ref()?.lock();
         match tail.end(&self.installation(), ended.timeline, ended.flush?) {
             Ok(end) => {
                 tracing::warn!(%end, "the data directory is gone; its newest WAL was held open");

@@ -1,15 +1,14 @@
 //! Tests the disks of PostgreSQL on a thread of its own, which may block for as long as a disk does.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pgha_core::health::DiskIo;
 use pgha_guard::clock;
 use pgha_postgres::flush_test::{FlushTest, is_disk_failure};
 use pgha_runtime::beat;
-
-use crate::lock;
 
 /// The thread exits after this is dropped.
 pub struct DiskMonitor(Arc<Mutex<Shared>>);
@@ -35,7 +34,7 @@ impl DiskMonitor {
     /// The state of the tests. They begin only while PostgreSQL runs, as a job may otherwise replace the directory, and go on
     /// until a failed disk works again.
     pub fn poll(&self, postgres_runs: bool) -> DiskIo {
-        let mut shared = lock(&self.0);
+        let mut shared = self.0.lock();
         shared.postgres_runs = postgres_runs;
         shared.io.clone()
     }
@@ -45,14 +44,14 @@ fn run(shared: &Weak<Mutex<Shared>>, data_dir: &Path, interval: Duration) {
     let mut test = FlushTest::default();
     while let Some(shared) = shared.upgrade() {
         let (runs, has_failed) = {
-            let shared = lock(&shared);
+            let shared = shared.lock();
             (shared.postgres_runs, shared.io.pending.is_some())
         };
         if runs || has_failed {
             round(&mut test, &shared, data_dir, has_failed);
         } else {
             test = FlushTest::default();
-            lock(&shared).io = DiskIo::default();
+            shared.lock().io = DiskIo::default();
         }
         std::thread::sleep(beat::until_next(interval));
     }
@@ -65,10 +64,10 @@ fn round(test: &mut FlushTest, shared: &Mutex<Shared>, data_dir: &Path, has_fail
         (began, at) = (clock::now(), directory.to_owned());
         if !has_failed {
             let problem = format!("I/O in {} does not return", at.display());
-            lock(shared).io.pending = Some((began, problem));
+            shared.lock().io.pending = Some((began, problem));
         }
     });
-    let io = &mut lock(shared).io;
+    let io = &mut shared.lock().io;
     let since = io.pending.take().map_or(began, |(since, _)| since);
     io.flushed_in = outcome
         .is_ok()

@@ -20,7 +20,6 @@ use pgha_postgres::{
 };
 
 use super::LocalPostgres;
-use crate::lock;
 
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
@@ -90,7 +89,7 @@ impl LocalPostgres {
     /// The superuser that pgha logs in as without its own role. People may rename the one of the configuration, or forbid it to
     /// log in.
     pub(super) fn superuser_now(&self) -> String {
-        let known = lock(&self.known.superuser).clone();
+        let known = self.known.superuser.lock().clone();
         known.unwrap_or_else(|| self.config.postgres.superuser.clone())
     }
 
@@ -107,13 +106,13 @@ impl LocalPostgres {
     /// Notes who is a superuser now. Returns whether that is another one than before.
     pub fn knows_superuser(&self, name: String) -> bool {
         let differs = self.superuser_now() != name;
-        *lock(&self.known.superuser) = Some(name);
+        *self.known.superuser.lock() = Some(name);
         differs
     }
 
     /// Returns true if pgha's own role can log in, by the last check or else by the catalog on disk.
     pub(super) fn has_own_role(&self) -> bool {
-        let checked = *lock(&self.known.has_own_role);
+        let checked = *self.known.has_own_role.lock();
         checked.unwrap_or_else(|| {
             let superusers = stored_superusers(&self.layout.data_dir);
             superusers.iter().any(|name| name == OWN_ROLE)
@@ -126,7 +125,7 @@ impl LocalPostgres {
             return false;
         }
         let found = session.has_own_role(ANSWER_MAX).await.ok();
-        let before = std::mem::replace(&mut *lock(&self.known.has_own_role), found);
+        let before = std::mem::replace(&mut *self.known.has_own_role.lock(), found);
         found.is_none() || before != found
     }
 

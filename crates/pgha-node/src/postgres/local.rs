@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
 
 use anyhow::Context as _;
+use parking_lot::Mutex;
 use pgha_config::{Config, PostgresConfig};
 use pgha_core::Mono;
 use pgha_guard::GuardOptions;
@@ -22,7 +23,6 @@ use pgha_runtime::scripts::Occasion;
 use tokio::sync::Notify;
 
 use super::STATEMENT_MAX;
-use crate::lock;
 
 /// The PostgreSQL of this member.
 #[derive(Debug)]
@@ -78,7 +78,7 @@ impl LocalPostgres {
 
     /// The programs for its data.
     pub fn installation(&self) -> Installation {
-        lock(&self.installations)[0].clone()
+        self.installations.lock()[0].clone()
     }
 
     pub(super) fn knows_syncfs(&self) -> bool {
@@ -87,7 +87,7 @@ impl LocalPostgres {
 
     /// The programs of a major version. They are kept, as a search takes time that a change of version does not have.
     pub fn programs(&self, major: u32) -> anyhow::Result<Installation> {
-        let known = lock(&self.installations).clone();
+        let known = self.installations.lock().clone();
         let is_meant = |it: &&Installation| it.version.major == major && it.bin_dir.exists();
         if let Some(found) = known.iter().find(is_meant) {
             return Ok(found.clone());
@@ -104,14 +104,14 @@ impl LocalPostgres {
             )
         })?;
         newer::try_out(&found)?;
-        lock(&self.installations).push(found.clone());
+        self.installations.lock().push(found.clone());
         Ok(found)
     }
 
     /// Goes on with the programs of this major version. No PostgreSQL runs.
     pub(super) fn use_major(&self, major: u32) -> anyhow::Result<()> {
         let programs = self.programs(major)?;
-        let mut known = lock(&self.installations);
+        let mut known = self.installations.lock();
         known.retain(|other| *other != programs);
         known.insert(0, programs);
         Ok(())
@@ -151,7 +151,7 @@ impl LocalPostgres {
     /// The parameters without the values with which PostgreSQL here does not start anyway: they say nothing about a change of
     /// others.
     pub fn usable(&self, parameters: &UserParameters) -> UserParameters {
-        let unusable = lock(&self.unusable);
+        let unusable = self.unusable.lock();
         let left_out = unusable
             .iter()
             .filter(|(name, value)| parameters.get(name) == Some(value));
@@ -160,26 +160,26 @@ impl LocalPostgres {
 
     /// Takes effect when the parameters are applied next. Returns whether they have to be.
     pub fn bound_wal(&self, bounds: WalBounds) -> bool {
-        std::mem::replace(&mut *lock(&self.known.wal_bounds), bounds) != bounds
+        std::mem::replace(&mut *self.known.wal_bounds.lock(), bounds) != bounds
     }
 
     /// The variables by which PostgreSQL keeps off the reserve. It starts without them where they do not work.
     pub(super) fn floor(&self) -> Option<pgha_reserve::Variables> {
         let provided = pgha_reserve::provide(&self.layout.run_dir, self.config.reserve?);
-        let known = lock(&self.known.loads_floor).clone();
+        let known = self.known.loads_floor.lock().clone();
         let tried = provided.and_then(|variables| {
             if known != Some(Ok(())) {
                 pgha_reserve::try_out(&self.installation().program("postgres"), &variables)?;
             }
             Ok(variables)
         });
-        *lock(&self.known.loads_floor) = Some(tried.clone().map(drop));
+        *self.known.loads_floor.lock() = Some(tried.clone().map(drop));
         tried.ok()
     }
 
     /// Why PostgreSQL was last started without the library that keeps it off the reserve.
     pub fn lacks_floor(&self) -> Option<String> {
-        lock(&self.known.loads_floor).clone()?.err()
+        self.known.loads_floor.lock().clone()?.err()
     }
 
     /// Whether PostgreSQL archives by a command that its own files give.

@@ -4,9 +4,10 @@
 //! in the file meanwhile. So each connection is judged by the rules that its address was chosen for.
 
 use std::fs;
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::MutexGuard;
 use pgha_core::stand_in::{StandIns, Turn};
 use pgha_postgres::asks_for_password;
 use pgha_postgres::config::{HbaError, HbaOptions, OwnNetworks, PortRules, has_turn};
@@ -15,7 +16,6 @@ use tokio::time::{Instant, timeout};
 
 use super::LocalPostgres;
 use super::local::{KnownRules, Rules};
-use crate::lock;
 
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 const AGAIN_FIRST: Duration = Duration::from_millis(5);
@@ -38,7 +38,7 @@ impl KnownRules {
     }
 
     fn lock(&self) -> MutexGuard<'_, Rules> {
-        lock(&self.rules)
+        self.rules.lock()
     }
 
     /// Those that PostgreSQL has still to read.

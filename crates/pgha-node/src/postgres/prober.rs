@@ -1,9 +1,10 @@
 //! Watches the running PostgreSQL through a session of its own.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pgha_core::decide::{CATCHES_UP_WITHIN, Probe};
 use pgha_core::{Lsn, Mono, TimelineId};
 use pgha_guard::clock;
@@ -347,7 +348,7 @@ impl Run {
         shared.heard.store(asked.as_nanos(), Ordering::Release);
         // Do not wait for the lock: the task that has it may wait for a disk, and this thread serves the whole
         // sidecar.
-        if let Ok(mut tail) = shared.tail.try_lock() {
+        if let Some(mut tail) = shared.tail.try_lock() {
             tail.hold(timeline, flush);
         }
         if self.reading.is_empty() {
@@ -389,11 +390,7 @@ async fn read_on(shared: Arc<Shared>) {
             tokio::time::sleep(due.since(now)).await;
             continue;
         }
-        let written = shared
-            .tail
-            .try_lock()
-            .ok()
-            .and_then(|mut tail| tail.written());
+        let written = shared.tail.try_lock().and_then(|mut tail| tail.written());
         if let Some(written) = written {
             shared
                 .holder

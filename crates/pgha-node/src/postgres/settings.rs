@@ -13,7 +13,6 @@ use pgha_postgres::files::on_disk;
 use super::copies::SYNCS_SINCE;
 use super::scoped::with_scoped;
 use super::{ExclusiveSession, STATEMENT_MAX, declared, host_and_port};
-use crate::lock;
 
 /// The last changes reach the repository at least this soon.
 const ARCHIVE_TIMEOUT: &str = "5min";
@@ -48,7 +47,7 @@ impl ExclusiveSession {
         self.settings.certificate = on_disk(|| self.server.certificate());
         self.settings.require_tls = self.server.requires_tls(state);
         let mut given = declared::parameters(state, self.server.installation().version.major);
-        self.settings.wal_bounds = *lock(&self.server.known.wal_bounds);
+        self.settings.wal_bounds = *self.server.known.wal_bounds.lock();
         let is_given = state.settings.postgres_parameters.contains_key(KEEP);
         if self.settings.wal_bounds.without_slot.is_some() && !is_given {
             // What `use_slots` asks for is a default too.
@@ -124,7 +123,7 @@ impl ExclusiveSession {
     pub(super) fn note_unusable(&self) {
         let known = self.left_out.iter().chain(&self.unreadable);
         let known = known.map(|(name, left_out)| (name.clone(), left_out.value.clone()));
-        *lock(&self.server.unusable) = known.collect();
+        *self.server.unusable.lock() = known.collect();
     }
 
     /// A change of other parameters must not bring those back with which PostgreSQL did not start.

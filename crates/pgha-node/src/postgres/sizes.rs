@@ -11,7 +11,6 @@ use pgha_postgres::files::on_disk;
 use pgha_proto::v1;
 
 use super::{LocalPostgres, host_and_port};
-use crate::lock;
 
 impl LocalPostgres {
     /// The parameters that pgha fits to this host in a cluster of this state.
@@ -28,7 +27,7 @@ impl LocalPostgres {
     pub fn sizes(&self, state: &ClusterState) -> v1::MemberSizes {
         let data_dir = &self.layout.data_dir;
         let (memory, in_files) = on_disk(|| (Memory::find(), set_in_files(data_dir)));
-        let unusable = lock(&self.unusable).clone();
+        let unusable = self.unusable.lock().clone();
         // In the order in which they count: PostgreSQL reads `pgha.conf` between its own two files.
         let set = |name: &str| {
             let in_file = in_files.get(name).and_then(|given| {

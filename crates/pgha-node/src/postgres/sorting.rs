@@ -9,7 +9,6 @@ use pgha_postgres::{Session, SessionError};
 use tokio::time::timeout;
 
 use super::{LocalPostgres, STATEMENT_MAX};
-use crate::lock;
 
 /// An election may wait for a comparison.
 const COMPARE_MAX: Duration = Duration::from_secs(2);
@@ -21,12 +20,12 @@ const ACCEPTED_FOR: Duration = Duration::from_secs(600);
 impl LocalPostgres {
     /// The collations that this host sorted differently at the last comparison.
     pub fn differing_collations(&self) -> Vec<String> {
-        lock(&self.known.sorting).differing.clone()
+        self.known.sorting.lock().differing.clone()
     }
 
     /// The warning while the last comparison has no result.
     pub fn collations_unchecked(&self) -> Option<Trouble> {
-        let failure = lock(&self.known.sorting).failure.clone()?;
+        let failure = self.known.sorting.lock().failure.clone()?;
         Some(Trouble {
             text: format!(
                 "it is unknown whether this host's collations match the indexes: {failure}"
@@ -38,32 +37,32 @@ impl LocalPostgres {
 
     /// Records that a comparison has no result.
     pub fn set_collations_unchecked(&self, error: &SessionError) {
-        lock(&self.known.sorting).failure = Some(error.to_string());
+        self.known.sorting.lock().failure = Some(error.to_string());
     }
 
     /// Lets this member become primary although it sorts differently. Returns for how long.
     pub fn accept_sorting(&self) -> Duration {
-        *lock(&self.known.sorting_accepted_until) = clock::now() + ACCEPTED_FOR;
+        *self.known.sorting_accepted_until.lock() = clock::now() + ACCEPTED_FOR;
         ACCEPTED_FOR
     }
 
     pub(crate) fn is_sorting_accepted(&self) -> bool {
-        clock::now() < *lock(&self.known.sorting_accepted_until)
+        clock::now() < *self.known.sorting_accepted_until.lock()
     }
 
     /// Sorts anew, as the host's libraries may have changed.
     pub async fn compare_sorting(&self, session: &Session) -> Result<(), SessionError> {
         let compared = session.compare_sorting(None, STATEMENT_MAX).await?;
-        *lock(&self.known.sorting) = compared;
+        *self.known.sorting.lock() = compared;
         Ok(())
     }
 
     /// Sorts anew after a start, or else if replay has brought another note. Without an answer in time the result is
     /// unknown, which does not bar a promotion: a busy PostgreSQL must not cost a failover.
     pub(super) async fn follow_sorting(&self, session: &Session, has_started: bool) {
-        let last = Some(lock(&self.known.sorting).clone()).filter(|_| !has_started);
+        let last = Some(self.known.sorting.lock().clone()).filter(|_| !has_started);
         match timeout(COMPARE_MAX, session.compare_sorting(last, STATEMENT_MAX)).await {
-            Ok(Ok(compared)) => *lock(&self.known.sorting) = compared,
+            Ok(Ok(compared)) => *self.known.sorting.lock() = compared,
             // PostgreSQL is stopping, and its next start compares again.
             Ok(Err(
                 SessionError::Refused(_) | SessionError::Starting(_) | SessionError::Closed(_),

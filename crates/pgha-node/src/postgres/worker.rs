@@ -40,7 +40,7 @@ pub struct Worker {
     access_writes: watch::Sender<(u64, u64)>,
     pub(super) comparing: Arc<Mutex<Comparing>>,
     /// The files of logical slots that wait for the next start of PostgreSQL.
-    pub(super) loaded: Arc<std::sync::Mutex<Vec<SlotFile>>>,
+    pub(super) loaded: Arc<parking_lot::Mutex<Vec<SlotFile>>>,
     /// How long to wait for the data directory.
     pub(super) patience: Duration,
 }

@@ -2,9 +2,9 @@
 //! cluster, and have their applications in mind: with `default_transaction_isolation = serializable` a hot standby refuses every
 //! query.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pgha_data::Version;
 use pgha_data::config::quote_literal;
 use tokio_postgres::error::SqlState;
@@ -156,10 +156,7 @@ impl Session {
             // Best effort: if the cancel request fails, the statement ends by itself or with PostgreSQL.
             let _ = tokio::time::timeout(CANCEL_LIMIT, token.cancel_query(NoTls)).await;
         });
-        *self
-            .cancelling
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Some(task);
+        *self.cancelling.lock() = Some(task);
     }
 }
 

@@ -1,9 +1,10 @@
 //! `IDENTIFY_SYSTEM` (manual, 55.4 "Streaming Replication Protocol"): the only way to learn which timeline a standby
 //! without a receiver has reached.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use pgha_core::{Lsn, SystemIdentifier, TimelineId};
 use pgha_data::config::replication_options;
 
@@ -44,7 +45,7 @@ pub struct Identified(Arc<Mutex<TimelineMemory>>);
 
 impl Identified {
     fn lock(&self) -> MutexGuard<'_, TimelineMemory> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -27,8 +27,15 @@ mod statistics;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
+use pgha_data::Version;
+use tokio::task::JoinHandle;
+use tokio_postgres::error::SqlState;
+use tokio_postgres::{Client, SimpleQueryMessage};
+
+use answer::{Rows, split};
 
 pub use actions::SessionFilter;
 pub use answer::SessionError;
@@ -47,12 +54,7 @@ pub use receiver::{CutError, EndOfWal};
 pub use reload::{ReloadError, ReloadReport};
 pub use slots::{LogicalPosition, SlotSpec};
 pub use statistics::{Family, Found, Line, Metric, Statistics, StatisticsReader};
-use tokio::task::JoinHandle;
-use tokio_postgres::error::SqlState;
-use tokio_postgres::{Client, SimpleQueryMessage};
 
-use answer::{Rows, split};
-use pgha_data::Version;
 pub use pgha_data::config::hba::OWN_ROLE;
 
 /// How to reach the local PostgreSQL.
@@ -142,7 +144,7 @@ impl Session {
         statements: &[(&'static str, &str)],
         limit: Duration,
     ) -> Result<Vec<Rows>, SessionError> {
-        let prepared = || self.prepared.lock().unwrap_or_else(PoisonError::into_inner);
+        let prepared = || self.prepared.lock();
         let mut all = String::new();
         for (name, sql) in statements {
             if !prepared().contains(name) {
@@ -161,10 +163,7 @@ impl Session {
 
     /// Call this after a statement that discards the prepared statements.
     pub fn forget_prepared(&self) {
-        self.prepared
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clear();
+        self.prepared.lock().clear();
     }
 
     /// One such statement, whose rows are returned.
@@ -189,11 +188,7 @@ impl Session {
     }
 
     async fn await_cancel(&self) {
-        let running = self
-            .cancelling
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let running = self.cancelling.lock().take();
         if let Some(running) = running {
             // This fails only at the end of the runtime.
             let _ = running.await;

@@ -4,13 +4,12 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use crate::lock;
 
 /// For how long an address without sessions keeps its replica.
 const STAYS_FOR: Duration = Duration::from_secs(60);
@@ -39,7 +38,7 @@ pub(super) struct Homes(Mutex<HashMap<IpAddr, Home>>);
 impl Homes {
     /// The replica for the next session of `client`, if it has one.
     pub(super) fn of(&self, client: IpAddr, now: Instant) -> Option<String> {
-        let homes = lock(&self.0);
+        let homes = self.0.lock();
         let home = homes.get(&client)?;
         let has_room = home.sessions.load(Ordering::Relaxed) < TOGETHER_MAX;
         (has_room && !home.is_over(now)).then(|| home.target.clone())
@@ -53,7 +52,7 @@ impl Homes {
         target: &str,
         now: Instant,
     ) -> Option<Arc<AtomicUsize>> {
-        let mut homes = lock(&self.0);
+        let mut homes = self.0.lock();
         if homes.len() >= ADDRESSES_MAX {
             homes.retain(|_, home| !home.is_over(now));
         }

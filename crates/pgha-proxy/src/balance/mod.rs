@@ -4,13 +4,13 @@ mod home;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::lock;
 use crate::routes::{ReadOnlyAddress, ReadOnlyTarget};
 use home::Homes;
 
@@ -45,7 +45,7 @@ impl Balancer {
         let now = Instant::now();
         let home = client.and_then(|client| self.homes.of(client, now));
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let mut loads = lock(&self.loads);
+        let mut loads = self.loads.lock();
         if loads.len() > TARGETS_MAX {
             loads.retain(|_, load| load.sessions.load(Ordering::Relaxed) > 0);
         }
@@ -79,7 +79,7 @@ impl Balancer {
 
     /// Puts a target last for a while.
     pub(crate) fn avoid(&self, key: &str) {
-        let mut loads = lock(&self.loads);
+        let mut loads = self.loads.lock();
         if let Some(load) = loads.get_mut(key) {
             load.avoid_until = Some(Instant::now() + AVOID_FOR);
         }

@@ -3,15 +3,15 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pgha_core::gate::{self, GateSetting};
 use pgha_core::{Epoch, Mono};
 
 use super::Clock;
-use crate::lock;
 
 /// Stands in place of a deadline once this epoch is over. Final.
 const OVER: u64 = Mono::ZERO.as_nanos();
@@ -256,7 +256,7 @@ struct Numbered {
 
 impl Logins {
     pub(super) fn begin(self: &Arc<Self>, from: SocketAddr) -> Login {
-        let mut numbered = lock(&self.0);
+        let mut numbered = self.0.lock();
         let number = numbered.next;
         numbered.next += 1;
         numbered.under_way.insert(number, from);
@@ -268,7 +268,7 @@ impl Logins {
     }
 
     pub(super) fn under_way(&self) -> Vec<SocketAddr> {
-        lock(&self.0).under_way.values().copied().collect()
+        self.0.lock().under_way.values().copied().collect()
     }
 }
 
@@ -280,6 +280,6 @@ pub(crate) struct Login {
 
 impl Drop for Login {
     fn drop(&mut self) {
-        lock(&self.logins.0).under_way.remove(&self.number);
+        self.logins.0.lock().under_way.remove(&self.number);
     }
 }

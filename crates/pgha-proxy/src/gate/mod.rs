@@ -6,9 +6,10 @@
 mod cell;
 
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use nix::time::{ClockId, clock_gettime};
+use parking_lot::RwLock;
 use pgha_core::gate::GateSetting;
 use pgha_core::{Epoch, Mono};
 use tokio::sync::Notify;
@@ -205,7 +206,7 @@ impl Gate {
     }
 
     pub(crate) fn cell(&self) -> Arc<Cell> {
-        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.current.read())
     }
 
     /// Waits for the next change that is not a mere renewal. Only one task may listen, the supervisor.
@@ -214,7 +215,7 @@ impl Gate {
     }
 
     fn install(&self, setting: GateSetting) -> Result<(), GateRefused> {
-        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.write();
         if setting.epoch <= current.epoch() {
             return Err(GateRefused::OtherEpoch {
                 asked: setting.epoch,

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{Client, Manners, Rig, message, open, soon, until};
 use pgha_core::Epoch;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
+
+use crate::common::{Client, Manners, Rig, message, open, soon, until};
 
 /// Long enough for bytes to pass that are not held.
 const A_WHILE: Duration = Duration::from_millis(200);
@@ -130,9 +131,9 @@ async fn replies_not_yet_delivered_are_discarded() {
     });
     until("a standstill", {
         let stats = Arc::clone(&rig.stats);
-        let last = std::sync::Mutex::new((0, std::time::Instant::now()));
+        let last = parking_lot::Mutex::new((0, std::time::Instant::now()));
         move || {
-            let mut last = last.lock().unwrap();
+            let mut last = last.lock();
             let now = stats.bytes_to_client_total();
             if now == 0 || now != last.0 {
                 *last = (now, std::time::Instant::now());

@@ -1,9 +1,9 @@
 //! What this member has heard from the Raft leader, noted where the messages arrive: a disk that stalls
 //! behind that point must not make a live leader look silent. And whether it may vote by what its store says.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use pgha_core::Mono;
 use tokio::sync::watch;
 
@@ -177,7 +177,7 @@ impl Doubt {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

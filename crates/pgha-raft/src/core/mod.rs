@@ -3,11 +3,12 @@
 pub(crate) mod leader_contact;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::metrics::RaftServerMetrics;
+use parking_lot::{Mutex, MutexGuard};
 use pgha_core::{MemberName, Mono, RaftId, StoreId};
 use pgha_proto::{Parties, v1};
 use pgha_tls::ProvenNames;
@@ -58,7 +59,7 @@ impl Pings {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Notify>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -5,9 +5,9 @@
 //! of sleep a leader would still find its quorum fresh.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use pgha_core::Mono;
 
 use crate::types::{LogId, Vote};
@@ -76,7 +76,7 @@ impl Acks {
     }
 
     fn lock(&self) -> MutexGuard<'_, Sends> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// When a majority of every voter set last acknowledged `me` as the leader of `vote`; `None` if

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::future::Future;
 use std::io::ErrorKind;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pgha_core::StoreId;
 use pgha_proto::v1;
 use pgha_proto::v1::raft_client::RaftClient;
@@ -40,21 +40,21 @@ pub(crate) struct Channels {
 impl Channels {
     /// Where the member is reached that the membership has at `address`.
     pub(crate) fn address(&self, store: &StoreId, address: &str) -> String {
-        let moved = self.moved.lock().unwrap_or_else(PoisonError::into_inner);
+        let moved = self.moved.lock();
         let found = moved.get(store).filter(|(from, _)| from == address);
         found.map_or(address, |(_, to)| to).to_owned()
     }
 
     /// Notes that the member was found at `to`.
     pub(crate) fn found_at(&self, store: &StoreId, from: &str, to: &str) {
-        let mut moved = self.moved.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut moved = self.moved.lock();
         moved.insert(store.clone(), (from.to_owned(), to.to_owned()));
     }
 
     /// The connection to a member. `ping` replaces it when it is dead.
     pub(crate) fn connection(&self, peer: &Peer) -> Result<watch::Sender<Channel>, Error> {
         let address = self.address(&peer.store_id, &peer.address);
-        let mut known = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.open.lock();
         if let Some(connection) = known.get(&address) {
             return Ok(connection.clone());
         }
@@ -65,7 +65,7 @@ impl Channels {
 
     /// Closes connections to addresses that no member has any more.
     pub(crate) fn retain(&self, wanted: impl Fn(&str) -> bool) {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         open.retain(|address, _| wanted(address));
     }
 }

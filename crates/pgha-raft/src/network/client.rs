@@ -1,8 +1,8 @@
 //! What this member sends on behalf of openraft.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::error::{
@@ -11,6 +11,7 @@ use openraft::error::{
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{AnyError, OptionalSend, RaftNetwork, RaftNetworkFactory};
+use parking_lot::{Mutex, MutexGuard};
 use pgha_core::{Generation, Mono, RaftId, StoreId};
 use pgha_proto::v1;
 use pgha_proto::v1::raft_client::RaftClient;
@@ -72,7 +73,7 @@ impl Links {
     }
 
     pub(crate) fn reach(&self) -> MutexGuard<'_, Reach> {
-        self.reach.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reach.lock()
     }
 
     /// The pace for messages to the farthest of these members.

@@ -7,11 +7,12 @@
 //! that was being written.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::{fs, io};
 
+use parking_lot::Mutex;
 use pgha_core::{Epoch, Lsn};
 use tokio::sync::watch;
 
@@ -143,10 +144,7 @@ impl Store {
     /// A position older than the newest one changes nothing.
     pub fn keep_told(&self, epoch: Epoch, lsn: Lsn) {
         let keeper = &self.inner.reported;
-        let mut passed_on = keeper
-            .passed_on
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut passed_on = keeper.passed_on.lock();
         if let Some(reports) = keeper
             .reports
             .as_ref()

@@ -2,9 +2,9 @@
 
 use std::io;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use openraft::EntryPayload;
@@ -131,11 +131,7 @@ impl Store {
     }
 
     fn replace_snapshot(&self, snapshot: SnapshotFile) -> Result<Arc<SnapshotFile>, io::Error> {
-        let _one_at_a_time = self
-            .inner
-            .snapshot_writer
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.inner.snapshot_writer.lock();
         // While this snapshot was being built, a newer one may have come from the leader. Keep the
         // newer one: the log up to it is gone by then.
         if let Some(current) = self.snapshot()

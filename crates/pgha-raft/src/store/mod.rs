@@ -28,17 +28,18 @@ pub(crate) mod tests;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use image::Image;
+use parking_lot::{Mutex, MutexGuard};
 use pgha_core::{Epoch, StoreId};
 use tokio::sync::{oneshot, watch};
 
 use crate::clock;
 use crate::store::log::{Durable, Job, Writer};
 use crate::types::{Binding, LogId};
+use image::Image;
 
 pub use error::{StoreError, StoreFailure};
 pub use membership::LogMembership;
@@ -257,19 +258,13 @@ impl Store {
     }
 
     fn shared(&self) -> MutexGuard<'_, Shared> {
-        self.inner
-            .shared
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.inner.shared.lock()
     }
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.shared
-            .get_mut()
-            .unwrap_or_else(PoisonError::into_inner)
-            .jobs = None;
+        self.shared.get_mut().jobs = None;
         if let Some(writer) = self.writer.take() {
             // The writer ends when the queue is empty, and has already reported a write that failed. Do
             // not release the lock before that.

@@ -1,9 +1,9 @@
 //! Measures the store's fsyncs, including those that have not returned yet.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use pgha_core::Mono;
 
 use crate::clock;
@@ -93,7 +93,7 @@ impl DiskTimes {
     }
 
     fn lock(&self) -> MutexGuard<'_, Times> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

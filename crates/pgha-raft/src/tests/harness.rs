@@ -354,7 +354,7 @@ impl Cluster {
     }
 
     pub(super) fn cut(&self, from: u64, to: u64) {
-        self.cuts.lock().unwrap().insert((from, to));
+        self.cuts.lock().insert((from, to));
     }
 
     /// Cuts a member off from everybody, both ways.
@@ -366,7 +366,7 @@ impl Cluster {
     }
 
     pub(super) fn heal(&self) {
-        self.cuts.lock().unwrap().clear();
+        self.cuts.lock().clear();
     }
 
     /// Checks over a time that leader and term stay.

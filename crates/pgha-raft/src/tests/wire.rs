@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pgha_proto::v1;
 use pgha_proto::v1::raft_server::{Raft, RaftServer};
 use pgha_tls::ProvenNames;
@@ -29,7 +30,7 @@ pub(super) struct Network {
 impl Network {
     /// Nothing arrives any more on the connections that have been used so far.
     pub(super) fn kill_connections(&self) {
-        let mut connections = self.connections.lock().unwrap();
+        let mut connections = self.connections.lock();
         connections.values_mut().for_each(|is_dead| *is_dead = true);
     }
 
@@ -41,7 +42,7 @@ impl Network {
     }
 
     async fn pass(&self, from: Option<SocketAddr>) {
-        let is_dead = *self.connections.lock().unwrap().entry(from).or_default();
+        let is_dead = *self.connections.lock().entry(from).or_default();
         if is_dead {
             std::future::pending::<()>().await;
         }
@@ -60,7 +61,7 @@ impl Wire {
     async fn pass(&self, identity: Option<&v1::Identity>) {
         let identity = identity.cloned().unwrap_or_default();
         let pair = (identity.from_raft_id, identity.to_raft_id);
-        if self.cuts.lock().unwrap().contains(&pair) {
+        if self.cuts.lock().contains(&pair) {
             std::future::pending::<()>().await;
         }
         self.network.delay().await;

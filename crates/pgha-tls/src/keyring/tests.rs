@@ -163,7 +163,7 @@ async fn a_person_cannot_pass_for_a_member() {
         .expect("offered")
         .with_client_cert_verifier(verifier)
         .with_single_cert(vec![forged.certificate.der().clone()], key);
-    let keys = Arc::get_mut(n3.keys.0.get_mut().expect("whole")).expect("the only one");
+    let keys = Arc::get_mut(n3.keys.0.get_mut()).expect("the only one");
     keys.server = Arc::new(server.expect("a configuration"));
     assert!(seen(&n3, n2.client()).await.is_err());
 }

@@ -2,10 +2,11 @@
 //! beside the rest of the start. If the old PostgreSQL hangs, its end takes seconds, in which the other members
 //! may need this member's vote and its grant.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use parking_lot::Mutex;
 use pgha_config::Config;
 use pgha_core::Epoch;
 use pgha_guard::{Retire, TakeOver};
@@ -56,7 +57,7 @@ impl Leftovers {
                 if let Some(epoch) = adopted
                     && let Some(standby) = runtime.block_on(goes_on(&server, epoch))
                 {
-                    *running.lock().unwrap_or_else(PoisonError::into_inner) = Some(standby);
+                    *running.lock() = Some(standby);
                     return Ok(());
                 }
                 end(&config, &server, adopted.is_some())
@@ -87,7 +88,7 @@ impl Leftovers {
     }
 
     fn take_running(&self) -> Option<Running> {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         running.take()
     }
 }

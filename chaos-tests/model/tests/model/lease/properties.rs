@@ -3,13 +3,14 @@
 //! What was seen in any state of a world, beside the states: part of them, it would only multiply them.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{LazyLock, Mutex};
 
+use parking_lot::Mutex;
 use pgha_core::gate::GateSetting;
-use pgha_core::invariant::GateView;
+use pgha_core::invariant::{self, GateView};
 use pgha_core::lease::Hold;
-use pgha_core::{Epoch, MemberName, Mono, RaftId, invariant};
+use pgha_core::{Epoch, MemberName, Mono, RaftId};
 use stateright::Property;
 
 use super::LeaseModel;
@@ -190,16 +191,12 @@ impl Seen {
 
     pub(super) fn observe(&self, observation: impl FnOnce() -> Observation) {
         if let Some(observations) = &self.observations {
-            observations
-                .lock()
-                .expect("unpoisoned")
-                .insert(observation());
+            observations.lock().insert(observation());
         }
     }
 
     pub(crate) fn observations(&self) -> BTreeSet<Observation> {
         let all = self.observations.as_ref();
-        all.map(|all| all.lock().expect("unpoisoned").clone())
-            .unwrap_or_default()
+        all.map(|all| all.lock().clone()).unwrap_or_default()
     }
 }

@@ -8,7 +8,7 @@ mod lag;
 mod tests;
 mod troubles;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
@@ -16,6 +16,7 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use parking_lot::{Mutex, MutexGuard};
 use pgha_node::context::Context;
 
 use super::metrics::cached::Cached;
@@ -55,7 +56,7 @@ struct Page {
 
 impl Page {
     fn lag(&self) -> MutexGuard<'_, Steps> {
-        self.lag.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lag.lock()
     }
 }
 

@@ -17,7 +17,7 @@ impl Admin for Fake {
     async fn status(&self, _: Request<v1::StatusRequest>) -> Answer<v1::StatusReply> {
         let age = *self.asked.borrow();
         self.asked.send_replace(age + 1);
-        let later = self.later.lock().expect("no panic while held").clone();
+        let later = self.later.lock().clone();
         let mut status = later.unwrap_or_else(|| self.status.clone());
         status.stale_ms += age;
         Ok(Response::new(status))
@@ -110,7 +110,7 @@ impl Admin for Fake {
     }
 
     async fn quorum(&self, _: Request<v1::QuorumRequest>) -> Answer<v1::QuorumReply> {
-        let earlier = self.earlier.lock().expect("no panic while held").pop();
+        let earlier = self.earlier.lock().pop();
         let quorum = earlier.unwrap_or_else(|| self.quorum.clone());
         Ok(Response::new(quorum))
     }
@@ -128,7 +128,7 @@ impl Admin for Fake {
             let mut later = self.status.clone();
             later.generation = request.generation + 1;
             later.primary = Some(request.survivor);
-            *self.later.lock().expect("no panic while held") = Some(later);
+            *self.later.lock() = Some(later);
         }
         Ok(Response::new(v1::RecoverQuorumReply {
             generation: request.generation + 1,
@@ -157,7 +157,7 @@ impl Operate for Fake {
     }
 
     async fn events(&self, _: Request<v1::EventsRequest>) -> Answer<v1::EventsReply> {
-        let events = self.events.lock().expect("no panic while held").clone();
+        let events = self.events.lock().clone();
         Ok(Response::new(v1::EventsReply { events }))
     }
 

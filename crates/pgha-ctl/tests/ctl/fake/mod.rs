@@ -4,9 +4,10 @@ mod answers;
 mod replies;
 
 use std::process::{Output, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pgha_proto::v1;
 use pgha_proto::v1::admin_server::AdminServer;
 use pgha_proto::v1::operate_server::OperateServer;
@@ -109,11 +110,11 @@ impl Fake {
     }
 
     pub(crate) fn seen(&self) -> Vec<String> {
-        self.seen.lock().expect("no panic while held").clone()
+        self.seen.lock().clone()
     }
 
     fn note(&self, what: String) {
-        self.seen.lock().expect("no panic while held").push(what);
+        self.seen.lock().push(what);
     }
 
     fn available(&self) -> Result<(), Status> {

@@ -15,7 +15,7 @@ use pgha_raft::StateView;
 
 use crate::agent::{Agent, Event};
 use crate::postgres::Running;
-use crate::{lock, release};
+use crate::release;
 
 /// Between tries to write an epoch to a disk that fails.
 const ADOPT_PAUSE: Duration = Duration::from_millis(500);
@@ -53,7 +53,7 @@ impl Agent {
     fn has_guard(&mut self, guard: GuardHandle) {
         let lease = self.state.borrow().state.settings.lease().lease();
         guard.board().set_lease(lease);
-        *lock(&self.context.holder.board) = Some(guard.board().clone());
+        *self.context.holder.board.lock() = Some(guard.board().clone());
         self.set_deadline(&guard);
         self.guard = Some(Arc::new(guard));
     }

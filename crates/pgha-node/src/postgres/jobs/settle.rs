@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use parking_lot::Mutex;
 use pgha_core::command::Opened;
 use pgha_core::decide::{JobDone, slot_name};
 use pgha_core::lineage::Position;
@@ -18,7 +18,6 @@ use pgha_postgres::{Session, SessionError, replayed_segment, timeline};
 use pgha_runtime::scripts::Occasion;
 
 use super::JobContext;
-use crate::lock;
 use crate::postgres::worker::slots;
 use crate::postgres::{ExclusiveSession, STATEMENT_MAX, declared};
 
@@ -166,7 +165,7 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
     let wanted = slots(others.map(|name| slot_name(record.timeline, name)));
     let told = Mutex::new(clock::now());
     let advances = || {
-        let mut told = lock(&told);
+        let mut told = told.lock();
         if clock::now() >= *told + PROGRESS_INTERVAL {
             *told = clock::now();
             (context.progress)("the promotion advances".to_owned());

@@ -2,9 +2,10 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -67,9 +68,9 @@ impl Server {
         let task = tokio::spawn(async move {
             let (seen, manners, answer) = serving;
             while let Ok((stream, peer)) = listener.accept().await {
-                seen.peers.lock().unwrap().push(peer);
+                seen.peers.lock().push(peer);
                 seen.connections.fetch_add(1, Ordering::SeqCst);
-                let manners = *manners.lock().unwrap();
+                let manners = *manners.lock();
                 let (seen, answer) = (Arc::clone(&seen), Arc::clone(&answer));
                 tokio::spawn(async move { serve(stream, manners, &seen, &answer).await });
             }
@@ -84,7 +85,7 @@ impl Server {
     }
 
     pub(crate) fn behave(&self, manners: Manners) {
-        *self.manners.lock().unwrap() = manners;
+        *self.manners.lock() = manners;
     }
 
     pub(crate) fn connections(&self) -> usize {
@@ -93,16 +94,16 @@ impl Server {
 
     /// All first packets, without their lengths.
     pub(crate) fn packets(&self) -> Vec<Vec<u8>> {
-        self.seen.packets.lock().unwrap().clone()
+        self.seen.packets.lock().clone()
     }
 
     /// Where the connections came from.
     pub(crate) fn peers(&self) -> Vec<SocketAddr> {
-        self.seen.peers.lock().unwrap().clone()
+        self.seen.peers.lock().clone()
     }
 
     pub(crate) fn queries(&self) -> Vec<String> {
-        self.seen.queries.lock().unwrap().clone()
+        self.seen.queries.lock().clone()
     }
 }
 
@@ -110,7 +111,7 @@ async fn read_packet(stream: &mut TcpStream, seen: &Seen) -> io::Result<Vec<u8>>
     let length = stream.read_u32().await? as usize;
     let mut packet = vec![0; length - 4];
     stream.read_exact(&mut packet).await?;
-    seen.packets.lock().unwrap().push(packet.clone());
+    seen.packets.lock().push(packet.clone());
     Ok(packet)
 }
 
@@ -169,7 +170,7 @@ async fn answer_queries(mut stream: TcpStream, seen: &Seen, answer: &Notify) -> 
             return Ok(());
         }
         let text = String::from_utf8_lossy(&content).into_owned();
-        seen.queries.lock().unwrap().push(text.clone());
+        seen.queries.lock().push(text.clone());
         match text.as_str() {
             "begin" => state = b'T',
             "commit" => state = b'I',

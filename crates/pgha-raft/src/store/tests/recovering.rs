@@ -90,7 +90,7 @@ async fn keeps_the_log_and_adds_to_it_in_one_write() {
     assert!(store.adopt_epoch(Epoch(20)).await.is_err());
     assert!(append(&store, vec![blank(9, 4)]).await.is_err());
     assert!(recover(&store, 3).await.is_err());
-    let writes_seen = store.inner.shared.lock().unwrap().image.head.sequence;
+    let writes_seen = store.inner.shared.lock().image.head.sequence;
     drop(store);
 
     let store = Store::open(&path).unwrap();
@@ -99,7 +99,7 @@ async fn keeps_the_log_and_adds_to_it_in_one_write() {
     assert_eq!(store.ends().1.map(|last| last.index), Some(3));
     assert_eq!(store.adopted_epoch(), Epoch(9));
     assert!(store.has_committed());
-    let head = store.inner.shared.lock().unwrap().image.head.clone();
+    let head = store.inner.shared.lock().image.head.clone();
     assert!(head.sequence > writes_seen);
     // Every later write is taken: this is the store of the new generation.
     append(&store, vec![blank(5, 4)]).await.unwrap();

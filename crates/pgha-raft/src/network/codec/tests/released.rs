@@ -1,8 +1,9 @@
 //! Requests of released members, as bytes under the paths that those call: this version's server takes
 //! them and finds the same in them.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use pgha_proto::v1::raft_server::{Raft, RaftServer};
 use serde_json::{Value, json};
 use tokio_stream::Iter;
@@ -19,7 +20,7 @@ struct Reader(Arc<Mutex<Value>>);
 
 impl Reader {
     fn note(&self, read: Value) {
-        *self.0.lock().unwrap() = read;
+        *self.0.lock() = read;
     }
 }
 
@@ -90,7 +91,7 @@ async fn read(release: &str, name: &str, method: &str) -> Value {
     let response = RaftServer::new(reader.clone()).call(request).await.unwrap();
     let refused = response.headers().get("grpc-status");
     assert!(refused.is_none(), "{name}: {:?}", response.headers());
-    reader.0.lock().unwrap().clone()
+    reader.0.lock().clone()
 }
 
 #[tokio::test]
