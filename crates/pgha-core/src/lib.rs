@@ -3,6 +3,7 @@
 
 pub mod command;
 pub mod decide;
+pub mod duration;
 pub mod flaws;
 pub mod formation;
 pub mod gate;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::duration::parse_setting;
 use crate::{Member, MemberName};
 
 /// The highest priority.
@@ -105,7 +106,7 @@ impl Member {
             "no_fallback" => self.tags.no_fallback = parse_bool(value)?,
             "apply_delay" if value.is_empty() => self.tags.apply_delay_ms = 0,
             "apply_delay" => {
-                let delay = parse_span(value).filter(|delay| *delay <= DELAY_MAX);
+                let delay = parse_setting(value).filter(|delay| *delay <= DELAY_MAX);
                 let millis = delay.ok_or_else(expected)?.as_millis();
                 self.tags.apply_delay_ms = u64::try_from(millis).unwrap_or(u64::MAX);
             }
@@ -155,24 +156,6 @@ fn parse_bool(text: &str) -> Result<bool, String> {
         "false" | "no" | "off" | "0" => Ok(false),
         _ => Err(format!("{text:?} is neither true nor false")),
     }
-}
-
-/// A number with PostgreSQL's unit for it; without one, as in PostgreSQL, milliseconds.
-pub(crate) fn parse_span(text: &str) -> Option<Duration> {
-    let end = text
-        .find(|c: char| !c.is_ascii_digit())
-        .unwrap_or(text.len());
-    let (number, unit) = text.split_at(end);
-    let number: u64 = number.parse().ok()?;
-    let millis = match unit.trim() {
-        "" | "ms" => 1,
-        "s" => 1000,
-        "min" | "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return None,
-    };
-    Some(Duration::from_millis(number.checked_mul(millis)?))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use lettre::message::Mailbox;
+use pgha_core::duration;
 use pgha_core::notice::NoticeKind;
 use pgha_input::parse_bool;
 use pgha_input::yaml::{self, Node};
@@ -235,17 +236,10 @@ fn mail(to: &[String], entry: &mut Entry, host: &str) -> Result<Mail, String> {
 
 fn pause(text: &str) -> Result<Duration, String> {
     let wrong = || format!("pause {text:?}: expected a time such as 30s, 10m or 2h, at most a day");
-    let text = text.trim();
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let seconds = match text[digits.len()..].to_ascii_lowercase().as_str() {
-        "s" => 1,
-        "m" | "min" => 60,
-        "h" => 3600,
-        _ => return Err(wrong()),
-    };
-    let number: u64 = digits.trim().parse().map_err(|_| wrong())?;
-    let total = number.checked_mul(seconds).filter(|total| *total <= 86_400);
-    total.map(Duration::from_secs).ok_or_else(wrong)
+    let pause = duration::parse(&text.trim().to_ascii_lowercase());
+    pause
+        .filter(|pause| *pause <= Duration::from_secs(86_400))
+        .ok_or_else(wrong)
 }
 
 #[cfg(test)]

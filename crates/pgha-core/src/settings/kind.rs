@@ -1,8 +1,8 @@
 //! How the values of settings are read, checked and shown. People read sizes with units, and words for numbers that stand for
 //! something else: 0 is no time for one setting, and for ever for another. The state, the log and programs have the numbers.
 
+use crate::duration::parse_setting;
 use crate::lease::{LEASE_MS_MAX, LEASE_MS_MIN, LeaseTiming};
-use crate::tags::parse_span;
 
 /// The values that a setting may have.
 pub(super) trait Kind {
@@ -101,7 +101,7 @@ impl Kind for LongSpan {
     }
 
     fn read(&self, text: &str) -> Result<u64, String> {
-        let span = parse_span(text).and_then(|span| u64::try_from(span.as_millis()).ok());
+        let span = parse_setting(text).and_then(|span| u64::try_from(span.as_millis()).ok());
         span.filter(|ms| *ms == 0 || *ms >= 60_000)
             .ok_or_else(|| self.refusal())
     }
@@ -122,7 +122,7 @@ impl Kind for ShortSpan {
     }
 
     fn read(&self, text: &str) -> Result<u64, String> {
-        let span = parse_span(text).and_then(|span| u64::try_from(span.as_millis()).ok());
+        let span = parse_setting(text).and_then(|span| u64::try_from(span.as_millis()).ok());
         span.filter(|ms| *ms == 0 || (2000..=86_400_000).contains(ms))
             .ok_or_else(|| self.refusal())
     }
@@ -132,7 +132,7 @@ impl Kind for ShortSpan {
     }
 }
 
-/// The text that `parse_span` takes for it.
+/// The text that `parse_setting` takes for it.
 fn show_span(ms: u64) -> String {
     let units = [
         (86_400_000, "d"),

@@ -5,19 +5,15 @@ use std::time::Duration;
 
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
-use jiff::{SignedDuration, Timestamp, Zoned};
+use jiff::{Timestamp, Zoned};
+use pgha_core::duration;
 
 /// A number of seconds, or a number with its unit.
 pub(crate) fn parse_span(text: &str) -> Result<Duration, String> {
     let expected = || format!("`{text}` is not a time above 0, for example 60, 500ms or 2m");
-    let seconds = text.parse::<f64>().ok();
-    let span = match seconds {
-        Some(seconds) => Duration::try_from_secs_f64(seconds).ok(),
-        None => SignedDuration::from_str(text)
-            .ok()
-            .and_then(|span| Duration::try_from(span).ok()),
-    };
-    span.filter(|span| !span.is_zero()).ok_or_else(expected)
+    duration::parse_flag(text)
+        .filter(|span| !span.is_zero())
+        .ok_or_else(expected)
 }
 
 /// A moment: with a zone or an offset as it stands, else in the zone of this host. A time of day is the next one.
