@@ -4,7 +4,7 @@ use pgha_core::upgrade::{RowCheck, Stage, Step, Upgrade};
 use pgha_core::{ClusterState, Level, MemberName};
 use pgha_node::context::Joined;
 use pgha_node::operations::target::Targets;
-use pgha_node::rpc::Refused;
+use pgha_node::rpc::{RefusalCode, Refused};
 use pgha_proto::v1;
 use pgha_proto::v1::upgrade_postgres::Step as Wanted;
 
@@ -18,7 +18,7 @@ pub fn resolve(
     let (is_current, rows) = (state.level >= Level::FOURTH, row_check(wanted.rows)?);
     if state.level < Level::THIRD || !is_current && matches!(wanted.step, Some(Wanted::Begin(_))) {
         let text = "not every member can change the version of PostgreSQL: upgrade pgha first, see `pgha-ctl upgrade --check`";
-        return Err(Refused::because("version_too_old", text));
+        return Err(Refused::because(RefusalCode::VersionTooOld, text));
     }
     let wanted = wanted.step.ok_or("no step was given")?;
     let upgrade = state.upgrade.as_ref().filter(|upgrade| upgrade.is_live());

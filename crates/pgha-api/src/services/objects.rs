@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pgha_node::context::{Context, Node};
 use pgha_node::postgres::STATEMENT_MAX;
-use pgha_node::rpc::{Answer, Refused};
+use pgha_node::rpc::{Answer, RefusalCode, Refused};
 use pgha_postgres::Session;
 use pgha_postgres::session::objects::{Objects as Wanted, Run};
 use pgha_proto::v1;
@@ -40,7 +40,7 @@ impl Objects for ObjectsService {
         let Some(primary) = primary.filter(|name| is_first && **name != self.0.node.config.name)
         else {
             let text = "no member takes writes: see `pgha-ctl status`";
-            return Err(Refused::because("no_primary", text).into());
+            return Err(Refused::because(RefusalCode::NoPrimary, text).into());
         };
         joined.forward(primary, request).await
     }

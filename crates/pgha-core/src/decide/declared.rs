@@ -70,16 +70,20 @@ pub(super) fn on_primary(input: &Input<'_>, probe: &Probe, decision: &mut Decisi
     }
 }
 
-/// How an error about the slot begins.
-fn of_slot(name: &str) -> String {
-    format!("{SLOT_PREFIX}{name}: ")
+/// Why a declared slot could not be created or dropped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlotError {
+    /// The logical slot that PostgreSQL refused, if the error concerns one.
+    pub slot: Option<String>,
+    /// The whole message.
+    pub text: String,
 }
 
 /// What keeps the slots of a primary from being as they are declared. `refused` is why the last one was not made.
 pub fn troubled_slots(
     state: &ClusterState,
     probe: &Probe,
-    refused: Option<&str>,
+    refused: Option<&SlotError>,
 ) -> Option<Trouble> {
     let (mut texts, mut ways_out) = (Vec::new(), Vec::new());
     let mut add = |text: String, way_out: String| {
@@ -87,8 +91,9 @@ pub fn troubled_slots(
         ways_out.push(way_out);
     };
     for (name, declared) in state.settings.declared_slots() {
+        let refused = refused.filter(|error| error.slot.as_ref() == Some(name));
         let Some(slot) = probe.user_slots.iter().find(|slot| slot.name == *name) else {
-            if let Some(why) = refused.filter(|why| why.contains(&of_slot(name))) {
+            if let Some(SlotError { text: why, .. }) = refused {
                 let way_out = match why.contains("wal_level") {
                     true => "`pgha-ctl restart --pending`".to_owned(),
                     false => format!("mend that, or change {SLOT_PREFIX}{name}"),
@@ -100,7 +105,7 @@ pub fn troubled_slots(
         let drop = format!("`SELECT pg_drop_replication_slot('{name}')` on the primary");
         if !slot.is_as(declared) {
             let is = slot.declaration();
-            if let Some(why) = refused.filter(|why| why.contains(&of_slot(name))) {
+            if let Some(SlotError { text: why, .. }) = refused {
                 let text = format!("the slot {name} stays {is}: {why}");
                 add(text, format!("mend that, or set {SLOT_PREFIX}{name}={is}"));
                 continue;

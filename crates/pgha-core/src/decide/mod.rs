@@ -37,7 +37,7 @@ mod twins;
 use std::time::Duration;
 
 pub use action::{Action, Decision, Why};
-pub use declared::troubled_slots;
+pub use declared::{SlotError, troubled_slots};
 pub use handover::paused_for;
 pub use input::{Fresh, Heard, Input, Me, Since};
 pub use latency::latency;

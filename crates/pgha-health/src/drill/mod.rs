@@ -10,7 +10,7 @@ use std::sync::Arc;
 use pgha_core::rehearsal::Rehearsal;
 use pgha_node::prewarm;
 use pgha_node::rpc::tunnel::RemoteStream;
-use pgha_node::rpc::{Answer, Refused, ReplyStream};
+use pgha_node::rpc::{Answer, RefusalCode, Refused, ReplyStream};
 use pgha_proto::v1;
 use pgha_proto::v1::readiness_server::Readiness;
 use tokio::sync::mpsc;
@@ -50,7 +50,7 @@ impl Readiness for ReadinessService {
         if primary != self.0.node.config.name {
             if request.passed_on_by.is_some() {
                 return Err(Refused::because(
-                    "changed_meanwhile",
+                    RefusalCode::ChangedMeanwhile,
                     "the primary has just changed: try again",
                 )
                 .into());

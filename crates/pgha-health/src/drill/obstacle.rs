@@ -3,7 +3,7 @@
 use pgha_core::{Level, MemberName};
 use pgha_node::context::Joined;
 use pgha_node::operations::target::Targets;
-use pgha_node::rpc::Refused;
+use pgha_node::rpc::{RefusalCode, Refused};
 
 /// The member that takes writes.
 pub(super) fn primary(joined: &Joined) -> Result<MemberName, Refused> {
@@ -11,12 +11,12 @@ pub(super) fn primary(joined: &Joined) -> Result<MemberName, Refused> {
     if view.state.level < Level::THIRD {
         let text =
             "not every member can rehearse: upgrade pgha first, see `pgha-ctl upgrade --check`";
-        return Err(Refused::because("version_too_old", text));
+        return Err(Refused::because(RefusalCode::VersionTooOld, text));
     }
     let record = view.state.primary().filter(|record| record.opened);
     let none = || {
         Refused::because(
-            "no_primary",
+            RefusalCode::NoPrimary,
             "no member takes writes: see `pgha-ctl status`",
         )
     };
@@ -67,13 +67,15 @@ fn meant(targets: &Targets<'_>) -> Result<Vec<MemberName>, Refused> {
         }
         match targets.ready(name, None) {
             // These pass by themselves. Any other refusal is a finding.
-            Err(why) if matches!(why.word, "lag_too_high" | "being_copied") => return Err(why),
+            Err(why) if matches!(why.code, RefusalCode::LagTooHigh | RefusalCode::BeingCopied) => {
+                return Err(why);
+            }
             _ => names.push(name.clone()),
         }
     }
     match names.is_empty() {
         true => Err(Refused::because(
-            "no_replica",
+            RefusalCode::NoReplica,
             "no other member is meant to take over: add one",
         )),
         false => Ok(names),
@@ -90,9 +92,5 @@ pub(super) fn of_member(joined: &Joined, name: &MemberName) -> Option<String> {
         primary: primary.as_ref(),
     };
     // A rehearsal names no other member in its place.
-    let text = targets.ready(name, None).err()?.text;
-    let text = text
-        .trim_end_matches("name another member")
-        .trim_end_matches(" or ");
-    Some(text.trim_end_matches([' ', ',', ';', ':']).to_owned())
+    Some(targets.ready(name, None).err()?.text)
 }

@@ -17,7 +17,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use pgha_core::decide::{Data, Decision, JobKind, Local, Me, Noticed, Readers, Tree, Why, decide};
+use pgha_core::decide::{
+    Data, Decision, JobKind, Local, Me, Noticed, Readers, SlotError, Tree, Why, decide,
+};
 use pgha_core::health::Health;
 use pgha_core::report::{LeftOut, WaitingValue};
 use pgha_core::{Epoch, Level, MemberKind, MemberName, Mono, TimelineId};
@@ -33,7 +35,6 @@ use crate::context::{Binaries, Context, Event, Joined, Published};
 use crate::lag::Past;
 use crate::lease::HolderHandle;
 use crate::postgres::{CatchUp, DiskMonitor, Ended, Prober, SourceWatch, Worker};
-
 use execute::{Order, RunningJob, Secrets};
 use routes::Shares;
 
@@ -126,7 +127,7 @@ struct Handled {
     owes_opening: bool,
     why: Option<Why>,
     /// Why the slots that the users declared are not as they should be.
-    declared: Option<String>,
+    declared: Option<SlotError>,
     /// Why copies of logical slots could not be compared with the primary's.
     copies: Option<String>,
 }

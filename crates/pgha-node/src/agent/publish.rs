@@ -55,8 +55,8 @@ impl Agent {
         peers: &BTreeMap<MemberName, Heard>,
     ) {
         let probe = self.local.probe.as_ref().filter(|probe| !probe.in_recovery);
-        let slots = probe
-            .and_then(|probe| troubled_slots(&view.state, probe, self.seen.declared.as_deref()));
+        let slots =
+            probe.and_then(|probe| troubled_slots(&view.state, probe, self.seen.declared.as_ref()));
         self.context.node.troubles.note("slots", slots);
         let paused = self.local.probe.as_ref().is_some_and(|probe| probe.paused);
         let paused = paused.then(|| Trouble {

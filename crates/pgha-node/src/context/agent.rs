@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use pgha_core::decide::{Compared, JobDone, JobKind, Maintenance, SourceSeen, Tree, Upstream, Why};
+use pgha_core::decide::{
+    Compared, JobDone, JobKind, Maintenance, SlotError, SourceSeen, Tree, Upstream, Why,
+};
 use pgha_core::flaws::Flaws;
 use pgha_core::lineage::Position;
 use pgha_core::order::SlotMade;
@@ -46,7 +48,7 @@ pub enum Event {
     /// Logical slots of the users were made.
     SlotsMade(Vec<SlotMade>),
     /// Why the slots that the users declared are not as they should be, if they are not.
-    Declared(Option<String>),
+    Declared(Option<SlotError>),
     /// Copies of logical slots were compared with those of this primary, or why they could not be.
     Compared(Upstream, Result<Compared, String>),
     /// The replication role was made for this epoch, or could not be yet.

@@ -15,8 +15,8 @@ use tonic::Status;
 use super::target::Targets;
 use super::{explain, ordered, within_ms};
 use crate::context::{Joined, Node, PROPOSE_MAX, wall_clock};
-use crate::rpc::Refused;
 use crate::rpc::progress::{Sender, outcome, progress};
+use crate::rpc::{RefusalCode, Refused};
 
 const HANDOVER_MAX_MS: u64 = 30_000;
 
@@ -59,7 +59,7 @@ pub(super) async fn switch(
     let record = view.state.primary().filter(|record| record.opened);
     let record = record.ok_or_else(|| {
         let text = "there is no primary to switch from: wait for one, see `pgha-ctl status`, or order a failover";
-        Refused::because("no_primary", text)
+        Refused::because(RefusalCode::NoPrimary, text)
     })?;
     let seen = joined.latest();
     let timing = view.state.settings.lease();
@@ -142,7 +142,7 @@ pub(super) async fn fail_over(
     // The election would refuse it, after the epoch of a primary that may be well has ended.
     if let Some(why) = targets.answering(&target)?.unable_to_lead() {
         let text = format!("{target} cannot take over, {why}");
-        return Err(Refused::because("not_eligible", text).into());
+        return Err(Refused::because(RefusalCode::NotEligible, text).into());
     }
     let epoch = view.state.epoch;
     if request.dry_run {
@@ -235,7 +235,7 @@ fn as_seen(state: &ClusterState, seen: Option<u64>) -> Result<(), NotDone> {
             "this cluster follows {} and has no primary: `pgha-ctl promote-cluster` gives it one",
             source.name()
         );
-        return Err(Refused::because("standby_cluster", text).into());
+        return Err(Refused::because(RefusalCode::StandbyCluster, text).into());
     }
     let Some((last, seen)) = state.last_primary.as_ref().zip(seen) else {
         return Ok(());
@@ -248,7 +248,7 @@ fn as_seen(state: &ClusterState, seen: Option<u64>) -> Result<(), NotDone> {
          wanted",
         last.node, last.epoch
     );
-    Err(Refused::because("changed_meanwhile", text).into())
+    Err(Refused::because(RefusalCode::ChangedMeanwhile, text).into())
 }
 
 async fn concluded(entry: &JournalEntry, wanted: &Wanted, sender: &Sender) {

@@ -5,7 +5,9 @@ use pgha_core::report::{MemberReport, MemberState, Role};
 use pgha_core::{ClusterState, Lsn, Member, MemberName};
 
 use crate::peers::LatestReports;
-use crate::rpc::Refused;
+use crate::rpc::{RefusalCode, Refused};
+
+const OTHER_MEMBER: &str = "name another member";
 
 /// The members that an operator may name in the place of `primary`.
 pub struct Targets<'a> {
@@ -21,15 +23,13 @@ impl Targets<'_> {
         let member = self.data_member(target)?;
         if Some(target) == self.primary {
             let text = format!("{target} is the primary already: {}", self.others());
-            return Err(Refused::because("is_primary", text));
+            return Err(Refused::because(RefusalCode::IsPrimary, text));
         }
         self.seen.report(target).ok_or_else(|| {
             let address = &member.addresses.raft;
-            let text = format!(
-                "{target} does not answer at {address}: start it or mend the network, or name \
-                 another member"
-            );
-            Refused::because("unreachable", text)
+            let text =
+                format!("{target} does not answer at {address}: start it or mend the network");
+            Refused::because(RefusalCode::Unreachable, text).with_alternative(OTHER_MEMBER)
         })
     }
 
@@ -39,31 +39,38 @@ impl Targets<'_> {
         let report = self.answering(target)?;
         let member = self.state.members.get(target);
         if let Some(why) = member.and_then(Member::kept_from_leading) {
-            let text = format!("{target} is not to become primary, {why}: name another member");
-            return Err(Refused::because("not_eligible", text));
+            let text = format!("{target} is not to become primary, {why}: change that");
+            return Err(
+                Refused::because(RefusalCode::NotEligible, text).with_alternative(OTHER_MEMBER)
+            );
         }
         let damaged = report
             .flaws
             .damage
             .map(|_| "it has damaged pages".to_owned());
         if let Some(why) = report.unable_to_lead().or(damaged) {
-            let text = format!("{target} cannot take over, {why}; or name another member");
-            return Err(Refused::because("not_eligible", text));
+            let text = format!("{target} cannot take over, {why}");
+            return Err(
+                Refused::because(RefusalCode::NotEligible, text).with_alternative(OTHER_MEMBER)
+            );
         }
         if report.role != Role::Replica || report.state != MemberState::Streaming {
             let why = report.reason.map_or("", |reason| reason.code());
             let state = format!("{} {} {why}", report.role, report.state);
             let state = state.trim_end();
-            let text =
-                format!("{target} is {state}: wait until it streams, or name another member");
-            return Err(Refused::because("not_streaming", text));
+            let text = format!("{target} is {state}: wait until it streams");
+            return Err(
+                Refused::because(RefusalCode::NotStreaming, text).with_alternative(OTHER_MEMBER)
+            );
         }
         if let Some(copier) = self.copier_of(target) {
             let text = format!(
                 "{copier} is copying {target}'s data, which a change of primary would break off: wait until {copier} \
-                 streams, or name another member"
+                 streams"
             );
-            return Err(Refused::because("being_copied", text));
+            return Err(
+                Refused::because(RefusalCode::BeingCopied, text).with_alternative(OTHER_MEMBER)
+            );
         }
         let primary = self.primary.and_then(|primary| self.seen.report(primary));
         let end = primary.and_then(|report| report.received).max(told);
@@ -72,10 +79,11 @@ impl Targets<'_> {
         let max = self.state.settings.max_lag_on_failover;
         if lag > max {
             let text = format!(
-                "{target} is {lag} bytes behind, max_lag_on_failover is {max}: wait until it has caught up, or name another \
-                 member"
+                "{target} is {lag} bytes behind, max_lag_on_failover is {max}: wait until it has caught up"
             );
-            return Err(Refused::because("lag_too_high", text));
+            return Err(
+                Refused::because(RefusalCode::LagTooHigh, text).with_alternative(OTHER_MEMBER)
+            );
         }
         Ok(())
     }
@@ -96,14 +104,14 @@ impl Targets<'_> {
         for name in others.filter(|name| Some(*name) != self.primary) {
             match self.ready(name, told) {
                 Ok(()) => return Ok(()),
-                Err(refusal) => refusals.push(refusal.text),
+                Err(refusal) => refusals.push(refusal.to_string()),
             }
         }
         let text = match refusals.is_empty() {
             true => "no other data member could take over: the cluster has one".to_owned(),
             false => format!("no replica is fit to take over: {}", refusals.join("; ")),
         };
-        Err(Refused::because("no_replica", text))
+        Err(Refused::because(RefusalCode::NoReplica, text))
     }
 
     fn data_member(&self, target: &MemberName) -> Result<&Member, Refused> {
@@ -112,12 +120,12 @@ impl Targets<'_> {
             Some(member) if member.has_data() => Ok(member),
             Some(_) => {
                 let text = format!("{target} is a witness and has no data: {others}");
-                Err(Refused::because("witness", text))
+                Err(Refused::because(RefusalCode::Witness, text))
             }
             None => {
                 let cluster = &self.state.cluster;
                 let text = format!("{target} is no member of cluster {cluster}: {others}");
-                Err(Refused::because("unknown_member", text))
+                Err(Refused::because(RefusalCode::UnknownMember, text))
             }
         }
     }

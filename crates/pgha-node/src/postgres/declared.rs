@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context as _;
+use pgha_core::decide::SlotError;
 use pgha_core::journal::Cause;
 use pgha_core::order::SlotMade;
 use pgha_core::settings::DeclaredSlot;
@@ -23,6 +24,18 @@ const KEPT_WITHOUT_SLOTS: &str = "1GB";
 /// How much a primary may have written, and sent to consumers of changes, since it last told how far its WAL goes.
 const UNTOLD: u64 = 64 << 20;
 
+/// The context of an error with which PostgreSQL refuses this logical slot.
+#[derive(Debug, thiserror::Error)]
+#[error("slots.{0}")]
+struct RefusedSlot(String);
+
+fn slot_error(error: &anyhow::Error) -> SlotError {
+    SlotError {
+        slot: error.downcast_ref().map(|RefusedSlot(name)| name.clone()),
+        text: format!("{error:#}"),
+    }
+}
+
 impl Worker {
     /// Drops and makes slots. Returns the logical ones that were made, and the first error.
     pub async fn keep_declared(
@@ -30,7 +43,7 @@ impl Worker {
         state: &ClusterState,
         keep: &BTreeMap<String, Option<Lsn>>,
         drop: &[String],
-    ) -> (Vec<SlotMade>, Option<anyhow::Error>) {
+    ) -> (Vec<SlotMade>, Option<SlotError>) {
         let declared = |name: &String| state.settings.slots.get(name)?.as_ref();
         let physical: Vec<SlotSpec> = keep
             .iter()
@@ -58,7 +71,7 @@ impl Worker {
             }
         }
         if let Err(error) = self.keep_physical(&physical, &dropped).await {
-            return (Vec::new(), Some(error));
+            return (Vec::new(), Some(slot_error(&error)));
         }
         // On a replica a physical slot keeps the WAL for a logical one.
         let on_primary = keep.iter().filter(|(_, from)| from.is_none());
@@ -70,7 +83,7 @@ impl Worker {
                 }
             }
         }
-        (made, failed)
+        (made, failed.as_ref().map(slot_error))
     }
 
     async fn keep_physical(&self, wanted: &[SlotSpec], drop: &[String]) -> anyhow::Result<()> {
@@ -94,7 +107,7 @@ impl Worker {
         drop(exclusive);
         let options = self.server().session_options();
         let tried = Session::try_logical_slot(&options, database, plugin, STATEMENT_MAX).await;
-        tried.with_context(|| format!("slots.{name}"))?;
+        tried.with_context(|| RefusedSlot(name.to_owned()))?;
         Ok(true)
     }
 
@@ -115,7 +128,7 @@ impl Worker {
         }
         let options = self.server().session_options();
         let from = Session::make_logical_slot(&options, database, name, plugin, STATEMENT_MAX);
-        let from = from.await.with_context(|| format!("slots.{name}"))?;
+        let from = from.await.with_context(|| RefusedSlot(name.to_owned()))?;
         if state.slots_made.contains_key(name) {
             tracing::warn!(
                 %from,

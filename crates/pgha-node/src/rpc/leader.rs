@@ -9,7 +9,7 @@ use pgha_raft::RoleView;
 use tonic::{Code, Status};
 
 use crate::context::{Joined, Node, OtherMember};
-use crate::rpc::{Answer, Refused};
+use crate::rpc::{Answer, RefusalCode, Refused};
 
 /// An election is over within this.
 const LEADER_MAX: Duration = Duration::from_secs(3);
@@ -50,7 +50,7 @@ impl Node {
                 let (voters, silent) = voters(joined, &role);
                 if !silent.is_empty() || now >= began + ELECTIONS_MAX {
                     let text = without_quorum(voters, &silent);
-                    return Err(Refused::because("no_quorum", text).into());
+                    return Err(Refused::because(RefusalCode::NoQuorum, text).into());
                 }
             }
             tokio::time::sleep(LEADER_PAUSE).await;

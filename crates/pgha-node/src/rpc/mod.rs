@@ -13,7 +13,7 @@ use tonic::{Response, Status};
 
 pub use forward::{Call, Forwardable};
 pub use leader::with_leader;
-pub use refusal::Refused;
+pub use refusal::{RefusalCode, Refused};
 
 /// The result of a gRPC call.
 pub type Answer<T> = Result<Response<T>, Status>;

@@ -29,8 +29,8 @@ pub async fn outcome(sender: &Sender, kind: Kind, text: String, entry: Option<v1
 pub async fn refused(sender: &Sender, why: Refused) {
     let outcome = v1::Outcome {
         kind: Kind::Refused.into(),
-        text: why.text,
-        reason: why.word.to_owned(),
+        text: why.to_string(),
+        reason: why.code.as_str().to_owned(),
         ..v1::Outcome::default()
     };
     ended(sender, outcome).await;

@@ -13,7 +13,7 @@ use pgha_node::context::{Context, Event, Joined, Published, wall_clock};
 use pgha_node::operations::{own_orders, signed, within_ms};
 use pgha_node::postgres::LocalPostgres;
 use pgha_node::rpc::progress::{Progressing, Sender, events, outcome, progress};
-use pgha_node::rpc::{Answer, Refused};
+use pgha_node::rpc::{Answer, RefusalCode, Refused};
 use pgha_postgres::{Session, SessionError};
 use pgha_proto::v1;
 use pgha_proto::v1::maintain_request::What;
@@ -51,11 +51,11 @@ pub(super) async fn own(
     request: &v1::MaintainRequest,
 ) -> Answer<Progressing> {
     let refused = |text: String| Err(Refused::from(text).into());
-    let is_primary = |text: String| Err(Refused::because("is_primary", text).into());
+    let is_primary = |text: String| Err(Refused::because(RefusalCode::IsPrimary, text).into());
     let name = &context.node.config.name;
     let Some(server) = &context.node.server else {
         let text = format!("{name} is a witness and has no PostgreSQL");
-        return Err(Refused::because("witness", text).into());
+        return Err(Refused::because(RefusalCode::Witness, text).into());
     };
     let needs_postgres = matches!(
         request.what(),

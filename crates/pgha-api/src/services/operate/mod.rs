@@ -15,7 +15,7 @@ use pgha_node::access;
 use pgha_node::context::{Context, Joined, Node, PROPOSE_MAX};
 use pgha_node::operations::describe;
 use pgha_node::rpc::progress::Progressing;
-use pgha_node::rpc::{Answer, Refused, with_leader};
+use pgha_node::rpc::{Answer, RefusalCode, Refused, with_leader};
 use pgha_node::status::status;
 use pgha_proto::v1;
 use pgha_proto::v1::operate_server::Operate;
@@ -78,7 +78,7 @@ fn check_level(joined: &Joined) -> Result<(), Status> {
         "this needs feature level {}, the cluster is at {level}: upgrade every member first, see `pgha-ctl upgrade --check`",
         Level::SECOND
     );
-    Err(Refused::because("version_too_old", text).into())
+    Err(Refused::because(RefusalCode::VersionTooOld, text).into())
 }
 
 fn known(state: &ClusterState, name: String) -> Result<MemberName, Refused> {
@@ -92,7 +92,7 @@ fn known(state: &ClusterState, name: String) -> Result<MemberName, Refused> {
         state.cluster,
         names.join(", ")
     );
-    Err(Refused::because("unknown_member", text))
+    Err(Refused::because(RefusalCode::UnknownMember, text))
 }
 
 /// What operators ordered of one member's PostgreSQL.

@@ -10,7 +10,7 @@ use pgha_major_upgrade::operation;
 use pgha_node::context::{Joined, PROPOSE_MAX};
 use pgha_node::membership::leave_the_lead;
 use pgha_node::operations::{describe, ordered};
-use pgha_node::rpc::Refused;
+use pgha_node::rpc::{RefusalCode, Refused};
 use pgha_proto::v1;
 use pgha_proto::v1::order_request::Change as Wanted;
 use tokio::time::timeout;
@@ -211,7 +211,7 @@ fn refuse_primary(state: &ClusterState, name: &str, what: &str) -> Result<(), Re
     let text = format!(
         "{name} is the primary and cannot {what}: move the primary first with `pgha-ctl switchover`"
     );
-    Err(Refused::because("is_primary", text))
+    Err(Refused::because(RefusalCode::IsPrimary, text))
 }
 
 fn data_member(state: &ClusterState, name: String) -> Result<MemberName, Refused> {
@@ -220,7 +220,7 @@ fn data_member(state: &ClusterState, name: String) -> Result<MemberName, Refused
         return Ok(name);
     }
     let text = format!("{name} is a witness and has no PostgreSQL");
-    Err(Refused::because("witness", text))
+    Err(Refused::because(RefusalCode::Witness, text))
 }
 
 /// These members, or all that have a PostgreSQL.

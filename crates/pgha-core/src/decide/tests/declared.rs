@@ -238,7 +238,11 @@ fn a_slot_moves_with_its_declaration() {
     assert_eq!(has(&mut scene, &in_shop).0, moves);
     let probe = scene.local.probe.clone().expect("it answers");
     let why = "slots.changes: database \"stock\" does not exist";
-    let trouble = troubled_slots(&scene.state, &probe, Some(why)).expect("a trouble");
+    let error = SlotError {
+        slot: Some("changes".to_owned()),
+        text: why.to_owned(),
+    };
+    let trouble = troubled_slots(&scene.state, &probe, Some(&error)).expect("a trouble");
     assert!(trouble.text.contains(why), "{trouble:?}");
     declare(
         &mut scene,

@@ -72,7 +72,10 @@ impl Agent {
             Event::SlotsMade(made) => self.local.makes_slots(made),
             Event::Declared(error) => {
                 if let Some(error) = error.as_ref().filter(|_| self.seen.declared != error) {
-                    tracing::warn!(error, "a slot that was declared by slots.NAME is not there");
+                    tracing::warn!(
+                        error = error.text,
+                        "a slot that was declared by slots.NAME is not there"
+                    );
                 }
                 self.seen.declared = error;
                 self.look_again();

@@ -145,7 +145,7 @@ impl Agent {
                 if error.is_some() {
                     tokio::time::sleep(DECLARED_PAUSE).await;
                 }
-                Event::Declared(error.map(|error| format!("{error:#}")))
+                Event::Declared(error)
             }
         });
     }
