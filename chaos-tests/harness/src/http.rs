@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use pgha_http_client::Connection;
 
 use crate::netns::{self, Namespace};
 
@@ -43,28 +43,17 @@ pub async fn ask(
     path: &str,
 ) -> anyhow::Result<Response> {
     let exchange = async {
-        let mut stream = netns::stream(namespace, address, ANSWER_WITHIN).await?;
-        let request =
-            format!("{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await?;
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer).await?;
-        anyhow::Ok(String::from_utf8_lossy(&answer).into_owned())
+        let stream = netns::stream(namespace, address, ANSWER_WITHIN).await?;
+        let mut connection = Connection::open(stream, address, usize::MAX).await?;
+        anyhow::Ok(connection.request(method.parse()?, path).await?)
     };
-    let text = tokio::time::timeout(ANSWER_WITHIN, exchange)
+    let (status, body) = tokio::time::timeout(ANSWER_WITHIN, exchange)
         .await
         .with_context(|| format!("{address}{path} is silent"))?
         .with_context(|| format!("{address}{path}"))?;
-    let (head, body) = text
-        .split_once("\r\n\r\n")
-        .context("no end of the headers")?;
-    let status = head
-        .split_whitespace()
-        .nth(1)
-        .and_then(|code| code.parse().ok());
     Ok(Response {
-        status: status.with_context(|| head.to_owned())?,
-        body: body.to_owned(),
+        status: status.as_u16(),
+        body,
     })
 }
 

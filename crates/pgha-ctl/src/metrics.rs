@@ -3,11 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper::{Request, StatusCode, header};
-use hyper_util::rt::TokioIo;
+use pgha_http_client::{Connection, StatusCode};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -55,21 +51,12 @@ impl Metrics {
 
 async fn get(address: &str) -> Result<String, Box<dyn Error + Send + Sync>> {
     let stream = TcpStream::connect(address).await?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection);
-    let request = Request::get("/metrics")
-        .header(header::HOST, address)
-        .body(Empty::<Bytes>::new())?;
-    let answer = sender.send_request(request).await?;
-    match answer.status() {
-        StatusCode::OK => {}
-        StatusCode::UNAUTHORIZED => return Err("it asks for the token in http.token_file".into()),
-        status => return Err(format!("it answers {status}").into()),
+    let mut connection = Connection::open(stream, address, BYTES_MAX).await?;
+    match connection.get("/metrics").await? {
+        (StatusCode::OK, body) => Ok(body),
+        (StatusCode::UNAUTHORIZED, _) => Err("it asks for the token in http.token_file".into()),
+        (status, _) => Err(format!("it answers {status}").into()),
     }
-    let body = Limited::new(answer.into_body(), BYTES_MAX)
-        .collect()
-        .await?;
-    Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned())
 }
 
 #[cfg(test)]

@@ -7,11 +7,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use axum::body::{Body, to_bytes};
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::header::HOST;
-use hyper::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use pgha_http_client::{Connection, StatusCode};
 use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -100,16 +96,14 @@ async fn checks(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     port: SocketAddr,
 ) -> anyhow::Result<(StatusCode, Option<Health>)> {
-    let (mut requests, connection) = handshake(TokioIo::new(stream)).await?;
-    // Ends with `requests`.
-    tokio::spawn(connection);
-    let (status, body) = get(&mut requests, port, "/primary").await?;
-    let Ok(check) = serde_json::from_slice::<Check>(&body) else {
+    let mut connection = Connection::open(stream, port, BODY_BYTES_MAX).await?;
+    let (status, body) = connection.get("/primary").await?;
+    let Ok(check) = serde_json::from_str::<Check>(&body) else {
         return Ok((status, None));
     };
     let is_primary = status == StatusCode::OK;
     let is_readable = !is_primary && {
-        let (status, _) = get(&mut requests, port, "/replica").await?;
+        let (status, _) = connection.get("/replica").await?;
         status == StatusCode::OK
     };
     let health = Health {
@@ -121,24 +115,12 @@ async fn checks(
     Ok((status, Some(health)))
 }
 
-async fn get(
-    requests: &mut SendRequest<Body>,
-    port: SocketAddr,
-    path: &str,
-) -> anyhow::Result<(StatusCode, Vec<u8>)> {
-    let request = Request::get(path).header(HOST, port.to_string());
-    requests.ready().await?;
-    let answer = requests.send_request(request.body(Body::empty())?).await?;
-    let status = answer.status();
-    let body = to_bytes(Body::new(answer.into_body()), BODY_BYTES_MAX).await?;
-    Ok((status, body.to_vec()))
-}
-
 #[cfg(test)]
 mod tests {
     use axum::Router;
     use axum::routing::get;
     use hyper::server::conn::http1;
+    use hyper_util::rt::TokioIo;
     use hyper_util::service::TowerToHyperService;
     use pgha_tls::{Answered, Https};
     use tokio::net::TcpListener;
