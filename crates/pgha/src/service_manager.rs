@@ -10,6 +10,7 @@ use pgha_core::Reason;
 use pgha_core::decide::Why;
 use pgha_core::report::Role;
 use pgha_runtime::environment::{self, NOTIFY_SOCKET};
+use sd_notify::NotifyState;
 
 /// systemd drops a message of more than 4096 bytes.
 const STATUS_CHARS_MAX: usize = 1000;
@@ -42,30 +43,18 @@ impl ServiceManager {
         Ok(Self(datagrams))
     }
 
-    /// This sidecar answers, whether PostgreSQL serves or not.
-    pub(crate) fn is_ready(&self) {
-        self.send("READY=1");
-    }
-
-    /// The agent's loop runs.
-    pub(crate) fn lives(&self) {
-        self.send("WATCHDOG=1");
-    }
-
-    /// This sidecar was asked to end.
-    pub(crate) fn ends(&self) {
-        self.send("STOPPING=1");
-    }
-
     /// What `systemctl status` shows.
     pub(crate) fn shows(&self, status: &str) {
         // A line break would begin another message.
         let words: Vec<&str> = status.split_whitespace().collect();
         let line: String = words.join(" ").chars().take(STATUS_CHARS_MAX).collect();
-        self.send(&format!("STATUS={line}"));
+        self.notify(&NotifyState::Status(&line));
     }
 
-    fn send(&self, message: &str) {
+    /// `sd_notify::notify` cannot send this: it may block, and it needs `NOTIFY_SOCKET` in the environment, which PostgreSQL
+    /// would inherit.
+    pub(crate) fn notify(&self, state: &NotifyState<'_>) {
+        let message = state.to_string();
         if let Err(error) = self.0.send(message.as_bytes()) {
             tracing::debug!(%error, message, "the service manager does not hear this");
         }
@@ -103,11 +92,11 @@ mod tests {
         for (systemd, variable) in sockets {
             let systemd = systemd.expect("bound");
             let manager = ServiceManager::at(&variable).expect("connected");
-            manager.is_ready();
+            manager.notify(&NotifyState::Ready);
             manager.shows("failed: FATAL\nREADY=0");
             manager.shows(&"ä".repeat(5000));
-            manager.lives();
-            manager.ends();
+            manager.notify(&NotifyState::Watchdog);
+            manager.notify(&NotifyState::Stopping);
             let mut buffer = [0; 4096];
             let mut next = || {
                 let length = systemd.recv(&mut buffer).expect("a message");

@@ -7,6 +7,7 @@ use pgha_config::watchdog_obstacle;
 use pgha_core::report::Trouble;
 use pgha_guard::clock;
 use pgha_node::context::Context;
+use sd_notify::NotifyState;
 use tokio::sync::watch;
 
 use super::end::ended;
@@ -21,7 +22,7 @@ pub(super) async fn service_manager(context: Arc<Context>, shutdown: watch::Rece
     let Some(manager) = ServiceManager::of_this_process() else {
         return;
     };
-    manager.is_ready();
+    manager.notify(&NotifyState::Ready);
     let (mut shown, mut ending) = (String::new(), false);
     loop {
         let status = match context.node.joined() {
@@ -35,7 +36,7 @@ pub(super) async fn service_manager(context: Arc<Context>, shutdown: watch::Rece
         // Before there is an agent, this task shows that the process is not frozen.
         let agent_age = || context.holder.agent_age(clock::now());
         if context.node.joined().is_none() || agent_age() <= context.node.config.standstill() {
-            manager.lives();
+            manager.notify(&NotifyState::Watchdog);
         }
         if ending {
             tokio::time::sleep(LOOK).await;
@@ -44,7 +45,7 @@ pub(super) async fn service_manager(context: Arc<Context>, shutdown: watch::Rece
             .is_ok()
         {
             ending = true;
-            manager.ends();
+            manager.notify(&NotifyState::Stopping);
         }
     }
 }

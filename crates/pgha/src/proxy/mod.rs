@@ -36,6 +36,7 @@ use hyper_util::service::TowerToHyperService;
 use pgha_api::http::metrics::ports_answer;
 use pgha_proxy::{Gate, Limits, Ports, ReadOnlyAdmission, Route, Routes, Stats, Wiring};
 use pgha_runtime::logging::{self, LogConfig, LogFormat};
+use sd_notify::NotifyState;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Semaphore;
@@ -122,7 +123,7 @@ async fn run(args: &ProxyArgs, endpoints: Vec<Endpoint>) -> anyhow::Result<()> {
     };
     let manager = ServiceManager::of_this_process();
     if let Some(manager) = &manager {
-        manager.is_ready();
+        manager.notify(&NotifyState::Ready);
     }
     let names = Names::new(endpoints, [read_write, read_only]);
     let cluster = Cluster::new(hold, args.send_proxy);
@@ -134,7 +135,7 @@ async fn run(args: &ProxyArgs, endpoints: Vec<Endpoint>) -> anyhow::Result<()> {
     }
     tracing::info!("asked to end: sessions end after their transactions, within {GRACE:?}");
     if let Some(manager) = &manager {
-        manager.ends();
+        manager.notify(&NotifyState::Stopping);
     }
     end.cancel();
     Ok(serving.await?)
