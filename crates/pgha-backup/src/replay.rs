@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 
 use pgha_core::Lsn;
 use pgha_postgres::control::ClusterState;
+use pgha_postgres::private_postmaster::PrivatePostmaster;
 use pgha_postgres::timeline::{block_timelines, correct_history, history_path, parse_history};
-use pgha_postgres::{ControlData, Session, forget_locks, tablespaces};
+use pgha_postgres::{ControlData, FileError, Session, forget_locks, tablespaces};
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
@@ -108,40 +107,28 @@ impl Recovery {
     }
 
     fn start(&self, line: &Line, stop: &Stop, terms: &Terms) -> Result<Child, String> {
-        let hba = self.socket_dir.join(HBA_FILE);
-        let written = fs::write(&hba, "local all all trust\n");
-        written.map_err(|error| format!("{}: {error}", hba.display()))?;
-        let log = fs::File::create(self.log());
-        let log = log.map_err(|error| format!("{}: {error}", self.log().display()))?;
-        let mut command = Command::new(self.installation.program("postgres"));
-        command.arg("-D").arg(&self.data_dir);
-        let mut settings = self.settings(&hba, line, terms);
+        let mut postmaster = self
+            .postmaster(line, terms)
+            .map_err(|error| error.to_string())?;
         if self.purpose == Purpose::CatchUp {
-            // pgBackRest has not written it, and the member's own log settings may hide the progress.
-            settings.extend([
-                ("restore_command", self.archive_get()?),
-                ("lc_messages", "C".to_owned()),
-                // By these two the next sidecar knows this PostgreSQL as pgha's, and ends it.
-                ("restart_after_crash", "off".to_owned()),
-                ("data_sync_retry", "off".to_owned()),
-                ("fsync", "on".to_owned()),
-                ("log_min_messages", "warning".to_owned()),
-            ]);
+            // pgBackRest has not written a restore_command, and the member's log settings may hide the progress.
+            postmaster
+                .set("restore_command", self.archive_get()?)
+                .supervise();
+            // By restart_after_crash and data_sync_retry the next sidecar recognises this server as pgha's, and stops it.
+            postmaster.set_all([("data_sync_retry", "off"), ("fsync", "on")]);
             if tablespaces::are_inside(&self.data_dir) {
-                settings.push((tablespaces::INSIDE, "on".to_owned()));
+                postmaster.set(tablespaces::INSIDE, "on");
             }
         }
-        for (name, value) in settings.into_iter().chain(stop.settings()) {
-            command.arg("-c").arg(format!("{name}={value}"));
-        }
-        command.env("LC_ALL", "C").current_dir("/");
+        postmaster.set_all(stop.settings());
+        let mut command = Command::new(self.installation.program("postgres"));
         command
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
+            .env("LC_ALL", "C")
+            .current_dir("/")
             .kill_on_drop(true);
-        let server = command.spawn();
-        server.map_err(|error| format!("PostgreSQL cannot be run: {error}"))
+        let server = postmaster.spawn(&mut command, &self.data_dir, &self.log());
+        server.map_err(|error| error.to_string())
     }
 
     /// Waits until replay has paused or ended. Only a paused one tells where.
@@ -210,41 +197,32 @@ impl Recovery {
         }
     }
 
-    /// These go before every file of the data.
-    fn settings(&self, hba: &Path, line: &Line, terms: &Terms) -> Vec<(&'static str, String)> {
-        let text = |path: &Path| path.display().to_string();
-        // What a new cluster writes now has to reach the repository once it runs. Until then PostgreSQL keeps it.
-        let archive_mode = match self.purpose {
-            Purpose::New => "on",
-            Purpose::Trial | Purpose::Look | Purpose::Copy | Purpose::CatchUp => "off",
-        };
-        let each = [
-            ("listen_addresses", String::new()),
-            ("port", PORT.to_string()),
-            ("unix_socket_directories", text(&self.socket_dir)),
-            ("unix_socket_permissions", "0700".to_owned()),
-            ("hba_file", text(hba)),
-            ("ident_file", "/dev/null".to_owned()),
-            ("ssl", "off".to_owned()),
-            ("archive_mode", archive_mode.to_owned()),
-            ("archive_command", String::new()),
-            ("primary_conninfo", String::new()),
-            ("primary_slot_name", String::new()),
-            ("recovery_min_apply_delay", "0".to_owned()),
-            // With `latest` PostgreSQL tries number after number, and stops at the first one that has no history file.
-            ("recovery_target_timeline", line.timeline.to_string()),
-            ("synchronous_standby_names", String::new()),
-            ("shared_buffers", "32MB".to_owned()),
-            ("huge_pages", "off".to_owned()),
-            ("logging_collector", "off".to_owned()),
-            ("log_destination", "stderr".to_owned()),
-            ("autovacuum", "off".to_owned()),
-        ];
-        let mut each = Vec::from(each);
-        let limits = terms.limits.iter();
-        each.extend(limits.map(|(name, least)| (*name, least.to_string())));
+    /// The parameters that override the restored configuration files.
+    fn postmaster(&self, line: &Line, terms: &Terms) -> Result<PrivatePostmaster, FileError> {
+        let mut postmaster = PrivatePostmaster::default();
+        postmaster
+            .listen_privately(&self.socket_dir, &self.socket_dir.join(HBA_FILE))?
+            .detach_from_cluster()
+            .log_to_stderr()
+            .set("port", PORT)
+            .set_all([
+                ("unix_socket_permissions", "0700"),
+                ("ident_file", "/dev/null"),
+                ("archive_command", ""),
+                ("primary_conninfo", ""),
+                ("primary_slot_name", ""),
+                ("shared_buffers", "32MB"),
+                ("autovacuum", "off"),
+            ])
+            .set_all(&terms.limits);
+        // With `latest` PostgreSQL tries number after number, and stops at the first one that has no history file.
+        postmaster.set("recovery_target_timeline", line.timeline);
+        if self.purpose == Purpose::New {
+            // What a new cluster writes now has to reach the repository once it runs. Until then PostgreSQL keeps it.
+            postmaster.set("archive_mode", "on");
+        }
         if terms.is_unlocked {
-            each.push(("restore_command", "false".to_owned()));
+            postmaster.set("restore_command", "false");
         }
         // People read while it recovers.
         let (hot_standby, action) = match self.purpose {
@@ -252,13 +230,13 @@ impl Recovery {
             Purpose::Trial | Purpose::New => ("off", "promote"),
             Purpose::Copy | Purpose::CatchUp => ("off", "shutdown"),
         };
-        each.push(("hot_standby", hot_standby.to_owned()));
-        each.push(("recovery_target_action", action.to_owned()));
+        postmaster.set("hot_standby", hot_standby);
+        postmaster.set("recovery_target_action", action);
         if self.purpose != Purpose::Look {
             // Jobs and subscriptions in the data must not run: they would take changes from the real publishers.
-            each.push(("max_worker_processes", "0".to_owned()));
+            postmaster.set("max_worker_processes", "0");
         }
-        each
+        Ok(postmaster)
     }
 
     /// The control file of a backup says that its server runs. Only the end of recovery removes the signal file.

@@ -13,6 +13,7 @@ pub mod marker;
 pub mod newer;
 pub mod pages;
 pub mod postmaster;
+pub mod private_postmaster;
 pub mod removal;
 pub mod restored;
 pub mod segment;

@@ -6,17 +6,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pgha_core::{Epoch, Secret, SystemIdentifier};
-use tokio_util::sync::CancellationToken;
-
-use crate::job::{Control, JobError, Run, run};
 use pgha_data::config::hba::OWN_ROLE;
 use pgha_data::config::{ClientAuth, UserParameters, mark_unread};
 use pgha_data::control::ControlData;
 use pgha_data::existing::{append_host_rule, store_initial_rules};
 use pgha_data::files::{remove_durably, sync_file_systems, write_atomically};
 use pgha_data::marker::{JobKind, Marker};
+use pgha_data::private_postmaster::PrivatePostmaster;
 use pgha_data::swap::{clear_staging, finish_swap, swap_in};
 use pgha_data::{DataDirectory, Installation, Layout, forget_rewound};
+use tokio_util::sync::CancellationToken;
+
+use crate::job::{Control, JobError, Run, run};
 
 /// How a new cluster is made.
 #[derive(Clone, Debug)]
@@ -98,9 +99,13 @@ pub async fn initdb(
         }
         // `initdb` admits the superuser by the name of the system's user, and the two may differ.
         let hba_file = layout.run_dir.join("initdb.hba");
-        write_atomically(&hba_file, b"local all all trust\n")?;
+        let mut postmaster = PrivatePostmaster::default();
+        postmaster
+            .set_all(wanted.parameters.iter())
+            .listen_privately(&layout.run_dir, &hba_file)?
+            .set("port", PORT);
         let args = ["-c", PROGRAM, "pgha-fill"].map(str::to_owned).into_iter();
-        let args = args.chain(server_args(layout, wanted, &hba_file));
+        let args = args.chain(postmaster.args());
         let step = Run {
             env: Some(variables(layout, options, wanted, &staging)),
             ..Run::new(
@@ -163,24 +168,6 @@ fn initdb_args(options: &InitdbOptions, staging: &Path, pwfile: &Path) -> Vec<St
 fn show(line: &str) {
     // Ignore a failure: a reader that has closed the pipe has seen enough.
     let _ = writeln!(std::io::stdout(), "{line}");
-}
-
-fn server_args(layout: &Layout, wanted: &Fill, hba_file: &Path) -> Vec<String> {
-    let own = [
-        ("listen_addresses", String::new()),
-        ("port", PORT.to_owned()),
-        (
-            "unix_socket_directories",
-            layout.run_dir.display().to_string(),
-        ),
-        ("hba_file", hba_file.display().to_string()),
-    ];
-    let given = wanted.parameters.iter();
-    let given = given.map(|(name, value)| (name, value.to_owned()));
-    let settings = given.chain(own);
-    settings
-        .flat_map(|(name, value)| ["-c".to_owned(), format!("{name}={value}")])
-        .collect()
 }
 
 fn variables(

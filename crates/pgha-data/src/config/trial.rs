@@ -16,6 +16,7 @@ use super::parameters::UserParameters;
 use super::sizes::meminfo;
 use super::{ManagedSettings, PostgresCommand, StartOptions, leave_out_refused, postgres_command};
 use crate::files::{At, FileError, on_disk};
+use crate::private_postmaster::PrivatePostmaster;
 use crate::{Installation, Layout};
 
 /// The last line that PostgreSQL logs once it has begun recovery and found no WAL.
@@ -37,17 +38,6 @@ const DATA: [&str; 12] = [
     "postmaster.pid",
     "standby.signal",
     "tablespace_map",
-];
-/// Settings of the trial itself.
-const OWN: [&str; 7] = [
-    "external_pid_file=",
-    "log_destination=stderr",
-    "log_min_messages=warning",
-    "logging_collector=off",
-    "restart_after_crash=off",
-    // pgha searches the messages for English text.
-    "lc_messages=C",
-    "log_line_prefix=",
 ];
 
 /// How a start is tried.
@@ -92,26 +82,29 @@ pub async fn try_start(
     for name in &command.env_remove {
         process.env_remove(name);
     }
-    process
-        .args(&command.args)
-        .args(OWN.iter().flat_map(|setting| ["-c", setting]))
-        .arg("-c")
-        .arg(format!("data_directory={}", scratch.path().display()))
-        .env("LC_ALL", "C");
+    let mut postmaster = PrivatePostmaster::default();
+    postmaster
+        .supervise()
+        .set_all([("external_pid_file", ""), ("log_line_prefix", "")])
+        .set("data_directory", scratch.path().display());
     if let Trial::Beside { memory } = trial {
         // The port names a socket beside the one in use, for some milliseconds.
         let port = (options.port ^ rand::random_range(1..1024)).max(1);
-        process.args(["-c", "listen_addresses=", "-c", &format!("port={port}")]);
+        postmaster.set("listen_addresses", "").set("port", port);
         if !memory || huge_pages_are_taken() {
-            process.args(["-c", "huge_pages=off"]);
+            postmaster.set("huge_pages", "off");
         }
         if !memory {
-            process.args(["-c", "shared_buffers=1MB"]);
+            postmaster.set("shared_buffers", "1MB");
             if installation.version.major >= 14 {
-                process.args(["-c", "min_dynamic_shared_memory=0"]);
+                postmaster.set("min_dynamic_shared_memory", "0");
             }
         }
     }
+    process
+        .args(&command.args)
+        .args(postmaster.args())
+        .env("LC_ALL", "C");
     let output = answer_of(&program, &mut process, limit).await?;
     let said = String::from_utf8_lossy(&output.stderr);
     // PostgreSQL starts without a user name map that it does not understand, and nobody gets in by one, the sidecar included.

@@ -12,7 +12,7 @@ use pgha_postgres::{Session, SessionError};
 
 use super::TwinError;
 use super::processes::{program, run};
-use super::server::{ALWAYS, Place};
+use super::server::Place;
 use crate::sql;
 
 const AUTO_CONF: &str = "postgresql.auto.conf";
@@ -180,14 +180,10 @@ impl Conversion<'_> {
 
     /// `pg_upgrade` passes options through a shell, so these go into the file that PostgreSQL reads last.
     fn override_settings(&self, directory: &Path) -> Result<(), TwinError> {
-        let own = self.place.prepare()?;
-        let own = own.iter().map(|(name, value)| (*name, value.as_str()));
+        let mut postmaster = self.place.prepare()?;
+        postmaster.set("max_logical_replication_workers", 0);
         let mut text = String::new();
-        for (name, value) in ALWAYS
-            .into_iter()
-            .chain(own)
-            .chain([("max_logical_replication_workers", "0")])
-        {
+        for (name, value) in postmaster.parameters() {
             text.push_str(&format!("{name} = {}\n", quote_setting(value)?));
         }
         append(&directory.join(AUTO_CONF), &text)

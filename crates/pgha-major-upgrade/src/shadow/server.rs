@@ -1,7 +1,7 @@
 //! The postmaster of a twin. It has no TCP port, archives nothing, and takes no writes but those of pgha.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,6 +15,7 @@ use pgha_data::{
     ControlData, IGNORED_PID, Installation, dead_postmaster, prepare_primary, prepare_standby,
     segment_name, tablespaces, write_atomically,
 };
+use pgha_postgres::private_postmaster::PrivatePostmaster;
 use pgha_postgres::session::logical::LONG;
 use pgha_postgres::{Session, SessionError, SessionOptions};
 use tokio::process::Child;
@@ -32,29 +33,18 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 const LOG_BYTES_MAX: u64 = 8 << 20;
 
 /// Whatever the files of the data say.
-pub(super) const ALWAYS: [(&str, &str); 23] = [
-    ("listen_addresses", ""),
-    ("ssl", "off"),
-    ("archive_mode", "off"),
+const ALWAYS: [(&str, &str); 12] = [
     ("restore_command", ""),
-    ("recovery_min_apply_delay", "0"),
     ("recovery_target_timeline", "latest"),
-    ("synchronous_standby_names", ""),
     ("external_pid_file", ""),
-    ("logging_collector", "off"),
-    ("log_destination", "stderr"),
     ("log_line_prefix", "%m [%p] %b: "),
-    ("log_min_messages", "warning"),
     ("log_statement", "none"),
-    ("lc_messages", "C"),
     // The host has to have room for it beside the PostgreSQL that serves, and a stop writes all of it while clients wait.
     ("shared_buffers", "128MB"),
-    ("huge_pages", "off"),
     ("hot_standby", "on"),
     ("fsync", "on"),
     ("full_page_writes", "on"),
     ("wal_log_hints", "on"),
-    ("restart_after_crash", "off"),
     ("cron.launch_active_jobs", "off"),
     ("unix_socket_group", ""),
 ];
@@ -91,23 +81,19 @@ impl Place {
         Ok(made.at("create", &self.run_dir)?)
     }
 
-    /// Writes the rules for logins, and returns the settings that name them.
-    pub(super) fn prepare(&self) -> Result<Vec<(&'static str, String)>, TwinError> {
+    /// Writes the authentication files, and returns the parameters that apply to every postmaster here.
+    pub(super) fn prepare(&self) -> Result<PrivatePostmaster, TwinError> {
         self.make()?;
-        let files = [
-            ("hba_file", "hba", "local all,replication all trust\n"),
-            ("ident_file", "ident", ""),
-        ];
-        let mut settings = vec![(
-            "unix_socket_directories",
-            self.run_dir.display().to_string(),
-        )];
-        for (setting, name, text) in files {
-            let path = self.run_dir.join(name);
-            write_atomically(&path, text.as_bytes())?;
-            settings.push((setting, path.display().to_string()));
-        }
-        Ok(settings)
+        let ident_file = self.run_dir.join("ident");
+        write_atomically(&ident_file, b"")?;
+        let mut postmaster = PrivatePostmaster::default();
+        postmaster
+            .listen_privately(&self.run_dir, &self.run_dir.join("hba"))?
+            .set("ident_file", ident_file.display())
+            .detach_from_cluster()
+            .supervise()
+            .set_all(ALWAYS);
+        Ok(postmaster)
     }
 
     /// What PostgreSQL and its programs have said.
@@ -142,17 +128,7 @@ impl Twin {
     ) -> Result<Self, TwinError> {
         let settings = on_disk(|| settings(programs, (directory, place), role, limits))?;
         let log = place.log();
-        let output = File::options()
-            .create(true)
-            .append(true)
-            .open(&log)
-            .at("open", &log)?;
-        output.set_len(0).at("empty", &log)?;
         let mut command = program(programs, "postgres", directory);
-        command.arg("-D").arg(directory);
-        for (name, value) in settings {
-            command.arg("-c").arg(format!("{name}={value}"));
-        }
         let socket_lock = place.run_dir.join(format!(".s.PGSQL.{PORT}.lock"));
         if let Some(pid) = dead_postmaster(directory, Some(&socket_lock)) {
             command.env(IGNORED_PID, pid.to_string());
@@ -160,12 +136,8 @@ impl Twin {
             // It may name the postmaster of another directory, which has ended.
             let _absent = fs::remove_file(&socket_lock);
         }
-        let spawned = command
-            .stdout(std::process::Stdio::null())
-            .stderr(output)
-            .spawn();
         let mut twin = Self {
-            postmaster: spawned.at("run", &programs.program("postgres"))?,
+            postmaster: settings.spawn(&mut command, directory, &log)?,
             options: SessionOptions {
                 socket_dir: place.run_dir.clone(),
                 port: PORT,
@@ -314,7 +286,7 @@ fn settings(
     (directory, place): (&Path, &Place),
     role: &Role,
     limits: &BTreeMap<String, u32>,
-) -> Result<Vec<(String, String)>, TwinError> {
+) -> Result<PrivatePostmaster, TwinError> {
     let mut limits = limits.clone();
     let mut raise = |name: &str, least: u32| {
         let limit = limits.entry(name.to_owned()).or_default();
@@ -333,14 +305,14 @@ fn settings(
         Role::Standby(upstream) => {
             prepare_standby(directory)?;
             // A copy is promoted for `pg_upgrade`, and each file that changes then has to be sent to the other members.
-            settings.push(("autovacuum", "off".to_owned()));
+            settings.set("autovacuum", "off");
             (upstream.as_ref(), 0)
         }
     };
     // The launcher, and workers of extensions.
     raise("max_worker_processes", workers + 4);
     let slot = upstream.and_then(|(_, slot)| slot.clone());
-    settings.extend([
+    settings.set_all([
         ("port", PORT.to_string()),
         // Without a worker a copy cannot take what is meant for the subscriptions of the users.
         ("max_logical_replication_workers", workers.to_string()),
@@ -351,28 +323,14 @@ fn settings(
         ("primary_slot_name", slot.unwrap_or_default()),
     ]);
     if tablespaces::are_inside(directory) {
-        settings.push((tablespaces::INSIDE, "on".to_owned()));
+        settings.set(tablespaces::INSIDE, "on");
     }
-    let since = [
-        (17, "sync_replication_slots", "off"),
-        (17, "synchronized_standby_slots", ""),
-    ];
-    let known = since
-        .into_iter()
-        .filter(|(major, ..)| programs.version.major >= *major);
-    let fixed = ALWAYS
-        .into_iter()
-        .chain(WHILE_IT_RUNS)
-        .chain(known.map(|(_, name, value)| (name, value)));
-    settings.extend(fixed.map(|(name, value)| (name, value.to_owned())));
-    let settings = settings
-        .into_iter()
-        .map(|(name, value)| (name.to_owned(), value));
-    Ok(settings
-        .chain(
-            limits
-                .into_iter()
-                .map(|(name, limit)| (name, limit.to_string())),
-        )
-        .collect())
+    if programs.version.major >= 17 {
+        settings.set_all([
+            ("sync_replication_slots", "off"),
+            ("synchronized_standby_slots", ""),
+        ]);
+    }
+    settings.set_all(WHILE_IT_RUNS).set_all(limits);
+    Ok(settings)
 }
