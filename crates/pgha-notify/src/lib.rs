@@ -31,7 +31,7 @@ pub use sender::test;
 pub type Targets = Arc<Vec<Target>>;
 
 /// Current problems, by the name of their check.
-pub type Problems = BTreeMap<String, (String, String)>;
+pub type Problems = BTreeMap<String, Trouble>;
 
 /// Finds the problems to notify about.
 pub trait ProblemSource: Send + Sync + 'static {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use pgha_core::journal::JournalEntry;
 use pgha_core::notice::{About, Notice, Notices};
+use pgha_core::report::Trouble;
 use pgha_core::{ClusterState, Command, MemberName, StartKind};
 use pgha_node::context::{Joined, Node, PROPOSE_MAX};
 use pgha_node::findings::PAGES;
@@ -120,7 +121,7 @@ impl ProblemTimers {
         self.gone
             .retain(|name, _| !found.contains_key(name) && open.contains_key(name.as_str()));
         let mut news = Vec::new();
-        for (name, (text, way_out)) in found {
+        for (name, Trouble { text, way_out }) in found {
             let since = *self.there.entry(name.clone()).or_insert(now);
             // pgha mends damaged pages sooner than that, and the disk needs people all the same.
             let is_urgent = name.starts_with(&format!("{PAGES} on "));
@@ -210,7 +211,10 @@ mod tests {
         // There from 10 s to 100 s, but for a moment.
         for second in (0..200).step_by(10) {
             let is_there = (10..100).contains(&second) && second != 60;
-            let text = ("n3 does not answer".to_owned(), "start it".to_owned());
+            let text = Trouble {
+                text: "n3 does not answer".to_owned(),
+                way_out: "start it".to_owned(),
+            };
             let found = is_there.then(|| ("member n3".to_owned(), text));
             let now = began + Duration::from_secs(second);
             let news = seen.look(&state.notices, found.into_iter().collect(), now);

@@ -5,7 +5,7 @@ use pgha_core::lease::LeaseTiming;
 use pgha_core::report::Hiccup;
 use pgha_core::text::human_seconds;
 
-use super::Findings;
+use super::{Findings, Verdict};
 
 const COUNTS_FOR: SignedDuration = SignedDuration::from_hours(24);
 const REPEATED: usize = 3;
@@ -25,7 +25,7 @@ pub(super) fn judge<'a>(
     let lengths: Vec<u64> = hiccups.filter(is_recent).map(|it| it.ms).collect();
     let Some(&longest) = lengths.iter().max() else {
         let text = "no primary is known to have lost contact with a quorum in the last day";
-        return findings.add("ok", "hiccups", text, "");
+        return findings.add(Verdict::Ok, "hiccups", text, "");
     };
     let times = match lengths.len() {
         1 => "once".to_owned(),
@@ -40,7 +40,7 @@ pub(super) fn judge<'a>(
     let needed = needed.map_or(0, |ms| ms * 3 / 2);
     let tolerated = u64::try_from(timing.failover_after().as_millis()).unwrap_or(u64::MAX);
     if lengths.len() < REPEATED || needed <= tolerated {
-        return findings.add("ok", "hiccups", &text, "");
+        return findings.add(Verdict::Ok, "hiccups", &text, "");
     }
     let tolerated = human_seconds(tolerated);
     let text = format!("{text}; a failover begins after {tolerated}");
@@ -48,7 +48,7 @@ pub(super) fn judge<'a>(
         "`pgha-ctl settings set failover_delay_ms={}` waits longer for it, and unlike a longer lease_ms loses no more writes",
         needed.next_multiple_of(1000)
     );
-    findings.add("warning", "hiccups", &text, &hint);
+    findings.add(Verdict::Warning, "hiccups", &text, &hint);
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use pgha_proto::v1;
 use pgha_proto::v1::admin_client::AdminClient;
 use tokio::time::timeout;
 
-use super::{Findings, PROBLEM};
+use super::{Findings, Verdict};
 
 /// A member that does not answer within this time tells nothing of the others.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -58,7 +58,7 @@ impl Links {
         let cut = cut.map(|(from, to)| format!("{from} does not reach {to}, which lives"));
         let cut: Vec<String> = cut.collect();
         let way_out = "look for a firewall or a route between these hosts, and compare the addresses in `pgha-ctl status`";
-        let bad = (!cut.is_empty()).then(|| (PROBLEM, cut.join("; "), way_out));
+        let bad = (!cut.is_empty()).then(|| (Verdict::Problem, cut.join("; "), way_out));
         let good = (self.0.len() > 1).then_some("every member that answers reaches the others");
         findings.check("links", good, bad);
     }

@@ -26,14 +26,17 @@ use takeover::Takeover;
 /// After which time a problem has to be there still. While the Raft leadership moves, for a tenth of a second, no member
 /// has a quorum: that is no fault, and would look like the worst one.
 const SECOND_LOOK: Duration = Duration::from_secs(1);
-const PROBLEM: &str = "problem";
 
 /// Looks for what is wrong, or soon will be. A problem that a second look does not find is none. The answer has to come
 /// within ten seconds, however many members are silent: `pgha-ctl` waits no longer.
 pub async fn doctor(monitor: &HealthMonitor) -> v1::DoctorReply {
     let (takeover, links) = tokio::join!(Takeover::ask(monitor), links(monitor, None));
     let reply = judge(monitor, &takeover, &links);
-    if reply.findings.iter().all(|found| found.level != PROBLEM) {
+    if reply
+        .findings
+        .iter()
+        .all(|found| found.level != Verdict::Problem.as_str())
+    {
         return reply;
     }
     tokio::time::sleep(SECOND_LOOK).await;
@@ -59,11 +62,8 @@ async fn links(monitor: &HealthMonitor, before: Option<&Links>) -> Links {
     }
 }
 
-/// A problem's text, and the way out.
-pub type Problem = (String, String);
-
 /// The problems that this member sees by itself, by their names.
-pub fn problems(monitor: &HealthMonitor) -> BTreeMap<String, Problem> {
+pub fn problems(monitor: &HealthMonitor) -> BTreeMap<String, Trouble> {
     let mut findings = Findings::default();
     if let Some(joined) = monitor.node.joined() {
         look(joined, &mut findings);
@@ -72,7 +72,7 @@ pub fn problems(monitor: &HealthMonitor) -> BTreeMap<String, Problem> {
 }
 
 /// What would keep a member from taking over. Each member tries a start of PostgreSQL for it.
-pub async fn obstacles(monitor: &HealthMonitor) -> BTreeMap<String, Problem> {
+pub async fn obstacles(monitor: &HealthMonitor) -> BTreeMap<String, Trouble> {
     let mut findings = Findings::default();
     Takeover::ask(monitor).await.judge(monitor, &mut findings);
     findings.problems()
@@ -96,7 +96,7 @@ fn judge(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1::Doc
             let server = monitor.node.server.as_ref();
             let hidden = server.and_then(|server| server.hidden_clients(&state));
             if let Some(Trouble { text, way_out }) = hidden {
-                findings.add("warning", "addresses of clients", &text, &way_out);
+                findings.add(Verdict::Warning, "addresses of clients", &text, &way_out);
             }
         }
     }
@@ -115,7 +115,12 @@ fn judge(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1::Doc
     let warnings = monitor.node.config.warnings.iter();
     for warning in warnings.filter(|warning| !may_be_over(warning)) {
         let way_out = "see docs/configuration.md";
-        findings.add("warning", "configuration", &warning.to_string(), way_out);
+        findings.add(
+            Verdict::Warning,
+            "configuration",
+            &warning.to_string(),
+            way_out,
+        );
     }
     v1::DoctorReply {
         findings: findings.0,
@@ -124,10 +129,28 @@ fn judge(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1::Doc
 }
 
 /// A step that ends by itself is no problem, however long it keeps the member from serving.
-const fn level(reason: Reason) -> &'static str {
+const fn level(reason: Reason) -> Verdict {
     match reason.severity() {
-        Severity::Normal => "warning",
-        Severity::Notice | Severity::Trouble => PROBLEM,
+        Severity::Normal => Verdict::Warning,
+        Severity::Notice | Severity::Trouble => Verdict::Problem,
+    }
+}
+
+/// How a check has turned out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Ok,
+    Warning,
+    Problem,
+}
+
+impl Verdict {
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Warning => "warning",
+            Self::Problem => "problem",
+        }
     }
 }
 
@@ -135,29 +158,35 @@ const fn level(reason: Reason) -> &'static str {
 struct Findings(Vec<v1::Finding>);
 
 impl Findings {
-    fn add(&mut self, level: &str, check: &str, text: &str, way_out: &str) {
+    fn add(&mut self, level: Verdict, check: &str, text: &str, way_out: &str) {
         self.0.push(v1::Finding {
-            level: level.to_owned(),
+            level: level.as_str().to_owned(),
             check: check.to_owned(),
             text: text.to_owned(),
             way_out: way_out.to_owned(),
         });
     }
 
-    fn problems(self) -> BTreeMap<String, Problem> {
+    fn problems(self) -> BTreeMap<String, Trouble> {
         let found = self.0.into_iter();
-        let problems = found.filter(|found| found.level == PROBLEM);
+        let problems = found.filter(|found| found.level == Verdict::Problem.as_str());
         let each = problems.map(|found| {
             let text = format!("{}: {}", found.check, found.text);
-            (found.check, (text, found.way_out))
+            (
+                found.check,
+                Trouble {
+                    text,
+                    way_out: found.way_out,
+                },
+            )
         });
         each.collect()
     }
 
-    fn check(&mut self, name: &str, good: Option<&str>, bad: Option<(&str, String, &str)>) {
+    fn check(&mut self, name: &str, good: Option<&str>, bad: Option<(Verdict, String, &str)>) {
         match (good, bad) {
             (_, Some((level, text, way_out))) => self.add(level, name, &text, way_out),
-            (Some(text), None) => self.add("ok", name, text, ""),
+            (Some(text), None) => self.add(Verdict::Ok, name, text, ""),
             (None, None) => {}
         }
     }
@@ -182,7 +211,7 @@ fn preload(monitor: &HealthMonitor, joined: &Joined, findings: &mut Findings) {
     let text = format!(
         "pgha loads run/pgha-floor.so into PostgreSQL by LD_PRELOAD (verified on {members}); `disk.reserve: 0` turns that off"
     );
-    findings.add("ok", "disk reserve", &text, "");
+    findings.add(Verdict::Ok, "disk reserve", &text, "");
 }
 
 /// Who may change the cluster.
@@ -190,7 +219,7 @@ fn access(access: &Access, findings: &mut Findings) {
     let (text, way_out) = match (access.is_open(), access.has_secret()) {
         (false, _) => {
             let text = "callers have to prove that they belong to the cluster";
-            return findings.add("ok", "access", text, "");
+            return findings.add(Verdict::Ok, "access", text, "");
         }
         (true, true) => (
             "members have the secret, and callers without it are let in too",
@@ -201,5 +230,5 @@ fn access(access: &Access, findings: &mut Findings) {
             "`pgha secret new` prints a secret; docs/security.md says how every member gets it",
         ),
     };
-    findings.add("warning", "access", text, way_out);
+    findings.add(Verdict::Warning, "access", text, way_out);
 }

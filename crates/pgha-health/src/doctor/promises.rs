@@ -11,7 +11,7 @@ use pgha_core::journal::{Cause, JournalEntry};
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, MemberName, Mono, RaftId};
 
-use super::Findings;
+use super::{Findings, Verdict};
 
 const WAY_OUT: &str =
     "a promise was broken: keep the logs of all members, and report this as a bug";
@@ -75,7 +75,7 @@ const fn ordered(entry: &JournalEntry) -> Option<&MemberName> {
 impl Findings {
     fn promise(&mut self, name: &str, kept: &str, outcome: Result<(), Violation>) {
         let broken = outcome.err().map(|violation| violation.to_string());
-        let broken = broken.map(|text| ("problem", text, WAY_OUT));
+        let broken = broken.map(|text| (Verdict::Problem, text, WAY_OUT));
         self.check(name, Some(kept), broken);
     }
 }

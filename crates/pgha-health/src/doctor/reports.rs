@@ -11,7 +11,7 @@ use pgha_node::status;
 use pgha_proto::v1;
 use pgha_raft::StateView;
 
-use super::{Findings, PROBLEM, hiccups, level, promises};
+use super::{Findings, Verdict, hiccups, level, promises};
 
 /// Long enough for people to see the warning.
 const LOSS_WARNS_FOR: SignedDuration = SignedDuration::from_hours(24);
@@ -35,19 +35,25 @@ pub(super) fn look(joined: &Joined, findings: &mut Findings) {
     let few = (voters == 2 || voters == 1).then(|| {
         let text = format!("{voters} voters: the loss of any one stops writes");
         let way_out = "start those that are lost or away, or add a member: `pgha run --join`";
-        ("warning", text, way_out)
+        (Verdict::Warning, text, way_out)
     });
     let silent = joined.silent_voters(&role);
     let few = few.or_else(|| {
         let text = format!("{} of {voters} voters do not answer", silent.len());
         let way_out = "start them or mend the network: writes need a majority of the voters";
-        (!silent.is_empty()).then_some(("warning", text, way_out))
+        (!silent.is_empty()).then_some((Verdict::Warning, text, way_out))
     });
     findings.check("voters", Some("the loss of one voter is survived"), few);
     // A standby cluster has none, and is well.
     let has_primary = state.source.is_some() || seen.primary(&view).is_some();
     let way_out = "see the reason in `pgha-ctl status`";
-    let absent = || (PROBLEM, "no member serves writes".to_owned(), way_out);
+    let absent = || {
+        (
+            Verdict::Problem,
+            "no member serves writes".to_owned(),
+            way_out,
+        )
+    };
     let primary = seen.primary(&view).and_then(|name| seen.report(&name));
     let hung = primary.filter(|report| report.reason == Some(Reason::Hung));
     let hung = hung.map(|report| {
@@ -55,7 +61,7 @@ pub(super) fn look(joined: &Joined, findings: &mut Findings) {
         let text = format!("{} cannot serve writes: {detail}", report.name);
         let hint =
             "repair its host; pgha fails over once a replica is known to work and to have the data";
-        (PROBLEM, text, hint)
+        (Verdict::Problem, text, hint)
     });
     let absent = (!has_primary).then(absent).or(hung);
     let good = match &state.source {
@@ -87,7 +93,7 @@ pub(super) fn look(joined: &Joined, findings: &mut Findings) {
     {
         let text = "the primary's member leads the Raft group as well";
         let way_out = "it moves by itself; the loss of both at once costs an election more";
-        findings.add("warning", "leadership", text, way_out);
+        findings.add(Verdict::Warning, "leadership", text, way_out);
     }
     let skips = status::skips_replicas(state, &seen);
     commits(&status::synchronous(&view, &seen), skips, findings);
@@ -115,7 +121,7 @@ fn rehearsal(joined: &Joined, findings: &mut Findings) {
         last.sentence()
     );
     let way_out = "mend that, and run `pgha-ctl rehearse`";
-    let bad = (!last.faults().is_empty()).then(|| ("problem", text.clone(), way_out));
+    let bad = (!last.faults().is_empty()).then(|| (Verdict::Problem, text.clone(), way_out));
     findings.check("rehearsal", Some(&text), bad);
 }
 
@@ -132,7 +138,7 @@ fn commits(sync: &v1::SyncStatus, skips: Option<String>, findings: &mut Findings
         let text = format!(
             "sync.mode is {mode}, and commits wait for no replica: a failover may lose some"
         );
-        ("warning", text, way_out.as_str())
+        (Verdict::Warning, text, way_out.as_str())
     });
     let good = match sync.keeps_commits {
         true => "a failover loses no acknowledged commit",
@@ -144,7 +150,7 @@ fn commits(sync: &v1::SyncStatus, skips: Option<String>, findings: &mut Findings
         let text = format!("the wait of {count} commits for a replica was cancelled");
         let way_out =
             "a failover may lose them; look for clients that give up early, or a statement_timeout";
-        ("warning", text, way_out)
+        (Verdict::Warning, text, way_out)
     });
     findings.check("cancelled waits", None, unconfirmed);
 }
@@ -176,7 +182,7 @@ fn by_hand(state: &ClusterState, seen: &LatestReports, findings: &mut Findings) 
             primary.name
         );
         let way_out = "for each `pgha-ctl settings set postgres.parameters.NAME=VALUE`, and ALTER SYSTEM RESET";
-        ("warning", text, way_out)
+        (Verdict::Warning, text, way_out)
     });
     findings.check("ALTER SYSTEM", None, alone);
 }
@@ -211,7 +217,7 @@ fn receiver(state: &ClusterState, findings: &mut Findings) {
                 "look at the log of `pgha receive` there",
             )
         };
-        ("warning", text, way_out)
+        (Verdict::Warning, text, way_out)
     });
     let good = "the receiver outside of the cluster has each commit";
     findings.check("receiver", Some(good), missing);
@@ -232,7 +238,12 @@ fn backups(seen: &LatestReports, view: &StateView, findings: &mut Findings) {
             // Newer members tell it with their other troubles.
             let trouble = format!("backup {trouble}");
             if !troubles.contains_key(&trouble) {
-                findings.add(PROBLEM, &format!("{trouble} on {name}"), text, way_out);
+                findings.add(
+                    Verdict::Problem,
+                    &format!("{trouble} on {name}"),
+                    text,
+                    way_out,
+                );
             }
         }
         if primary.as_ref() == Some(name) && report.troubles.is_empty() {
@@ -252,7 +263,7 @@ fn loss(
     journal: &[JournalEntry],
     mode: SyncMode,
     now: Timestamp,
-) -> Option<(&'static str, String, &'static str)> {
+) -> Option<(Verdict, String, &'static str)> {
     let is_new = |entry: &&JournalEntry| {
         let at = entry.at.parse::<Timestamp>().ok();
         at.is_none_or(|at| now.duration_since(at) < LOSS_WARNS_FOR)
@@ -280,7 +291,7 @@ fn loss(
         }
         SyncMode::Sync | SyncMode::Strict => "`pgha-ctl history` has the ranges",
     };
-    (bytes > 0).then_some(("warning", text, hint))
+    (bytes > 0).then_some((Verdict::Warning, text, hint))
 }
 
 fn member(seen: &LatestReports, name: &MemberName, findings: &mut Findings) {
@@ -298,9 +309,9 @@ fn reported(report: &MemberReport, findings: &mut Findings) {
     let good = matches!(report.state, MemberState::Running | MemberState::Streaming);
     if good || report.role == Role::Witness {
         let text = format!("{} {}", report.role, report.state);
-        findings.add("ok", &check, &text, "");
+        findings.add(Verdict::Ok, &check, &text, "");
         if let Some(detail) = &report.detail {
-            findings.add("warning", &check, detail, "see its log");
+            findings.add(Verdict::Warning, &check, detail, "see its log");
         }
     } else {
         let detail = report.detail.as_ref().map(|detail| format!(": {detail}"));
@@ -312,23 +323,23 @@ fn reported(report: &MemberReport, findings: &mut Findings) {
         );
         let (level, way_out) = match report.reason {
             Some(reason) => (level(reason), reason.sentence()),
-            None => (PROBLEM, "see its log"),
+            None => (Verdict::Problem, "see its log"),
         };
         findings.add(level, &check, &text, way_out);
     }
     for (name, trouble) in &report.troubles {
         let check = format!("{name} on {}", report.name);
-        findings.add(PROBLEM, &check, &trouble.text, &trouble.way_out);
+        findings.add(Verdict::Problem, &check, &trouble.text, &trouble.way_out);
     }
     for (name, warning) in &report.facts.warnings {
         let check = format!("{name} on {}", report.name);
-        findings.add("warning", &check, &warning.text, &warning.way_out);
+        findings.add(Verdict::Warning, &check, &warning.text, &warning.way_out);
     }
     if !report.restart_pending.is_empty() {
         let text = format!("waits for a restart: {}", report.restart_pending.join(", "));
         let way_out =
             "when it suits, `pgha-ctl restart --pending`; `pgha-ctl status` has the values";
-        findings.add("warning", &check, &text, way_out);
+        findings.add(Verdict::Warning, &check, &text, way_out);
     }
 }
 

@@ -6,7 +6,7 @@ use pgha_core::MemberName;
 use pgha_core::profile::Readiness;
 use pgha_proto::v1;
 
-use super::{Findings, PROBLEM, examine};
+use super::{Findings, Verdict, examine};
 use crate::HealthMonitor;
 use crate::compare::unlogged_tables;
 
@@ -45,12 +45,12 @@ impl Takeover {
             let check = format!("takeover by {name}");
             for text in &found.obstacles {
                 let hint = "fix it before the primary is lost: this member could not take over, or would not come back";
-                findings.add(PROBLEM, &check, text, hint);
+                findings.add(Verdict::Problem, &check, text, hint);
             }
             if !found.tried && readiness(name).is_some() {
                 let text = "unknown: its trial start of PostgreSQL gave no result in time";
                 findings.add(
-                    "warning",
+                    Verdict::Warning,
                     &check,
                     text,
                     "check its load and disks, and run `pgha-ctl doctor` again",

@@ -4,7 +4,7 @@ use pgha_core::report::{Residence, human_micros};
 use pgha_node::context::Joined;
 use pgha_node::latency::{Measured, of_voters, slow};
 
-use super::Findings;
+use super::{Findings, Verdict};
 
 /// Shorter round trips fit any `lease_ms` that is accepted.
 const NEAR_US: u64 = 20_000;
@@ -43,12 +43,12 @@ fn round_trips(voters: &Measured, lease_ms: u64, findings: &mut Findings) {
     let text = format!("the longest round trip between voters is {time}, from {from} to {to}");
     let needed = lease_ms_needed(us);
     if us <= NEAR_US || needed <= lease_ms {
-        return findings.add("ok", "round trips", &text, "");
+        return findings.add(Verdict::Ok, "round trips", &text, "");
     }
     let text = format!("{text}; with lease_ms={lease_ms}, one lost packet can interrupt writes");
     let value = needed.next_multiple_of(500);
     let hint = format!("`pgha-ctl settings set lease_ms={value}`");
-    findings.add("warning", "round trips", &text, &hint);
+    findings.add(Verdict::Warning, "round trips", &text, &hint);
 }
 
 fn fsyncs(voters: &Measured, findings: &mut Findings) {
@@ -61,12 +61,12 @@ fn fsyncs(voters: &Measured, findings: &mut Findings) {
     let Some(text) = slow(voters) else {
         let time = human_micros(us);
         let text = format!("the slowest fsync of a Raft store takes {time}, on {name}");
-        return findings.add("ok", "fsync", &text, "");
+        return findings.add(Verdict::Ok, "fsync", &text, "");
     };
     let failover = human_micros(us.saturating_mul(FSYNCS_PER_FAILOVER));
     let text = format!("{text}; a failover that needs the slowest can take {failover} longer");
     let hint = "check the disk under data_dir, or move data_dir/raft to a faster one; a longer lease_ms does not help";
-    findings.add("warning", "fsync", &text, hint);
+    findings.add(Verdict::Warning, "fsync", &text, hint);
 }
 
 fn memory(voters: &Measured, findings: &mut Findings) {
@@ -86,7 +86,7 @@ fn memory(voters: &Measured, findings: &mut Findings) {
         );
         let hint = "raise its memlock limit (systemd: `LimitMEMLOCK=infinity`, Docker: `--ulimit memlock=-1`), or give its \
                     container a memory limit and no swap";
-        ("warning", text, hint)
+        (Verdict::Warning, text, hint)
     });
     let good = (known.count() > 0).then_some("the sidecars cannot be paged out");
     findings.check("memory", good, bad);

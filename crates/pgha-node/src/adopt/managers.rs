@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use serde::Serialize;
+use pgha_core::report::Trouble;
 
 use super::running::Process;
 
@@ -25,17 +25,8 @@ const NAMED_BY: [&str; 6] = [
 ];
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// What has to be done before pgha takes a server over.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Obstacle {
-    /// What stands in the way.
-    pub what: String,
-    /// The command that takes it away.
-    pub command: String,
-}
-
 /// All managers that run.
-pub(super) fn running(data_dir: &Path) -> Vec<Obstacle> {
+pub(super) fn running(data_dir: &Path) -> Vec<Trouble> {
     let running = Process::all();
     let managers: Vec<u32> = running
         .iter()
@@ -51,7 +42,7 @@ pub(super) fn running(data_dir: &Path) -> Vec<Obstacle> {
         .collect()
 }
 
-fn manages(process: &Process, data_dir: &Path) -> Option<Obstacle> {
+fn manages(process: &Process, data_dir: &Path) -> Option<Trouble> {
     let name = manager(&process.words)?;
     let config = process.words.iter().skip(1).map(PathBuf::from);
     let told = config.filter(|path| path.is_absolute()).filter_map(read);
@@ -67,9 +58,9 @@ fn manages(process: &Process, data_dir: &Path) -> Option<Obstacle> {
         .unit
         .as_ref()
         .map_or_else(|| format!("kill {}", process.pid), |unit| disable(unit));
-    Some(Obstacle {
-        what: format!("{name} runs (process {})", process.pid),
-        command,
+    Some(Trouble {
+        text: format!("{name} runs (process {})", process.pid),
+        way_out: command,
     })
 }
 

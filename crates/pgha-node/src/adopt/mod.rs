@@ -12,9 +12,9 @@ use std::path::Path;
 use anyhow::bail;
 use clap::Args;
 use pgha_config::{Config, ConfigArgs, ReportFormat};
+use pgha_core::report::Trouble;
 
 use crate::postgres::LocalPostgres;
-use managers::Obstacle;
 
 pub use existing::Existing;
 pub use running::{refuse_running, started_by_others};
@@ -55,21 +55,21 @@ pub fn refuse_managers(server: &LocalPostgres) -> anyhow::Result<()> {
     };
     let commands: Vec<String> = found
         .iter()
-        .map(|obstacle| format!("`{}`", obstacle.command))
+        .map(|obstacle| format!("`{}`", obstacle.way_out))
         .collect();
     bail!(
         "postgres.data_dir = {} has another manager: {}. Take it away first, by {}",
         data_dir.display(),
-        first.what,
+        first.text,
         commands.join(" and ")
     )
 }
 
 /// All managers that run, and the services that would start one or PostgreSQL itself at the next boot.
-fn obstacles(data_dir: &Path) -> Vec<Obstacle> {
+fn obstacles(data_dir: &Path) -> Vec<Trouble> {
     let mut found = managers::running(data_dir);
     found.extend(services::enabled(Path::new("/"), data_dir));
     let mut commands = BTreeSet::new();
-    found.retain(|obstacle| commands.insert(obstacle.command.clone()));
+    found.retain(|obstacle| commands.insert(obstacle.way_out.clone()));
     found
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use anyhow::bail;
 use pgha_config::Config;
+use pgha_core::report::Trouble;
 use pgha_postgres::DataDirectory;
 use pgha_postgres::control::ClusterState;
 use pgha_postgres::existing::{Kept, rules_behind_ports, rules_by_address, stored_superusers};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
-use super::managers::Obstacle;
-use super::{obstacles, running};
+use super::{managers, obstacles, running};
 use crate::postgres::{LocalPostgres, find_programs};
 
 /// See [`Plan::of`]. Programs read it as JSON.
@@ -23,7 +23,8 @@ pub(super) struct Plan {
     pub(super) timeline: u32,
     pub(super) is_primary: bool,
     /// What has to be done before.
-    pub(super) first: Vec<Obstacle>,
+    #[serde(serialize_with = "serialize_steps")]
+    pub(super) first: Vec<Trouble>,
     /// The port that PostgreSQL had.
     pub(super) port: u16,
     /// The one that it gets, for replication.
@@ -80,14 +81,12 @@ impl Plan {
         let mut first = obstacles(data_dir);
         // A manager stops its PostgreSQL, and would start it again if only that were stopped.
         if let Some(running) = running::foreign_server(data_dir)?
-            && !first
-                .iter()
-                .any(|obstacle| obstacle.what.contains(" runs "))
+            && managers::running(data_dir).is_empty()
         {
             let pg_ctl = server.installation().program("pg_ctl");
-            first.push(Obstacle {
-                what: format!("PostgreSQL runs (process {})", running.pid),
-                command: running::stop_command(&running, &pg_ctl, data_dir),
+            first.push(Trouble {
+                text: format!("PostgreSQL runs (process {})", running.pid),
+                way_out: running::stop_command(&running, &pg_ctl, data_dir),
             });
         }
         let mut kept = Kept::of(data_dir)?;
@@ -160,7 +159,7 @@ pub(super) fn text(plan: &Plan) -> String {
     };
     let first = plan.first.iter();
     let mut first: Vec<String> = first
-        .map(|obstacle| format!("{}: {}", obstacle.what, obstacle.command))
+        .map(|obstacle| format!("{}: {}", obstacle.text, obstacle.way_out))
         .collect();
     if let Some(superuser) = &plan.superuser {
         first.push(format!(
@@ -217,4 +216,13 @@ pub(super) fn text(plan: &Plan) -> String {
 
 fn shown(value: &str) -> &str {
     if value.is_empty() { "(empty)" } else { value }
+}
+
+/// Writes findings with the field names that the released JSON has.
+fn serialize_steps<S: Serializer>(steps: &[Trouble], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(
+        steps
+            .iter()
+            .map(|step| BTreeMap::from([("what", &step.text), ("command", &step.way_out)])),
+    )
 }

@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::managers::{MANAGERS, Obstacle, disable, names_another, read};
+use pgha_core::report::Trouble;
+
+use super::managers::{MANAGERS, disable, names_another, read};
 
 /// Where systemd finds what is enabled: links in directories named after what wants them.
 const WANTED_IN: &str = "etc/systemd/system";
@@ -22,11 +24,11 @@ const REPMGRD: &str = "etc/default/repmgrd";
 const SCRIPTS: &str = "etc/rc3.d";
 
 /// What would start another manager, or PostgreSQL on this data directory. `root` is `/`.
-pub(super) fn enabled(root: &Path, data_dir: &Path) -> Vec<Obstacle> {
+pub(super) fn enabled(root: &Path, data_dir: &Path) -> Vec<Trouble> {
     let wanted = list(&root.join(WANTED_IN)).into_iter();
     let wanted = wanted.filter(|path| path.extension().is_some_and(|kind| kind == "wants"));
     let units = wanted.flat_map(|directory| list(&directory));
-    let mut found: Vec<Obstacle> = units
+    let mut found: Vec<Trouble> = units
         .filter_map(|link| service(root, &link, data_dir))
         .collect();
     found.extend(debian(root, data_dir));
@@ -35,7 +37,7 @@ pub(super) fn enabled(root: &Path, data_dir: &Path) -> Vec<Obstacle> {
     found
 }
 
-fn service(root: &Path, link: &Path, data_dir: &Path) -> Option<Obstacle> {
+fn service(root: &Path, link: &Path, data_dir: &Path) -> Option<Trouble> {
     let unit = link.file_name()?.to_str()?;
     let name = unit.strip_suffix(".service")?;
     let is_manager = MANAGERS
@@ -68,14 +70,14 @@ fn service(root: &Path, link: &Path, data_dir: &Path) -> Option<Obstacle> {
                 && !names_another(&text, data_dir)
         }
     };
-    concerns.then(|| Obstacle {
-        what: format!("the service {name} is enabled"),
-        command: disable(unit),
+    concerns.then(|| Trouble {
+        text: format!("the service {name} is enabled"),
+        way_out: disable(unit),
     })
 }
 
 /// The Debian cluster of this data directory, where it is started at boot.
-fn debian(root: &Path, data_dir: &Path) -> Option<Obstacle> {
+fn debian(root: &Path, data_dir: &Path) -> Option<Trouble> {
     let clusters = list(&root.join(DEBIAN)).into_iter();
     let mut clusters = clusters.flat_map(|version| list(&version));
     let cluster = clusters.find(|cluster| {
@@ -85,14 +87,14 @@ fn debian(root: &Path, data_dir: &Path) -> Option<Obstacle> {
     let start = cluster.join("start.conf");
     let text = read(start.clone())?;
     let is_auto = text.lines().any(|line| line.trim() == "auto");
-    is_auto.then(|| Obstacle {
-        what: "Debian starts this PostgreSQL at boot".to_owned(),
-        command: format!("echo disabled > {}", start.display()),
+    is_auto.then(|| Trouble {
+        text: "Debian starts this PostgreSQL at boot".to_owned(),
+        way_out: format!("echo disabled > {}", start.display()),
     })
 }
 
 /// repmgrd has no unit of its own on Debian, but a script.
-fn repmgrd(root: &Path, data_dir: &Path) -> Option<Obstacle> {
+fn repmgrd(root: &Path, data_dir: &Path) -> Option<Trouble> {
     let text = read(root.join(REPMGRD))?;
     let value = |key: &str| {
         let mut lines = text.lines().rev();
@@ -107,9 +109,9 @@ fn repmgrd(root: &Path, data_dir: &Path) -> Option<Obstacle> {
     let is_enabled = value("REPMGRD_ENABLED").is_some_and(|value| value == "yes");
     let config = value("REPMGRD_CONF").unwrap_or_default();
     let config = read(root.join(config.trim_start_matches('/'))).unwrap_or_default();
-    (is_started && is_enabled && !names_another(&config, data_dir)).then(|| Obstacle {
-        what: "the service repmgrd is enabled".to_owned(),
-        command: disable("repmgrd"),
+    (is_started && is_enabled && !names_another(&config, data_dir)).then(|| Trouble {
+        text: "the service repmgrd is enabled".to_owned(),
+        way_out: disable("repmgrd"),
     })
 }
 
@@ -134,7 +136,7 @@ mod tests {
         };
         let found = || {
             let found = enabled(root.path(), Path::new("/data/here")).into_iter();
-            found.map(|obstacle| obstacle.command).collect::<Vec<_>>()
+            found.map(|obstacle| obstacle.way_out).collect::<Vec<_>>()
         };
         let unit = |name: &str, text: &str| {
             let wants = "etc/systemd/system/multi-user.target.wants";
