@@ -13,47 +13,16 @@ use tokio::sync::watch;
 
 use crate::leftovers;
 use crate::places::{self, DATA, Measured, STORE, TEMPORARY, bytes_below, has_postgres, holds};
+use crate::policy::space::{Cleanup, Level};
 use crate::preload::Preload;
 use crate::trend::{Trend, about};
 
-const GIB: u64 = 1 << 30;
-const HOUR: u64 = 3600;
 /// To find what takes most reads every directory, and each new text is a line in the log.
 const TEXT_LASTS: Duration = Duration::from_secs(300);
 /// People delete what the text of a full disk names, and something else may have filled it again meanwhile.
 const FULL_TEXT_LASTS: Duration = Duration::from_secs(10);
 /// Each checkpoint frees a little, and that is no all-clear.
 const FALLS_AFTER: Duration = Duration::from_secs(5);
-/// Time for the warning to reach people, and for a query's temporary files to go, before anything is deleted.
-const DELETES_AFTER: Duration = Duration::from_secs(120);
-
-/// How near a disk is to full.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Level {
-    /// `status` and `doctor` warn.
-    Low,
-    /// People are notified.
-    Short,
-    Full,
-    Exhausted,
-}
-
-impl Level {
-    fn of(disk: &Disk, room: Room) -> Option<Self> {
-        let within = |seconds| disk.full_in_seconds.is_some_and(|full| full < seconds);
-        match disk.spare_bytes {
-            0 if room == Room::Exhausted && has_postgres(disk) => Some(Self::Exhausted),
-            0 => Some(Self::Full),
-            _ if is_short(disk) || within(6 * HOUR) => Some(Self::Short),
-            spare if spare < (disk.total_bytes / 10).min(50 * GIB) => Some(Self::Low),
-            _ => within(48 * HOUR).then_some(Self::Low),
-        }
-    }
-}
-
-fn is_short(disk: &Disk) -> bool {
-    disk.spare_bytes < (disk.total_bytes / 20).min(5 * GIB)
-}
 
 /// What is known of one disk.
 #[derive(Default)]
@@ -62,7 +31,7 @@ struct Watched {
     told: Option<(Level, Instant, Trouble)>,
     /// When the disk last reached the level of the current alarm.
     seen: Option<Instant>,
-    short_since: Option<Instant>,
+    cleanup: Cleanup,
 }
 
 /// Works until the process ends.
@@ -101,7 +70,7 @@ fn look(
         let mut known = gone.remove(&name).unwrap_or_default();
         known.trend.note(at, disk.spare_bytes);
         disk.full_in_seconds = known.trend.full_in();
-        known.tidy(node, &disk);
+        known.tidy(node, &disk, at);
         let problem = match known.judge(node, &disk, measured.room) {
             Some((Level::Low, warning)) => {
                 facts.warnings.insert(name.clone(), warning);
@@ -120,19 +89,15 @@ fn look(
 }
 
 impl Watched {
-    fn tidy(&mut self, node: &Node, disk: &Disk) {
+    fn tidy(&mut self, node: &Node, disk: &Disk, now: Duration) {
         if let Some(server) = node.server.as_ref().filter(|_| holds(disk, STORE))
             && let Err(error) =
                 leftovers::shorten_log(&server.log_path(), leftovers::log_limit(disk))
         {
             tracing::debug!(%error, "PostgreSQL's log was not shortened");
         }
-        let since = self.short_since.unwrap_or_else(Instant::now);
-        self.short_since = is_short(disk).then_some(since);
-        // Until a copy has proved itself, the data before it may be all that this member has.
-        if since.elapsed() >= DELETES_AFTER && node.is_serving() {
+        if self.cleanup.observe(disk, node.is_serving(), now) {
             leftovers::delete(node, disk);
-            self.short_since = None;
         }
     }
 
@@ -227,29 +192,4 @@ fn takes(node: &Node, disk: &Disk, aside: &[PathBuf]) -> Vec<(u64, String)> {
     takes.retain(|(bytes, _)| *bytes >= disk.total_bytes / 100);
     takes.sort_by(|one, other| other.cmp(one));
     takes
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_disk_alarms_by_its_room_and_by_its_pace() {
-        let level = |total: u64, spare: u64, hours: Option<u64>| {
-            let disk = Disk {
-                total_bytes: total * GIB,
-                spare_bytes: spare * GIB,
-                full_in_seconds: hours.map(|hours| hours * HOUR),
-                ..Disk::default()
-            };
-            Level::of(&disk, Room::Enough)
-        };
-        assert_eq!(level(100, 10, None), None);
-        assert_eq!(level(100, 9, None), Some(Level::Low));
-        assert_eq!(level(100, 4, None), Some(Level::Short));
-        assert_eq!(level(100, 0, None), Some(Level::Full));
-        assert_eq!(level(10_000, 400, Some(100)), None);
-        assert_eq!(level(10_000, 400, Some(30)), Some(Level::Low));
-        assert_eq!(level(10_000, 400, Some(5)), Some(Level::Short));
-    }
 }

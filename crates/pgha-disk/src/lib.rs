@@ -13,6 +13,7 @@ mod ballast;
 mod leftovers;
 pub mod old_wal;
 mod places;
+mod policy;
 mod preload;
 pub mod sql;
 mod trend;

@@ -7,8 +7,7 @@ use pgha_core::Lsn;
 use pgha_data::files::{At as _, FileError, names_in};
 use pgha_data::segment_number;
 
-/// Enough for what waits to go on, and for a checkpoint after it.
-const FILES_MAX: usize = 3;
+use crate::policy::wal::deletable_files;
 
 /// Removes the oldest files that end before `needed_from`, and returns their names. If the server `archives`, this stops at the
 /// first file that is not marked `.done`: on a full disk PostgreSQL may have failed to create its `.ready`.
@@ -22,19 +21,18 @@ pub fn remove_old_wal(
         let name = name.into_string().ok()?;
         Some((segment_number(&name, segment_bytes)?, name))
     });
-    let mut files: Vec<_> = numbered.collect();
-    files.sort();
-    let mut removed = Vec::new();
-    for (number, name) in files.into_iter().take(FILES_MAX) {
-        let done = wal_dir.join(format!("archive_status/{name}.done"));
-        if number >= needed_from.0 / segment_bytes || archives && !done.exists() {
-            break;
-        }
-        let path = wal_dir.join(&name);
+    let done = |name: &str| wal_dir.join(format!("archive_status/{name}.done"));
+    let awaits_archive = |name: &str| archives && !done(name).exists();
+    let removed = deletable_files(
+        numbered.collect(),
+        needed_from.0 / segment_bytes,
+        awaits_archive,
+    );
+    for name in &removed {
+        let path = wal_dir.join(name);
         fs::remove_file(&path).at("remove", &path)?;
         // There is none without an archive.
-        let _ = fs::remove_file(done);
-        removed.push(name);
+        let _ = fs::remove_file(done(name));
     }
     Ok(removed)
 }

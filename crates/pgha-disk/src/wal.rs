@@ -4,9 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pgha_core::decide::is_member_slot;
 use pgha_core::report::Trouble;
-use pgha_core::room::{Keeper, Room, WalRoom};
+use pgha_core::room::{Keeper, WalRoom};
 use pgha_core::text::human_bytes;
 use pgha_core::{Lsn, Settings};
 use pgha_node::context::{Event, Node};
@@ -20,7 +19,10 @@ use tokio::sync::watch;
 
 use crate::old_wal::remove_old_wal;
 use crate::places::Measured;
-use crate::sql::{self, KeepingSlot, KeptWal};
+use crate::policy::wal::{
+    Retention, first_at_risk, must_delete_wal, outruns_checkpoints, should_checkpoint, slot_cutoff,
+};
+use crate::sql::{self, KeptWal};
 
 const TROUBLE: &str = "kept WAL";
 /// `max_wal_size` as PostgreSQL has it, and `wal_keep_size` with slots and without.
@@ -29,8 +31,6 @@ const USUAL_KEPT: u64 = 128 << 20;
 const USUAL_KEPT_WITHOUT_SLOTS: u64 = 1 << 30;
 /// A limit falls at once and rises after this time, so that PostgreSQL does not reload at every look.
 const RISES_AFTER: Duration = Duration::from_secs(30);
-/// Between two tries of a replica with a full disk.
-const CHECKPOINT_PAUSE: Duration = Duration::from_secs(3);
 const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 
 /// Whether `limit` replaces that of slots. One that was set by hand counts.
@@ -80,9 +80,7 @@ pub(crate) async fn watch(node: Arc<Node>, mut measured: watch::Receiver<Measure
             ..
         } = *measured.borrow_and_update();
         if wal.segment > 0 {
-            watch
-                .look(wal, room == Room::Exhausted && wal.is_urgent, wal_limit)
-                .await;
+            watch.look(wal, must_delete_wal(room, wal), wal_limit).await;
         }
     }
 }
@@ -95,12 +93,11 @@ impl Watch {
         let archive = self.limit_archive(room, waiting);
         let kept = self.ask(is_near).await;
         let slots = kept.iter().flat_map(|kept| &kept.slots);
-        let slots: Vec<_> = slots.filter_map(|slot| self.limit_of(slot, room)).collect();
-        // The agent drops the slot of an absent member: PostgreSQL's own limit would take other slots along.
-        let is_over = |held: &&Held| held.bytes > held.limit && held.keeper != Keeper::AbsentMember;
-        let over = slots.iter().filter(is_over);
-        // A checkpoint takes the slots that keep more than this. Half a file less, as PostgreSQL counts whole ones.
-        let for_slots = over.map(|held| held.limit - room.segment / 2).max();
+        let slots: Vec<_> = slots
+            .filter_map(|slot| Retention::of_slot(slot, room))
+            .filter(|slot| lowers_slots(&self.node, slot.limit))
+            .collect();
+        let for_slots = slot_cutoff(&slots, room.segment);
         self.bound(room, for_slots);
         self.warn(slots.iter().chain(&archive));
         self.warn_of_own_archiver(room, waiting);
@@ -153,33 +150,16 @@ impl Watch {
     }
 
     /// Tells the archiver its limit.
-    fn limit_archive(&self, room: WalRoom, waiting: u64) -> Option<Held> {
+    fn limit_archive(&self, room: WalRoom, waiting: u64) -> Option<Retention> {
         let backup = self.node.config.backup.as_ref()?;
         let lowers = |limit: &u64| *limit < backup.wal_max && !backup.is_wal_max_given;
         let limit = room.limit(Keeper::Archive).filter(lowers);
         on_disk(|| archive::note_room(&backup.directory, limit));
-        Some(Held {
-            keeper: Keeper::Archive,
+        Some(Retention {
+            retainer: Keeper::Archive,
             name: "the archive".to_owned(),
             limit: limit?,
             bytes: waiting,
-        })
-    }
-
-    fn limit_of(&self, slot: &KeepingSlot, room: WalRoom) -> Option<Held> {
-        let idle = room.limit(Keeper::IdleSlot)?;
-        let keeper = match slot.is_read {
-            true => Keeper::SlowReader,
-            // A member that answers and does not read loses its slot with the other idle ones.
-            false if is_member_slot(&slot.name) && slot.bytes <= idle => Keeper::AbsentMember,
-            false => Keeper::IdleSlot,
-        };
-        let limit = room.limit(keeper)?;
-        lowers_slots(&self.node, limit).then(|| Held {
-            keeper,
-            name: format!("the slot {}", slot.name),
-            bytes: slot.bytes,
-            limit,
         })
     }
 
@@ -222,13 +202,14 @@ impl Watch {
     }
 
     /// Names what is given up first, from half of its limit on.
-    fn warn<'a>(&mut self, all: impl Iterator<Item = &'a Held>) {
-        let near = all.filter(|held| held.bytes > held.limit / 2);
-        let first = near.min_by_key(|held| held.keeper);
+    fn warn<'a>(&mut self, all: impl Iterator<Item = &'a Retention>) {
+        let first = first_at_risk(all);
         let name = first.map(|held| held.name.clone());
         if self.warned != name {
             self.warned = name;
-            self.node.troubles.note(TROUBLE, first.map(Held::trouble));
+            self.node
+                .troubles
+                .note(TROUBLE, first.map(Retention::trouble));
         }
     }
 
@@ -258,14 +239,9 @@ impl Watch {
 
     /// Orders a checkpoint where one frees room that is needed: PostgreSQL would wait for minutes, and spread it.
     fn remove_files(&mut self, room: WalRoom, needed_from: Lsn, is_replica: bool, is_urgent: bool) {
-        let is_worth = self.checkpointed.is_none_or(|(from, at)| {
-            let freed = from.bytes_behind(needed_from);
-            // A replica frees files only at a checkpoint of its primary, and the order costs nothing before.
-            freed >= (room.spare / 4).max(room.segment)
-                || room.spare == 0 && is_replica && at.elapsed() >= CHECKPOINT_PAUSE
-        });
+        let last = self.checkpointed.map(|(from, at)| (from, at.elapsed()));
         let runs = self.checkpoint.as_ref().is_some_and(|it| !it.is_finished());
-        if runs || !(is_urgent || is_worth && room.used > room.spare) {
+        if runs || !(is_urgent || should_checkpoint(room, needed_from, is_replica, last)) {
             return;
         }
         self.checkpointed = Some((needed_from, Instant::now()));
@@ -282,12 +258,6 @@ impl Watch {
     }
 }
 
-/// Returns true if more WAL was written since the last checkpoint than still fits. A checkpoint has to write WAL before it frees
-/// any, so the rest must be left to it. Less than one file frees nothing.
-fn outruns_checkpoints(redo: Lsn, end: Lsn, limit: Lsn, segment: u64) -> bool {
-    redo.bytes_behind(end) > end.bytes_behind(limit).max(segment)
-}
-
 /// Whether the files of PostgreSQL give `max_wal_size` another value than `initdb` did.
 fn has_own_wal_size(data_dir: &Path) -> bool {
     const NAME: &str = "max_wal_size";
@@ -302,17 +272,9 @@ fn has_own_wal_size(data_dir: &Path) -> bool {
     })
 }
 
-/// WAL that is kept, and the limit that the disk sets.
-struct Held {
-    keeper: Keeper,
-    name: String,
-    bytes: u64,
-    limit: u64,
-}
-
-impl Held {
+impl Retention {
     fn trouble(&self) -> Trouble {
-        let (then, way_out) = match self.keeper {
+        let (then, way_out) = match self.retainer {
             Keeper::AbsentMember => (
                 "its member copies the data anew",
                 "start that member, or mend what keeps it from streaming",
@@ -334,20 +296,5 @@ impl Held {
             ),
             way_out: format!("{way_out}, or enlarge the disk"),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn writers_may_take_half_of_the_space_after_a_checkpoint() {
-        let outruns = |end, limit| outruns_checkpoints(Lsn(100), Lsn(end), Lsn(limit), 16);
-        assert!(!outruns(150, 200));
-        assert!(outruns(151, 200));
-        // The WAL buffers hold more than fits.
-        assert!(outruns(210, 200));
-        assert!(!outruns(110, 112));
     }
 }
