@@ -4,6 +4,7 @@
 mod inventory;
 mod known;
 mod pass;
+mod policy;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,6 +30,7 @@ use crate::state::Verifying;
 use inventory::Inventory;
 use known::Known;
 use pass::{Finding, Pass};
+use policy::{Evidence, RETRY_MAX, ScrubResult};
 
 const LOOK: Duration = Duration::from_secs(1);
 const TELL: Duration = Duration::from_secs(2);
@@ -36,10 +38,6 @@ const TELL: Duration = Duration::from_secs(2);
 const FIRST_PASS_AFTER: Duration = Duration::from_secs(60);
 /// How much of the slow pass a restart repeats at most.
 const SAVE: Duration = Duration::from_secs(60);
-/// After a pass that failed or explained nothing, the member rests ten times as long as it took, and at least this.
-const REST_MIN: Duration = Duration::from_secs(10);
-/// The longest rest after a failure, and the interval between scrubs that skip a file.
-const RETRY_MAX: Duration = Duration::from_secs(600);
 /// A `DROP` ends the damage on all members. A proof before the others have noticed would cost a handover for nothing.
 const OTHERS_NOTICE: Duration = Duration::from_secs(5);
 const ORDERS_MAX: usize = 8;
@@ -111,7 +109,7 @@ impl Pages {
                 if let Err(error) = self.look().await {
                     self.slow = None;
                     self.rests_until =
-                        Instant::now() + REST_MIN.max(began.elapsed() * 10).min(RETRY_MAX);
+                        Instant::now() + policy::backoff(began.elapsed()).min(RETRY_MAX);
                     self.record_failure(&error);
                 }
             }
@@ -175,9 +173,12 @@ impl Pages {
         // PostgreSQL counts from zero after a crash and in a new copy.
         self.known.checksum_failures = self.known.checksum_failures.min(counted);
         let has_counted = counted > self.known.checksum_failures;
-        let is_suspect = has_counted || (backup.is_some() && backup != self.known.damaged_backup);
-        let lacks_proof = !self.damage_of_others().is_subset(&self.flaws.clean_after);
-        if self.known.damage.is_some() || !(is_suspect || lacks_proof) {
+        let evidence = Evidence {
+            checksum_failures: counted,
+            corrupt_backup: backup.clone(),
+            elsewhere: self.damage_of_others(),
+        };
+        if !evidence.needs_full_scrub(&self.known, &self.flaws.clean_after) {
             return self.go_on_slowly().await;
         }
         let began = Instant::now();
@@ -185,7 +186,7 @@ impl Pages {
         (self.known.checksum_failures, self.known.damaged_backup) = (counted, backup);
         self.save();
         if has_counted && self.known.damage.is_none() {
-            self.rests_until = Instant::now() + REST_MIN.max(began.elapsed() * 10);
+            self.rests_until = Instant::now() + policy::backoff(began.elapsed());
         }
         Ok(())
     }
@@ -266,11 +267,13 @@ impl Pages {
             .skipped
             .clone()
             .or_else(|| self.inventory.failure.clone());
-        if self.known.damage.is_some() || unknown.is_some() {
-            self.flaws.clean_after.clear();
-        } else if Instant::now() >= self.rests_until {
-            self.flaws.clean_after = heard;
-        }
+        let result = ScrubResult {
+            reported_before: heard,
+            is_corrupt: self.known.damage.is_some(),
+            is_complete: unknown.is_none(),
+            is_backing_off: Instant::now() < self.rests_until,
+        };
+        result.apply_to(&mut self.flaws.clean_after);
         self.has_read_all();
         if let Some(why) = unknown {
             bail!(why);
@@ -288,12 +291,10 @@ impl Pages {
     /// Reads for about one [`LOOK`], if a pass is due.
     async fn go_on_slowly(&mut self) -> anyhow::Result<()> {
         let settings = settings(&self.monitor);
-        // A clock that was set back must not put the next pass off.
-        let age = Duration::from_secs(now().abs_diff(self.known.verified_at));
         let every = Duration::from_millis(settings.verify_every_ms);
         let under_way = self.slow.take();
-        let is_due = age >= every || self.known.skipped.is_some();
-        if every.is_zero() || !is_due || Instant::now() < self.slow_from {
+        let is_due = policy::is_background_scrub_due(&self.known, every, now());
+        if !is_due || Instant::now() < self.slow_from {
             return Ok(());
         }
         let passed = self.known.passed.clone();
