@@ -1,22 +1,18 @@
 //! Begins a rehearsal on the primary when the setting `rehearse` asks for one, and the last minute was quiet.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
-use pgha_core::ClusterState;
+use anyhow::{Context as _, bail};
 use pgha_core::report::Trouble;
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::Session;
 use tokio::time::{Instant, sleep};
 
+use super::policy::{OVERDUE_AFTER, QUIET_PERIOD, check_quiet, is_due};
 use super::rehearse;
 use crate::{HealthMonitor, compare, sql};
 
 const NAME: &str = "rehearsal";
-const QUIET_FOR: Duration = Duration::from_secs(60);
-/// Most clusters have a quiet minute each night.
-const WARNS_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Works until the process ends.
 pub fn rehearse_when_due(monitor: &Arc<HealthMonitor>) {
@@ -30,10 +26,10 @@ async fn keep(monitor: Arc<HealthMonitor>) {
     let mut waits_since = None;
     loop {
         let view = joined.raft.state().borrow().clone();
-        if !monitor.gate.is_open() || !is_due(&view.state) {
+        if !monitor.gate.is_open() || !is_due(&view.state, rehearse::now()) {
             waits_since = None;
             monitor.node.troubles.warn(NAME, None);
-            sleep(QUIET_FOR / 10).await;
+            sleep(QUIET_PERIOD / 10).await;
             continue;
         }
         let unlogged = monitor.checks.unlogged.borrow().clone();
@@ -43,7 +39,7 @@ async fn keep(monitor: Arc<HealthMonitor>) {
                 way_out: "use ALTER TABLE ... SET LOGGED, or run `pgha-ctl rehearse` when their rows may be lost".to_owned(),
             };
             monitor.node.troubles.warn(NAME, Some(warning));
-            sleep(QUIET_FOR / 10).await;
+            sleep(QUIET_PERIOD / 10).await;
             continue;
         }
         let since = *waits_since.get_or_insert_with(Instant::now);
@@ -62,31 +58,22 @@ async fn keep(monitor: Arc<HealthMonitor>) {
             monitor
                 .node
                 .troubles
-                .warn(NAME, (since.elapsed() > WARNS_AFTER).then_some(trouble));
+                .warn(NAME, (since.elapsed() > OVERDUE_AFTER).then_some(trouble));
         }
     }
-}
-
-fn is_due(state: &ClusterState) -> bool {
-    let last = state.rehearsal.as_ref().map_or(0, |last| last.at);
-    let every = state.settings.rehearse.seconds();
-    every.is_some_and(|every| rehearse::now() >= last + every)
 }
 
 async fn rehearse_if_quiet(monitor: &HealthMonitor, writes_max: u64) -> anyhow::Result<()> {
     let epoch = monitor.gate.open_epoch();
     let before = transactions(monitor).await;
-    sleep(QUIET_FOR).await;
-    let each_second = transactions(monitor).await?.saturating_sub(before?) / QUIET_FOR.as_secs();
-    ensure!(
-        each_second <= writes_max,
-        "{each_second} transactions a second write"
-    );
+    sleep(QUIET_PERIOD).await;
+    let written = transactions(monitor).await?.saturating_sub(before?);
+    check_quiet(written, writes_max)?;
     if let Some(unlogged) = compare::unlogged_tables(monitor, true).await? {
         bail!(unlogged);
     }
     let view = monitor.node.require_joined()?.raft.state().borrow().clone();
-    if monitor.gate.open_epoch() == epoch && is_due(&view.state) {
+    if monitor.gate.open_epoch() == epoch && is_due(&view.state, rehearse::now()) {
         let ran = rehearse::run(monitor, "pgha", &|_| {}).await;
         ran.map_err(|status| anyhow::anyhow!("{}", status.message()))?;
     }

@@ -2,6 +2,7 @@
 
 mod due;
 mod obstacle;
+mod policy;
 mod rehearse;
 mod report;
 

@@ -5,6 +5,8 @@ use pgha_node::context::Joined;
 use pgha_node::operations::target::Targets;
 use pgha_node::rpc::{RefusalCode, Refused};
 
+use super::policy::check_idle;
+
 /// The member that takes writes.
 pub(super) fn primary(joined: &Joined) -> Result<MemberName, Refused> {
     let view = joined.raft.state().borrow().clone();
@@ -32,31 +34,14 @@ pub(super) fn candidates(joined: &Joined) -> Result<Vec<MemberName>, Refused> {
         .keys()
         .filter_map(|name| seen.report(name))
         .collect();
-    let backs_up = reports
-        .iter()
-        .find_map(|report| Some((&report.name, report.backup.as_ref()?.runs.as_ref()?)));
     let runs = joined.rehearsal().filter(|last| last.runs_in.is_some());
     let rehearses = runs.map(|it| it.primary).filter(|name| *name != primary);
-    let busy = if state.paused {
-        "the cluster is paused: `pgha-ctl resume` first".to_owned()
-    } else if state.upgrade.is_some()
-        || reports
-            .windows(2)
-            .any(|two| two[0].version != two[1].version)
-    {
-        "an upgrade is under way: finish it first".to_owned()
-    } else if let Some((name, what)) = backs_up {
-        format!("{name}: {what}: wait for its end")
-    } else if let Some(name) = rehearses {
-        format!("{name} rehearses already: wait for its end")
-    } else {
-        return meant(&Targets {
-            state,
-            seen: &seen,
-            primary: Some(&primary),
-        });
-    };
-    Err(busy.into())
+    check_idle(state, &reports, rehearses).map_err(|busy| busy.to_string())?;
+    meant(&Targets {
+        state,
+        seen: &seen,
+        primary: Some(&primary),
+    })
 }
 
 fn meant(targets: &Targets<'_>) -> Result<Vec<MemberName>, Refused> {

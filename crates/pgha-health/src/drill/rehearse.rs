@@ -17,6 +17,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
+use super::policy::may_continue;
 use super::{obstacle, report};
 use crate::doctor::examine;
 use crate::{HealthMonitor, compare, survey};
@@ -101,9 +102,8 @@ impl Run<'_> {
             if self.report.unfit.contains_key(&name) {
                 continue;
             }
-            let has_lost = |it: &Switchover| it.missing.iter().any(|program| !program.was_idle);
             ensure!(
-                !self.report.switchovers.iter().any(has_lost),
+                may_continue(&self.report.switchovers),
                 "it stopped before {name}"
             );
             obstacle::candidates(self.joined)
