@@ -12,16 +12,17 @@ use std::time::Duration;
 use pgha_core::{Lsn, MemberName};
 use pgha_node::context::{Joined, Node};
 use pgha_node::postgres::room;
+use pgha_node::rpc::progress::ProgressFn;
 use pgha_node::rundir::end_stray;
 use pgha_pgbackrest::{Target, ToolOutput};
 use pgha_postgres::job::RestoredCopy;
 use tokio::time::Instant;
 
+use crate::Backups;
 use crate::copy::archive_all;
 use crate::line::Start;
 use crate::moment::{self, Moment};
 use crate::recovery::{Purpose, Recovery, Stop, TELL};
-use crate::{Backups, Say};
 
 const TABLESPACES: &str = ".tablespaces-";
 /// For WAL while it is replayed.
@@ -57,7 +58,7 @@ impl Recovery {
     }
 
     /// Copies the data back.
-    pub(crate) async fn restore(&self, start: &Start, tell: &Say<'_>) -> Result<(), String> {
+    pub(crate) async fn restore(&self, start: &Start, tell: &ProgressFn<'_>) -> Result<(), String> {
         let made = fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -100,7 +101,7 @@ impl Recovery {
         &self,
         target: &Target,
         start: Start,
-        tell: &Say<'_>,
+        tell: &ProgressFn<'_>,
     ) -> Result<(Start, Moment), String> {
         if let Target::Name(name) = target {
             return self.bring_back_to_point(name, start, tell).await;
@@ -121,7 +122,7 @@ impl Recovery {
         &self,
         name: &str,
         last: Start,
-        tell: &Say<'_>,
+        tell: &ProgressFn<'_>,
     ) -> Result<(Start, Moment), String> {
         let is_copied = self.beside.is_none();
         if is_copied {

@@ -40,6 +40,7 @@ use pgha_config::{BackupConfig, Config};
 use pgha_core::report::{BackupReport, KeptBackups, Proof, Restored};
 use pgha_core::{ClusterState, SystemIdentifier, TimelineId};
 use pgha_node::context::Node;
+use pgha_node::rpc::progress::ProgressFn;
 use pgha_pgbackrest::archive::Archiving;
 use pgha_pgbackrest::{Backup, Conf, Options, Pgbackrest, Server, Stanza, find_program, read_file};
 use pgha_postgres::session::OWN_ROLE;
@@ -64,9 +65,7 @@ pub use service::BackupService;
 const BACKUP_RUNS: &str = "a backup runs";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Tells how it goes on.
-type Say<'a> = dyn Fn(String) + Send + Sync + 'a;
-pub type Tell = Box<Say<'static>>;
+pub type Tell = Box<ProgressFn<'static>>;
 
 /// Does the work of a program that ends with it.
 fn run_to_the_end(work: impl Future<Output = anyhow::Result<()>>) -> ExitCode {

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use pgha_core::Lsn;
+use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::{ControlData, TimedRecord, WalFiles, segment_name, segment_number};
 use tokio::time::Instant;
 
-use crate::Say;
 use crate::line::Start;
 use crate::recovery::{Purpose, Recovery, Stop, TELL};
 
@@ -45,7 +45,7 @@ pub(crate) async fn restore_point(
     recovery: &Recovery,
     start: &Start,
     name: &str,
-    tell: &Say<'_>,
+    tell: &ProgressFn<'_>,
 ) -> Result<Lsn, String> {
     let mut files = Files::of(recovery, start)?;
     let newest = start.newest.as_deref();

@@ -5,6 +5,7 @@ use std::fs;
 use std::time::Duration;
 
 use pgha_core::Lsn;
+use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::control::ClusterState;
 use pgha_postgres::private_postmaster::PrivatePostmaster;
 use pgha_postgres::timeline::{block_timelines, correct_history, history_path, parse_history};
@@ -14,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::line::Line;
 use crate::recovery::{ANSWER_MAX, End, PORT, Purpose, Recovery, Running, Stop, TELL};
-use crate::{Say, sql};
+use crate::sql;
 
 const HBA_FILE: &str = "restore.hba";
 const LOOK: Duration = Duration::from_millis(200);
@@ -49,7 +50,7 @@ impl Recovery {
         &self,
         line: &Line,
         stop: &Stop,
-        tell: &Say<'_>,
+        tell: &ProgressFn<'_>,
     ) -> Result<Running, String> {
         if self.purpose == Purpose::New {
             // It would take the next number that has no history, which may be that of files in the repository.
@@ -132,7 +133,11 @@ impl Recovery {
     }
 
     /// Waits until replay has paused or ended. Only a paused one tells where.
-    async fn arrive(&self, server: &mut Child, tell: &Say<'_>) -> Result<Option<End>, String> {
+    async fn arrive(
+        &self,
+        server: &mut Child,
+        tell: &ProgressFn<'_>,
+    ) -> Result<Option<End>, String> {
         let mut told = Instant::now();
         loop {
             if let Ok(Some(status)) = server.try_wait() {

@@ -84,3 +84,8 @@ pub fn human_bytes(bytes: u64) -> String {
     let digits = usize::from(unit > 0 && scaled < 100.0);
     format!("{scaled:.digits$} {}", UNITS[unit])
 }
+
+/// Replaces control characters with spaces, so that names from users cannot forge lines in logs or terminals.
+pub fn single_line(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}

@@ -1,16 +1,17 @@
 //! Writes results to standard output, in the form that the user chose. Columns and sizes are readable on a narrow terminal, and by
 //! `grep` and `awk` through a pipe.
 
-use std::io;
-use std::io::{IsTerminal, Write};
+use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 
 use comfy_table::{ContentArrangement, Row, Table, presets};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-pub(crate) use pgha_core::text::human_bytes;
+use pgha_core::text::single_line;
 use serde::Serialize;
 
 use crate::error::{CtlError, Result};
+
+pub(crate) use pgha_core::text::human_bytes;
 
 /// The form of a command's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -87,7 +88,7 @@ pub(crate) fn has_reader() -> bool {
 
 /// The text without line breaks and what else a terminal acts on: some of it was typed by other people.
 pub(crate) fn on_one_line(text: &str) -> String {
-    text.replace(char::is_control, " ")
+    single_line(&text)
 }
 
 /// A line to standard error. A closed standard error is no reason to stop in the middle of a change.

@@ -11,10 +11,10 @@ use pgha_core::{Lsn, Settings};
 use pgha_node::context::{Event, Node};
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
 use pgha_pgbackrest::archive;
-use pgha_postgres::Session;
 use pgha_postgres::config::conf::read_conf;
 use pgha_postgres::config::{INCLUDE_FILE, WalBounds, altered};
 use pgha_postgres::files::on_disk;
+use pgha_postgres::{CHECKPOINT_TIMEOUT, Session};
 use tokio::sync::watch;
 
 use crate::old_wal::remove_old_wal;
@@ -31,7 +31,6 @@ const USUAL_KEPT: u64 = 128 << 20;
 const USUAL_KEPT_WITHOUT_SLOTS: u64 = 1 << 30;
 /// A limit falls at once and rises after this time, so that PostgreSQL does not reload at every look.
 const RISES_AFTER: Duration = Duration::from_secs(30);
-const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 
 /// Whether `limit` replaces that of slots. One that was set by hand counts.
 pub(crate) fn lowers_slots(node: &Node, limit: u64) -> bool {
@@ -249,7 +248,7 @@ impl Watch {
         self.checkpoint = Some(tokio::spawn(async move {
             let ordered = async {
                 let session = Session::connect(&options, STATEMENT_MAX).await?;
-                session.checkpoint(CHECKPOINT_MAX).await
+                session.checkpoint(CHECKPOINT_TIMEOUT).await
             };
             if let Err(error) = ordered.await {
                 tracing::debug!(%error, "no checkpoint has freed WAL");

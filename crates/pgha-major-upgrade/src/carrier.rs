@@ -4,7 +4,7 @@ use anyhow::{Context as _, bail};
 use futures_util::future::try_join_all;
 use pgha_core::Lsn;
 use pgha_postgres::session::logical::Database;
-use pgha_postgres::{Session, SessionOptions};
+use pgha_postgres::{CHECKPOINT_TIMEOUT, Session, SessionOptions};
 
 use crate::consumers::{Marks, Seen};
 use crate::duty::{Duty, Lasting};
@@ -12,7 +12,6 @@ use crate::shadow::Twin;
 use crate::site::ANSWER_MAX;
 use crate::sql::compare::{Report, SchemaComparison};
 use crate::sql::{self, Consumer, Pairing, RoleNames, Sequences};
-use crate::standby::CHECKPOINT_MAX;
 
 /// Limits the load and the memory of a comparison of many databases.
 const DATABASES_AT_ONCE: usize = 4;
@@ -239,7 +238,7 @@ impl Carrier {
         for pair in self.pairs.iter().filter(|_| duty.upgrade.former.is_none()) {
             sql::feed::make_feed(&pair.twin, &pair.database, duty.upgrade.serves).await?;
         }
-        Ok(self.first()?.twin.checkpoint(CHECKPOINT_MAX).await?)
+        Ok(self.first()?.twin.checkpoint(CHECKPOINT_TIMEOUT).await?)
     }
 }
 

@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use parking_lot::Mutex;
 use pgha_core::journal::Cause;
 use pgha_core::report::{MemberReport, Trouble};
+use pgha_core::text::single_line;
 use pgha_core::upgrade::{ComparisonRequest, TwinReport, TwinState, Upgrade, Verdict};
 use pgha_core::{ClusterState, MemberName, Phase, SystemIdentifier};
 use pgha_node::context::Event;
@@ -86,7 +87,7 @@ impl<'a> Duty<'a> {
         let before = report.clone();
         change(&mut report);
         // Users name tables and roles, and must not write lines of the log by that.
-        report.text = report.text.replace(char::is_control, " ");
+        report.text = single_line(&report.text);
         if *report != before {
             self.site.node.send(Event::Twin(Some(report.clone())));
         }
@@ -114,7 +115,7 @@ impl<'a> Duty<'a> {
     }
 
     pub(crate) fn set_verdict(&self, request: ComparisonRequest, equal: bool, text: &str) {
-        let (request, text) = (request.index, text.replace(char::is_control, " "));
+        let (request, text) = (request.index, single_line(&text));
         self.change(|report| {
             report.verdict = Some(Verdict {
                 request,

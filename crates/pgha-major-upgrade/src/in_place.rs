@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use pgha_core::Lsn;
 use pgha_core::upgrade::{Seal, TwinState, TwinTask};
 use pgha_postgres::files::on_disk;
-use pgha_postgres::{ControlData, Installation, Session};
+use pgha_postgres::{CHECKPOINT_TIMEOUT, ControlData, Installation, Session};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::catalogs::SavedCatalogs;
@@ -93,7 +93,7 @@ async fn stop_at(site: &Site<'_>, copy: &Session, end: Lsn) -> anyhow::Result<St
     let replayed = timeout(ANSWER_MAX, replays(copy, end)).await;
     replayed.context("the copy lacks the last WAL of the primary")??;
     let end = copy.position().await?;
-    copy.checkpoint(standby::CHECKPOINT_MAX).await?;
+    copy.checkpoint(CHECKPOINT_TIMEOUT).await?;
     let programs = site.server.installation();
     let control = on_disk(|| ControlData::read(&programs, &site.copy_directory()))?;
     Ok(Stop {

@@ -6,8 +6,9 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use pgha_core::Lsn;
 use pgha_core::upgrade::{Former, TwinState};
+use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::session::logical::{Database, is_own_slot};
-use pgha_postgres::{Installation, Session};
+use pgha_postgres::{CHECKPOINT_TIMEOUT, Installation, Session};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -18,14 +19,13 @@ use crate::duty::{Duty, Lasting, handover, is_lasting, lasting};
 use crate::policy::{head_start, ids_are_ahead};
 use crate::seal::seal;
 use crate::shadow::{Role, Twin};
-use crate::site::{ANSWER_MAX, Say};
+use crate::site::ANSWER_MAX;
 use crate::sql::{self, Prevents};
 use crate::standby::is_standby_slot;
 use crate::verify::Verifier;
 
 /// Between two looks at roles and large objects.
 const CARRY: Duration = Duration::from_secs(2);
-const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 
 /// Returns once the twin was sealed in vain, and has to start again.
 pub(crate) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::Result<()> {
@@ -86,7 +86,7 @@ pub(crate) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
 pub(crate) async fn pass_primary(duty: &Duty<'_>, primary: &Session) -> anyhow::Result<Lsn> {
     let now = primary.position().await?;
     // The copy of a standby begins at the last checkpoint that it has replayed.
-    primary.checkpoint(CHECKPOINT_MAX).await?;
+    primary.checkpoint(CHECKPOINT_TIMEOUT).await?;
     let (own, end) = (duty.site.own_session().await?, primary.position().await?);
     while own.position().await? < end {
         duty.say("it waits for its own PostgreSQL to catch up".to_owned());
@@ -191,7 +191,11 @@ impl<'a> Lead<'a> {
     }
 
     /// Freezes the primary's schema and makes its slots. A copy of this member's data then ends after the returned position.
-    pub(crate) async fn publish(&self, primary: &Session, say: &Say<'_>) -> anyhow::Result<Lsn> {
+    pub(crate) async fn publish(
+        &self,
+        primary: &Session,
+        say: &ProgressFn<'_>,
+    ) -> anyhow::Result<Lsn> {
         let duty = self.duty;
         say("it prepares the primary".to_owned());
         sql::feed::drop_slots_that(primary, is_own_slot).await?;

@@ -10,6 +10,7 @@ use pgha_core::text::human_bytes;
 use pgha_core::upgrade::{RowCheck, Stage, TwinState, Upgrade};
 use pgha_core::{ClusterState, Level, Lsn};
 use pgha_node::context::Node;
+use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::{Installation, Session};
 use pgha_proto::v1;
 use tokio::time::{Instant, sleep, timeout};
@@ -23,7 +24,7 @@ use crate::lead::Lead;
 use crate::plans::Plans;
 use crate::replies::{comparison, millis};
 use crate::shadow::{self, Role, Statement, Twin};
-use crate::site::{ANSWER_MAX, Say, Site};
+use crate::site::{ANSWER_MAX, Site};
 use crate::{policy, rollback_trial, sql};
 
 /// What the lead reports to end a rehearsal.
@@ -43,7 +44,7 @@ pub(crate) struct RehearsalOptions {
 pub(crate) async fn rehearse(
     node: &Arc<Node>,
     options: RehearsalOptions,
-    say: &Say<'_>,
+    say: &ProgressFn<'_>,
     register: impl Future<Output = anyhow::Result<()>>,
     unwanted: impl Future<Output = ()>,
 ) -> anyhow::Result<v1::Rehearsal> {
@@ -77,7 +78,7 @@ struct Rehearsal<'a> {
     site: &'a Site<'a>,
     to: Installation,
     options: RehearsalOptions,
-    say: &'a Say<'a>,
+    say: &'a ProgressFn<'a>,
     report: v1::Rehearsal,
     step_began: Instant,
     /// None without `pg_stat_statements`.

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::bail;
+use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::files::on_disk;
 use pgha_postgres::session::logical::Database;
 use pgha_postgres::{Session, twin};
@@ -13,7 +14,7 @@ use tokio::time::sleep;
 use crate::door::{Behind, Door};
 use crate::replies::limited;
 use crate::shadow::{Role, Twin};
-use crate::site::{ANSWER_MAX, Say, Site, limits_of_subscriber, place};
+use crate::site::{ANSWER_MAX, Site, limits_of_subscriber, place};
 use crate::sql::{self, TrialRows};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -22,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) async fn run(
     site: &Site<'_>,
     new: &Session,
-    progress: &Say<'_>,
+    progress: &ProgressFn<'_>,
 ) -> anyhow::Result<v1::RollbackTrial> {
     let (programs, directory) = (site.server.installation(), site.copy_directory());
     on_disk(|| twin::reduce_to_catalogs(&directory, programs.version.major))?;

@@ -12,6 +12,7 @@ use pgha_core::upgrade::TwinTask;
 use pgha_core::{ClusterState, SystemIdentifier};
 use pgha_node::context::{Joined, Node};
 use pgha_node::postgres::{LocalPostgres, own_copy};
+use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::files::on_disk;
 use pgha_postgres::job::{self, CloneOptions};
 use pgha_postgres::shadow_processes::end_processes;
@@ -23,9 +24,6 @@ use crate::shadow::{self, Conversion, Origin, Place, Role, Twin};
 use crate::sql::{self, Pairing};
 
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(10);
-
-/// Tells how it goes on.
-pub(crate) type Say<'a> = dyn Fn(String) + Send + Sync + 'a;
 
 pub(crate) fn place(server: &LocalPostgres) -> Place {
     Place {
@@ -155,14 +153,18 @@ impl<'a> Site<'a> {
     }
 
     /// Copies this member's own data, and starts the copy. `role` has to be that of a standby.
-    pub(crate) async fn copy_own(&self, role: &Role, say: &Say<'_>) -> anyhow::Result<Twin> {
+    pub(crate) async fn copy_own(&self, role: &Role, say: &ProgressFn<'_>) -> anyhow::Result<Twin> {
         let (programs, directory) = (self.server.installation(), self.copy_directory());
         let options = own_copy(self.server, &self.state())?;
         self.copy(&programs, &directory, options, say).await?;
         self.start_copy(role, say).await
     }
 
-    pub(crate) async fn start_copy(&self, role: &Role, say: &Say<'_>) -> anyhow::Result<Twin> {
+    pub(crate) async fn start_copy(
+        &self,
+        role: &Role,
+        say: &ProgressFn<'_>,
+    ) -> anyhow::Result<Twin> {
         let (programs, directory) = (self.server.installation(), self.copy_directory());
         say("it replays the WAL of the copy".to_owned());
         let limits = sql::limits::limits_in_force(&self.own_session().await?).await?;
@@ -174,7 +176,7 @@ impl<'a> Site<'a> {
         programs: &Installation,
         directory: &Path,
         options: CloneOptions,
-        say: &Say<'_>,
+        say: &ProgressFn<'_>,
     ) -> anyhow::Result<()> {
         let place = place(self.server);
         place.make()?;

@@ -11,7 +11,7 @@ use pgha_node::postgres::own_copy;
 use pgha_postgres::job::{CloneOptions, JobOptions};
 use pgha_postgres::session::OWN_ROLE;
 use pgha_postgres::session::logical::NAME;
-use pgha_postgres::{Installation, Session};
+use pgha_postgres::{CHECKPOINT_TIMEOUT, Installation, Session};
 use tokio::time::{Instant, sleep};
 
 use crate::door::{self, Behind, Door};
@@ -24,7 +24,6 @@ const LOOK: Duration = Duration::from_millis(100);
 const LOOK_AT_THE_END: Duration = Duration::from_millis(3);
 /// A twin that gets no further for this long behind a server that answers lacks WAL, or has left the line.
 const DETACHED_MAX: Duration = Duration::from_secs(20);
-pub(crate) const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 
 pub(crate) fn is_standby_slot(name: &str) -> bool {
     name.starts_with(&format!("{NAME}_for_"))
@@ -131,7 +130,7 @@ pub(crate) async fn watch(
         // A standby writes its pages up to the last checkpoint that it has replayed, so the lead's comes first.
         if handover != prepared && (duty.upgrade.in_place || lead == handover.map(TwinState::Ready))
         {
-            session.checkpoint(CHECKPOINT_MAX).await?;
+            session.checkpoint(CHECKPOINT_TIMEOUT).await?;
             prepared = handover;
         }
         let look = async {

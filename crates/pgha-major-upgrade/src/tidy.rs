@@ -1,6 +1,7 @@
 //! Removes what a change of version has left: the twin, its slots, and on the primary the guard and the publications.
 
 use pgha_core::report::MemberState;
+use pgha_core::text::single_line;
 use pgha_core::upgrade::{TwinReport, TwinState};
 use pgha_core::{ClusterState, Epoch};
 use pgha_node::context::Event;
@@ -31,7 +32,7 @@ impl Tidy {
                 state: state_of_twin,
                 system_identifier: None,
                 verdict: None,
-                text: text.replace(char::is_control, " "),
+                text: single_line(&text),
             });
             site.node.send(Event::Twin(report));
         };

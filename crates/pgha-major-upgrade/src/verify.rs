@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::bail;
 use pgha_core::report::Trouble;
 use pgha_core::upgrade::{ComparisonRequest, RowCheck};
+use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::Session;
 use pgha_proto::v1;
 use tokio::sync::{Mutex, mpsc};
@@ -15,7 +16,7 @@ use crate::carrier::Carrier;
 use crate::door::Door;
 use crate::duty::{Duty, Lasting, is_lasting};
 use crate::replies::{COMPARISONS, UpgradeReplies, comparison, send_progress, send_result};
-use crate::site::{ANSWER_MAX, Say};
+use crate::site::ANSWER_MAX;
 use crate::sql::compare::{Report, RowComparison};
 use crate::sql::{self, Prevents};
 
@@ -122,7 +123,7 @@ impl Verifier<'_> {
     pub(crate) async fn compare(
         &self,
         rows: RowCheck,
-        progress: &Say<'_>,
+        progress: &ProgressFn<'_>,
     ) -> anyhow::Result<Report> {
         let mut retries = Retries { count: 0, progress };
         progress("comparing the catalogs".to_owned());
@@ -174,7 +175,7 @@ impl Verifier<'_> {
         (database, slot): (&str, &str),
         (rows, tables): (RowCheck, &mut Option<RowComparison>),
         report: &mut Report,
-        progress: &Say<'_>,
+        progress: &ProgressFn<'_>,
     ) -> anyhow::Result<()> {
         let primary = self.door.session().await?;
         sql::snapshot::abandon_snapshots(&primary).await?;
@@ -207,7 +208,10 @@ impl Verifier<'_> {
 }
 
 /// Shows what a snapshot waits for. Fails if that is a prepared transaction, which may never end.
-async fn report_writers(primary: &Session, progress: &Say<'_>) -> anyhow::Result<Infallible> {
+async fn report_writers(
+    primary: &Session,
+    progress: &ProgressFn<'_>,
+) -> anyhow::Result<Infallible> {
     loop {
         sleep(RETRY_INTERVAL).await;
         let mut obstacles = sql::obstacles::obstacles_of_server(primary)
@@ -227,7 +231,7 @@ async fn report_writers(primary: &Session, progress: &Say<'_>) -> anyhow::Result
 
 struct Retries<'a> {
     count: u32,
-    progress: &'a Say<'a>,
+    progress: &'a ProgressFn<'a>,
 }
 
 impl Retries<'_> {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use parking_lot::{Mutex, MutexGuard};
 use pgha_core::profile::Readiness;
 use pgha_core::report::Trouble;
+use pgha_core::text::single_line;
 
 use crate::wake::Wake;
 
@@ -107,6 +108,6 @@ impl Troubles {
 
 /// Users name tables and roles, and must not write lines of the log by that.
 fn on_one_line(Trouble { text, way_out }: Trouble) -> Trouble {
-    let [text, way_out] = [text, way_out].map(|it| it.replace(char::is_control, " "));
+    let [text, way_out] = [text, way_out].map(|it| single_line(&it));
     Trouble { text, way_out }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use pgha_core::journal::{Cause, JournalEntry};
+use pgha_core::text::single_line;
 use pgha_raft::StateView;
 use tokio::sync::watch;
 
@@ -48,7 +49,7 @@ fn last_change(journal: &[JournalEntry]) -> Option<(&Cause, String)> {
         }
         _ => format!("failover from {old} to {new}: {why}"),
     };
-    Some((cause, line.replace(char::is_control, " ")))
+    Some((cause, single_line(&line)))
 }
 
 #[cfg(test)]

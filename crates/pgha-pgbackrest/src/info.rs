@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use pgha_core::text::single_line;
 use pgha_core::{Lsn, SystemIdentifier, TimelineId};
 use serde::Deserialize;
 
@@ -220,7 +221,7 @@ impl Stanza {
 
     fn read_of(json: &str, former: Option<u64>) -> Result<Self, String> {
         // It quotes a file that it cannot read as it is.
-        let json = json.replace(char::is_control, " ");
+        let json = single_line(&json);
         let answers: Vec<Answer> = serde_json::from_str(&json)
             .map_err(|error| format!("its answer is not understood: {error}"))?;
         let Some(answer) = answers.into_iter().next() else {

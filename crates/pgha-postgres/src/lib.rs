@@ -11,6 +11,8 @@ pub mod session;
 pub mod shadow_processes;
 mod source;
 
+use std::time::Duration;
+
 pub use dsn::Dsn;
 pub use initdb::{Fill, InitdbOptions, initdb};
 pub use job::{Job, JobError, Progress};
@@ -21,3 +23,6 @@ pub use source::{
     SourceAnswer, SourceError, SourceOptions, advance_source_slot, ask_source, drop_source_slot,
     log_in_to_source,
 };
+
+/// How long pgha waits for a checkpoint.
+pub const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(600);

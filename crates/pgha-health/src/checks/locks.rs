@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use pgha_core::report::Trouble;
+use pgha_core::text::single_line;
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::{Session, SessionError};
 use tokio::time::Instant;
@@ -93,7 +94,7 @@ async fn cancel(
         "lock_queue_max of {max:?} cancelled a statement with {} sessions behind it: {}",
         seen.queue.behind, seen.text
     );
-    let why = why.replace(char::is_control, " ");
+    let why = single_line(&why);
     if sql::lock_queues::cancel_head(session, &seen.queue, &why, STATEMENT_MAX).await? {
         monitor.checks.heads_cancelled.fetch_add(1, Relaxed);
         note_event(monitor, "lock_queue", &why).await;

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use pgha_core::Settings;
 use pgha_core::report::{OwnOrder, Trouble};
+use pgha_core::text::single_line;
 use pgha_node::context::wall_clock;
 use pgha_node::operations::own_orders::note_order;
 use pgha_node::postgres::STATEMENT_MAX;
@@ -101,7 +102,7 @@ fn settings(monitor: &HealthMonitor) -> Settings {
 
 /// Puts what pgha has found or done by itself into its log and into `pgha-ctl events`.
 pub(crate) async fn note_event(monitor: &HealthMonitor, kind: &str, text: &str) {
-    let text = text.replace(char::is_control, " ");
+    let text = single_line(&text);
     tracing::warn!("{text}");
     let joined = monitor.node.joined();
     let order = OwnOrder {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use pgha_core::Lsn;
 use pgha_core::report::Trouble;
+use pgha_core::text::single_line;
 use pgha_node::context::Event;
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::Session;
@@ -130,10 +131,7 @@ pub(crate) async fn answer(monitor: &HealthMonitor, read: bool) -> anyhow::Resul
 }
 
 fn unlogged(inventory: &Inventory) -> Option<String> {
-    let names = inventory
-        .unlogged
-        .iter()
-        .map(|name| name.replace(char::is_control, " "));
+    let names = inventory.unlogged.iter().map(|name| single_line(&name));
     let names = some_of(names, TABLES_SHOWN, ", ");
     (!names.is_empty()).then(|| format!("a change of primary empties the unlogged tables {names}"))
 }

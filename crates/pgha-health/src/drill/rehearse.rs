@@ -8,9 +8,11 @@ use futures_util::StreamExt as _;
 use pgha_core::MemberName;
 use pgha_core::profile::differences;
 use pgha_core::rehearsal::{Program, Rehearsal, Switchover};
+use pgha_core::text::single_line;
 use pgha_node::context::Joined;
 use pgha_node::operations::primary_change::PrimaryChange;
 use pgha_node::rpc::Refused;
+use pgha_node::rpc::progress::ProgressFn;
 use pgha_proto::v1;
 use pgha_proto::v1::outcome::Kind;
 use tokio::sync::Mutex;
@@ -33,8 +35,6 @@ const REASON_CHARS_MAX: usize = 500;
 
 static RUNS: Mutex<()> = Mutex::const_new(());
 
-type Say<'a> = dyn Fn(String) + Send + Sync + 'a;
-
 /// Seconds since 1970.
 pub(super) fn now() -> u64 {
     u64::try_from(jiff::Timestamp::now().as_second()).unwrap_or_default()
@@ -44,7 +44,7 @@ pub(super) fn now() -> u64 {
 pub(super) async fn run(
     monitor: &HealthMonitor,
     by: &str,
-    say: &Say<'_>,
+    say: &ProgressFn<'_>,
 ) -> Result<Rehearsal, Status> {
     let runs = RUNS.try_lock();
     let _runs = runs.map_err(|_| Refused::from("a rehearsal runs already: wait for its end"))?;
@@ -81,14 +81,14 @@ pub(super) async fn run(
 }
 
 fn short(text: &str) -> String {
-    let text = text.replace(char::is_control, " ");
+    let text = single_line(&text);
     text.chars().take(REASON_CHARS_MAX).collect()
 }
 
 struct Run<'a> {
     monitor: &'a HealthMonitor,
     joined: &'a Joined,
-    say: &'a Say<'a>,
+    say: &'a ProgressFn<'a>,
     /// After a change of primary that it has not ordered, the rehearsal orders no other.
     epoch: u64,
     report: Rehearsal,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pgha_core::rehearsal::Program;
 use pgha_core::stand_in::POOLED;
+use pgha_core::text::single_line;
 use pgha_data::config::quote_literal;
 use pgha_postgres::session::{Session, SessionError};
 
@@ -30,9 +31,7 @@ pub async fn programs(
     let programs = rows.iter().map(|row| {
         Ok(Program {
             name: row.required("name")?,
-            user: row
-                .required::<String>("usename")?
-                .replace(char::is_control, " "),
+            user: single_line(&row.required::<String>("usename")?),
             host: row.required("host")?,
             sessions: row.required("sessions")?,
             was_idle: row.flag("was_idle"),

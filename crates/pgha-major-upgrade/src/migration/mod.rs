@@ -13,6 +13,7 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use pgha_config::{Config, ReportFormat};
 use pgha_core::settings::parse_size;
+use pgha_core::text::single_line;
 use pgha_core::upgrade::{RowCheck, RowMethod};
 use pgha_node::postgres::{LocalPostgres, find_programs};
 use pgha_postgres::{Dsn, Session};
@@ -69,7 +70,7 @@ impl Outcome {
     fn new(outcome: &'static str, text: String) -> Self {
         Self {
             outcome,
-            text: text.replace(char::is_control, " "),
+            text: single_line(&text),
             comparison: None,
         }
     }

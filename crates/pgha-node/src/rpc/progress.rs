@@ -48,3 +48,6 @@ pub async fn progress(sender: &Sender, text: String) {
     let outcome = None;
     let _ = sender.send(Ok(v1::Progress { text, outcome })).await;
 }
+
+/// Receives the progress messages of a long operation.
+pub type ProgressFn<'a> = dyn Fn(String) + Send + Sync + 'a;

@@ -13,6 +13,8 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
+use pgha_data::files::At as _;
+use pgha_data::{IGNORED_PID, Installation, MarkerGuard};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
@@ -21,8 +23,7 @@ use tokio::time::{Instant, sleep_until};
 use super::Control;
 use super::error::{JobError, classify};
 use super::output::{Tail, progress};
-use pgha_data::files::At as _;
-use pgha_data::{IGNORED_PID, Installation, MarkerGuard};
+use crate::CHECKPOINT_TIMEOUT;
 
 /// The number of lines that may wait in the queue.
 const LINES_MAX: usize = 64;
@@ -33,14 +34,12 @@ const BURY_POLL: Duration = Duration::from_millis(5);
 /// Flushing or recovering a large copy takes as long as the disk needs. If pgha killed it on
 /// the way, the next attempt would begin anew and end the same way.
 const LOCAL_MAX: Duration = Duration::from_secs(3 * 3600);
-/// For the source's checkpoint. The disk of this source may stand still while another source is well.
-const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 
 /// How long the program may be silent after this line, if a long step begins with it
 /// (PostgreSQL 14 to 18, messages of the C locale).
 fn silent_for(line: &str) -> Option<Duration> {
     const STEPS: [(&str, Duration); 3] = [
-        ("waiting for checkpoint to complete", CHECKPOINT_MAX),
+        ("waiting for checkpoint to complete", CHECKPOINT_TIMEOUT),
         ("syncing target data directory", LOCAL_MAX),
         ("to complete crash recovery", LOCAL_MAX),
     ];
@@ -271,7 +270,7 @@ mod tests {
         for (line, expected) in [
             (
                 "pg_basebackup: initiating base backup, waiting for checkpoint to complete",
-                Some(CHECKPOINT_MAX),
+                Some(CHECKPOINT_TIMEOUT),
             ),
             ("pg_rewind: syncing target data directory", Some(LOCAL_MAX)),
             (

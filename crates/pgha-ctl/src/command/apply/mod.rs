@@ -4,6 +4,7 @@ mod file;
 
 use std::time::Duration;
 
+use pgha_core::text::single_line;
 use pgha_core::{Addresses, Member, MemberKind, RaftId, StoreId, Tags};
 use pgha_proto::v1;
 use pgha_proto::v1::order_request::Change;
@@ -140,7 +141,7 @@ async fn read_back(session: &Session, wanted: &Wanted) -> Result<Vec<String>> {
 }
 
 fn lines(changes: &[String]) -> String {
-    let line = |change: &String| format!("  {}\n", change.replace(char::is_control, " "));
+    let line = |change: &String| format!("  {}\n", single_line(change));
     changes.iter().map(line).collect()
 }
 

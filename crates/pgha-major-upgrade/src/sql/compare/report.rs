@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use pgha_core::text::single_line;
 use pgha_core::upgrade::RowMethod;
 use serde::Serialize;
 
@@ -101,7 +102,7 @@ impl Report {
 
 fn first_of(list: &[String]) -> String {
     let (named, rest) = list.split_at(list.len().min(NAMED_MAX));
-    let named = named.join("; ").replace(char::is_control, " ");
+    let named = single_line(&named.join("; "));
     match rest.len() {
         0 => named,
         more => format!("{named}; and {more} more"),

@@ -15,7 +15,7 @@ use pgha_core::decide::{Copies, JobDone, JobKind};
 use pgha_core::lineage::Position;
 use pgha_core::{ClusterState, Secret};
 use pgha_postgres::job::RestoredCopy;
-use pgha_postgres::{Fill, InitdbOptions, initdb};
+use pgha_postgres::{CHECKPOINT_TIMEOUT, Fill, InitdbOptions, initdb};
 use pgha_runtime::scripts::Occasion;
 use tokio_util::sync::CancellationToken;
 
@@ -25,7 +25,6 @@ use crate::lease::HolderShared;
 
 pub use replace::{own_copy, reaches};
 
-const CHECKPOINT_MAX: Duration = Duration::from_secs(600);
 /// A job without progress for this long is given up.
 const STALL_MAX: Duration = Duration::from_secs(120);
 
@@ -86,7 +85,7 @@ pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDo
             if handover.is_some() {
                 context.worker.server().renew_sorting(session).await;
             }
-            session.checkpoint(CHECKPOINT_MAX).await?;
+            session.checkpoint(CHECKPOINT_TIMEOUT).await?;
             Ok(JobDone::Checkpointed(handover))
         }
     }
