@@ -88,7 +88,7 @@ pub(crate) fn has_reader() -> bool {
 
 /// The text without line breaks and what else a terminal acts on: some of it was typed by other people.
 pub(crate) fn on_one_line(text: &str) -> String {
-    single_line(&text)
+    single_line(text)
 }
 
 /// A line to standard error. A closed standard error is no reason to stop in the middle of a change.

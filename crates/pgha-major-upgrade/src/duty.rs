@@ -115,7 +115,7 @@ impl<'a> Duty<'a> {
     }
 
     pub(crate) fn set_verdict(&self, request: ComparisonRequest, equal: bool, text: &str) {
-        let (request, text) = (request.index, single_line(&text));
+        let (request, text) = (request.index, single_line(text));
         self.change(|report| {
             report.verdict = Some(Verdict {
                 request,

@@ -221,7 +221,7 @@ impl Stanza {
 
     fn read_of(json: &str, former: Option<u64>) -> Result<Self, String> {
         // It quotes a file that it cannot read as it is.
-        let json = single_line(&json);
+        let json = single_line(json);
         let answers: Vec<Answer> = serde_json::from_str(&json)
             .map_err(|error| format!("its answer is not understood: {error}"))?;
         let Some(answer) = answers.into_iter().next() else {

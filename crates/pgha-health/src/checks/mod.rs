@@ -102,7 +102,7 @@ fn settings(monitor: &HealthMonitor) -> Settings {
 
 /// Puts what pgha has found or done by itself into its log and into `pgha-ctl events`.
 pub(crate) async fn note_event(monitor: &HealthMonitor, kind: &str, text: &str) {
-    let text = single_line(&text);
+    let text = single_line(text);
     tracing::warn!("{text}");
     let joined = monitor.node.joined();
     let order = OwnOrder {

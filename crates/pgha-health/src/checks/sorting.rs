@@ -164,7 +164,7 @@ way_out: "install PostgreSQL's contrib modules if amcheck is missing; pgha retri
         let name = &self.monitor.node.config.name;
         let (rebuild, accept) = (
             rebuild(indexes),
-            format!("`pgha-ctl accept-sorting {name}`"),
+            format!("`pgha-ctl accept-collation {name}`"),
         );
         let differs = format!(
             "this host sorts text in another order than the indexes have ({})",

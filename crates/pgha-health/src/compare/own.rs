@@ -131,7 +131,7 @@ pub(crate) async fn answer(monitor: &HealthMonitor, read: bool) -> anyhow::Resul
 }
 
 fn unlogged(inventory: &Inventory) -> Option<String> {
-    let names = inventory.unlogged.iter().map(|name| single_line(&name));
+    let names = inventory.unlogged.iter().map(|name| single_line(name));
     let names = some_of(names, TABLES_SHOWN, ", ");
     (!names.is_empty()).then(|| format!("a change of primary empties the unlogged tables {names}"))
 }

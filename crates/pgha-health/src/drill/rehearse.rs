@@ -81,7 +81,7 @@ pub(super) async fn run(
 }
 
 fn short(text: &str) -> String {
-    let text = single_line(&text);
+    let text = single_line(text);
     text.chars().take(REASON_CHARS_MAX).collect()
 }
 

@@ -22,7 +22,7 @@ pub(crate) async fn copy_globals(
         globals::globals(session, pairing).await?,
         globals::globals(to, pairing).await?,
     );
-    let name = quote_literal(&session.database())?;
+    let name = quote_literal(session.database())?;
     if !super::has_any(
         to,
         &format!("SELECT FROM pg_database WHERE datname = {name}"),
@@ -38,8 +38,7 @@ pub(crate) async fn copy_globals(
             .await?;
     }
     let roles = before.roles();
-    let is_copied =
-        |it: &Mismatch<'_>| is_copied_at_start(it, &before, &roles, &session.database());
+    let is_copied = |it: &Mismatch<'_>| is_copied_at_start(it, &before, &roles, session.database());
     let mut refused = globals::sync_selected(
         to,
         (&wanted, globals::globals(to, pairing).await?),
@@ -66,7 +65,7 @@ pub(crate) async fn reconcile_globals(
         globals::globals(to, pairing).await?,
     );
     let all = baseline
-        .resolve(&wanted, &found, &session.database())
+        .resolve(&wanted, &found, session.database())
         .into_iter();
     let copied = all.filter(|(_, resolution)| *resolution == Resolution::Copy);
     let mut copied: BTreeSet<_> = copied.map(|(it, _)| it.name.to_owned()).collect();
@@ -76,7 +75,7 @@ pub(crate) async fn reconcile_globals(
     for (it, resolution) in baseline.resolve(
         &wanted,
         &globals::globals(to, pairing).await?,
-        &session.database(),
+        session.database(),
     ) {
         copied.remove(it.name);
         let difference = failed

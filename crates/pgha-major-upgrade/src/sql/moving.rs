@@ -8,7 +8,7 @@ use super::feed::{self, PUBLISHED};
 use super::subscribe::{self, OWN};
 use super::{globals, names};
 
-/// On the server that the database leaves.
+// On the server that the database leaves.
 
 /// Which roles may not be able to log in on the target with the passwords that they bring, and the way out.
 pub(crate) async fn doubtful_passwords(session: &Session) -> Result<Option<String>, SessionError> {
@@ -76,7 +76,7 @@ pub(crate) async fn stop_writes(session: &Session, stops: bool) -> Result<(), Se
         .query(
             &format!(
                 "ALTER DATABASE {} {change}",
-                quote_identifier(&session.database())?
+                quote_identifier(session.database())?
             ),
             SHORT,
         )
@@ -148,7 +148,7 @@ pub(crate) async fn remove_feed(
     feed::remove_guard(session, say).await
 }
 
-/// On the server that it comes to.
+// On the server that it comes to.
 
 /// Whether this session's database has tables of users.
 pub(crate) async fn has_tables(session: &Session) -> Result<bool, SessionError> {
@@ -269,7 +269,7 @@ pub(crate) async fn refresh_views(session: &Session, like: &Session) -> Result<(
     Ok(())
 }
 
-/// On either server.
+// On either server.
 
 /// Returns true if the users' triggers do not fire in this session.
 pub(crate) async fn skips_triggers(session: &Session) -> Result<bool, SessionError> {

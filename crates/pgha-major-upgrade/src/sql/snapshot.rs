@@ -13,7 +13,7 @@ use crate::sql::compare::rows;
 pub(crate) async fn open_snapshot_at_position(session: &Session) -> Result<Lsn, SessionError> {
     let options = sender_options(session.version().major, true);
     let mut connection =
-        ReplicationConnection::open(session, Some(&session.database()), &options).await?;
+        ReplicationConnection::open(session, Some(session.database()), &options).await?;
     let command = format!(
         "CREATE_REPLICATION_SLOT {NAME}_snapshot_{} TEMPORARY LOGICAL pgoutput EXPORT_SNAPSHOT",
         rand::random::<u32>()

@@ -55,7 +55,7 @@ impl Definitions {
             (false, Some(options)) => {
                 let source = Session::connect(options, SHORT)
                     .await?
-                    .visit(&copy.database(), SHORT)
+                    .visit(copy.database(), SHORT)
                     .await?;
                 is_same_definition(&source, &found.text, wanted).await
             }
