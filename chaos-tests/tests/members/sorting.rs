@@ -74,7 +74,7 @@ async fn a_member_that_sorts_differently_leads_only_by_an_order() -> anyhow::Res
     for order in ["switchover", "failover"] {
         let answer = ctl.run(&[order, "--to", "n3", "--yes"]).await?;
         ensure!(
-            answer.code == 1 && answer.stderr.contains("pgha-ctl accept-sorting n3"),
+            answer.code == 1 && answer.stderr.contains("pgha-ctl accept-collation n3"),
             "{answer:?}"
         );
     }
@@ -98,7 +98,7 @@ async fn a_member_that_sorts_differently_leads_only_by_an_order() -> anyhow::Res
     .await?;
     told(
         &ctl,
-        &["accept-sorting", "n3", "--yes"],
+        &["accept-collation", "n3", "--yes"],
         &["REINDEX INDEX public.keys_pkey"],
     )
     .await?;

@@ -346,7 +346,7 @@ impl MemberReport {
         }
         if self.flaws.bars_writes() {
             return Some(format!(
-                "it sorts text in another order than the indexes have: `pgha-ctl accept-sorting {}` lets it lead, \
+                "it sorts text in another order than the indexes have: `pgha-ctl accept-collation {}` lets it lead, \
                  and lists the indexes to rebuild",
                 self.name
             ));

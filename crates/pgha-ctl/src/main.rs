@@ -127,7 +127,7 @@ async fn run(session: &Session, proof: &ProofArgs, command: Command) -> Result {
         Command::Member { command } => member::run(session, command).await,
         Command::Restart(args) => restart::run(session, args).await,
         Command::Work(command) => operate::work(session, command).await,
-        Command::AcceptSorting(args) => operate::accept_sorting(session, args).await,
+        Command::AcceptCollation(args) => operate::accept_sorting(session, args).await,
         Command::Reinit(args) => operate::reinit(session, args).await,
         Command::Drain(args) => operate::drain(session, args).await,
         Command::Undrain(args) => order(Change::Undrain(args.name), args.dry).await,

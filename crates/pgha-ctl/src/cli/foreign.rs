@@ -133,6 +133,7 @@ impl Command {
             | Self::Restart(_)
             | Self::Work(_)
             | Self::Reinit(_)
+            | Self::AcceptCollation(_)
             | Self::Drain(_)
             | Self::Undrain(_)
             | Self::Stop(_)

@@ -123,8 +123,9 @@ pub(crate) enum Command {
     /// Replace a replica's data by a copy.
     #[command(visible_alias = "rebuild")]
     Reinit(OneMember),
-    /// Let a member become primary although it sorts text differently, and list the indexes to rebuild then.
-    AcceptSorting(OneMember),
+    /// Let a member become primary despite a collation mismatch, and list the indexes to rebuild.
+    #[command(alias = "accept-sorting")]
+    AcceptCollation(OneMember),
     /// Prepare a member for work on its host: it serves nothing that another member can serve.
     Drain(NameArgs),
     /// Put a drained member back to work.
