@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use pgha_data::existing::stored_slots;
 use pgha_node::context::Node;
 use pgha_node::postgres::{CatchUp, JobContext};
 use pgha_pgbackrest::Target;
-use pgha_postgres::existing::stored_slots;
 use tokio::time::{Instant, sleep};
 
 use crate::Backups;
@@ -53,7 +53,7 @@ async fn start(node: &Node, backups: &Backups, job: &JobContext) -> Result<Runni
     let server = job.worker.server();
     let data_dir = server.layout.data_dir.clone();
     // Without it PostgreSQL would start as a primary.
-    pgha_postgres::prepare_standby(&data_dir).map_err(|error| error.to_string())?;
+    pgha_data::prepare_standby(&data_dir).map_err(|error| error.to_string())?;
     drop_logical_slots(&data_dir)
         .map_err(|error| format!("cannot drop a logical slot: {error}"))?;
     Recovery::beside(server, backups, data_dir, Purpose::CatchUp)

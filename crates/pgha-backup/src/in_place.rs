@@ -9,13 +9,13 @@ use std::time::Duration;
 use pgha_core::lineage::Lineage;
 use pgha_core::report::{MemberState, Restored};
 use pgha_core::{Lsn, Reason, TimelineId};
-use pgha_node::context::Node;
-use pgha_node::postgres::LocalPostgres;
-use pgha_pgbackrest::Target;
-use pgha_postgres::{
+use pgha_data::{
     ControlData, end_wal_at, is_mount_point, put_former_back, put_restored_in_place, restored_dir,
     write_atomically,
 };
+use pgha_node::context::Node;
+use pgha_node::postgres::LocalPostgres;
+use pgha_pgbackrest::Target;
 use pgha_runtime::restart;
 use serde::{Deserialize, Serialize};
 

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use pgha_core::{Lsn, TimelineId};
+use pgha_data::timeline::{Ancestor, history_name, parse_history, timeline_of};
 use pgha_pgbackrest::{Backup, Pgbackrest, Stanza, Target};
-use pgha_postgres::timeline::{Ancestor, history_name, parse_history, timeline_of};
 
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 

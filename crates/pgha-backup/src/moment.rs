@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use pgha_core::Lsn;
+use pgha_data::{ControlData, TimedRecord, WalFiles, segment_name, segment_number};
 use pgha_node::rpc::progress::ProgressFn;
-use pgha_postgres::{ControlData, TimedRecord, WalFiles, segment_name, segment_number};
 use tokio::time::Instant;
 
 use crate::line::Start;

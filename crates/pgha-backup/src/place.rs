@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgha_data::effective_user_name;
 use pgha_node::context::{Joined, Node};
 use pgha_pgbackrest::Stanza;
 use pgha_pgbackrest::archive::{failing, note_place, was_there};
-use pgha_postgres::effective_user_name;
 use tokio::time::Instant;
 
 use crate::{Backups, Tell, take_credentials};

@@ -10,10 +10,11 @@ use jiff::Timestamp;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pgha_core::Lsn;
+use pgha_data::Installation;
 use pgha_node::postgres::LocalPostgres;
 use pgha_pgbackrest::Pgbackrest;
 use pgha_postgres::session::OWN_ROLE;
-use pgha_postgres::{Installation, Session, SessionOptions};
+use pgha_postgres::{Session, SessionOptions};
 use tokio::process::{Child, Command};
 
 use crate::Backups;

@@ -5,11 +5,12 @@ use std::fs;
 use std::time::Duration;
 
 use pgha_core::Lsn;
+use pgha_data::control::ClusterState;
+use pgha_data::private_postmaster::PrivatePostmaster;
+use pgha_data::timeline::{block_timelines, correct_history, history_path, parse_history};
+use pgha_data::{ControlData, FileError, forget_locks, tablespaces};
 use pgha_node::rpc::progress::ProgressFn;
-use pgha_postgres::control::ClusterState;
-use pgha_postgres::private_postmaster::PrivatePostmaster;
-use pgha_postgres::timeline::{block_timelines, correct_history, history_path, parse_history};
-use pgha_postgres::{ControlData, FileError, Session, forget_locks, tablespaces};
+use pgha_postgres::Session;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 

@@ -9,10 +9,10 @@ use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use pgha_config::{Config, ConfigArgs, Surroundings, refuse_root};
 use pgha_core::TimelineId;
+use pgha_data::Installation;
+use pgha_data::existing::forget_cluster;
 use pgha_node::postgres::find_programs;
 use pgha_pgbackrest::{Backup, Pgbackrest, Target, find_program};
-use pgha_postgres::Installation;
-use pgha_postgres::existing::forget_cluster;
 
 use crate::line::{Start, last_before};
 use crate::list::ANSWER_MAX;

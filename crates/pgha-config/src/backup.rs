@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use pgha_core::settings::{format_size, parse_size};
+use pgha_data::config::UserParameters;
 use pgha_pgbackrest::{
     Keep, Options, Repository, Schedule, Times, add_option, parse_option, read_file,
 };
-use pgha_postgres::config::UserParameters;
 use pgha_runtime::environment::own_program;
 
 use crate::error::ConfigError;

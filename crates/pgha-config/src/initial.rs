@@ -5,8 +5,8 @@ use std::path::Path;
 
 use pgha_core::Settings;
 use pgha_core::settings::PARAMETER_PREFIX;
+use pgha_data::config::{ParameterTrust, UserParameters};
 use pgha_input::pair;
-use pgha_postgres::config::{ParameterTrust, UserParameters};
 
 use crate::error::ConfigError;
 use crate::resolver::Resolver;

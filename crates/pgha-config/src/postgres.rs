@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use pgha_core::settings::{HBA_PREFIX, IDENT_PREFIX};
 use pgha_core::{Secret, Settings};
-use pgha_input::{check_visible, pair};
-use pgha_postgres::config::{
+use pgha_data::config::{
     ClientAuth, HbaAddress, HbaAddressError, HbaError, UserParameters, check_shared_hba,
     check_shared_ident, lint_hba,
 };
-use pgha_postgres::existing::{access_lines, by_password};
+use pgha_data::existing::{access_lines, by_password};
+use pgha_input::{check_visible, pair};
 
 use crate::error::ConfigError;
 use crate::listeners::Advertised;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use pgha_postgres::existing::by_password;
+use pgha_data::existing::by_password;
 
 use crate::address::HostPort;
 use crate::error::{ConfigError, Source};

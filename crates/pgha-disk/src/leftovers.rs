@@ -6,8 +6,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use pgha_core::report::Disk;
+use pgha_data::swap::{asides, discard_asides};
 use pgha_node::context::Node;
-use pgha_postgres::swap::{asides, discard_asides};
 use pgha_raft::Store;
 
 use crate::places::{DATA, STORE, holds};

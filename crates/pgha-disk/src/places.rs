@@ -10,8 +10,8 @@ use nix::sys::statvfs::statvfs;
 use pgha_core::Lsn;
 use pgha_core::report::Disk;
 use pgha_core::room::{LAST_BYTES, Reserve, Room, WalRoom};
+use pgha_data::segment_number;
 use pgha_node::context::Node;
-use pgha_postgres::segment_number;
 use pgha_reserve::free_space;
 
 use crate::ballast::Ballast;

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use pgha_core::report::{Facts, Trouble};
+use pgha_data::postmaster::running_postmaster;
 use pgha_node::context::Node;
-use pgha_postgres::postmaster::running_postmaster;
 use pgha_reserve::State;
 
 /// The state of the library in the last postmaster that was inspected, by its process id. It cannot change while that runs.

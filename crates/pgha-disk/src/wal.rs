@@ -8,12 +8,12 @@ use pgha_core::report::Trouble;
 use pgha_core::room::{Keeper, WalRoom};
 use pgha_core::text::human_bytes;
 use pgha_core::{Lsn, Settings};
+use pgha_data::config::conf::read_conf;
+use pgha_data::config::{INCLUDE_FILE, WalBounds, altered};
+use pgha_data::files::on_disk;
 use pgha_node::context::{Event, Node};
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
 use pgha_pgbackrest::archive;
-use pgha_postgres::config::conf::read_conf;
-use pgha_postgres::config::{INCLUDE_FILE, WalBounds, altered};
-use pgha_postgres::files::on_disk;
 use pgha_postgres::{CHECKPOINT_TIMEOUT, Session};
 use tokio::sync::watch;
 

@@ -12,9 +12,9 @@ use std::cell::Cell;
 use std::fs;
 
 use nix::sys::signal::Signal;
+use pgha_data::pages::{RelationFile, replayed_blocks};
 use pgha_health::sql;
 use pgha_postgres::Session;
-use pgha_postgres::pages::{RelationFile, replayed_blocks};
 
 use crate::common::{LIMIT, Node, caught_up, execute, installation, value};
 

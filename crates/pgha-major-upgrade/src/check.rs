@@ -7,9 +7,10 @@ use anyhow::{Context as _, bail, ensure};
 use pgha_core::settings::PARAMETER_PREFIX;
 use pgha_core::text::human_bytes;
 use pgha_core::upgrade::TwinTask;
+use pgha_data::{Installation, is_mount_point, twin};
 use pgha_node::context::Node;
 use pgha_node::postgres::room;
-use pgha_postgres::{Installation, Session, is_mount_point, twin};
+use pgha_postgres::Session;
 use pgha_proto::v1;
 use tokio::time::Instant;
 

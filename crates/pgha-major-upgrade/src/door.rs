@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use pgha_core::MemberName;
+use pgha_data::config::{Conninfo, replication_options};
 use pgha_node::context::Node;
 use pgha_node::postgres::LocalPostgres;
 use pgha_node::rpc::tunnel::{CHUNK_BYTES, CHUNKS, RemoteStream, bytes, receive, send};
-use pgha_postgres::config::{Conninfo, replication_options};
 use pgha_postgres::session::OWN_ROLE;
 use pgha_postgres::{Session, SessionOptions};
 use pgha_proto::v1;

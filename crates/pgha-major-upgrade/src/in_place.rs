@@ -8,8 +8,9 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use pgha_core::Lsn;
 use pgha_core::upgrade::{Seal, TwinState, TwinTask};
-use pgha_postgres::files::on_disk;
-use pgha_postgres::{CHECKPOINT_TIMEOUT, ControlData, Installation, Session};
+use pgha_data::files::on_disk;
+use pgha_data::{ControlData, Installation};
+use pgha_postgres::{CHECKPOINT_TIMEOUT, Session};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::catalogs::SavedCatalogs;

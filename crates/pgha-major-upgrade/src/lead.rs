@@ -6,9 +6,10 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use pgha_core::Lsn;
 use pgha_core::upgrade::{Former, TwinState};
+use pgha_data::Installation;
 use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::session::logical::{Database, is_own_slot};
-use pgha_postgres::{CHECKPOINT_TIMEOUT, Installation, Session};
+use pgha_postgres::{CHECKPOINT_TIMEOUT, Session};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 

@@ -39,9 +39,9 @@ use std::time::Duration;
 use pgha_core::ClusterState;
 use pgha_core::settings::SyncMode;
 use pgha_core::upgrade::{TwinState, TwinTask, Upgrade};
+use pgha_data::twin;
 use pgha_node::context::Node;
 use pgha_postgres::shadow_processes::end_processes;
-use pgha_postgres::twin;
 use tokio::time::{sleep, timeout};
 
 use duty::{Duty, Lasting, UPGRADE, is_lasting};

@@ -9,9 +9,10 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use pgha_core::text::human_bytes;
 use pgha_core::upgrade::{RowCheck, Stage, TwinState, Upgrade};
 use pgha_core::{ClusterState, Level, Lsn};
+use pgha_data::Installation;
 use pgha_node::context::Node;
 use pgha_node::rpc::progress::ProgressFn;
-use pgha_postgres::{Installation, Session};
+use pgha_postgres::Session;
 use pgha_proto::v1;
 use tokio::time::{Instant, sleep, timeout};
 

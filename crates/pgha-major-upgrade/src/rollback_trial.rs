@@ -4,10 +4,11 @@
 use std::time::Duration;
 
 use anyhow::bail;
+use pgha_data::files::on_disk;
+use pgha_data::twin;
 use pgha_node::rpc::progress::ProgressFn;
-use pgha_postgres::files::on_disk;
+use pgha_postgres::Session;
 use pgha_postgres::session::logical::Database;
-use pgha_postgres::{Session, twin};
 use pgha_proto::v1;
 use tokio::time::sleep;
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use pgha_core::upgrade::Seal;
 use pgha_core::{Lsn, TimelineId};
-use pgha_postgres::{Installation, Session, commits_between};
+use pgha_data::{Installation, commits_between};
+use pgha_postgres::Session;
 use tokio::time::sleep;
 
 use crate::carrier::Carrier;
@@ -119,7 +120,7 @@ pub(crate) fn sealed(
         .control(programs)
         .context("its control file cannot be read")?;
     ensure!(
-        control.state == pgha_postgres::control::ClusterState::ShutDown,
+        control.state == pgha_data::control::ClusterState::ShutDown,
         "it has not stopped cleanly"
     );
     Ok(Seal {

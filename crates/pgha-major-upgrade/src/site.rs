@@ -10,13 +10,14 @@ use anyhow::Context as _;
 use pgha_core::text::human_bytes;
 use pgha_core::upgrade::TwinTask;
 use pgha_core::{ClusterState, SystemIdentifier};
+use pgha_data::files::on_disk;
+use pgha_data::{ControlData, Installation, Layout, twin, wal_directory};
 use pgha_node::context::{Joined, Node};
 use pgha_node::postgres::{LocalPostgres, own_copy};
 use pgha_node::rpc::progress::ProgressFn;
-use pgha_postgres::files::on_disk;
+use pgha_postgres::Session;
 use pgha_postgres::job::{self, CloneOptions};
 use pgha_postgres::shadow_processes::end_processes;
-use pgha_postgres::{ControlData, Installation, Layout, Session, twin, wal_directory};
 use tokio::sync::MutexGuard;
 
 use crate::parcel::{self, Stop};

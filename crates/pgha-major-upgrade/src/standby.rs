@@ -7,11 +7,12 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use pgha_core::Lsn;
 use pgha_core::upgrade::TwinState;
+use pgha_data::Installation;
 use pgha_node::postgres::own_copy;
 use pgha_postgres::job::{CloneOptions, JobOptions};
 use pgha_postgres::session::OWN_ROLE;
 use pgha_postgres::session::logical::NAME;
-use pgha_postgres::{CHECKPOINT_TIMEOUT, Installation, Session};
+use pgha_postgres::{CHECKPOINT_TIMEOUT, Session};
 use tokio::time::{Instant, sleep};
 
 use crate::door::{self, Behind, Door};

@@ -12,8 +12,8 @@ use anyhow::{Context as _, anyhow, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pgha_config::Config;
+use pgha_data::DataDirectory;
 use pgha_guard::{GuardLock, LockError, clock};
-use pgha_postgres::DataDirectory;
 
 use crate::postgres::LocalPostgres;
 

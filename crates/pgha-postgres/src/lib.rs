@@ -1,5 +1,5 @@
-//! Everything that pgha does with a local PostgreSQL: initialise it, probe it, promote it, have it follow, clone and rewind. What
-//! there is on its disk is in [`pgha_data`], and passed on here. The guard spawns the postmaster itself.
+//! Drives a PostgreSQL server: initdb, probes, promotion, streaming, base backups and pg_rewind.
+//! [`pgha_data`] handles its files, and the guard spawns the postmaster.
 
 pub mod copies;
 mod dsn;
@@ -16,7 +16,6 @@ use std::time::Duration;
 pub use dsn::Dsn;
 pub use initdb::{Fill, InitdbOptions, initdb};
 pub use job::{Job, JobError, Progress};
-pub use pgha_data::*;
 pub use remote::turns_members_away;
 pub use session::{Probe, Session, SessionError, SessionOptions, asks_for_password};
 pub use source::{

@@ -18,7 +18,7 @@ use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 use nix::unistd::{SysconfVar, sysconf};
 use parking_lot::Mutex;
 use pgha_core::report::Residence;
-use pgha_postgres::config::sizes::Memory;
+use pgha_data::config::sizes::Memory;
 
 use crate::beat;
 

@@ -212,7 +212,7 @@ fn print(text: &str) {
 fn run(args: &ConfigArgs) -> Result<ExitCode, ConfigError> {
     // The check of `postgres.parameters` starts PostgreSQL. If this fails, the daemon warns.
     let _ = pgha_address::rights::keep();
-    let user = pgha_postgres::effective_user_name();
+    let user = pgha_data::effective_user_name();
     pgha_config::refuse_root(nix::unistd::geteuid())?;
     let config = load(args)?;
     pgha_config::refuse_nameless(user.as_deref(), config.witness)?;

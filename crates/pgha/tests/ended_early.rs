@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, User, geteuid};
-use pgha_postgres::PROGRAMS;
+use pgha_data::PROGRAMS;
 
 /// Whatever takes longer is broken.
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -1,8 +1,8 @@
 //! What the whole cluster agrees on: `bootstrap.dcs`.
 
 use pgha_core::settings::SLOT_PREFIX;
+use pgha_data::existing::standbys_waited_for;
 use pgha_input::yaml::Node;
-use pgha_postgres::existing::standbys_waited_for;
 
 use super::theirs::{Theirs, take};
 use crate::resolver::parse_bool;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use pgha_core::settings::{PARAMETER_PREFIX, ROLE_PREFIX};
+use pgha_data::config::{ParameterError, ParameterRefusal, ParameterTrust, UserParameters};
+use pgha_data::existing::read_conf;
 use pgha_input::yaml::Node;
-use pgha_postgres::config::{ParameterError, ParameterRefusal, ParameterTrust, UserParameters};
-use pgha_postgres::existing::read_conf;
 
 use super::theirs::Theirs;
 use crate::ignored::Weight;

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use pgha_core::settings::IDENT_PREFIX;
-use pgha_postgres::config::check_shared_ident;
-use pgha_postgres::existing::{access_lines, read_access, rules_behind_ports, rules_by_address};
+use pgha_data::config::check_shared_ident;
+use pgha_data::existing::{access_lines, read_access, rules_behind_ports, rules_by_address};
 
 use super::merged::AGREED;
 use super::theirs::Theirs;

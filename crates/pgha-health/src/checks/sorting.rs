@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use pgha_core::report::{MemberState, Role, Trouble};
 use pgha_core::{Reason, StartKind};
+use pgha_data::config::quote_identifier;
 use pgha_node::context::{Joined, Published};
 use pgha_node::postgres::{CLIENTS_FIRST, LocalPostgres, STATEMENT_MAX};
-use pgha_postgres::config::quote_identifier;
 use pgha_postgres::session::sorting::{Indexes, Occasion};
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::beat;

@@ -10,9 +10,9 @@ use std::time::UNIX_EPOCH;
 use pgha_config::{BackupConfig, Config};
 use pgha_core::ClusterState;
 use pgha_core::profile::Profile;
+use pgha_data::Version;
 use pgha_node::postgres::LocalPostgres;
 use pgha_notify_targets::{Channel, Target};
-use pgha_postgres::Version;
 
 use crate::HealthMonitor;
 use crate::sql::inventory::Inventory;

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::report::WaitingValue;
+use pgha_data::Version;
+use pgha_data::postmaster::running_postmaster;
 use pgha_node::context::{Binaries, Event};
 use pgha_node::postgres::LocalPostgres;
-use pgha_postgres::postmaster::running_postmaster;
-use pgha_postgres::{Session, Version};
+use pgha_postgres::Session;
 use pgha_runtime::beat;
 use tokio::sync::watch;
 

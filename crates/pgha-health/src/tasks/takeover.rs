@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use pgha_core::ClusterState;
 use pgha_core::report::Trouble;
+use pgha_data::config::{
+    self, UserParameters, altered, fingerprint, lines_left_out, restore_include,
+};
+use pgha_data::{FileError, has_unread_rules};
 use pgha_node::context::Event;
 use pgha_node::findings::TAKEOVER;
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX, SYNCS_SINCE};
-use pgha_postgres::config::{
-    self, UserParameters, altered, fingerprint, lines_left_out, restore_include,
-};
-use pgha_postgres::{FileError, Session, has_unread_rules};
+use pgha_postgres::Session;
 use pgha_runtime::beat;
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -4,8 +4,9 @@ use std::fs;
 use std::process::Stdio;
 
 use anyhow::{Context as _, ensure};
+use pgha_data::Installation;
 use pgha_postgres::session::logical::NAME;
-use pgha_postgres::{Dsn, Installation, Session};
+use pgha_postgres::{Dsn, Session};
 use tokio::process::Command;
 
 use crate::sql::{self, sender_options};

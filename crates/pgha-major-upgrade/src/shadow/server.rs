@@ -11,11 +11,11 @@ use nix::unistd::Pid;
 use pgha_core::Lsn;
 use pgha_data::config::{Conninfo, quote_literal};
 use pgha_data::files::{At as _, on_disk};
+use pgha_data::private_postmaster::PrivatePostmaster;
 use pgha_data::{
     ControlData, IGNORED_PID, Installation, dead_postmaster, prepare_primary, prepare_standby,
     segment_name, tablespaces, write_atomically,
 };
-use pgha_postgres::private_postmaster::PrivatePostmaster;
 use pgha_postgres::session::logical::LONG;
 use pgha_postgres::{Session, SessionError, SessionOptions};
 use tokio::process::Child;

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use jiff::Timestamp;
 use pgha_config::Config;
 use pgha_core::{ClusterState, MemberName};
-use pgha_postgres::write_atomically;
+use pgha_data::write_atomically;
 use pgha_runtime::watched_files::WatchedFiles;
 use pgha_tls::{OwnCertificate, OwnFiles, ProvenNames, Secrets, read_private};
 use tonic::Status;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use anyhow::{Context as _, bail};
 use pgha_core::formation::Found;
 use pgha_core::{Lsn, SystemIdentifier, TimelineId};
-use pgha_postgres::control::ClusterState;
-use pgha_postgres::existing::{Kept, rules_by_address, stored_superusers};
-use pgha_postgres::{
+use pgha_data::control::ClusterState;
+use pgha_data::existing::{Kept, rules_by_address, stored_superusers};
+use pgha_data::{
     ADOPTED_FILE, Cluster, ControlData, DataDirectory, Marker, end_of_wal, wal_before, wal_between,
     write_atomically,
 };

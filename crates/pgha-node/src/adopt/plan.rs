@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use anyhow::bail;
 use pgha_config::Config;
 use pgha_core::report::Trouble;
-use pgha_postgres::DataDirectory;
-use pgha_postgres::control::ClusterState;
-use pgha_postgres::existing::{Kept, rules_behind_ports, rules_by_address, stored_superusers};
+use pgha_data::DataDirectory;
+use pgha_data::control::ClusterState;
+use pgha_data::existing::{Kept, rules_behind_ports, rules_by_address, stored_superusers};
 use serde::{Serialize, Serializer};
 
 use super::{managers, obstacles, running};

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::bail;
+use pgha_data::config::is_started_by_pgha;
 use pgha_guard::tree::{self, Scope};
-use pgha_postgres::config::is_started_by_pgha;
 
 use crate::postgres::LocalPostgres;
 

@@ -8,8 +8,8 @@ use pgha_core::ClusterState;
 use pgha_core::decide::Tree;
 use pgha_core::report::{LeftOut, Trouble};
 use pgha_core::settings::HBA_PREFIX;
+use pgha_data::config::hba_line::HbaLine;
 use pgha_postgres::SessionError;
-use pgha_postgres::config::hba_line::HbaLine;
 use pgha_raft::StateView;
 use tokio::runtime::Handle;
 

@@ -23,8 +23,8 @@ use pgha_core::decide::{
 use pgha_core::health::Health;
 use pgha_core::report::{LeftOut, WaitingValue};
 use pgha_core::{Epoch, Level, MemberKind, MemberName, Mono, TimelineId};
+use pgha_data::WAL_PAGE_BYTES;
 use pgha_guard::{GuardHandle, clock};
-use pgha_postgres::WAL_PAGE_BYTES;
 use pgha_postgres::job::RestoredCopy;
 use pgha_raft::{RoleView, StateView};
 use tokio::sync::{mpsc, watch};

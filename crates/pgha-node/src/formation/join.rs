@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use pgha_config::NAME_FILE;
 use pgha_core::{ClusterId, ClusterState, Generation, Level, MemberName, RaftId, Reason};
-use pgha_postgres::write_atomically;
+use pgha_data::write_atomically;
 use pgha_proto::v1;
 use pgha_raft::Store;
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use pgha_core::report::OwnOrder;
-use pgha_postgres::write_atomically;
+use pgha_data::write_atomically;
 
 use crate::context::{Event, Node};
 

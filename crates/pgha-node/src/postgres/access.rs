@@ -8,12 +8,12 @@ use pgha_core::report::Trouble;
 use pgha_core::settings::{HBA_PREFIX, IDENT_PREFIX, SettingError};
 use pgha_core::stand_in::Turn;
 use pgha_core::{ClusterState, Level, Settings};
-use pgha_postgres::Layout;
-use pgha_postgres::config::{
+use pgha_data::Layout;
+use pgha_data::config::{
     HbaAddress, HbaOptions, OwnNetworks, check_shared_hba, check_shared_ident, lint_hba,
     means_some, write_authentication, write_passfile,
 };
-use pgha_postgres::existing::{kept_access, with_names};
+use pgha_data::existing::{kept_access, with_names};
 use pgha_postgres::pooler_rules::{Rule, rules_of_lines};
 
 use super::{LocalPostgres, files};
@@ -137,7 +137,7 @@ impl LocalPostgres {
             server_lines = self.settle(server_lines);
         }
         Ok(HbaOptions {
-            system_user: pgha_postgres::effective_user_name().unwrap_or_default(),
+            system_user: pgha_data::effective_user_name().unwrap_or_default(),
             superuser: self.superuser_now(),
             replication_user: postgres.replication_user.clone(),
             source_user: state.source.as_ref().map(|source| source.user.clone()),

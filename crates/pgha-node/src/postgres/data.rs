@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 use pgha_core::decide::{Data, DataCluster};
 use pgha_core::lineage::Fork;
 use pgha_core::{ClusterState, Epoch, Lsn, Reason, SystemIdentifier, TimelineId};
-use pgha_postgres::control::ClusterState as ControlState;
-use pgha_postgres::twin::major_in;
-use pgha_postgres::{DataDirectory, Marker, WalTail, end_of_wal, rewound_to, timeline};
+use pgha_data::control::ClusterState as ControlState;
+use pgha_data::twin::major_in;
+use pgha_data::{DataDirectory, Marker, WalTail, end_of_wal, rewound_to, timeline};
 
 use super::LocalPostgres;
 
@@ -179,7 +179,7 @@ impl LocalPostgres {
         })
     }
 
-    fn cluster(&self, cluster: &pgha_postgres::Cluster) -> DataCluster {
+    fn cluster(&self, cluster: &pgha_data::Cluster) -> DataCluster {
         let control = &cluster.control;
         let own = control.newest_timeline();
         let newest = timeline::newest_history(&self.layout.data_dir)

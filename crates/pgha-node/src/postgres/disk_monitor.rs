@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pgha_core::health::DiskIo;
+use pgha_data::flush_test::{FlushTest, is_disk_failure};
 use pgha_guard::clock;
-use pgha_postgres::flush_test::{FlushTest, is_disk_failure};
 use pgha_runtime::beat;
 
 /// The thread exits after this is dropped.

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use pgha_core::ClusterState;
 use pgha_core::settings::switch;
-use pgha_postgres::config::{
+use pgha_data::config::{
     INCLUDE_FILE, RefusedError, ServerCertificate, UserParameters, fingerprint, leave_out_refused,
 };
-use pgha_postgres::existing::stored_superusers;
+use pgha_data::existing::stored_superusers;
+use pgha_data::write_atomically;
 use pgha_postgres::session::OWN_ROLE;
 use pgha_postgres::{
     Session, SessionError, SourceError, SourceOptions, log_in_to_source, turns_members_away,
-    write_atomically,
 };
 
 use super::LocalPostgres;

@@ -10,15 +10,15 @@ use anyhow::Context as _;
 use parking_lot::Mutex;
 use pgha_config::{Config, PostgresConfig};
 use pgha_core::Mono;
-use pgha_guard::GuardOptions;
-use pgha_postgres::config::{
+use pgha_data::config::{
     CheckError, OwnNetworks, PortRules, UserParameters, WalBounds, archives_by_file,
     check_parameters,
 };
+use pgha_data::twin::major_in;
+use pgha_data::{Installation, InstallationError, Layout, newer};
+use pgha_guard::GuardOptions;
 use pgha_postgres::session::sorting::Compared;
 use pgha_postgres::session::{Identified, SessionOptions};
-use pgha_postgres::twin::major_in;
-use pgha_postgres::{Installation, InstallationError, Layout, newer};
 use pgha_runtime::scripts::Occasion;
 use tokio::sync::Notify;
 
@@ -208,7 +208,7 @@ impl LocalPostgres {
         std::fs::create_dir(&layout.run_dir).expect("a directory");
         let installation = Installation {
             bin_dir: "/nonexistent".into(),
-            version: pgha_postgres::Version {
+            version: pgha_data::Version {
                 major: 15,
                 minor: 0,
             },

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use parking_lot::MutexGuard;
 use pgha_core::stand_in::{StandIns, Turn};
+use pgha_data::config::{HbaError, HbaOptions, OwnNetworks, PortRules, has_turn};
 use pgha_postgres::asks_for_password;
-use pgha_postgres::config::{HbaError, HbaOptions, OwnNetworks, PortRules, has_turn};
 use pgha_runtime::net::reachable;
 use tokio::time::{Instant, timeout};
 

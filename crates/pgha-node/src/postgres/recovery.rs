@@ -4,9 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use pgha_core::Mono;
+use pgha_data::files::on_disk;
+use pgha_data::{recovery_activity, replayed_segment};
 use pgha_guard::clock;
-use pgha_postgres::files::on_disk;
-use pgha_postgres::{recovery_activity, replayed_segment};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -6,10 +6,8 @@ use std::path::Path;
 use pgha_config::{Config, ConfigError};
 use pgha_core::settings::{MEMBER_PREFIX, ROLE_PREFIX, members_meant, parameter_name};
 use pgha_core::{ClusterState, MemberName, Settings};
-use pgha_postgres::Installation;
-use pgha_postgres::config::{
-    CheckError, ParameterTrust, UserParameters, check_parameters, is_shared,
-};
+use pgha_data::Installation;
+use pgha_data::config::{CheckError, ParameterTrust, UserParameters, check_parameters, is_shared};
 
 use super::{LocalPostgres, STATEMENT_MAX};
 

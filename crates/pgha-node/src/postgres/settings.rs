@@ -7,8 +7,8 @@ use pgha_core::decide::Upstream;
 use pgha_core::report::{LeftOut, Trouble, WaitingValue};
 use pgha_core::settings::{MEMBER_PREFIX, PARAMETER_PREFIX};
 use pgha_core::{ClusterState, MemberName, Source, TimelineId};
-use pgha_postgres::config::{self, CheckError, ParameterTrust, Trial, UserParameters};
-use pgha_postgres::files::on_disk;
+use pgha_data::config::{self, CheckError, ParameterTrust, Trial, UserParameters};
+use pgha_data::files::on_disk;
 
 use super::copies::SYNCS_SINCE;
 use super::scoped::with_scoped;

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 
 use pgha_core::ClusterState;
 use pgha_core::settings::Sizes;
-use pgha_postgres::config::ALTERED_FILE;
-use pgha_postgres::config::sizes::{DEFAULTS, Memory, set_in_files};
-use pgha_postgres::files::on_disk;
+use pgha_data::config::ALTERED_FILE;
+use pgha_data::config::sizes::{DEFAULTS, Memory, set_in_files};
+use pgha_data::files::on_disk;
 use pgha_proto::v1;
 
 use super::{LocalPostgres, host_and_port};

@@ -10,17 +10,18 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use pgha_core::decide::{Data, Upstream};
 use pgha_core::{Epoch, TimelineId};
-use pgha_guard::{AdoptError, Adopted, Refusal, Start, StartRole, clock};
-use pgha_postgres::config::{
+use pgha_data::config::{
     ManagedSettings, PostgresCommand, StartError, StartOptions, UserParameters, changed_argument,
     postgres_command, refuse_unfinished,
 };
-use pgha_postgres::control::StandbyFloor;
-use pgha_postgres::postmaster::remove_corrupt_lock_files;
-use pgha_postgres::{
-    ControlData, IGNORED_PID, Session, dead_postmaster, prepare_primary, prepare_standby,
-    rewound_to, tablespaces, timeline,
+use pgha_data::control::StandbyFloor;
+use pgha_data::postmaster::remove_corrupt_lock_files;
+use pgha_data::{
+    ControlData, IGNORED_PID, dead_postmaster, prepare_primary, prepare_standby, rewound_to,
+    tablespaces, timeline,
 };
+use pgha_guard::{AdoptError, Adopted, Refusal, Start, StartRole, clock};
+use pgha_postgres::Session;
 
 use super::copies::take_over;
 use super::{LocalPostgres, Worker};
@@ -267,9 +268,9 @@ mod tests {
 
     use futures_util::FutureExt as _;
     use pgha_core::Generation;
+    use pgha_data::config::INCLUDE_FILE;
+    use pgha_data::{JobKind, Marker};
     use pgha_guard::{PrimaryEpoch, ReleaseRoute, Secret};
-    use pgha_postgres::config::INCLUDE_FILE;
-    use pgha_postgres::{JobKind, Marker};
     use tempfile::TempDir;
 
     use super::*;

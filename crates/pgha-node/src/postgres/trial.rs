@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use pgha_core::ClusterState;
 use pgha_core::report::LeftOut;
-use pgha_postgres::config::{CheckError, ManagedSettings, Trial, UserParameters, try_start};
-use pgha_postgres::{Layout, Session};
+use pgha_data::Layout;
+use pgha_data::config::{CheckError, ManagedSettings, Trial, UserParameters, try_start};
+use pgha_postgres::Session;
 
 use super::settings::Startable;
 use super::{ExclusiveSession, LocalPostgres};

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use pgha_core::report::LeftOut;
 use pgha_core::sync::SyncSet;
 use pgha_core::{ClusterState, Lsn, MemberName, Source};
-use pgha_postgres::config::{ManagedSettings, UserParameters};
+use pgha_data::config::{ManagedSettings, UserParameters};
 use pgha_postgres::copies::SlotFile;
 use pgha_postgres::session::{OWN_ROLE, SessionFilter, SlotSpec};
 use pgha_postgres::{Session, SessionError};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-use pgha_postgres::pages::PageFormat;
+use pgha_data::pages::PageFormat;
 
 const DEFAULT_TABLESPACE: i64 = 1663;
 const GLOBAL_TABLESPACE: i64 = 1664;

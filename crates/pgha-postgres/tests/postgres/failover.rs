@@ -5,9 +5,10 @@ use std::time::Instant;
 
 use nix::sys::signal::Signal;
 use pgha_core::{ForkId, Lsn, TimelineId};
+use pgha_data::{DataDirectory, Marker, rewound_to, timeline};
 use pgha_postgres::job::JobOutcome;
 use pgha_postgres::session::{EndOfWal, PromoteError, SessionFilter, SlotSpec};
-use pgha_postgres::{DataDirectory, Marker, Probe, Session, rewound_to, timeline};
+use pgha_postgres::{Probe, Session};
 
 use crate::common::{self, LIMIT, Node, caught_up, count, execute, installation, until, value};
 
@@ -63,7 +64,7 @@ fn a_whole_failover() {
         let EndOfWal::Known(end) = end else {
             panic!("{end:?}")
         };
-        let segment = pgha_postgres::replayed_segment(&b.layout.data_dir);
+        let segment = pgha_data::replayed_segment(&b.layout.data_dir);
         assert_eq!(segment, Some(end.0 >> 32 << 32 | end.0 >> 24 & 0xFF));
         a.stop(Signal::SIGQUIT).await;
 

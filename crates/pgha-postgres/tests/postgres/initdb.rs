@@ -4,9 +4,10 @@ use std::os::unix::fs::PermissionsExt;
 
 use nix::sys::signal::Signal;
 use pgha_core::TimelineId;
-use pgha_postgres::control::ClusterState;
-use pgha_postgres::existing::{settings_of, stored_slots, stored_superusers};
-use pgha_postgres::{DataDirectory, Fill, InitdbOptions, JobError, Marker, initdb};
+use pgha_data::control::ClusterState;
+use pgha_data::existing::{settings_of, stored_slots, stored_superusers};
+use pgha_data::{DataDirectory, Marker};
+use pgha_postgres::{Fill, InitdbOptions, JobError, initdb};
 
 use crate::common::{self, Node, PASSWORD, execute, initdb_options, installation, parameters};
 

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use pgha_core::Epoch;
-use pgha_postgres::config::write_passfile;
+use pgha_data::config::write_passfile;
+use pgha_data::swap::discard_asides;
+use pgha_data::{JobKind, Marker};
 use pgha_postgres::job::{JobError, JobOutcome, clone};
-use pgha_postgres::swap::discard_asides;
-use pgha_postgres::{JobKind, Marker};
 use tokio::time::Instant;
 
 use crate::common::{self, LIMIT, Node, execute, installation};

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use pgha_postgres::{Installation, PROGRAMS, newer};
+use pgha_data::{Installation, PROGRAMS, newer};
 
 use crate::common::{self, installation};
 

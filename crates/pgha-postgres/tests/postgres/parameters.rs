@@ -1,12 +1,12 @@
 //! When PostgreSQL may be started, and with which parameters: what is accepted arrives, what needs a restart or is refused is told.
 
 use pgha_core::Epoch;
-use pgha_postgres::config::{
+use pgha_data::config::{
     CheckError, ManagedSettings, StartError, StartOptions, Trial, check_parameters,
     postgres_command, try_start,
 };
+use pgha_data::{JobKind, Marker};
 use pgha_postgres::session::ReloadReport;
-use pgha_postgres::{JobKind, Marker};
 
 use crate::common::{self, LIMIT, Node, execute, installation, parameters, value};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use pgha_core::Secret;
-use pgha_postgres::config::{
+use pgha_data::config::{
     Conninfo, HbaOptions, quote_identifier, quote_literal, write_authentication, write_passfile,
 };
 use pgha_postgres::session::OWN_ROLE;

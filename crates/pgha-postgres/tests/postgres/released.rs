@@ -4,14 +4,14 @@ use std::fs;
 use std::path::Path;
 
 use pgha_core::Epoch;
-use pgha_postgres::existing::forget_cluster;
-use pgha_postgres::{Marker, rewound_to, twin};
+use pgha_data::existing::forget_cluster;
+use pgha_data::{Marker, rewound_to, twin};
 use serde_json::Value;
+
+use compare::{RELEASES, difference, fixtures};
 
 #[path = "../../../../fixtures/compare.rs"]
 mod compare;
-
-use compare::{RELEASES, difference, fixtures};
 
 /// PostgreSQL is not started while it stands, and a broken directory is cloned: an upgrade in the
 /// middle of a job must not make the directory look whole.

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use pgha_core::{Lsn, TimelineId};
-use pgha_postgres::control::ClusterState;
+use pgha_data::control::ClusterState;
+use pgha_data::prepare_primary;
 use pgha_postgres::session::{LoginAnswer, try_login};
-use pgha_postgres::{Session, SessionError, prepare_primary};
+use pgha_postgres::{Session, SessionError};
 use tokio_postgres::NoTls;
 
 use crate::common::{self, LIMIT, Node, execute, installation, parameters};

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use nix::sys::signal::Signal;
 use pgha_core::{Lsn, TimelineId};
-use pgha_postgres::session::EndOfWal;
-use pgha_postgres::{
+use pgha_data::{
     ControlData, WAL_PAGE_BYTES, WalFiles, WalTail, commits_between, end_of_wal, forget_locks,
 };
+use pgha_postgres::session::EndOfWal;
 
 use crate::common::{self, LIMIT, Node, execute, installation};
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use pgha_postgres::existing::{conf_of, migrate_initial_rules, read_access, read_conf};
+use pgha_data::existing::{conf_of, migrate_initial_rules, read_access, read_conf};
 
 use super::variables::{Place, Variables};
 

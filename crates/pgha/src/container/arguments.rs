@@ -5,8 +5,8 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
-use pgha_postgres::config::{ParameterTrust, UserParameters, is_shared};
-use pgha_postgres::existing::{read_access, read_conf};
+use pgha_data::config::{ParameterTrust, UserParameters, is_shared};
+use pgha_data::existing::{read_access, read_conf};
 
 use super::access;
 

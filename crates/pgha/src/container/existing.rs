@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
-use pgha_postgres::{is_mount_point, mount_points};
+use pgha_data::{is_mount_point, mount_points};
 
 use super::directories::is_of_members;
 use super::links;

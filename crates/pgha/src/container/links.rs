@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use anyhow::{Context as _, ensure};
-use pgha_postgres::existing::{HBA_FILE, IDENT_FILE};
-use pgha_postgres::is_mount_point;
+use pgha_data::existing::{HBA_FILE, IDENT_FILE};
+use pgha_data::is_mount_point;
 
 const DATA: &str = "member-1/postgres";
 const VERSION: &str = "PG_VERSION";

@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use nix::fcntl::{Flock, FlockArg};
 use pgha_core::report::Trouble;
+use pgha_data::write_atomically;
 use pgha_node::context::Context;
-use pgha_postgres::write_atomically;
 use pgha_tls::ClusterSecret;
 
 use super::older::Older;

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
-use pgha_postgres::mount_points;
+use pgha_data::mount_points;
 
 use super::directories::is_of_members;
 use super::existing::{Database, databases};

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use pgha_config::{CLUSTER_FILE, Config, is_stored_as};
 use pgha_core::Mono;
+use pgha_data::{Marker, write_atomically};
 use pgha_guard::tree;
 use pgha_node::access::Access;
 use pgha_node::adopt::{self, Existing};
@@ -16,7 +17,6 @@ use pgha_node::context::Context;
 use pgha_node::formation::Formation;
 use pgha_node::postgres::{LocalPostgres, find_programs};
 use pgha_node::rundir;
-use pgha_postgres::{Marker, write_atomically};
 use pgha_raft::{Store, StoreError};
 
 use super::identity;

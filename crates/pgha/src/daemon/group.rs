@@ -7,13 +7,13 @@ use anyhow::Context as _;
 use pgha_core::command::Create;
 use pgha_core::settings::{KEYS, Sizes};
 use pgha_core::{Command, Level, Secret, Settings};
+use pgha_data::config::sizes::Memory;
 use pgha_node::context::Context;
 use pgha_node::formation::Entry;
 use pgha_node::lease::{
     ElectorateWatch, Grants, HolderHandle, HolderThread, LeaseService, LeaseSlot,
 };
 use pgha_notify::log_primary_changes;
-use pgha_postgres::config::sizes::Memory;
 use pgha_raft::{Binding, InitializeError, RaftNode, RaftService, RoleView, Store};
 use pgha_runtime::environment::CONTAINER;
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use nix::unistd::User;
 use pgha_config::DATA_DIR;
-use pgha_postgres::is_mount_point;
+use pgha_data::is_mount_point;
 
 use super::check::Checked;
 use super::system;

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use pgha_core::ClusterState;
 use pgha_core::report::Trouble;
+use pgha_data::config::{CheckError, Trial, UserParameters};
+use pgha_data::{check_replaceable, staging_dir};
 use pgha_node::context::Context;
 use pgha_node::postgres::{LocalPostgres, reaches, room};
-use pgha_postgres::config::{CheckError, Trial, UserParameters};
-use pgha_postgres::{Session, check_replaceable, staging_dir};
+use pgha_postgres::Session;
 use pgha_proto::v1::maintain_request::What;
 
 const ASK_MAX: Duration = Duration::from_secs(5);

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use pgha_data::tablespaces;
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
-use pgha_postgres::tablespaces;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 

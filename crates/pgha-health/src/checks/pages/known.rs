@@ -6,7 +6,7 @@ use std::path::Path;
 
 use pgha_core::flaws::Damage;
 use pgha_core::report::Trouble;
-use pgha_postgres::write_atomically;
+use pgha_data::write_atomically;
 use serde::{Deserialize, Serialize};
 
 use crate::checks::some_of;

@@ -7,11 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
-use pgha_postgres::Session;
-use pgha_postgres::pages::{
+use pgha_data::pages::{
     Checked, PageFormat, RelationFile, check_pages, relation_files, replayed_blocks,
 };
+use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
+use pgha_postgres::Session;
 use tokio::task::spawn_blocking;
 
 use super::known::DamagedFile;

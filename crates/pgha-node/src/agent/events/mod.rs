@@ -44,7 +44,7 @@ impl Agent {
             }
             Event::StartFailed(_, error) => {
                 tracing::error!(error, "PostgreSQL cannot be started");
-                if error.starts_with(pgha_postgres::tablespaces::MISSING) {
+                if error.starts_with(pgha_data::tablespaces::MISSING) {
                     // A re-clone would fill the disk below the empty mount point.
                     self.local.start_is_prevented(error.clone());
                 }

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use pgha_core::Mono;
 use pgha_core::decide::Tree;
 use pgha_core::room::Room;
+use pgha_data::forget_rewound;
 use pgha_guard::clock;
-use pgha_postgres::forget_rewound;
 
 use crate::agent::Agent;
 use crate::postgres::ProbeReport;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use pgha_core::gate::GateSetting;
 use pgha_core::lease::Hold;
 use pgha_core::{Epoch, Phase, StartKind};
+use pgha_data::end_consumers;
 use pgha_guard::{GuardCommand, GuardHandle, clock};
-use pgha_postgres::end_consumers;
 use pgha_postgres::session::OWN_ROLE;
 use pgha_proxy::Gate;
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use pgha_core::decide::{Compared, Probe, Upstream};
 use pgha_core::sync::SyncSet;
 use pgha_core::{Lsn, MemberName};
+use pgha_data::files::on_disk;
 use pgha_guard::clock;
-use pgha_postgres::files::on_disk;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::{Agent, Event};

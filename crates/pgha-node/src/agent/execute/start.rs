@@ -7,9 +7,9 @@ use pgha_core::decide::{JobKind, StopMode, Tree, Upstream};
 use pgha_core::lease::TreeDeadlines;
 use pgha_core::sync::SyncSet;
 use pgha_core::{Epoch, Mono, TimelineId};
+use pgha_data::config::{ManagedSettings, NO_STANDBY};
+use pgha_data::files::on_disk;
 use pgha_guard::{GuardCommand, GuardHandle, PostmasterSignal, PrimaryEpoch, StartRole, clock};
-use pgha_postgres::config::{ManagedSettings, NO_STANDBY};
-use pgha_postgres::files::on_disk;
 use tokio_util::sync::CancellationToken;
 
 use super::order;

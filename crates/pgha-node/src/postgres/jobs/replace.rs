@@ -7,10 +7,11 @@ use pgha_core::decide::JobDone;
 use pgha_core::journal::LostRange;
 use pgha_core::lineage::Verdict;
 use pgha_core::{ClusterState, Epoch, Lsn, MemberName, Secret};
-use pgha_postgres::files::on_disk;
+use pgha_data::files::on_disk;
+use pgha_data::{ControlData, commits_between, twin};
+use pgha_postgres::Job;
 use pgha_postgres::job::{self, CloneOptions, JobOptions, JobOutcome, RewindOptions};
 use pgha_postgres::shadow_processes::end_processes;
-use pgha_postgres::{ControlData, Job, commits_between, twin};
 use tokio::time::timeout;
 
 use super::{JobContext, STALL_MAX};

@@ -11,10 +11,11 @@ use pgha_core::command::Opened;
 use pgha_core::decide::{JobDone, slot_name};
 use pgha_core::lineage::Position;
 use pgha_core::{Epoch, Mono, StartKind};
+use pgha_data::files::on_disk;
+use pgha_data::{replayed_segment, timeline};
 use pgha_guard::clock;
-use pgha_postgres::files::on_disk;
 use pgha_postgres::session::EndOfWal;
-use pgha_postgres::{Session, SessionError, replayed_segment, timeline};
+use pgha_postgres::{Session, SessionError};
 use pgha_runtime::scripts::Occasion;
 
 use super::JobContext;

@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use nix::unistd::Uid;
 use pgha_core::{Epoch, Secret};
-use pgha_postgres::config::{ParameterTrust, UserParameters};
-use pgha_postgres::{InitdbOptions, Installation, Probe, Session};
+use pgha_data::Installation;
+use pgha_data::config::{ParameterTrust, UserParameters};
+use pgha_postgres::{InitdbOptions, Probe, Session};
 use tokio::time::Instant;
 use tokio_postgres::Client;
 use tokio_postgres::types::FromSqlOwned;

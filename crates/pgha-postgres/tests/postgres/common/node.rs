@@ -12,17 +12,17 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pgha_core::{Epoch, Lsn, Secret, SystemIdentifier, TimelineId};
-use pgha_postgres::config::{
+use pgha_data::config::{
     HbaOptions, ManagedSettings, StartOptions, Upstream, UserParameters, postgres_command,
     write_authentication, write_passfile,
 };
-use pgha_postgres::control::StandbyFloor;
+use pgha_data::control::StandbyFloor;
+use pgha_data::{
+    Cluster, DataDirectory, Layout, effective_user_name, prepare_primary, prepare_standby,
+};
 use pgha_postgres::job::{self, CloneOptions, JobError, JobOptions, JobOutcome, RewindOptions};
 use pgha_postgres::session::ReloadReport;
-use pgha_postgres::{
-    Cluster, DataDirectory, Layout, Session, SessionError, SessionOptions, effective_user_name,
-    initdb, prepare_primary, prepare_standby,
-};
+use pgha_postgres::{Session, SessionError, SessionOptions, initdb};
 use tokio::time::Instant;
 use tokio_postgres::{Client, NoTls};
 

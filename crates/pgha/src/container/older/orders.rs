@@ -9,8 +9,8 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use pgha_data::write_atomically;
 use pgha_postgres::session::OWN_ROLE;
-use pgha_postgres::write_atomically;
 use serde::{Deserialize, Serialize};
 
 use super::ctl::{Ctl, Status};

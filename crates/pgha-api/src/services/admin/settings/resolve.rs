@@ -2,8 +2,8 @@
 
 use pgha_core::settings::{HBA_PREFIX, PARAMETER_PREFIX, ReadMode, SyncMode, waits_for_replicas};
 use pgha_core::{ClusterState, Settings};
+use pgha_data::config::UserParameters;
 use pgha_node::postgres::{LocalPostgres, check_lines, check_scoped};
-use pgha_postgres::config::UserParameters;
 use pgha_proto::v1;
 use tonic::Status;
 
