@@ -1,4 +1,5 @@
-//! The demo's failover: kills the primary of a running cluster under an insert load, and tells.
+//! The failover demo: kills the primary of a running cluster under an insert load, and reports the
+//! result.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -30,13 +31,14 @@ pub(crate) struct FailoverDemo {
     pub endpoints: Vec<String>,
     /// Read-write ports by member.
     pub ports: Vec<(String, SocketAddr)>,
-    /// The superuser's.
+    /// The superuser's password.
     pub password: String,
     /// The directory whose subdirectories are the members' data directories.
     pub directory: PathBuf,
 }
 
-/// Inserts, kills everything of the primary at once, and prints the gap and the rows lost.
+/// Inserts rows, kills all of the primary's processes at once, and prints the write gap and the
+/// lost rows.
 pub(crate) async fn show_failover(demo: &FailoverDemo) -> anyhow::Result<()> {
     let ctl = Ctl {
         program: demo.ctl.clone(),
@@ -60,7 +62,7 @@ pub(crate) async fn show_failover(demo: &FailoverDemo) -> anyhow::Result<()> {
     load.advance(ROWS_AFTER, WITHIN).await?;
     let record = load.stop().await?;
     let gap = record.longest_gap(struck).context("no gap")?;
-    // A member whose sidecar is started again at once may go on, as it has every commit.
+    // A member whose sidecar restarts at once may be primary again, as it has every commit.
     let after = wait::until("the next primary", WITHIN, || async {
         let now: Status = ctl.json(&["status"]).await?;
         let next = now.primary.filter(|_| now.epoch > status.epoch);
@@ -92,7 +94,7 @@ pub(crate) async fn show_failover(demo: &FailoverDemo) -> anyhow::Result<()> {
 }
 
 impl FailoverDemo {
-    /// The demo that runs this program, as its environment tells.
+    /// Reads the enclosing demo's details from the environment.
     pub(crate) fn around() -> anyhow::Result<Self> {
         let told = |name: &str| {
             std::env::var(name)

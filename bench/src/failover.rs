@@ -1,5 +1,5 @@
-//! Gaps under faults, as docs/performance.md has them: a client inserts every 10 ms through the port of a
-//! surviving member.
+//! Measures the write gaps of docs/performance.md: during each fault, a client inserts every 10 ms
+//! through a surviving member's port.
 
 use std::time::{Duration, Instant};
 
@@ -16,13 +16,13 @@ use pgha_harness::wait;
 const WITHIN: Duration = Duration::from_secs(90);
 /// Rows before a fault, so that the cadence is known.
 const BEFORE: usize = 100;
-/// Rows after it; a slow second outage would fall into them.
+/// Rows after a fault, enough to include a late second outage.
 const AFTER: usize = 200;
-/// Longer than any failover that counts as one.
+/// Longer than any acceptable failover.
 const FREEZE: Duration = Duration::from_secs(6);
 const CUT: Duration = Duration::from_secs(6);
 const EVERY: Duration = Duration::from_millis(10);
-/// Its statements have no deadline of their own worth the name.
+/// The second client's statement timeout, in effect unlimited.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// One fault, measured.
@@ -37,11 +37,11 @@ struct Round {
     old: Option<OldAcknowledgements>,
 }
 
-/// How a round differs from the plain one.
+/// Whether and where a second client writes to the old primary.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Second {
     None,
-    /// Outside, with a session that was open when the fault came.
+    /// From another host, with a session opened before the fault.
     Outside,
     /// On the cut-off host itself.
     Inside,
@@ -119,7 +119,8 @@ pub(super) async fn frozen(c: &mut Cluster, rounds: usize) -> anyhow::Result<Vec
     ])
 }
 
-/// The longest pause beyond the client's own, for nothing must be felt.
+/// Measures the longest write pause, less the client's own interval, when the Raft leader dies.
+/// Clients should not notice it.
 pub(super) async fn raft_leader(c: &mut Cluster, rounds: usize) -> anyhow::Result<Vec<Figure>> {
     let mut pauses = Vec::new();
     for round in 0..rounds {
@@ -139,7 +140,8 @@ pub(super) async fn raft_leader(c: &mut Cluster, rounds: usize) -> anyhow::Resul
     ])
 }
 
-/// The longest time without an acknowledged write, for a client of `port`, after the host of `victim` was lost.
+/// The longest time without an acknowledged write, for a client of `port`, after the host of
+/// `victim` was lost.
 pub(super) async fn gap_without(
     cluster: &mut Cluster,
     victim: &str,
@@ -241,7 +243,7 @@ async fn begin(port: Target, number: usize) -> anyhow::Result<Load> {
     options.positions = false;
     let target = options.targets[0].clone();
     target.run(pgha_harness::load::TABLE).await?;
-    // Rounds of one cluster would meet each other's keys.
+    // Otherwise the keys of different rounds would collide.
     target.run("TRUNCATE pgha_load").await?;
     let load = Load::resume(options);
     load.advance(BEFORE, WITHIN).await?;
@@ -265,7 +267,7 @@ async fn bystander(
         .map(Some)
 }
 
-/// Steps of the first change of primary that the journal has beyond those known before.
+/// Returns the steps of the first change of primary after the `known` journal entries.
 async fn steps_since(cluster: &Cluster, known: usize) -> anyhow::Result<Vec<(String, u64)>> {
     let history = cluster.history().await?;
     Ok(history
@@ -274,7 +276,7 @@ async fn steps_since(cluster: &Cluster, known: usize) -> anyhow::Result<Vec<(Str
         .unwrap_or_default())
 }
 
-/// Waits until a member other than that one leads the Raft group; its name.
+/// Waits for a Raft leader other than `name`, and returns it.
 async fn leader_elsewhere(cluster: &Cluster, name: &str) -> anyhow::Result<String> {
     wait::until(
         &format!("a raft leader other than {name}"),
@@ -293,7 +295,7 @@ async fn leader_elsewhere(cluster: &Cluster, name: &str) -> anyhow::Result<Strin
     .await
 }
 
-/// Bound to the old primary's own port from before the fault.
+/// A client that connects to the old primary's own port before the fault.
 struct SecondClient {
     load: Load,
 }
@@ -313,7 +315,8 @@ impl SecondClient {
         Ok(Self { load })
     }
 
-    /// Its acknowledgements on the timeline that it began on: later ones are the new primary's.
+    /// Stops the client, and returns its acknowledgements on the initial timeline. Later ones are
+    /// the new primary's.
     pub(super) async fn end(self) -> anyhow::Result<OldAcknowledgements> {
         let origin = self.load.origin();
         let record = self.load.stop().await?;
@@ -330,7 +333,7 @@ impl OldAcknowledgements {
         self.times.iter().filter(|time| **time > at).count()
     }
 
-    /// Seconds from `at` to the last one; none is 0.
+    /// Seconds from `at` to the last acknowledgement; 0 if there is none.
     fn seconds_after(&self, at: Instant) -> f64 {
         let last = self.times.iter().max();
         last.map_or(0.0, |last| last.saturating_duration_since(at).as_secs_f64())

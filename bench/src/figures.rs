@@ -1,4 +1,4 @@
-//! One line of the table.
+//! One measured figure: a line of the results table.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub(super) enum Better {
 pub(crate) struct Figure {
     /// What was measured.
     pub title: String,
-    /// Of each sample.
+    /// The unit of the samples.
     pub unit: Unit,
     /// In the order of measuring.
     pub samples: Vec<f64>,
@@ -62,14 +62,14 @@ impl Figure {
         }
     }
 
-    /// Below these it is met.
+    /// Sets upper limits for the median and the worst sample.
     pub(super) const fn below(mut self, median: Option<f64>, worst: Option<f64>) -> Self {
         self.target_median = median;
         self.target_worst = worst;
         self
     }
 
-    /// From this median up it is met.
+    /// Sets a lower limit for the median.
     pub(super) const fn at_least(mut self, median: f64) -> Self {
         self.better = Better::Higher;
         self.target_median = Some(median);
@@ -81,7 +81,7 @@ impl Figure {
         self
     }
 
-    /// Medians of the steps that every round's journal told.
+    /// Adds the median time of each journal step over all rounds.
     pub(super) fn with_steps(mut self, rounds: &[Vec<(String, u64)>]) -> Self {
         let mut by_name: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
         for (name, ms) in rounds.iter().flatten() {
@@ -110,7 +110,7 @@ impl Figure {
         }
     }
 
-    /// Whether both targets are met; nothing where there is none or nothing was measured.
+    /// Returns whether both targets are met; `None` without targets or samples.
     pub(crate) fn met(&self) -> Option<bool> {
         let pairs = [
             (self.median(), self.target_median),
@@ -120,7 +120,7 @@ impl Figure {
             .into_iter()
             .filter_map(|(seen, target)| Some((seen?, target?)))
             .map(|(seen, target)| match self.better {
-                // A count of none must be none.
+                // A target of zero must be met exactly.
                 Better::Lower if target == 0.0 => seen == 0.0,
                 Better::Lower => seen < target,
                 Better::Higher => seen >= target,

@@ -1,4 +1,4 @@
-//! What idle members cost beside PostgreSQL, and so do clients that are idle or wait while there is no primary.
+//! Measures the overhead of idle members, of idle clients, and of clients that wait for a primary.
 
 use std::time::Duration;
 
@@ -17,25 +17,26 @@ use pgha_harness::sql::{Session, Target};
 use pgha_harness::status::Status;
 use pgha_harness::{process, wait};
 
-/// Formation is over by then, and so is the weekly pass over all pages, which begins a minute after it.
+/// Long enough for formation, and for the weekly scrub that starts a minute after it.
 const SETTLE: Duration = Duration::from_secs(75);
 const MEASURE: Duration = Duration::from_secs(120);
 const MEBIBYTE: f64 = 1024.0 * 1024.0;
-/// So many connect at a time: the port closes connections of one address that say nothing, if these are many.
+/// Limit on concurrent connects: the port closes connections if one address has too many that send
+/// nothing.
 const AT_ONCE: usize = 200;
 /// The default of `proxy.hold_ms`.
 const HELD: Duration = Duration::from_secs(10);
 const WITHIN: Duration = Duration::from_secs(60);
-/// By then all have connected, and none has its answer.
+/// When to sample memory: all clients have connected, and none has a reply yet.
 const LOOK: Duration = Duration::from_secs(6);
-/// If the limit of open files allows as many.
+/// Sessions to open, if the open file limit allows.
 const SESSIONS: usize = 10_000;
-/// At a time, so that PostgreSQL's backlog is not what is measured.
+/// Connections per batch, so that PostgreSQL's backlog does not affect the measurement.
 const BATCH: usize = 20;
 const CONNECT_WITHIN: Duration = Duration::from_secs(30);
 /// A daemon needs two descriptors for each session, and this client one.
 const FILES: u64 = 65_536;
-/// What a daemon and this client have open besides.
+/// Other descriptors that a daemon and this client have open.
 const OTHER_FILES: usize = 400;
 
 pub(super) async fn measure(cluster: &Cluster) -> anyhow::Result<Vec<Figure>> {
@@ -101,14 +102,14 @@ pub(super) async fn measure(cluster: &Cluster) -> anyhow::Result<Vec<Figure>> {
     ])
 }
 
-/// By all processes of all members, also those that have ended.
+/// Returns the CPU time of all members' processes, including those that have exited.
 fn used_by_all(cluster: &Cluster) -> Duration {
     let processes = cluster.members.iter().flat_map(Member::processes);
     let used = |pid| Some(process::cpu_time(pid)? + process::cpu_time_of_ended(pid)?);
     processes.filter_map(|process| used(process.pid)).sum()
 }
 
-/// The port of the only member that is left, which has no quorum.
+/// Kills two members. Returns the port and sidecar PID of the third, which has no quorum.
 async fn left_alone(cluster: &mut Cluster) -> anyhow::Result<(Target, i32)> {
     for name in ["n1", "n2"] {
         cluster.member_mut(name)?.kill(Part::Node)?;
@@ -167,7 +168,8 @@ pub(super) async fn without_primary(
     ])
 }
 
-/// For this process, and the daemons that it starts from now on. Returns how many connections these can hold.
+/// Raises the open file limit for this process and its future children. Returns how many
+/// connections they can hold.
 pub(super) fn raise_limits() -> anyhow::Result<usize> {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     let wanted = FILES.max(hard);
@@ -186,7 +188,7 @@ pub(super) async fn connections() -> anyhow::Result<Vec<Figure>> {
     let cluster = Cluster::start_with(options).await?;
     let sidecar = cluster.members[0].sidecar_pid()?;
     let port = cluster.read_write("n1")?;
-    // Whatever a first connection makes once is not a connection's own.
+    // Warm up, so that one-time allocations are not counted per connection.
     let _warm = port.connect(CONNECT_WITHIN).await?;
     let resident = || {
         process::memory(sidecar)

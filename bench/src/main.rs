@@ -1,4 +1,4 @@
-//! Measures the figures of docs/performance.md on the real programs.
+//! Measures the figures of docs/performance.md on the real binaries.
 
 mod compare;
 mod demo;

@@ -1,4 +1,5 @@
-//! What it costs that commits wait for replicas, beside plain PostgreSQL that waits in the same way.
+//! Measures the cost of synchronous replication, compared with plain PostgreSQL configured the same
+//! way.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use pgha_harness::plain::{self, Plain};
 
 const WITHIN: Duration = Duration::from_secs(90);
 const CLIENTS: [&str; 2] = ["1", "16"];
-/// Interleaved, so that what else the machine does hits all alike.
+/// Rounds are interleaved, so that background load affects all variants equally.
 const ROUNDS: usize = 5;
 const SCALE: &str = "10";
 
@@ -46,7 +47,7 @@ pub(super) async fn measure(rounds: usize) -> anyhow::Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// Transactions a second of `pgbench`'s TPC-B, straight at the servers.
+/// Measures TPC-B throughput with `pgbench`, connected directly to the servers.
 async fn transactions(cluster: &mut Cluster) -> anyhow::Result<Vec<Figure>> {
     let primary = cluster.primary().await?;
     let ports = [
@@ -114,7 +115,7 @@ async fn three_plain(cluster: &Cluster, ports: [u16; 3]) -> anyhow::Result<[Plai
     for (name, port) in ["b", "c"].into_iter().zip(&ports[1..]) {
         let mut replica = primary.copy(&place(&format!("plain-{name}")), *port, true)?;
         replica.set("fsync", "on");
-        // Its receiver calls itself by this name.
+        // The WAL receiver uses this as its application name.
         replica.set("cluster_name", name);
         replica.start(None).await?;
         replicas.push(replica);
@@ -123,7 +124,8 @@ async fn three_plain(cluster: &Cluster, ports: [u16; 3]) -> anyhow::Result<[Plai
     Ok([primary, b, c])
 }
 
-/// The longest time without an acknowledged write after the primary's host was lost, or that of a replica.
+/// The longest time without an acknowledged write after the primary's host was lost, or that of a
+/// replica.
 async fn gap(cluster: &mut Cluster, round: usize, of_primary: bool) -> anyhow::Result<f64> {
     let primary = cluster.primary().await?;
     let mut others = cluster.names().into_iter().filter(|name| *name != primary);

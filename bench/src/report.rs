@@ -1,4 +1,5 @@
-//! The tables of docs/performance.md: their rows, on the terminal and in a file, with the machine that they were measured on.
+//! Measures the tables of docs/performance.md, prints them, and saves them with a description of
+//! the machine.
 
 use std::path::Path;
 use std::time::Instant;
@@ -178,7 +179,7 @@ fn load_of_a_minute() -> f64 {
         .unwrap_or(f64::NAN)
 }
 
-/// More tell nothing new.
+/// More formation rounds add no information.
 const ROUNDS_MAX: usize = 10;
 
 /// A row, or a group that is measured together.
@@ -227,7 +228,7 @@ pub(super) async fn measure(row: RowName, plan: &Plan) -> anyhow::Result<Vec<Fig
         RowName::Modes => return modes::measure(plan.rounds).await,
         _ => {}
     }
-    // Before the members start, which inherit it.
+    // Raise the limit before the members start, so that they inherit it.
     let clients = match row {
         RowName::Held => idle::raise_limits()?,
         _ => 0,

@@ -1,4 +1,5 @@
-//! What more members cost: most of them witnesses, as one machine has no room for so many PostgreSQL servers.
+//! Measures the cost of larger clusters. Most members are witnesses, as one machine cannot run that
+//! many PostgreSQL servers.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,7 @@ use pgha_harness::process;
 const SIZES: [usize; 3] = [3, 7, 25];
 const DATA_MEMBERS: usize = 3;
 const ROUNDS_MAX: usize = 5;
-/// What joining costs is over by then.
+/// Long enough for the load from joining to subside.
 const SETTLE: Duration = Duration::from_secs(10);
 const MEASURE: Duration = Duration::from_secs(30);
 

@@ -17,7 +17,8 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 const WITHIN: Duration = Duration::from_secs(120);
-/// Two clients at 10 transactions a second. Transactions that a hiccup delays are skipped, not made up for.
+/// Two clients at 10 transactions a second. Transactions that a hiccup delays are skipped, not made
+/// up for.
 const LOAD: [&str; 5] = [
     "--no-vacuum",
     "--client=2",

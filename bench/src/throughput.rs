@@ -1,4 +1,5 @@
-//! The read-write port of the primary's own member beside HAProxy and beside nothing.
+//! Compares the throughput of the primary's read-write port with HAProxy and with direct
+//! connections.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -11,7 +12,7 @@ use pgha_harness::options::ClusterOptions;
 use pgha_harness::plain::HaProxy;
 use pgha_harness::{plain, process};
 
-/// Interleaved, so that what else the machine does hits all alike.
+/// Rounds are interleaved, so that background load affects all paths equally.
 const ROUNDS: usize = 5;
 const SECONDS: &str = "5";
 const SCALE: &str = "10";
@@ -179,7 +180,7 @@ impl Pgbench {
     }
 }
 
-/// The like of what people run today: TCP mode, a thread for each core, nothing else set.
+/// Starts HAProxy in a typical configuration: TCP mode, one thread per core, otherwise defaults.
 async fn start_haproxy(cluster: &Cluster, port: u16, server: u16) -> anyhow::Result<HaProxy> {
     let path: PathBuf = cluster.scratch.path().join("haproxy.cfg");
     let text = format!(

@@ -1,4 +1,5 @@
-//! pgha beside Patroni and etcd: the same faults, clients and method, on two clusters that run at the same time.
+//! Compares pgha with Patroni and etcd: the same faults, clients and method, on two clusters that
+//! run at the same time.
 
 mod patroni;
 mod round;

@@ -17,7 +17,7 @@ use super::system::{HOSTS, System};
 const WITHIN: Duration = Duration::from_secs(180);
 /// A permanent fault is ended after this if no failover comes.
 pub(super) const LASTING_MAX: Duration = Duration::from_secs(60);
-/// For a restarted voter to vote again, and for late reactions to a fault.
+/// Time for a restarted voter to vote again, and for late reactions to a fault.
 const SETTLE: Duration = Duration::from_secs(3);
 const ROWS: usize = 30;
 
@@ -69,9 +69,10 @@ async fn server(system: &impl System, former: Option<Server>) -> anyhow::Result<
 
 /// The clients. Each inserts a row every 10 ms at port 5432 of one host.
 struct Clients {
-    /// One for each host. It reconnects after a second without an answer, and keeps trying on a standby.
+    /// One for each host. It reconnects after a second without an answer, and keeps trying on a
+    /// standby.
     impatient: Vec<Load>,
-    /// At the primary's host. It never gives up a session.
+    /// A client on the primary's host that never abandons its session.
     patient: Load,
     timeline: Option<u32>,
 }
@@ -126,7 +127,8 @@ impl Clients {
         wait::until_true("writes", WITHIN, || self.rows().len() >= goal).await
     }
 
-    /// Waits until the patient session has written again or has ended; returns true if it has ended.
+    /// Waits until the long-lived session has written again or was terminated. Returns true if it
+    /// was terminated.
     async fn session_ended(&self) -> anyhow::Result<bool> {
         let (load, before) = (&self.patient, self.patient.acknowledged());
         let is_known = || load.failed() > 0 || load.acknowledged() > before;
@@ -135,7 +137,7 @@ impl Clients {
     }
 }
 
-/// Plays one round; each on a cluster needs its own `number`.
+/// Runs one round. Each round on a cluster needs a distinct `number`.
 pub(super) async fn play<S: System>(
     system: &mut S,
     scenario: Scenario,
@@ -210,7 +212,8 @@ async fn inject(
     Ok(timed_out)
 }
 
-/// Returns the longest gap that ends after `since`, and the number of lost rows. A lost row does not end a gap.
+/// Returns the longest gap that ends after `since`, and the number of lost rows. A lost row does
+/// not end a gap.
 fn gap_and_loss(
     rows: &[(Instant, Attempt)],
     present: &BTreeSet<(i32, i64)>,

@@ -1,4 +1,4 @@
-//! What the comparison needs from an HA manager, and pgha as one.
+//! The interface that the comparison needs from an HA manager, and its implementation for pgha.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ pub(super) trait System: Sized {
     const NAME: &str;
     /// The most rounds of a crash, host loss or switchover.
     const ROUNDS_MAX: usize;
-    /// Faults come at a random time within this, so that they meet every phase of the manager's timers.
+    /// Faults come at a random time within this, so that they meet every phase of the manager's
+    /// timers.
     const PERIOD: Duration;
 
     /// Starts the processes of a new cluster.
