@@ -1,5 +1,5 @@
-//! Starts the clients of this folder, each with its driver: programs that run until their standard input ends, and then
-//! print in one line of JSON what they saw.
+//! Starts this folder's client applications, one per driver. Each runs until its stdin is closed,
+//! then prints its statistics as one line of JSON.
 
 mod tokio_postgres;
 
@@ -18,9 +18,9 @@ use tokio_postgres::Seen;
 
 const WITHIN: Duration = Duration::from_secs(240);
 const CLIENTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients");
-/// Of Debian: another one that is first in the path does not see Debian's packages.
+/// Debian's Python. Another one earlier in the path would not see Debian's packages.
 pub(crate) const PYTHON: &str = "/usr/bin/python3";
-/// Of PyPI, as Debian's `psycopg_pool` cannot try a connection before it hands it out.
+/// From PyPI, because Debian's `psycopg_pool` cannot check a connection before handing it out.
 const WHEELS: [&str; 3] = [
     "psycopg[binary]==3.3.10",
     "psycopg_pool==3.3.4",
@@ -28,10 +28,11 @@ const WHEELS: [&str; 3] = [
 ];
 const JARS: [&str; 4] = ["postgresql", "HikariCP", "slf4j-api", "slf4j-nop"];
 
-/// As the page names it, with its program and how that is to connect. tokio-postgres has no program.
+/// A driver's name in the docs, its source file, and its connection mode. tokio-postgres has no
+/// file.
 pub(crate) type Driver = (&'static str, &'static str, &'static str);
 
-/// Ports that lead to the primary, one of each member.
+/// One port per member that routes to the primary.
 #[derive(Clone)]
 pub(crate) struct Ports {
     pub(crate) name: &'static str,
@@ -78,12 +79,12 @@ impl Clients {
         })
     }
 
-    /// What marks their rows.
+    /// The label of their rows.
     pub(crate) fn source(&self) -> String {
         format!("{} {}", self.driver.0, self.ports)
     }
 
-    /// Lets them finish what they do.
+    /// Stops the clients after their current transaction, and returns their statistics.
     pub(crate) async fn end(self) -> anyhow::Result<Seen> {
         match self.running {
             Running::Tasks(over, tasks) => {
@@ -106,13 +107,13 @@ fn program((_, file, _): Driver, python: &Path) -> Command {
     if file.ends_with(".java") {
         let jars = JARS.map(|name| format!("/usr/share/java/{name}.jar"));
         let mut command = Command::new("java");
-        // It starts twice as fast, which counts where many do.
+        // These flags halve the startup time, which matters with many JVMs.
         command.args(["-Xmx128m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
         command.args(["-cp", &jars.join(":"), &file]);
         command
     } else {
         let mut command = Command::new(python);
-        // Without it the sources get a folder of compiled ones.
+        // Do not create `__pycache__` in the source tree.
         command.arg("-B").arg(file);
         command
     }
@@ -172,7 +173,7 @@ fn environment(ports: &Ports) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// Python with the drivers of PyPI, in an environment that later runs use again.
+/// Returns a Python with the drivers from PyPI, in a virtual environment that later runs reuse.
 pub(crate) async fn python_with_wheels() -> anyhow::Result<PathBuf> {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("drivers");
     let mut command = Command::new("sh");

@@ -1,4 +1,5 @@
-//! Clients of tokio-postgres in the test's own process. Each keeps its session, and opens another one once that has ended.
+//! Clients of tokio-postgres in the test's own process. Each keeps its session, and opens another
+//! one once that has ended.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,7 +14,7 @@ const GIVE_UP: Duration = Duration::from_secs(90);
 const CONNECT_WITHIN: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What the clients of one program saw, as each program prints it.
+/// The statistics of one application's clients, in the format that each application prints.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Seen {
     pub(crate) statements: u64,
@@ -21,9 +22,9 @@ pub(crate) struct Seen {
     pub(crate) connections: usize,
     /// The longest time from the first try of a transaction to its success, in milliseconds.
     pub(crate) longest_gap: u64,
-    /// Of statements, by SQLSTATE or class.
+    /// Failed statements, by SQLSTATE or class.
     pub(crate) errors: BTreeMap<String, u64>,
-    /// Of attempts to connect.
+    /// Failed connection attempts.
     pub(crate) refused: BTreeMap<String, u64>,
 }
 
@@ -44,7 +45,7 @@ impl Seen {
     }
 }
 
-/// Runs clients on the first of `ports` that answers, until `over`.
+/// Runs clients on the first of `ports` that answers, until they are stopped.
 pub(crate) async fn run(
     ports: Vec<Target>,
     clients: usize,
@@ -74,7 +75,7 @@ async fn work(
     let (mut seen, mut session) = (Seen::default(), None);
     while !is_over(over) {
         let row = seen.rows + 1;
-        // Repeated after an error it changes nothing, so that a commit whose answer was lost is not done twice.
+        // Idempotent, so that retrying a commit whose response was lost does not insert twice.
         let insert = format!(
             "INSERT INTO driver_rows VALUES ('{source}', {client}, {row}) ON CONFLICT DO NOTHING"
         );

@@ -1,4 +1,5 @@
-//! Who gets in, and who does not: by the cluster's secret, or by certificates of a team's own authority in its place.
+//! Authentication and authorization, with the cluster's secret or with certificates from a team's
+//! own CA.
 
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -53,7 +54,7 @@ pub(crate) async fn start_with_variable(options: ClusterOptions) -> anyhow::Resu
     Ok(cluster)
 }
 
-/// What each member answers to a caller that proves nothing.
+/// Checks each member's response to an unauthenticated caller.
 pub(crate) async fn strangers_get(cluster: &Cluster, expected: Option<Code>) -> anyhow::Result<()> {
     for member in &cluster.members {
         let address = format!("http://{}", member.addresses.raft);
@@ -78,7 +79,8 @@ async fn replication_is_encrypted(cluster: &Cluster, expected: bool) -> anyhow::
     .await
 }
 
-/// Another server could answer at the address of the primary: it cannot prove the password through its own connection.
+/// With channel binding, an impostor at the primary's address cannot relay the password proof
+/// through its own connection.
 async fn replicas_ask_the_primary_for_a_proof(cluster: &Cluster) -> anyhow::Result<()> {
     for name in others(cluster, &cluster.primary().await?) {
         let how = "SELECT conninfo FROM pg_stat_wal_receiver";
@@ -96,7 +98,7 @@ async fn an_open_cluster_is_closed_under_load() -> anyhow::Result<()> {
     let close = ["require_secret=true"];
     let load = start_load(cluster.read_write_except(&[])?, 0).await?;
     let [primary, one, other] = primary_first(&cluster).await?;
-    // The primary last, as the manual says.
+    // The primary goes last, as in the manual.
     for name in [&one, &other, &primary] {
         refuses(&cluster, &close, &["secret"]).await?;
         let member = cluster.member_mut(name)?;
@@ -109,7 +111,7 @@ async fn an_open_cluster_is_closed_under_load() -> anyhow::Result<()> {
     strangers_get(&cluster, None).await?;
 
     replication_is_encrypted(&cluster, true).await?;
-    // Connections between members are cut and made anew, and no lease may be lost by that.
+    // Connections between members are closed and reopened, which must not cost a lease.
     let changes = cluster.history().await?.len();
     set(&cluster, &close).await?;
     // A row each 10 ms: longer than two leases.
@@ -119,7 +121,7 @@ async fn an_open_cluster_is_closed_under_load() -> anyhow::Result<()> {
     assert_eq!(cluster.history().await?.len(), changes, "a lease was lost");
     load.stop().await?;
 
-    // It knows at its next start, before it has read its Raft store.
+    // The requirement applies at the next start, even before the Raft store is read.
     let member = cluster.member_mut(&one)?;
     member.stop(WITHIN).await?;
     member.start()?;
@@ -163,7 +165,7 @@ async fn the_secret_lets_in_and_is_shown_nowhere() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// PostgreSQL and its clients take these settings, so members that copy the data do as well.
+/// PostgreSQL and its clients accept these settings, so cloning must work with them too.
 async fn a_copy_is_made_whatever_people_set(
     cluster: &Cluster,
     directory: &Path,
@@ -204,7 +206,8 @@ async fn a_copy_is_made_whatever_people_set(
     Ok(())
 }
 
-/// A member that was away has the old secret: it stays out, the others go on, and both sides say so.
+/// A member that was down keeps the old secret. It is locked out, the others continue, and both
+/// sides report it.
 async fn the_secret_is_rotated(
     cluster: &mut Cluster,
     secret: &Path,
@@ -238,7 +241,7 @@ async fn the_secret_is_rotated(
     member.start()?;
     until_logged(member, "another secret").await?;
     cluster.read_write(&primary)?.run("SELECT 1").await?;
-    // Its file is read again by itself.
+    // The member reloads its secret file automatically.
     cluster
         .account
         .file(&left_behind, &std::fs::read(secret)?, 0o600)?;
@@ -297,7 +300,7 @@ impl Authority {
     fn new() -> anyhow::Result<Self> {
         let (key, mut params) = (KeyPair::generate()?, CertificateParams::default());
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        // One that is called like what it signs would look signed by itself.
+        // With the same name as its certificates, they would appear self-signed.
         params
             .distinguished_name
             .push(DnType::CommonName, "authority");

@@ -1,4 +1,4 @@
-//! A cluster becomes as the file of the manual says, and follows its changes.
+//! `pgha-ctl apply` reconciles a cluster with the manual's example file, and follows changes to it.
 
 use std::fs;
 use std::process::Stdio;
@@ -156,7 +156,7 @@ async fn a_cluster_becomes_as_its_file_says() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Any host could make itself a superuser there.
+/// Otherwise any host could create a superuser in a cluster without authentication.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_open_cluster_takes_no_roles() -> anyhow::Result<()> {
     let cluster = Cluster::start_with(ClusterOptions::new(1)).await?;

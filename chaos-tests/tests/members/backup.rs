@@ -1,4 +1,5 @@
-//! Backups: WAL without a gap through a failover, and the data back when no member is left.
+//! Backups and PITR: gapless WAL archiving across a failover, and restore after the loss of all
+//! members.
 
 use std::time::Duration;
 
@@ -15,15 +16,16 @@ use crate::synchronous::receive;
 
 pub(crate) const PROGRAM: &str = "/usr/bin/pgbackrest";
 
-/// Gives the member a repository, and no backup but the first: at 1:00 another would come between the orders of a test.
+/// Gives the member a repository and disables all backups but the first: one scheduled at 1:00
+/// would interfere with a test.
 pub(crate) fn backs_up(member: &mut Member, repository: &str) {
     member.set_flag("--backup-repository", repository);
     member.set_flag("--backup-full", "none");
     member.set_flag("--backup-incremental", "none");
 }
 
-/// A cluster with a secret and a first backup, whose members share a repository: `keeper` is empty, or `NAME:` of the
-/// member that has it.
+/// Starts a cluster with a secret, a shared repository and a first backup. The prefix is empty, or
+/// `NAME:` of the member that hosts the repository.
 pub(crate) async fn backed_up(keeper: &str) -> anyhow::Result<Cluster> {
     // Backups and restores keep the processors busy, and must not cause a failover.
     let mut cluster = Cluster::prepare(ClusterOptions::new(3).initial("lease_ms", 4_000))?;
@@ -44,7 +46,7 @@ pub(crate) async fn backed_up(keeper: &str) -> anyhow::Result<Cluster> {
         Ok(())
     })
     .await?;
-    // The repository lists it before its work has ended.
+    // The repository lists the backup before its job has finished.
     let primary = cluster.member(&cluster.primary().await?)?;
     until_logged(primary, "has made the full backup").await?;
     Ok(cluster)
@@ -98,14 +100,14 @@ async fn data_comes_back_when_no_member_is_left() -> anyhow::Result<()> {
     let target: String = port.value("SELECT now()::text").await?;
     write(&port, "too late").await?;
     let ctl = cluster.ctl_of(&next)?;
-    // No other replica could give its data to this one.
+    // There is no other replica to clone from.
     let last = third(&cluster, &primary, &next)?;
     ctl.done(&["reinit", &last, "--yes"]).await?;
     let log = cluster.member(&last)?.log_text();
     ensure!(log.contains("the data came from the repository"), "{log}");
     let check = || async { ctl.done(&["backup", "check"]).await };
     wait::until("the archive", WITHIN, check).await?;
-    // The repository does not get this one any more.
+    // This row never reaches the repository.
     write(&port, "the last one").await?;
     let received = || async { receiver.has("the last one") };
     wait::until("the stream", WITHIN, received).await?;
@@ -115,7 +117,8 @@ async fn data_comes_back_when_no_member_is_left() -> anyhow::Result<()> {
         member.destroy();
     }
 
-    // The stream has what was never archived. This comes first: what a restored cluster archives is the latest from then on.
+    // The streamed WAL has what was never archived. This restore comes first, because whatever a
+    // restored cluster archives becomes the latest.
     let mut last = Cluster::prepare(options.clone())?;
     let restored = restore(&last, &["latest", "--wal", &shown(&wal)])?;
     ensure!(restored.status.success(), "{restored:?}");
@@ -140,7 +143,7 @@ async fn data_comes_back_when_no_member_is_left() -> anyhow::Result<()> {
     let rows = session.rows("SELECT t FROM kept ORDER BY t").await?;
     let rows: Vec<String> = rows.iter().map(|row| row.get(0)).collect();
     assert_eq!(rows, ["after the failover", "before the failover"]);
-    // The replay ran with others.
+    // The replay used different values.
     for (name, usual) in [("autovacuum", "on"), ("max_worker_processes", "8")] {
         let value: String = session.value(&format!("SHOW {name}")).await?;
         assert_eq!(value, usual, "{name}");
@@ -151,7 +154,7 @@ async fn data_comes_back_when_no_member_is_left() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// How many rows a table has in the data that a replica shows beside its own.
+/// Counts a table's rows in the restored instance that a replica runs beside its own.
 fn rows_beside(cluster: &Cluster, said: &str, table: &str) -> anyhow::Result<String> {
     let (_, place) = said.split_once("psql -h ").context("no place")?;
     let (directory, _) = place.split_once(' ').context("no place")?;
@@ -167,12 +170,13 @@ fn rows_beside(cluster: &Cluster, said: &str, table: &str) -> anyhow::Result<Str
     Ok(String::from_utf8(answer.stdout)?.trim().to_owned())
 }
 
-/// A replica restores, an operator looks at it and decides. Returns the new primary.
+/// A replica restores to a recovery target, and an operator inspects the result and decides.
+/// Returns the new primary.
 async fn goes_back_in_time(cluster: &Cluster) -> anyhow::Result<String> {
     let ctl = cluster.ctl();
     // The first member that starts with the restored data has no other to wait for.
     set(cluster, &["sync.mode=strict"]).await?;
-    // A standby with the limits of the backup would pause where these begin.
+    // A standby with the backup's lower limit would pause recovery at this change.
     set(cluster, &["postgres.parameters.max_connections=150"]).await?;
     ctl.done(&["restart", "--pending", "--yes"]).await?;
     cluster.wait_healthy(WITHIN).await?;
@@ -184,13 +188,14 @@ async fn goes_back_in_time(cluster: &Cluster) -> anyhow::Result<String> {
     port.run("CREATE TABLE dropped AS SELECT 1").await?;
     let open = port.connect(WITHIN).await?;
     open.run("BEGIN; LOCK TABLE kept").await?;
-    // Of a backup only the second is known in which it ended.
+    // A backup's end time is only known to the second.
     port.run("SELECT pg_sleep(1)").await?;
     let target: String = port.value("SELECT now()::text").await?;
     port.run(point).await?;
     port.run("DROP TABLE dropped").await?;
     open.run("COMMIT").await?;
-    // The WAL before the target is in a file of the next timeline then, and the last backup is one that leads nowhere.
+    // This puts the WAL before the target into a segment of the next timeline, and makes the latest
+    // backup unusable for the target.
     ctl.done(&["switchover", "--yes"]).await?;
     port.run("DELETE FROM kept").await?;
     ctl.done(&["backup", "now", "--yes"]).await?;
@@ -206,7 +211,7 @@ async fn goes_back_in_time(cluster: &Cluster) -> anyhow::Result<String> {
     let rows: i64 = port.value(count).await?;
     assert_eq!(rows, 0, "the data stays as it is");
 
-    // The last of that name counts, and it is older than the last backup.
+    // The last restore point of that name is used, and it is older than the last backup.
     ctl.done(&["restore", "--to", "before_release"]).await?;
     ctl.done(&accept).await?;
     cluster.wait_healthy(WITHIN).await?;
@@ -219,7 +224,7 @@ async fn goes_back_in_time(cluster: &Cluster) -> anyhow::Result<String> {
     Ok(primary)
 }
 
-/// Nothing that is wrong with the repository keeps the primary from moving.
+/// A broken repository must not block a switchover.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn it_goes_back_in_time_and_survives_a_lost_repository() -> anyhow::Result<()> {
     if lacks(
@@ -247,7 +252,8 @@ async fn it_goes_back_in_time_and_survives_a_lost_repository() -> anyhow::Result
     Ok(())
 }
 
-/// The others reach its disk through the sidecars, and it reads the primary's data in the same way.
+/// The other members reach the host's disk through the sidecars, and the host reads the primary's
+/// data the same way.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_keeps_the_repository_of_all() -> anyhow::Result<()> {
     if lacks("a_member_keeps_the_repository_of_all", PROGRAM) {
@@ -257,7 +263,8 @@ async fn a_member_keeps_the_repository_of_all() -> anyhow::Result<()> {
     let ctl = cluster.ctl();
     for to in ["n3", "n2"] {
         if cluster.primary().await? != to {
-            // The end of a backup skips the rest of a WAL file, which the replica may still have to get.
+            // The end of a backup skips the rest of a WAL file, which the replica may still have to
+            // get.
             wait::until("a switchover", WITHIN, || async {
                 ctl.done(&["switchover", "--to", to, "--yes"]).await
             })

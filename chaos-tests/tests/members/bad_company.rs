@@ -1,6 +1,6 @@
-//! Somebody else at a peer's address or under a member's name, data that is not the cluster's, no room for its own: the
-//! sidecar stays up, `status` says in one line that names the thing, its value and the way out what it waits for, and nothing
-//! is touched.
+//! A foreign cluster at a peer's address, a duplicate member name, foreign data, or a full disk.
+//! The sidecar stays up and touches nothing, and `status` shows what it waits for in one line with
+//! the item, its value and a hint.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use pgha_harness::{Cluster, ClusterOptions, skip};
 
 use crate::steps::{WITHIN, primary_first, run_as, shown};
 
-/// A look that must not find what it looks for lasts this long.
+/// How long to wait before asserting that nothing happened.
 const QUIET: Duration = Duration::from_secs(2);
 
 fn replace_in_flags(member: &mut Member, from: &str, to: &str) {
@@ -29,8 +29,8 @@ fn without_flag(flags: &[String], flag: &str) -> Vec<String> {
     [&flags[..at], &flags[at + 2..]].concat()
 }
 
-/// A typing error in a peer list leads to somebody else's cluster, under another name and under the
-/// same: most have the default one.
+/// A typo in a peer list points to a foreign cluster, with a different name or with the same: most
+/// clusters use the default.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_foreign_cluster_at_a_peers_address_when_forming() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(3))?;
@@ -105,7 +105,7 @@ async fn a_foreign_cluster_at_the_address_of_a_member_that_is_down() -> anyhow::
     Ok(())
 }
 
-/// A copied configuration: the second one takes no part, whatever address it gives for itself.
+/// With a copied configuration, the second sidecar stays out, whatever address it advertises.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_sidecars_with_one_name() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
@@ -142,7 +142,7 @@ async fn two_sidecars_with_one_name() -> anyhow::Result<()> {
         ] {
             replace_in_flags(&mut second, &from, &to);
         }
-        // It lists itself where it is: the others know better.
+        // Its peer list has its own address, but the other members know the real one.
         second.start()?;
         let listed = original.raft.to_string();
         let words = [name.as_str(), "alive", listed.as_str(), "unique"];
@@ -150,13 +150,13 @@ async fn two_sidecars_with_one_name() -> anyhow::Result<()> {
         second.formed_nothing()?;
         second.stop(WITHIN).await?;
 
-        // It lists the first one, and says to be elsewhere.
+        // Its peer list has the first sidecar's address, and it advertises another.
         second.flags[peers_at] = peers;
         let refused = run_as(&cluster, &second).await?;
         let own = at.raft.to_string();
         refused.refused(2, &["advertise", &own, &listed, "make both equal"])?;
 
-        // It lists the first one and says nothing.
+        // Its peer list has the first sidecar's address, and it advertises none.
         second.flags = without_flag(&second.flags, "--advertise");
         second.start()?;
         let words = [name.as_str(), listed.as_str(), "another sidecar"];
@@ -173,7 +173,8 @@ async fn two_sidecars_with_one_name() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Put there by mistake while the node was down: it is neither started nor cloned over.
+/// Foreign data that was put there while the node was down is neither started nor overwritten by a
+/// clone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_data_directory_of_another_cluster() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
@@ -254,7 +255,8 @@ async fn data_directories_of_different_clusters_at_formation() -> anyhow::Result
     Ok(())
 }
 
-/// The clone says so, is tried again, and is done once there is room; no other member notices.
+/// The clone reports the full disk, is retried, and completes once there is free space. No other
+/// member is affected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_disk_is_full_while_cloning() -> anyhow::Result<()> {
     if let Some(reason) = scratch::obstacle() {

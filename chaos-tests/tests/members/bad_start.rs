@@ -1,5 +1,5 @@
-//! What stands in a sidecar's way at its start: one line that names the thing, its value and the way
-//! out, nothing touched, and the rest of the cluster goes on.
+//! Startup failures of a sidecar: it prints one line with the item, its value and a hint, touches
+//! nothing, and the rest of the cluster is unaffected.
 
 use std::net::TcpListener;
 use std::os::unix::fs::chown;
@@ -28,7 +28,7 @@ async fn a_port_is_taken() -> anyhow::Result<()> {
         scene.refused(1, &[], &words).await?;
         drop(taken);
     }
-    // Of no interface of this host.
+    // An address that no interface of this host has.
     let away = [("--http-listen", "192.0.2.1:8008")];
     let words = ["http.listen", "192.0.2.1:8008", "address of this host"];
     scene.refused(1, &away, &words).await?;
@@ -42,7 +42,7 @@ async fn the_data_directory_is_not_ours_to_use() -> anyhow::Result<()> {
     let postgres = scene.postgres()?;
     let place = shown(&postgres);
 
-    // Of another major version.
+    // Data of another major version.
     let file = postgres.join("PG_VERSION");
     let version = std::fs::read_to_string(&file)?;
     std::fs::write(&file, "12\n")?;
@@ -52,7 +52,7 @@ async fn the_data_directory_is_not_ours_to_use() -> anyhow::Result<()> {
     scene.refused(1, &[], &words).await?;
     std::fs::write(&file, version)?;
 
-    // Not PostgreSQL's.
+    // Files that are not PostgreSQL's.
     let aside = postgres.with_file_name("elsewhere");
     std::fs::rename(&postgres, &aside)?;
     account.directory(&postgres, 0o700)?;
@@ -96,7 +96,7 @@ async fn postgresql_is_missing_or_incomplete() -> anyhow::Result<()> {
         "pg_ctl",
         "pg_waldump",
     ] {
-        // Copied, as links would lead to the directory that has them all.
+        // Copied, because symlinks would resolve to the complete directory.
         std::fs::copy(plain::binaries()?.join(program), programs.join(program))?;
     }
     let words = ["postgres.bin_dir", &shown, "lacks pg_rewind:", way_out];
@@ -109,7 +109,7 @@ async fn postgresql_is_missing_or_incomplete() -> anyhow::Result<()> {
     scene.returns().await
 }
 
-/// It must neither start beside the first nor take that one's PostgreSQL for a leftover.
+/// A second sidecar must neither start nor mistake the first one's PostgreSQL for a leftover.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_sidecar_has_the_directory() -> anyhow::Result<()> {
     let mut scene = Scene::new().await?;

@@ -1,5 +1,5 @@
-//! The part of `make chaos` that fits into every test run: some of the faults that no other test has, on clusters
-//! that endure several, under writers, a reader of everything and the sampler.
+//! The subset of `make chaos` that fits into every test run: some faults that no other test covers,
+//! several per cluster, under writers, a full-table reader and the sampler.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,19 +11,19 @@ use pgha_harness::skip::{TimeBudget, Turn};
 use pgha_harness::{Cluster, netns, skip, wait};
 use tokio::sync::Mutex;
 
-/// Another one is another test: each schedule is drawn from it.
+/// All schedules derive from this seed, so changing it changes the test.
 const SEED: u64 = 1;
 /// On a machine that is busy with other tests.
 const WITHIN: Duration = Duration::from_secs(60);
 
-/// A test run has to stay one that people wait for.
+/// Keeps the test run short enough to wait for.
 static PART: TimeBudget = TimeBudget::new("chaos", Duration::from_secs(4 * 60));
-/// The members and the clients of one round keep a processor busy. Beside two more rounds the sampler stands
-/// still, and the round proves nothing.
+/// One round keeps a processor busy. With two more running, the sampler stalls and the round is
+/// inconclusive.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
-/// One round of each, on one cluster for as long as they leave it as it was. The first of a kind strikes
-/// the primary, where it may strike anybody.
+/// Runs one round of each kind, reusing the cluster while it is unmodified. The first round of a
+/// kind that can hit any member hits the primary.
 async fn endure(test: &str, kinds: &[Kind]) -> anyhow::Result<()> {
     let drawn = |(at, kind): (usize, &Kind)| {
         let before = kinds[..at].iter().filter(|other| *other == kind);
@@ -33,7 +33,7 @@ async fn endure(test: &str, kinds: &[Kind]) -> anyhow::Result<()> {
     play(test, &schedules).await.map(drop)
 }
 
-/// Those that can be played here; the others are named, with the reason.
+/// Returns the schedules that can run here, and reports the others as skipped.
 fn playable<'a>(test: &str, schedules: &'a [Schedule]) -> Vec<&'a Schedule> {
     let mut skipped: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let obstacle = |kind: Kind| netns::obstacle().or_else(|| kind.obstacle());
@@ -54,7 +54,7 @@ fn playable<'a>(test: &str, schedules: &'a [Schedule]) -> Vec<&'a Schedule> {
     playable
 }
 
-/// One after the other; a round that proves nothing is a failure, too.
+/// Runs the schedules sequentially. An inconclusive round fails the test too.
 async fn play(test: &str, schedules: &[Schedule]) -> anyhow::Result<Vec<Outcome>> {
     let (mut outcomes, mut stage) = (Vec::new(), Stage::default());
     let playable = playable(test, schedules);
@@ -88,9 +88,9 @@ async fn processes_that_stop_or_end() -> anyhow::Result<()> {
     endure("processes_that_stop_or_end", &kinds).await
 }
 
-/// Until it is fenced, a replica that was promoted by hand takes writes beside the primary from clients that come
-/// straight to it: no promise covers that, and the judge that looks for two writers has to see them. A frozen
-/// sidecar does not fence, so that they are there for longer than between two looks.
+/// Until it is fenced, a manually promoted replica accepts direct writes alongside the primary. No
+/// guarantee covers that, but the split brain checker must see it. Its sidecar is frozen so that
+/// this lasts longer than a poll interval.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_writers_are_seen_where_there_are_two() -> anyhow::Result<()> {
     let entry = |at_ms, kind, length_ms| Entry {
@@ -143,7 +143,8 @@ async fn data_that_was_copied_anew_has_its_wal_on_the_small_disk_again() -> anyh
     let victim = lay.names_at(Place::Replica(0)).remove(0);
     let wal = cluster.member(&victim)?.postgres_directory().join("pg_wal");
     let first = wal.read_link()?;
-    // The link first: a copy that begins while the rest is being removed would find it, and keep WAL where it was.
+    // Remove the link first: a clone that starts during the removal would find it and keep the WAL
+    // where it was.
     std::fs::remove_file(&wal)?;
     cluster.member(&victim)?.remove_postgres_directory()?;
     wait::until_true("data with its WAL within it", WITHIN, || {

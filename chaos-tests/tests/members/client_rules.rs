@@ -1,4 +1,4 @@
-//! Rules for logins judge the clients of every port as a plain server judges them.
+//! `pg_hba.conf` rules apply to the clients of every port exactly as on a plain server.
 
 mod container;
 
@@ -20,16 +20,16 @@ use tokio_postgres::{Config, NoTls};
 use crate::steps::{WITHIN, primary_first, set};
 
 const PASSWORD: &str = "the same";
-/// Each has its own rules; `PGHA_ROUNDS` asks for more.
+/// Each round has its own rules; `PGHA_ROUNDS` overrides the number.
 const ROUNDS: usize = 4;
 const RULES: usize = 12;
 const CLIENTS: usize = 14;
-/// Two of the clients have rules of their own: drawn rules may admit all others, or none.
+/// Two clients have fixed rules, because the random ones may admit all clients or none.
 const SURE: [(Ipv4Addr, &str); 2] = [
     (Ipv4Addr::new(127, 4, 0, 1), "reject"),
     (Ipv4Addr::new(127, 4, 0, 2), "scram-sha-256"),
 ];
-/// Without them the test itself would be shut out.
+/// The first and last rule keep the test itself from being locked out.
 const FIRST: &str = "host all postgres 127.0.0.1/32 scram-sha-256";
 const LAST: &str = "host all all all scram-sha-256";
 
@@ -71,7 +71,7 @@ impl Client {
         }
     }
 
-    /// Whether it is let in.
+    /// Returns true if the login is accepted.
     async fn enters(&self, port: SocketAddr) -> anyhow::Result<bool> {
         match self.connect(port).await {
             Ok(_) => Ok(true),
@@ -137,10 +137,10 @@ async fn they_are_those_of_a_plain_server() -> anyhow::Result<()> {
         ports.push(cluster.read_only(&name)?.address);
     }
     for round in 0..rounds {
-        // Refuses one user, by whom a port shows that it has these rules.
+        // Rejects a marker user, which shows when a port has loaded these rules.
         let marked = format!("mark_{round}");
         let mark = format!("host all {marked} all reject");
-        // A drawn rule must not refuse the next one too early.
+        // A random rule must not reject the next round's marker too early.
         let next = format!("host all mark_{} all scram-sha-256", round + 1);
         let mut rules = vec![FIRST.to_owned(), mark, next];
         rules.extend(SURE.map(|(from, method)| format!("host all all {from}/32 {method}")));
@@ -152,7 +152,7 @@ async fn they_are_those_of_a_plain_server() -> anyhow::Result<()> {
         let numbered = rules.iter().enumerate();
         let settings = numbered.map(|(at, rule)| format!("postgres.hba.{at:02}={rule}"));
         set(&cluster, &settings.collect::<Vec<_>>()).await?;
-        // A read-only port shows the rules of one replica, and leads other clients to the other.
+        // A read-only port may show one replica's rules and route the next client to the other.
         cluster.ctl().done(&["wait"]).await?;
         for port in ports.iter().chain([&plain.target().address]) {
             wait::until("the new rules", WITHIN, || async {
@@ -193,7 +193,8 @@ async fn they_are_those_of_a_plain_server() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A load balancer in front of a port, whose connections come from an address that the members trust, and one that they do not.
+/// Returns the configuration of two load balancers for a port: one connects from a trusted address,
+/// the other does not.
 fn balancers(port: SocketAddr, trusted: u16, other: u16) -> String {
     format!(
         "defaults\n mode tcp\n timeout connect 5s\n timeout client 1m\n timeout server 1m\n\

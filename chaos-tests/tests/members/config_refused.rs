@@ -1,4 +1,5 @@
-//! Wrong configuration: exit 2, one line that names key, value and way out, and nothing touched.
+//! An invalid configuration exits with code 2, prints one line with the key, its value and a hint,
+//! and touches nothing.
 
 use std::path::PathBuf;
 
@@ -29,7 +30,7 @@ impl Desk {
         })
     }
 
-    /// `pgha run` with flags that are right by themselves and those of the case is refused, and makes nothing.
+    /// Checks that `pgha run` with valid defaults plus these flags is refused and creates nothing.
     async fn refuses(&self, flags: &[&str], words: &[&str]) -> anyhow::Result<()> {
         let directory = self.scratch.path().join("data");
         let directory = directory.display().to_string();
@@ -61,7 +62,7 @@ impl Desk {
         Ok(path.display().to_string())
     }
 
-    /// Nothing was made but what this test made.
+    /// Checks that no data directory was created.
     fn untouched(&self) -> anyhow::Result<()> {
         let there = self.scratch.path().join("data").exists();
         anyhow::ensure!(!there, "a refused start made its data directory");
@@ -132,7 +133,8 @@ async fn a_file() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// In a cluster that knows no addresses of clients, all of them have a member's: such a line admits everybody.
+/// Without client addresses, every client appears to come from a member, so such a rule would admit
+/// all of them.
 #[tokio::test]
 async fn a_line_that_trusts_the_members_network() -> anyhow::Result<()> {
     let desk = Desk::new()?;

@@ -19,7 +19,7 @@ async fn every_member_tells_the_same_and_settings_are_whole() -> anyhow::Result<
     let primary = cluster.primary().await?;
     for name in cluster.names() {
         let ctl = cluster.ctl_of(&name)?;
-        // The member that was asked first may have heard the last report first.
+        // Members may receive the last report at different times.
         let status = wait::until("the same view", WITHIN, || async {
             let status: Status = ctl.json(&["status"]).await?;
             anyhow::ensure!(status.ailment(&cluster.names()).is_none(), "{status:?}");
@@ -101,7 +101,7 @@ async fn sessions_and_monitoring(cluster: &Cluster) -> anyhow::Result<()> {
         let answer = cluster.ctl().done(&arguments).await?;
         assert_eq!(answer.stdout, expected, "{place:?}");
     }
-    // A replica that has just started tells no lag yet.
+    // A replica that has just started reports no lag yet.
     let answer = wait::until("the lag of both replicas", WITHIN, || async {
         let check = ["check", "--lag-critical", "1GB"];
         let answer = cluster.ctl().run(&check).await?;
@@ -237,7 +237,7 @@ async fn health_checks(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Every documented metric and no other, in a form that Prometheus reads.
+/// Checks that exactly the documented metrics are exported, in valid Prometheus format.
 async fn metrics(member: &Member, leads: bool) -> anyhow::Result<()> {
     let metrics = wait::until("PostgreSQL's statistics", WITHIN, || async {
         let answer = http::get(member.addresses.http, "/metrics").await?;
@@ -261,7 +261,7 @@ async fn metrics(member: &Member, leads: bool) -> anyhow::Result<()> {
     let kinds = metrics.iter().map(|(name, metric)| (name, &metric.kind));
     // These come some seconds after the start, and have a test on a full disk.
     let kinds = kinds.filter(|(name, _)| !name.starts_with("pgha_disk_"));
-    // These members have none.
+    // These metrics do not apply to this cluster.
     let absent = [
         "pgha_backup_",
         "pgha_certificate_",
@@ -301,7 +301,8 @@ async fn history_and_explanation_outlive_the_old_primary() -> anyhow::Result<()>
     let new = cluster.wait_primary_other_than(&old, WITHIN).await?;
     for name in others(&cluster, &old) {
         let ctl = cluster.ctl_of(&name)?;
-        // The entry is complete once the new primary has opened, and each member learns that by itself.
+        // The entry is complete once the new primary has opened, and each member learns that by
+        // itself.
         let history = wait::until("the change in the journal", WITHIN, || async {
             let history: Vec<HistoryEntry> = ctl.json(&["history"]).await?;
             let opened = history.last().and_then(|last| last.fork_lsn);

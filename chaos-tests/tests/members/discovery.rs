@@ -1,4 +1,5 @@
-//! Members that find each other by one name, each on a host of its own and with the command line of the manual.
+//! DNS discovery: members on separate hosts find each other by one name, with the command line from
+//! the manual.
 
 use std::net::IpAddr;
 
@@ -12,7 +13,7 @@ use pgha_harness::{Cluster, ClusterOptions, wait};
 use crate::steps::{WITHIN, run_as, shown};
 
 const NAME: &str = "db";
-/// Where a host is after all have got other addresses.
+/// Added to each host's index when all addresses change.
 const MOVED: usize = 100;
 
 /// `hosts` hosts on which nothing runs yet.
@@ -35,12 +36,12 @@ fn hosts(hosts: usize, expected: usize) -> anyhow::Result<Cluster> {
     Ok(cluster)
 }
 
-/// The second address of a host that has one of each kind. Members listen on the other one, as in the manual.
+/// The IPv6 address of a dual-stack host. Members listen on IPv4, as in the manual.
 fn second_address(index: usize) -> anyhow::Result<IpAddr> {
     Ok(format!("fd00::{}", index + 1).parse()?)
 }
 
-/// What every host gets as the addresses of the name.
+/// Makes the name resolve to these members on every host.
 fn resolves_to(cluster: &Cluster, members: &[usize]) -> anyhow::Result<()> {
     let network = cluster.network.as_ref().context("no network")?;
     let mut addresses: Vec<IpAddr> = Vec::new();
@@ -72,7 +73,7 @@ async fn members_find_each_other_by_a_name_and_again_after_all_have_moved() -> a
         return Ok(());
     }
     let mut cluster = hosts(4, 3)?;
-    // A server of names may give some of the addresses at a time.
+    // A DNS server may return only some of the addresses at a time.
     resolves_to(&cluster, &[0, 1])?;
     let mut later = cluster.members.pop().context("the fourth")?;
     cluster.restart_fallen()?;
@@ -135,7 +136,7 @@ async fn a_name_that_leads_to_too_few_or_to_two_clusters_is_told() -> anyhow::Re
     let unknown = ["db:7400 cannot be resolved"];
     cluster.waits_for(at[0], "peer_missing", &unknown).await?;
 
-    // Each of them alone is a cluster now.
+    // Each of them forms a cluster of its own.
     for index in [0, 1] {
         cluster.members[index].stop(WITHIN).await?;
         cluster.members[index].set_flag("--expect", "1");
@@ -158,7 +159,7 @@ async fn a_name_that_leads_to_too_few_or_to_two_clusters_is_told() -> anyhow::Re
     Ok(())
 }
 
-/// A member has to tell an address of its own, which it finds by the name.
+/// A member must advertise an address, which it derives from the name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_name_that_leads_nowhere_is_told_at_the_start() -> anyhow::Result<()> {
     if netns::skipped("a_name_that_leads_nowhere_is_told_at_the_start") {

@@ -1,4 +1,5 @@
-//! Members on disks of their own. What fills them costs no crash, no epoch and no read; a disk that hangs costs a failover.
+//! Members on their own disks. A full disk causes no crash, no new epoch and no failed read; a hung
+//! disk causes a failover.
 
 use std::fs;
 use std::path::Path;
@@ -21,8 +22,8 @@ const BACK_WITHIN: Duration = Duration::from_secs(10);
 /// About 8 MiB.
 const GROW: &str = "INSERT INTO big SELECT n, repeat('x', 1000) FROM generate_series(1, 7000) AS n";
 
-/// Members that each have all of their files on a disk of their own, with the tables `big` and `kept`. `None` where this
-/// host cannot mount one.
+/// Members that each have all of their files on a disk of their own, with the tables `big` and
+/// `kept`. `None` where this host cannot mount one.
 async fn on_small_disks(test: &str, options: ClusterOptions) -> anyhow::Result<Option<Cluster>> {
     on_disks(test, options, |path| SmallDisk::over(path, MEBIBYTES))
 }
@@ -63,7 +64,8 @@ async fn begin(cluster: &mut Cluster) -> anyhow::Result<Target> {
     cluster.restart_fallen()?;
     cluster.wait_healthy(WITHIN).await?;
     let port = cluster.read_write(&cluster.primary().await?)?;
-    // If autovacuum truncated `big`, a replica that restarts would need space to replay the earlier changes again.
+    // If autovacuum truncated `big`, a replica that restarts would need space to replay the earlier
+    // changes again.
     let tables = "CREATE TABLE big (n int, text text) WITH (autovacuum_enabled = off); CREATE INDEX ON big (n); CREATE TABLE kept AS SELECT 42 AS n";
     port.run(tables).await?;
     Ok(port)
@@ -74,7 +76,7 @@ fn disk<'a>(cluster: &'a Cluster, name: &str) -> anyhow::Result<&'a SmallDisk> {
     found.map(|(_, disk)| disk).context("no such disk")
 }
 
-/// Whether PostgreSQL refuses this for lack of room. Any other error is one.
+/// Returns true if the statement fails because the disk is full. Any other error is propagated.
 async fn is_refused(port: &Target, sql: &str) -> anyhow::Result<bool> {
     let Err(error) = port.run(sql).await else {
         return Ok(false);
@@ -85,7 +87,8 @@ async fn is_refused(port: &Target, sql: &str) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-/// Runs statements on a full disk, which slows them down beyond the usual limit. If pgha cancels them, repeats them after a checkpoint.
+/// Runs statements on a full disk, which slows them down beyond the usual limit. If pgha cancels
+/// them, repeats them after a checkpoint.
 async fn run_throttled(port: &Target, sql: &str) -> anyhow::Result<()> {
     let session = port.connect(WITHIN).await?;
     let attempts = async {
@@ -135,7 +138,8 @@ async fn is_undisturbed(cluster: &Cluster) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_is_not_down() -> anyhow::Result<()> {
-    // As with 512 MB of `shared_buffers` or more: this much WAL goes by each time that a checkpoint waits.
+    // As with 512 MB of `shared_buffers` or more: this much WAL goes by each time that a checkpoint
+    // waits.
     let options = ClusterOptions::new(3).initial("postgres.parameters.wal_buffers", "16MB");
     let Some(mut cluster) = on_small_disks("full_is_not_down", options).await? else {
         return Ok(());
@@ -156,7 +160,7 @@ async fn full_is_not_down() -> anyhow::Result<()> {
         reads(&cluster, &[&full]).await?;
     }
     ensure!(rows > 100_000, "only {rows} rows");
-    // The first read of a page puts it into the WAL: twice what the reserve has room for.
+    // The first read of a page writes it to the WAL, in total twice the size of the reserve.
     let count = "SELECT count(*) FROM big";
     let workers = "SET max_parallel_workers_per_gather = 6; SET min_parallel_table_scan_size = 0; SET enable_indexonlyscan = off";
     run_throttled(&port, &format!("{workers}; {count}")).await?;
@@ -179,7 +183,7 @@ async fn full_is_not_down() -> anyhow::Result<()> {
         .await?;
     }
 
-    // Another program takes the last byte, there and on a replica.
+    // Another application fills the disks of the primary and one replica.
     disk(&cluster, &primary)?.fill()?;
     disk(&cluster, &full)?.fill()?;
     ensure!(is_refused(&port, GROW).await?, "no room, and it grew");
@@ -251,7 +255,8 @@ async fn what_is_not_read_does_not_fill_a_disk() -> anyhow::Result<()> {
     until_value(&port, lost, "lost").await?;
     wait::until("writes", BACK_WITHIN, || port.run(GROW)).await?;
 
-    // A log of 10 MB, where a fiftieth of the disk is the limit. PostgreSQL may write on after the sidecar has emptied it.
+    // Write 10 MB of log, while the limit is 2% of the disk. PostgreSQL may keep writing after the
+    // sidecar has truncated it.
     let log = cluster.member(&primary)?.directory.join("run/postgres.log");
     let shout =
         "DO $$ BEGIN FOR n IN 1..100 LOOP RAISE LOG '%', repeat('x', 100000); END LOOP; END $$";
@@ -304,7 +309,7 @@ async fn an_archive_that_is_away_does_not_fill_a_disk() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// pgha must not give this WAL up, so it takes the reserve too.
+/// pgha must not drop WAL that waits for `archive_command`, so it uses up the reserve too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_return_when_an_archive_command_is_mended() -> anyhow::Result<()> {
     let test = "writes_return_when_an_archive_command_is_mended";

@@ -1,5 +1,5 @@
-//! What applications see of a switchover and of a failover, driver by driver: the table of `docs/connect.md` is held
-//! against programs that use the drivers as that page advises.
+//! What applications see of a switchover and a failover, per driver. Checks the table in
+//! `docs/connect.md` against applications that follow its advice.
 
 #[path = "../../clients/mod.rs"]
 mod clients;
@@ -34,7 +34,8 @@ const DRIVERS: [Driver; 7] = [
     TOKIO_POSTGRES,
 ];
 
-/// What the page says of a driver in a column; each code that an application may see is marked as code.
+/// Returns a driver's cell in the documented table. Each error that an application may see is in
+/// backticks.
 fn cell(driver: &str, column: usize) -> anyhow::Result<String> {
     let page = std::fs::read_to_string(PAGE)?;
     let above = |line: &&str| !line.starts_with("| driver | switchover |");
@@ -57,7 +58,7 @@ async fn newest(port: &Target) -> anyhow::Result<BTreeMap<(String, i32), i32>> {
         .collect())
 }
 
-/// Waits until each of so many clients has a row that it has not now.
+/// Waits until each client has written a new row.
 async fn all_go_on(port: &Target, clients: usize) -> anyhow::Result<()> {
     let before = wait::until("the rows", WITHIN, || newest(port)).await?;
     wait::until("a new row of each client", WITHIN, || async {
@@ -82,7 +83,7 @@ enum Event {
     Failover,
 }
 
-/// Runs clients through events, and holds what they saw against the page.
+/// Runs clients through the events, and returns the deviations from the documentation.
 async fn endure(
     cluster: &mut Cluster,
     clients: Vec<(Clients, usize)>,
@@ -192,9 +193,9 @@ async fn drivers_see_of_a_switchover_what_the_page_says() -> anyhow::Result<()> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "minutes: make members-long"]
 async fn every_driver_sees_what_the_page_says() -> anyhow::Result<()> {
-    /// Of the 50 clients of a driver.
+    /// How a driver's 50 clients are split over the kinds of port.
     const SHARES: [usize; 3] = [17, 17, 16];
-    /// Two cores are enough for them all.
+    /// Long enough that two cores can serve all clients.
     const IDLE_MS: u64 = 5000;
     let python = match python_with_wheels().await {
         Ok(python) => python,

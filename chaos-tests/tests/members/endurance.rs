@@ -1,4 +1,4 @@
-//! A cluster that was changed many times needs no more than one that was changed a few times.
+//! Resource usage does not grow with the number of settings changes and switchovers.
 
 use std::path::Path;
 
@@ -11,8 +11,8 @@ const SETTINGS: usize = 500;
 const SWITCHOVERS: usize = 200;
 /// As many changes of primary as `pgha-ctl history` lists: afterwards nothing has a reason to grow.
 const HISTORY_MAX: usize = 200;
-/// What a member may have more at the end than in the middle: the Raft store writes new segments before it frees old
-/// ones, and an allocator keeps some of what it got.
+/// Permitted growth from the middle of the test to its end: the Raft store writes new segments
+/// before it frees old ones, and the allocator retains some memory.
 const STORE_SLACK: u64 = 8 << 20;
 const FILES_SLACK: u64 = 20;
 const MEMORY_SLACK: u64 = 12 << 20;
@@ -56,7 +56,7 @@ impl Use {
     }
 }
 
-/// Files may go away during a look.
+/// Returns the size of a directory. Files may disappear during the scan.
 fn bytes(directory: &Path) -> anyhow::Result<u64> {
     let mut sum = 0;
     for entry in std::fs::read_dir(directory)? {
@@ -89,11 +89,11 @@ async fn look(cluster: &Cluster, when: &str) -> anyhow::Result<Vec<(String, Use)
     Ok(found)
 }
 
-/// The Raft lead moved while the order was carried out.
+/// Exit code when the Raft leader changed during the operation.
 const OUTCOME_UNKNOWN: i32 = 4;
 
-/// Gives an order, again where the answer says so: on a busy machine the members may be electing a Raft leader. An order
-/// with an unknown outcome is as good as another one here.
+/// Runs an operation, retrying when asked to: on a busy machine a Raft election may be in progress.
+/// An unknown outcome is acceptable here.
 async fn order(cluster: &Cluster, arguments: &[&str]) -> anyhow::Result<()> {
     let ctl = cluster.ctl();
     let answer = wait::until("an order to be taken", WITHIN, || async {

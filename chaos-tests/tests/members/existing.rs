@@ -1,4 +1,4 @@
-//! Data that was there before the cluster moves in: what a server keeps, and what stands in its way.
+//! Adoption of existing data directories: what a server keeps, and what prevents adoption.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::steps::{WITHIN, run_as, until_value};
 
-/// The same place for somebody who knows the password from before.
+/// Returns the target with the password from before the adoption.
 pub(crate) fn as_before(target: Target) -> Target {
     Target {
         password: plain::PASSWORD.to_owned(),
@@ -24,7 +24,7 @@ async fn arrives(cluster: &Cluster, name: &str, rows: i64) -> anyhow::Result<()>
     until_value(&server, "SELECT count(*) FROM kept", &rows).await
 }
 
-/// A server that runs, with a thousand rows, where a member will look for its data.
+/// Starts a plain server with 1000 rows in a member's data directory.
 async fn old_server(cluster: &mut Cluster, name: &str) -> anyhow::Result<Plain> {
     let directory = cluster.member(name)?.postgres_directory();
     let mut server = Plain::init(&cluster.account, &directory, cluster.ports.take()?)?;
@@ -35,7 +35,7 @@ async fn old_server(cluster: &mut Cluster, name: &str) -> anyhow::Result<Plain> 
 
 const ROWS: &str = "CREATE TABLE kept AS SELECT generate_series(1, 1000) AS n";
 
-/// The first by name has no data, and must not make any.
+/// The first member by name has no data, and must not run `initdb`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plain_server_becomes_the_first_primary() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(3))?;
@@ -59,8 +59,8 @@ fn touch(cluster: &Cluster, directory: &Path) -> anyhow::Result<()> {
     cluster.account.file(&directory.join("canary"), b"", 0o600)
 }
 
-/// n2 was the primary and n3 its standby. n1 has a copy that went its own way on the same timeline, which PostgreSQL
-/// itself would let stream.
+/// n2 was the primary and n3 its standby. n1 has a copy that diverged on the same timeline, which
+/// PostgreSQL itself would allow to stream.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_is_kept_and_a_twin_is_moved_aside() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(3))?;
@@ -99,7 +99,7 @@ async fn a_standby_is_kept_and_a_twin_is_moved_aside() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The others must not take it for a member without data, and begin anew.
+/// The others must not mistake it for a member without data and create a new database.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_data_stops_formation() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(2))?;
@@ -172,7 +172,7 @@ pub(crate) fn plan(cluster: &Cluster, name: &str) -> anyhow::Result<Value> {
     Ok(serde_json::from_slice(&output.stdout)?)
 }
 
-/// Who a user is that logs in at the port of a member.
+/// Logs in through a member's port and returns `current_user`.
 pub(crate) fn login(cluster: &Cluster, name: &str, user: &str) -> anyhow::Result<String> {
     let port = cluster.member(name)?.addresses.read_write.port();
     let url = format!("postgresql://{user}:{user}@127.0.0.1:{port}/postgres");
@@ -201,7 +201,7 @@ async fn settings_rules_roles_and_slots_are_kept_on_every_member() -> anyhow::Re
         plain.target().run(statement).await?;
     }
 
-    // Only a look, while it runs.
+    // A dry run while the server is running.
     let plan = plan(&cluster, "n2")?;
     let stop = plan["first"][0]["command"].as_str().unwrap_or_default();
     assert!(stop.contains("pg_ctl") && stop.contains("stop"), "{plan:#}");
@@ -261,7 +261,7 @@ async fn data_that_another_program_manages_is_refused() -> anyhow::Result<()> {
     let refused = run_as(&cluster, cluster.member("n1")?).await?;
     let shown = format!("postgres.data_dir = {}", directory.display());
     refused.ends_with(1, &[&shown, "another manager: patroni runs", "`kill "])?;
-    // Its input ends, and it with it.
+    // It exits when its stdin is closed.
     drop(manager.stdin.take());
     manager.wait()?;
     cluster.member_mut("n1")?.start()?;

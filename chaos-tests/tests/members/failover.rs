@@ -1,6 +1,6 @@
-//! Faults that outlast PostgreSQL's own timeouts, and losses that leave something behind (the client mix has the
-//! others): with no operator each ends in one primary and every other member streaming, and no acknowledged row is
-//! missing unreported.
+//! Failover for faults that outlast PostgreSQL's own timeouts, and for losses that leave something
+//! behind (the client mix covers the others). Without an operator, each must end with one primary,
+//! all other members streaming, and no unreported loss of an acknowledged row.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::steps::{
     until_value,
 };
 
-/// As long as the aims in docs/performance.md and PostgreSQL's own timeouts ask for.
+/// As long as the targets in docs/performance.md and PostgreSQL's own timeouts require.
 const FROZEN: Duration = Duration::from_secs(20);
 
 async fn endure(cluster: &mut Cluster, faults: &[Fault]) -> anyhow::Result<()> {
@@ -46,7 +46,7 @@ async fn a_cut_network() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What is left was the member's own: it is no other cluster's data that must not be touched.
+/// The remains belong to the member, so they are not protected like another cluster's data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_that_was_removed_in_part_is_replaced() -> anyhow::Result<()> {
     let cluster = Cluster::start(3).await?;
@@ -62,7 +62,8 @@ async fn a_directory_that_was_removed_in_part_is_replaced() -> anyhow::Result<()
     ends_whole(cluster).await
 }
 
-/// WAL that no other member has goes with the directory; only the sidecar, which had it open, can still tell (P3).
+/// Unreplicated WAL disappears with the directory. Only the sidecar, which had it open, can still
+/// report it (P3).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_removed_directory_alone_had_is_told() -> anyhow::Result<()> {
     if netns::skipped("what_a_removed_directory_alone_had_is_told") {
@@ -91,8 +92,8 @@ async fn what_a_removed_directory_alone_had_is_told() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// No process is left that heard how far the primary came, but its position is on the disks of the members that are
-/// back: no operator is needed where they lack no more than they may (P3).
+/// No running process knows the primary's last position, but the returning members have it on disk.
+/// No operator is needed if their lag is within the limit (P3).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_are_back_after_all_were_gone() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
@@ -112,8 +113,8 @@ async fn two_are_back_after_all_were_gone() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What pgha writes before each start cannot be written, as on a full disk: who is to restart in
-/// place cannot even try, and holds its lease.
+/// pgha cannot write its configuration before a start, as on a full disk. The member that should
+/// restart in place cannot even try, but holds its lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_that_cannot_be_started_again() -> anyhow::Result<()> {
     let options = ClusterOptions::new(3).initial("on_primary_crash", "restart");
@@ -128,7 +129,8 @@ async fn a_primary_that_cannot_be_started_again() -> anyhow::Result<()> {
     load.advance(30, WITHIN).await?;
     assert_ne!(cluster.primary().await?, primary);
     match std::fs::remove_dir_all(&settings) {
-        // It was cloned meanwhile, and what is in the way is aside with the rest.
+        // The member was re-cloned meanwhile, and the obstruction was moved aside with the old
+        // data.
         Err(error) if matches!(error.kind(), ErrorKind::NotADirectory | ErrorKind::NotFound) => {}
         outcome => outcome?,
     }
@@ -137,7 +139,7 @@ async fn a_primary_that_cannot_be_started_again() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Its sessions go on, the prober's among them; a new client waits for ever.
+/// Existing sessions continue, including the prober's, while new clients wait indefinitely.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_postmaster_that_stands_still() -> anyhow::Result<()> {
     let options = ClusterOptions::new(3).flag("--primary-hang-ms", "3000");
@@ -146,7 +148,7 @@ async fn a_postmaster_that_stands_still() -> anyhow::Result<()> {
     let load = start_load(cluster.read_write_except(&[&primary])?, 60).await?;
     let frozen = cluster.member(&primary)?.part(Part::Postmaster)?.remove(0);
     cluster.member(&primary)?.freeze(Part::Postmaster)?;
-    // Who is primary then is open: on the same host it is another PostgreSQL.
+    // Any member may become primary; on the same host it is a new PostgreSQL process.
     wait::until_true("the frozen one to be ended", WITHIN, || {
         !frozen.is_running()
     })
@@ -161,7 +163,8 @@ async fn a_postmaster_that_stands_still() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Open sessions go on, and each new one fails to read a catalog file. The orderly stop loses nothing.
+/// Open sessions go on, and each new one fails to read a catalog file. The orderly stop loses
+/// nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_that_lets_no_client_log_in() -> anyhow::Result<()> {
     let options = ClusterOptions::new(3).flag("--primary-hang-ms", "3000");
@@ -182,7 +185,8 @@ async fn a_primary_that_lets_no_client_log_in() -> anyhow::Result<()> {
 const ROWS: &str =
     "INSERT INTO rows SELECT i, repeat('x', 1000) FROM generate_series(1, 40000) AS i";
 
-/// The replica with the most data may not lead: the other one fetches what it lacks before it becomes primary.
+/// The most advanced replica may not become primary, so the other one fetches the missing WAL
+/// before its promotion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_gets_what_only_a_spared_one_has() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;

@@ -10,7 +10,7 @@ use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 
 use crate::steps::{is_whole, set, shown, status_of, until_logged, until_rows, until_told};
 
-/// A look that must not find what it looks for lasts this long.
+/// How long to wait before asserting that nothing happened.
 const QUIET: Duration = Duration::from_secs(3);
 const ENDED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -22,7 +22,8 @@ async fn writes_arrive_everywhere(cluster: &Cluster) -> anyhow::Result<()> {
     is_whole(cluster).await.map(drop)
 }
 
-/// Before formation: no identity, no primary, and a reason that names who is missing or what differs.
+/// Before formation: no identity, no primary, and a reason that names who is missing or what
+/// differs.
 async fn waits_for(
     cluster: &Cluster,
     name: &str,
@@ -44,7 +45,7 @@ async fn three_members_in_reverse_order_with_one_late() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(options)?;
     cluster.members[2].start()?;
     waits_for(&cluster, "n3", "peer_missing", &["n1"]).await?;
-    // A client is held, and not for ever.
+    // A client is held, but not indefinitely.
     let (writes, reads) = (cluster.read_write("n3")?, cluster.read_only("n3")?);
     let (writer, reader) = tokio::join!(writes.connect(ENDED_WITHIN), reads.connect(ENDED_WITHIN));
     for refusal in [writer.err(), reader.err()] {
@@ -58,12 +59,13 @@ async fn three_members_in_reverse_order_with_one_late() -> anyhow::Result<()> {
     for member in &mut cluster.members[1..] {
         member.formed_nothing()?;
     }
-    // The secret is drawn at the formation.
+    // The replication secret is generated during formation.
     let processes = secrecy::watch(cluster.scratch.path());
     cluster.members[0].start()?;
     early.await?.context("held until there is a primary")?;
     cluster.wait_healthy(FORMED_WITHIN).await?;
-    // The first primary lets them in before it is open: otherwise everybody's first log begins with a warning.
+    // The first primary admits clones before its gate opens; otherwise every new cluster's log
+    // would start with a warning.
     let logs: String = cluster.members.iter().map(Member::log_text).collect();
     let copies = logs.matches("copied the data").count();
     let mut copying = logs
@@ -108,7 +110,7 @@ async fn a_member_restarted_in_the_middle() -> anyhow::Result<()> {
     wait::until_true("the store of n2", ENDED_WITHIN, || store.exists()).await?;
     cluster.members[1].kill(Part::Sidecar)?;
     cluster.members[1].start()?;
-    // And the member that runs initdb, in the middle of it.
+    // Also kill the member that runs initdb, while it runs.
     let directory = cluster.members[0].postgres_directory();
     wait::until_true("initdb on n1", ENDED_WITHIN, || directory.exists()).await?;
     cluster.members[0].kill(Part::Node)?;

@@ -1,6 +1,6 @@
-//! The tour of `docs/install.md` and the commands of the guide for existing databases as they stand there, and `pgha demo`: on
-//! a machine of their own, with nothing in `/tmp` and every port free. The guide has three hosts there, with their own network,
-//! names and files, as Debian lays them out.
+//! Runs the tour in `docs/install.md` and the adoption guide's commands verbatim, and `pgha demo`,
+//! in a sandbox with an empty `/tmp` and all ports free. The guide gets three hosts with their own
+//! network, names and files in Debian's layout.
 
 use std::process::Command;
 
@@ -57,7 +57,7 @@ fn blocks(heading: &str) -> Vec<&'static str> {
     blocks.filter_map(|rest| rest.split("```").next()).collect()
 }
 
-/// A block of commands for a host, as root where it says so.
+/// Wraps a block of commands for a host, as root if it starts with `#root`.
 fn on(host: &str, block: &str) -> String {
     let user = if block.starts_with("#root\n") {
         "root_on"
@@ -144,7 +144,8 @@ fn a_pair_moves_in() -> anyhow::Result<()> {
 
 const INSTALL: &str = include_str!("../../../docs/install.md");
 
-/// Runs a script as root where only the programs of this build are new. All that it leaves running ends with it.
+/// Runs a script as root in a sandbox that adds only this build's binaries. All its processes are
+/// killed when it exits.
 pub(crate) fn alone(script: &str) -> anyhow::Result<()> {
     let programs = Binaries::find()?.pgha;
     let programs = programs.parent().expect("a directory");

@@ -1,5 +1,6 @@
-//! The judges are judged first: on a plain PostgreSQL the harness must see what happened and nothing else, and the patches of
-//! `make mutants` must fit the code as it is, or no verdict of the other tests is worth anything.
+//! Tests of the checkers themselves, on which all other verdicts depend. On a plain PostgreSQL the
+//! harness must detect exactly what happened, and the patches of `make mutants` must apply to the
+//! current code.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -99,7 +100,7 @@ async fn a_row_taken_away_is_missed() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What a fork would do to who reads: rows that were there are gone, and a register is what it was.
+/// Simulates a fork as readers would see it: rows disappear, and a register loses its latest value.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_taken_back_is_seen_by_readers_and_registers() -> anyhow::Result<()> {
     const FIRST: i32 = 50;
@@ -224,8 +225,8 @@ fn patches() -> Vec<PathBuf> {
     patches
 }
 
-/// Running them takes too long for each day; one that no longer applies would break no rule any more without anybody
-/// seeing it.
+/// Mutants take too long to run daily, so a patch that no longer applies would otherwise go
+/// unnoticed.
 #[test]
 fn every_mutant_applies_and_says_what_it_breaks() {
     let patches = patches();

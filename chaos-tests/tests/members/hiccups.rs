@@ -1,5 +1,5 @@
-//! Short outages end no session and lose no row. A primary that is cut off permanently, or whose disk hangs, is
-//! replaced, and a suspended PostgreSQL never writes again once it has a successor.
+//! Short outages end no session and lose no row. A primary that is cut off permanently, or whose
+//! disk hangs, is replaced, and a suspended PostgreSQL never writes again once it has a successor.
 
 use std::time::Duration;
 
@@ -131,7 +131,7 @@ async fn a_suspended_primary_writes_nothing_when_sidecar_or_guard_dies() -> anyh
     let mut cluster = Cluster::start_with(options()).await?;
     for (number, part) in [(1, Part::Sidecar), (2, Part::Guard)] {
         let primary = cluster.primary().await?;
-        // Its next insert waits in the socket, and commits if the backend runs for a moment.
+        // Its next insert waits in the socket, and commits if the backend runs even briefly.
         let direct = writer(number, cluster.direct(&primary)?).await?;
         let cut = isolate(&cluster, &primary).await?;
         successor(&cluster, &primary).await?;

@@ -1,5 +1,5 @@
-//! Users rely on every line of `docs/interface.txt`, and on what the documentation says of alerts, metrics and security. What
-//! takes a cluster to see, the tests of failover look at.
+//! Compatibility with `docs/interface.txt`, and with the documentation of alerts, metrics and
+//! security. The failover tests check the parts that need a cluster.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -109,7 +109,7 @@ fn every_panel_asks_for_metrics_that_exist() -> anyhow::Result<()> {
     )
 }
 
-/// Runs it beside the rules; says so where it is not installed.
+/// Runs promtool in the rules directory, or reports a skip if it is not installed.
 fn promtool(test: &str, arguments: &[&str]) -> anyhow::Result<()> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/prometheus");
     let mut promtool = Command::new("promtool");
@@ -146,7 +146,7 @@ fn sources(directory: &Path, text: &mut String) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One that was renamed would prove nothing to the reader of the manual.
+/// The manual must not cite a test that has been renamed.
 #[test]
 fn each_promise_of_the_manual_has_its_test() -> anyhow::Result<()> {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));

@@ -17,7 +17,8 @@ async fn started(cluster: &Cluster, name: &str) -> anyhow::Result<String> {
     cluster.direct(name)?.value(since).await
 }
 
-/// A fourth and a fifth member are added, and the primary's host is lost meanwhile. Then one member leaves for good.
+/// A fourth and a fifth member are added, and the primary's host is lost meanwhile. Then one member
+/// leaves for good.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_join_while_the_primary_dies_and_one_leaves() -> anyhow::Result<()> {
     let options = ClusterOptions::new(3);
@@ -118,8 +119,8 @@ async fn a_stopped_member_is_not_restarted(cluster: &Cluster) -> anyhow::Result<
     cluster.wait_healthy(WITHIN).await.map(drop)
 }
 
-/// Every PostgreSQL is restarted once, with one change of primary, and no connection is refused. Then the cluster is
-/// paused, stopped and started.
+/// Every PostgreSQL is restarted once, with one change of primary, and no connection is refused.
+/// Then the cluster is paused, stopped and started.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn maintenance_under_load() -> anyhow::Result<()> {
     let cluster = Cluster::start(3).await?;

@@ -1,6 +1,6 @@
-//! The lease is lost neither to a slow disk of the Raft store, nor to busy cores, nor to the death of the raft leader:
-//! nothing moves. Where it is lost, the guard ends the sessions that go straight to PostgreSQL, past every port, before
-//! anybody takes over, whichever of postmaster, sidecar and guard is killed or frozen.
+//! Lease and fencing. The lease survives a slow Raft store, busy cores and the death of the Raft
+//! leader. If it is lost, the guard terminates direct PostgreSQL sessions before another member
+//! takes over, whichever of postmaster, sidecar and guard is killed or frozen.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
@@ -16,7 +16,7 @@ use crate::steps::{WITHIN, is_whole, judge_load, start_load, status_of};
 const STALL: Duration = Duration::from_secs(5);
 const BUSY: Duration = Duration::from_secs(10);
 
-/// Ends a helper with its test.
+/// A helper process that is killed when its test ends.
 struct Helper(Child);
 
 impl Drop for Helper {
@@ -34,7 +34,7 @@ async fn placement(cluster: &Cluster) -> anyhow::Result<Placement> {
     Ok((status.primary, status.epoch, status.timeline))
 }
 
-/// Fails where the primary, or anything of it, is another one than before.
+/// Fails if the primary, epoch or timeline has changed.
 async fn nothing_moved(cluster: &Cluster, before: &Placement, by: &str) -> anyhow::Result<()> {
     let now = placement(cluster).await?;
     anyhow::ensure!(now == *before, "{by} moved {before:?} to {now:?}");
@@ -77,8 +77,9 @@ async fn nothing_moves() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What a hypervisor does to a machine: no process runs for a while, and the first to run again must not take
-/// the others for dead. The pause is longer than a guard may be silent, and shorter than the lease.
+/// What a hypervisor does to a machine: no process runs for a while, and the first to run again
+/// must not take the others for dead. The pause is longer than a guard may be silent, and shorter
+/// than the lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pause_of_the_whole_node_is_survived() -> anyhow::Result<()> {
     const LEASE_MS: u32 = 6000;
@@ -105,8 +106,8 @@ async fn a_pause_of_the_whole_node_is_survived() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A container on a busy host, or a laptop that slept: no other member can be primary, so no session has to end. The pause is
-/// longer than PostgreSQL may be silent.
+/// A container on a busy host, or a laptop that slept: no other member can be primary, so no
+/// session has to end. The pause is longer than PostgreSQL may be silent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_pause_of_the_only_member_ends_no_session() -> anyhow::Result<()> {
     const PAUSE: Duration = Duration::from_secs(12);
@@ -129,13 +130,14 @@ async fn a_long_pause_of_the_only_member_ends_no_session() -> anyhow::Result<()>
     Ok(())
 }
 
-/// The judge is judged: nothing else could tell that it sees a lease that is believed in for too long. The
-/// clock of the primary stands almost still, so that it goes on, cut off from the others, for four of their
+/// Tests the checker: nothing else shows that it detects a lease that is trusted for too long. The
+/// primary's clock is so slow that it keeps serving, cut off from the others, for four of their
 /// leases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_with_a_clock_that_is_far_too_slow_is_seen_to_write_beside_the_next()
 -> anyhow::Result<()> {
-    /// So long that its renewals, which are late by the same factor, are in time on a busy machine.
+    /// Long enough that its renewals, which are slowed by the same factor, arrive in time on a busy
+    /// machine.
     const LEASE_MS: u32 = 6000;
     const CUT: Duration = Duration::from_secs(16);
     let test = "a_primary_with_a_clock_that_is_far_too_slow_is_seen_to_write_beside_the_next";
@@ -223,12 +225,12 @@ async fn raft_leader_killed(cluster: &mut Cluster, primary: &str) -> anyhow::Res
     cluster.wait_healthy(WITHIN).await.map(drop)
 }
 
-/// Long, so that there is room between the guard's deadline (0.8 of it) and the end of the promises,
+/// Long, to leave a margin between the guard's deadline (0.8 of it) and the expiry of the grants,
 /// however busy the machine is.
 const LONG_LEASE: Duration = Duration::from_secs(30);
 
 async fn cluster(lease: Option<Duration>) -> anyhow::Result<Cluster> {
-    // The replicas of a busy machine fall behind, which is not the matter here.
+    // Replicas lag on a busy machine, which is not under test here.
     let mut options = ClusterOptions::new(3)
         .flag("--pg-direct", "true")
         .initial("on_primary_crash", "failover")
@@ -245,7 +247,7 @@ async fn heals(mut cluster: Cluster) -> anyhow::Result<Cluster> {
     Ok(cluster)
 }
 
-/// Two such loads at a time would leave nothing of the machine for what is watched.
+/// Two such loads at once would starve the processes under test.
 static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -269,8 +271,8 @@ async fn postmaster_and_sidecar_are_killed() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The guard sleeps over its deadline with the sidecar: awake again it does before anything else what
-/// was due, while the promises still keep everybody else from serving.
+/// Guard and sidecar are frozen past the guard's deadline. Once thawed, the guard fences before
+/// doing anything else, while the grants still keep other members from serving.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_guard_is_frozen_over_its_deadline() -> anyhow::Result<()> {
     let _turn = TURN.lock().await;
@@ -279,7 +281,7 @@ async fn the_guard_is_frozen_over_its_deadline() -> anyhow::Result<()> {
     let member = loaded.cluster.member(&name)?;
     let began = Instant::now();
     member.freeze(Part::Sidecar)?;
-    // The newest renewal was sent within a tenth of the lease before.
+    // The latest renewal was sent at most 10% of the lease earlier.
     until(began, LONG_LEASE.mul_f64(0.4)).await;
     member.freeze(Part::Guard)?;
     let frozen_at = SystemTime::now();

@@ -1,5 +1,5 @@
-//! The tests with real members. They are one program, as each of their own would be linked anew, and they mostly wait: so
-//! there is always another one that goes on.
+//! Tests with real members. They form one binary to avoid linking each separately, and because they
+//! mostly wait, so that another test can run meanwhile.
 
 mod access;
 mod apply;

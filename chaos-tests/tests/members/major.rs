@@ -1,4 +1,4 @@
-//! Another major version of PostgreSQL takes over, and gives way again: no row is lost, none is there twice, and no statement fails.
+//! Major upgrades with cutover and rollback: no row is lost or duplicated, and no statement fails.
 
 mod application;
 mod comparison;
@@ -25,13 +25,13 @@ use crate::steps::{
 
 const POOLER: &str = "/usr/sbin/pgbouncer";
 const VERSION: &str = "SELECT current_setting('server_version_num')::int / 10000";
-/// All that a change of version makes in a database, and its slots.
+/// Counts the objects and slots that a major upgrade creates.
 const LEFT: &str = "SELECT (SELECT count(*) FROM pg_namespace WHERE nspname = 'pgha_upgrade') \
      + (SELECT count(*) FROM pg_publication) + (SELECT count(*) FROM pg_subscription) \
      + (SELECT count(*) FROM pg_class WHERE relreplident = 'f') \
      + (SELECT count(*) FROM pg_replication_slots WHERE slot_name LIKE 'pgha\\_upgrade%')";
 
-/// The directory with the programs of a version. The members find the other versions beside it.
+/// Returns the directory with a version's binaries. The members find the other versions beside it.
 fn programs(test: &str, major: u32) -> Option<String> {
     static FETCHING: Mutex<()> = Mutex::new(());
     let _one_at_a_time = FETCHING.lock();
@@ -126,7 +126,7 @@ async fn expect(ctl: &Ctl, words: &[&str], code: i32, texts: &[&str]) -> anyhow:
     Ok(())
 }
 
-/// Gives the order, and waits for the stage that it leads to.
+/// Requests an operation, and waits for the resulting stage.
 async fn order(ctl: &Ctl, words: &[&str], stage: &str) -> anyhow::Result<Value> {
     ctl.done(&[&["upgrade", "postgres"], words, &["--yes", "--no-wait"]].concat())
         .await?;
@@ -155,7 +155,8 @@ async fn until_nothing_is_left(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes through one session of a pooler, and fails with its first statement that does. Returns the numbers of its rows.
+/// Writes through one pooler session, and fails on the first failed statement. Returns the numbers
+/// of its rows.
 async fn keep_books(pooler: &Target, ends: &AtomicBool) -> anyhow::Result<Vec<i64>> {
     let (session, mut numbers) = (pooler.connect(WITHIN).await?, Vec::new());
     let sql = "WITH line AS (INSERT INTO books DEFAULT VALUES RETURNING n) INSERT INTO keyless TABLE line RETURNING n";
@@ -170,7 +171,8 @@ async fn keep_books(pooler: &Target, ends: &AtomicBool) -> anyhow::Result<Vec<i6
     Ok(numbers)
 }
 
-/// Reads a logical slot, and confirms what it has read. Returns the numbers of the rows that it got.
+/// Reads a logical slot, and confirms what it has read. Returns the numbers of the rows that it
+/// got.
 async fn consume(port: &Target, ends: &AtomicBool) -> anyhow::Result<BTreeSet<i64>> {
     let (mut numbers, mut ended) = (BTreeSet::new(), None);
     loop {
@@ -336,7 +338,7 @@ async fn a_failover_ends_the_change_and_leaves_nothing() -> anyhow::Result<()> {
     let port = cluster.read_write(&third)?;
     port.run("CREATE TABLE keyless (n bigint)").await?;
     order(&ctl, &["--to", "15", "--on", &lead], "preparing").await?;
-    // The twins do not take over while the cluster is paused.
+    // There is no cutover while the cluster is paused.
     ctl.done(&["pause"]).await?;
     until_told(&ctl, &["upgrade", "postgres"], &["pg_upgrade converts"]).await?;
     cluster.member_mut(&lead)?.kill(Part::Sidecar)?;
@@ -426,7 +428,7 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
     })
     .await?;
     port.run("INSERT INTO notes VALUES ('late')").await?;
-    // At this rate no copy of the new data would end within the test.
+    // At this rate no clone of the new data would finish within the test.
     ctl.done(&["settings", "set", "--yes", "clone.max_rate=32KiB"])
         .await?;
     ctl.done(&["resume"]).await?;

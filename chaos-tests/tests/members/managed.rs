@@ -1,4 +1,5 @@
-//! Pairs of servers that programs of other projects made and run: they move in with all that they have.
+//! Adoption of server pairs from repmgr, Patroni and pg_auto_failover, with all their data and
+//! settings.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -13,10 +14,10 @@ use serde_json::Value;
 use crate::existing::{as_before, login, plan};
 use crate::steps::{WITHIN, lacks, run_as, until_state, until_value};
 
-/// First in `pg_hba.conf`, so that it goes before the lines that each program writes.
+/// First in `pg_hba.conf`, so that it precedes the lines that each manager writes.
 const RULE: &str = "host all guest all reject\n";
 
-/// A program of another project; ends with all that it started when dropped.
+/// A process of another HA manager. Dropping it kills it and its descendants.
 struct Program(Child);
 
 impl Program {
@@ -41,9 +42,9 @@ impl Drop for Program {
 struct Pair {
     /// Where the old servers listen.
     ports: [u16; 2],
-    /// What runs them, the standby's first.
+    /// The processes that manage them, the standby's first.
     programs: Vec<Program>,
-    /// As `pgha adopt` calls it.
+    /// The manager's name, as `pgha adopt` prints it.
     manager: &'static str,
 }
 
@@ -62,7 +63,7 @@ fn old(port: u16) -> Target {
     }
 }
 
-/// Does what the plan says has to be done first, as its reader would.
+/// Runs the plan's prerequisite commands, as an operator would.
 async fn clear(cluster: &Cluster, name: &str, what: &str) -> anyhow::Result<()> {
     let first = || {
         anyhow::Ok(
@@ -93,7 +94,7 @@ async fn moves_in(mut cluster: Cluster, pair: Pair) -> anyhow::Result<()> {
         "CREATE TABLE kept AS SELECT generate_series(1, 1000) AS i",
         "CREATE ROLE app LOGIN PASSWORD 'app'",
         "CREATE ROLE guest LOGIN PASSWORD 'guest'",
-        // Patroni drops those that it did not make.
+        // Patroni drops slots that it did not create.
         "SELECT pg_create_physical_replication_slot('backup', true)
          WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = 'backup')",
     ] {
@@ -102,7 +103,7 @@ async fn moves_in(mut cluster: Cluster, pair: Pair) -> anyhow::Result<()> {
     let there = "SELECT count(*) FROM pg_roles WHERE rolname = 'guest'";
     until_value(&old(pair.ports[1]), there, &1_i64).await?;
 
-    // It is in a file that each server has for itself.
+    // This setting is stored in a file that is not replicated.
     for port in pair.ports {
         let set = "ALTER SYSTEM SET temp_buffers = '9MB'";
         old(port).run(set).await?;
@@ -178,7 +179,7 @@ fn repmgr_config(cluster: &Cluster, index: usize, port: u16) -> anyhow::Result<S
     Ok(shown.to_string())
 }
 
-/// With its daemon on both servers.
+/// repmgrd runs on both servers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pair_of_repmgr_moves_in() -> anyhow::Result<()> {
     if lacks(
@@ -212,7 +213,7 @@ async fn a_pair_of_repmgr_moves_in() -> anyhow::Result<()> {
     repmgr(&[&["-f", &configs[1], "-d", &source], &clone[..]].concat())?;
     let mut standby = Plain::there(&cluster.account, &directories[1], ports[1]);
     standby.start(None).await?;
-    // The daemon of the standby looks for the entry in its own database, and ends where it is not there yet.
+    // The standby's daemon exits if its entry has not yet reached its own database.
     repmgr(&["-f", &configs[1], "standby", "register", "--wait-sync=60"])?;
     let mut programs = Vec::new();
     for (index, config) in configs.iter().enumerate().rev() {
@@ -232,10 +233,10 @@ async fn a_pair_of_repmgr_moves_in() -> anyhow::Result<()> {
     moves_in(cluster, pair).await
 }
 
-/// The one that every account may run.
+/// The Python that every account may run.
 const PYTHON: &str = "/usr/bin/python3";
 
-/// Patroni and all that it needs, out of their packages.
+/// Installs Patroni and its dependencies with pip.
 fn fetch(cluster: &Cluster) -> anyhow::Result<PathBuf> {
     let to = cluster.scratch.path().join("python");
     let mut command = Command::new("python3");
@@ -284,7 +285,7 @@ fn patroni_config(
     Ok(file)
 }
 
-/// With the Raft of its own for its configuration store.
+/// Patroni uses its built-in Raft as its configuration store.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "minutes: make members-long"]
 async fn a_pair_of_patroni_moves_in() -> anyhow::Result<()> {
@@ -313,7 +314,7 @@ async fn a_pair_of_patroni_moves_in() -> anyhow::Result<()> {
 
 const PROGRAM: &str = "/usr/bin/pg_autoctl";
 
-/// With directories of its own for what it notes beside the data.
+/// Builds a `pg_autoctl` command with its own state directories.
 fn autoctl(cluster: &Cluster) -> anyhow::Result<Command> {
     let home = cluster.scratch.path().join("autoctl");
     let mut command = cluster.account.command(PROGRAM, None);
@@ -352,14 +353,14 @@ fn autoctl_create(
     Ok(())
 }
 
-/// A variable names the monitor's data: the monitor is no obstacle either.
+/// Passes the data directory in a variable. The monitor must not block adoption either.
 fn autoctl_run(cluster: &Cluster, data: &Path) -> anyhow::Result<Program> {
     let mut command = autoctl(cluster)?;
     command.arg("run").env("PGDATA", data);
     Program::start(command, &data.with_extension("autoctl.log"))
 }
 
-/// With its monitor.
+/// The pg_auto_failover monitor runs too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "minutes: make members-long"]
 async fn a_pair_of_pg_auto_failover_moves_in() -> anyhow::Result<()> {

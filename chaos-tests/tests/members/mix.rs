@@ -10,23 +10,23 @@ use pgha_harness::trial::{ports_for, survive};
 use pgha_harness::{Cluster, ClusterOptions, netns};
 use tokio::sync::Mutex;
 
-/// Longer than the failover takes, so that clients are told what became of them before the end.
+/// Longer than a failover, so that clients learn their outcome before the fault is healed.
 const LASTING: Duration = Duration::from_secs(6);
 
 /// What becomes of the sessions of a class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Session {
-    /// Closed or reset without a word: the sidecar is gone, or its gate is shut.
+    /// Closed or reset without an error message: the sidecar is gone, or its gate is closed.
     Cut,
     /// As if nothing had happened.
     Kept,
     /// Closed with 57P01, by the port or by PostgreSQL.
     Told,
-    /// A backend that finds its postmaster gone says 57P01 where it waits for its client, and nothing
-    /// where it sleeps; and it may be killed before it finds it.
+    /// A backend whose postmaster is gone sends 57P01 if it is waiting for its client, and nothing
+    /// if it is sleeping. It may also be killed before it notices.
     ToldUnlessKilled,
-    /// Who sends a statement at the very moment of the goodbye may find the socket closed before
-    /// having read it.
+    /// A client that sends a statement just as the error is sent may find the socket closed before
+    /// reading it.
     ToldUnlessSpeaking,
 }
 
@@ -60,8 +60,8 @@ fn expected(fault: Fault, doing: Doing) -> Session {
 }
 
 fn permits(expected: Session, class: Class, met: &str) -> bool {
-    // psql ends with each statement that it cancels: at that moment it may have had no session, and
-    // its next one was held.
+    // psql exits after each cancelled statement, so it may have had no session during the fault,
+    // and its next one was held.
     if class.doing == Doing::Cancelling && class.driver == Driver::Libpq && met == "kept" {
         return true;
     }
@@ -73,8 +73,8 @@ fn permits(expected: Session, class: Class, met: &str) -> bool {
     }
 }
 
-/// Beside the table, always: nothing hangs, what a transaction could not commit is not there, and a
-/// new connection is served by a primary at the first try.
+/// Checks the table's outcome, and also that nothing hangs, uncommitted rows are absent, and a new
+/// connection reaches a primary at the first try.
 fn check(fault: Fault, class: Class, fate: &Fate) -> anyhow::Result<()> {
     let expected = expected(fault, class.doing);
     let as_expected = permits(expected, class, fate.met());
@@ -109,7 +109,7 @@ async fn ports(cluster: &Cluster, fault: Fault) -> anyhow::Result<Vec<Target>> {
 
 /// All faults in turn on one cluster, each with fifty clients of its own.
 async fn on_a_new_cluster(options: ClusterOptions, faults: &[Fault]) -> anyhow::Result<()> {
-    // Twice fifty clients keep members from two processors for longer than Raft waits for an answer.
+    // On two processors, 100 clients starve the members for longer than Raft's timeout.
     static ALONE: Mutex<()> = Mutex::const_new(());
     let _alone = ALONE.lock().await;
     let mut cluster = Cluster::start_with(options.with_tls()).await?;

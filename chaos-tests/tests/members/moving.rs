@@ -1,4 +1,5 @@
-//! A database moves in from a plain server while it takes writes, and out again to another one.
+//! Logical migration of a database under writes: from a plain server into pgha, and out to another
+//! server.
 
 use anyhow::{Context, ensure};
 use pgha_harness::ctl::Answer;
@@ -13,7 +14,7 @@ const SCHEMA: &str = "SET password_encryption = md5; CREATE ROLE clerk LOGIN PAS
      ALTER TABLE books OWNER TO clerk; CREATE MATERIALIZED VIEW counted AS SELECT count(*) FROM books";
 const WRITE: &str =
     "WITH line AS (INSERT INTO books DEFAULT VALUES RETURNING n) INSERT INTO keyless TABLE line";
-/// Rows of both tables, of the view, the owner, and what a move has left.
+/// Summarises both tables, the view, the owner, and any leftovers of a migration.
 const ALL: &str = "SELECT concat_ws(' ', (SELECT count(*) FROM books), (SELECT sum(n) FROM keyless), (TABLE counted), \
      (SELECT tableowner FROM pg_tables WHERE tablename = 'books'), \
      (SELECT count(*) FROM pg_event_trigger) + (SELECT count(*) FROM pg_publication) + (SELECT count(*) FROM pg_subscription) \
@@ -48,7 +49,7 @@ async fn plain_servers(cluster: &mut Cluster) -> anyhow::Result<Vec<Plain>> {
     Ok(servers)
 }
 
-/// Writes a row before the move and one during it.
+/// Migrates the database, writing one row before the migration and one during it.
 async fn moves(cluster: &Cluster, command: &[String], source: &Target) -> anyhow::Result<()> {
     source.run(WRITE).await?;
     let begun = pgha(cluster, command, &[]).await?;

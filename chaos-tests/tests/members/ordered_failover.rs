@@ -1,5 +1,6 @@
-//! Orders of an operator. With a failover he names the next primary, also where the one before is well, and says himself
-//! whether data may be lost for it. What cannot be carried out is refused in one line, and nothing changes.
+//! Manual failover: the operator names the next primary, even if the current one is healthy, and
+//! decides whether data may be lost. An impossible operation is refused in one line and changes
+//! nothing.
 
 use anyhow::Context;
 use pgha_core::Lsn;
@@ -18,11 +19,11 @@ use crate::steps::{
     told, until_member, until_no_quorum, until_rows, until_state,
 };
 
-/// Long enough that the order is there before the silence of a host ends its epoch.
+/// Long enough that the request arrives before an unresponsive host's epoch ends.
 const LEASE_MS: u64 = 6_000;
 const LAG_MAX: u64 = 1 << 20;
 
-/// A cluster with an empty table that everybody has, its primary and the others.
+/// Returns a cluster with an empty table on all members, its primary and its replicas.
 async fn cluster(key: &str, value: u64) -> anyhow::Result<(Cluster, String, [String; 2])> {
     let options = ClusterOptions::new(3).in_namespaces().initial(key, value);
     let cluster = Cluster::start_with(options).await?;
@@ -34,7 +35,7 @@ async fn cluster(key: &str, value: u64) -> anyhow::Result<(Cluster, String, [Str
     Ok((cluster, primary, [one, other]))
 }
 
-/// Adds a thousand rows, and waits until everybody has so many.
+/// Adds 1000 rows, and waits until all members have `rows`.
 async fn write(cluster: &Cluster, through: &str, rows: i64) -> anyhow::Result<()> {
     let port = cluster.read_write(through)?;
     port.run("INSERT INTO ordered SELECT n FROM generate_series(1, 1000) n")
@@ -42,7 +43,7 @@ async fn write(cluster: &Cluster, through: &str, rows: i64) -> anyhow::Result<()
     until_rows(cluster, "ordered", rows).await
 }
 
-/// Once the command is done the named one is primary, with all that it had and for writes of any client.
+/// Fails over, and checks that on return `to` is primary, has all its rows, and accepts writes.
 async fn fail_over(
     cluster: &Cluster,
     from: &str,
@@ -89,7 +90,7 @@ async fn it_takes_over_from_who_is_well_and_from_who_is_cut_off() -> anyhow::Res
     assert_eq!(cluster.primary().await?, one);
 
     write(&cluster, &one, 2000).await?;
-    // The election of another one would leave the silence the time to end the epoch first.
+    // During a Raft election, the automatic failover would have time to end the epoch first.
     wait::until("the Raft lead elsewhere", WITHIN, || async {
         let leader = cluster.status().await?.raft.leader;
         anyhow::ensure!(leader.as_ref().is_some_and(|l| *l != one), "{leader:?}");
@@ -109,7 +110,7 @@ async fn it_takes_over_from_who_is_well_and_from_who_is_cut_off() -> anyhow::Res
     Ok(())
 }
 
-/// A row that only that member gets; a position behind the row and before its commit.
+/// Inserts a row that only this member has. Returns a position between the row and its commit.
 async fn write_private(cluster: &Cluster, on: &str) -> anyhow::Result<Lsn> {
     let sql = "INSERT INTO ordered VALUES (1) RETURNING pg_current_wal_insert_lsn()::text";
     let at: String = cluster.direct(on)?.value(sql).await?;
@@ -135,7 +136,7 @@ async fn beyond_the_limit_it_takes_who_accepts_the_loss_and_the_loss_is_told() -
     let much = "INSERT INTO ordered SELECT n, repeat('x', 1000) FROM generate_series(1, 3000) n";
     cluster.direct(&first)?.run(much).await?;
     let end = write_private(&cluster, &first).await?;
-    // No voter has heard of WAL that is younger than the last renewal, and no limit holds for it.
+    // No voter knows of WAL written after the last renewal, so the limit does not apply to it.
     for name in [&one, &other] {
         let ctl = cluster.ctl_of(name)?;
         wait::until("what the primary told", WITHIN, || async {
@@ -150,7 +151,7 @@ async fn beyond_the_limit_it_takes_who_accepts_the_loss_and_the_loss_is_told() -
     cluster.member_mut(&first)?.kill(Part::Node)?;
 
     let unknown = no_member_takes_over(&cluster, &one, &other).await?;
-    // Now, and once it is whole with a lost range, this cluster shows to programs all that users rely on.
+    // This state, and the later one with a lost range, produce all the output that users rely on.
     let mut seen = Seen::default();
     seen.note("exit pgha-ctl outcome unknown", &unknown.code.to_string());
     seen.look(&cluster, &[&one, &other]).await?;
@@ -184,10 +185,11 @@ async fn beyond_the_limit_it_takes_who_accepts_the_loss_and_the_loss_is_told() -
     Ok(())
 }
 
-/// Neither by itself nor by an order that accepts no loss, and both say why.
+/// Checks that neither an automatic failover nor a manual one without accepted loss happens, and
+/// that both report why.
 async fn no_member_takes_over(cluster: &Cluster, one: &str, other: &str) -> anyhow::Result<Answer> {
     let ctl = cluster.ctl_of(one)?;
-    // The raft leader decides that; any member says why.
+    // The Raft leader decides, but every member reports the reason.
     for name in [one, other] {
         wait::until("the reason", WITHIN, || async {
             let status = status_of(cluster, name).await?;
@@ -236,7 +238,7 @@ async fn orders_that_cannot_be_carried_out() -> anyhow::Result<()> {
     }
     passed_on_from_elsewhere(&cluster, &slow).await?;
 
-    // To one that is behind.
+    // The target lags.
     let before = cluster.status().await?.epoch;
     let replica = cluster.direct(&slow)?;
     replica.run("SELECT pg_wal_replay_pause()").await?;
@@ -253,7 +255,7 @@ async fn orders_that_cannot_be_carried_out() -> anyhow::Result<()> {
     assert_eq!(cluster.status().await?.epoch, before);
     assert_eq!(cluster.history().await?.len(), 1);
 
-    // To one that is away.
+    // The target is down.
     cluster.member_mut(&gone)?.stop(WITHIN).await?;
     let address = cluster.member(&gone)?.addresses.raft.to_string();
     until_state(&cluster, &gone, "unreachable").await?;
@@ -263,7 +265,7 @@ async fn orders_that_cannot_be_carried_out() -> anyhow::Result<()> {
         answer.refused(1, &[&gone, "does not answer at", &address, "start it"])?;
     }
 
-    // The primary is alone: every order is refused, by name of who is missing.
+    // Without a quorum every operation is refused, with the names of the missing members.
     cluster.member_mut(&slow)?.kill(Part::Node)?;
     until_no_quorum(&cluster, &primary).await?;
     for order in [
@@ -282,8 +284,8 @@ async fn orders_that_cannot_be_carried_out() -> anyhow::Result<()> {
     ends_whole(cluster).await
 }
 
-/// A member of another cluster takes this one for its raft leader: an address may belong to somebody
-/// else by now.
+/// A member of another cluster may forward a request here, if its Raft leader's address has been
+/// reused.
 async fn passed_on_from_elsewhere(cluster: &Cluster, to: &str) -> anyhow::Result<()> {
     let before = cluster.history().await?.len();
     for name in cluster.names() {

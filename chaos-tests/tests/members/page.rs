@@ -1,4 +1,5 @@
-//! The page at `/ui` in a real browser: what it shows, and that it follows the cluster without a reload.
+//! The web UI at `/ui` in a real browser: what it shows, and that it follows the cluster without a
+//! reload.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -13,13 +14,13 @@ use tokio::time::timeout;
 
 use crate::steps::{lacks, set};
 
-/// Where Debian has it.
+/// Chromium's path on Debian.
 const PROGRAM: &str = "/usr/bin/chromium";
-/// Its devtools protocol goes over the descriptors 3 and 4.
+/// Starts Chromium with its DevTools protocol on file descriptors 3 and 4.
 const START: &str = r#"exec "$0" "$@" 3<&0 4>&1 </dev/null >/dev/null"#;
 const WITHIN: Duration = Duration::from_secs(30);
 
-/// One page of a browser that ends with its owner.
+/// A browser with one tab, killed when dropped.
 struct Browser {
     _process: Child,
     orders: ChildStdin,

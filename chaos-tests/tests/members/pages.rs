@@ -1,4 +1,4 @@
-//! Pages that are damaged on the disk: a clean member takes over and is copied, and never another one.
+//! Page corruption on disk: only a clean member takes over or serves as the source of a re-clone.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -13,7 +13,8 @@ use crate::steps::{WITHIN, lacks, metric_of, primary_first, told, until_told, un
 const SUM: &str = "SELECT sum(n) FROM kept";
 const RIGHT: i64 = 50_005_000;
 
-/// Overwrites a few bytes of a row on a member, as a disk might. Its PostgreSQL has the page on disk only.
+/// Overwrites a few bytes of a row on a member, as a disk might. Its PostgreSQL has the page on
+/// disk only.
 fn damage(cluster: &Cluster, name: &str, file: &str) -> anyhow::Result<()> {
     let path = cluster.member(name)?.postgres_directory().join(file);
     let file = File::options().write(true).open(path)?;
@@ -51,7 +52,7 @@ async fn damaged_data_is_replaced_from_a_clean_member_only() -> anyhow::Result<(
     told(&ctl, &["events"], &[&cause]).await?;
     ensure!(cluster.history().await?.len() == 1);
 
-    // An operator's check finds it.
+    // A manual scrub finds it.
     damage(&cluster, &first, &file)?;
     let found = ctl.run(&["verify", &first]).await?;
     ensure!(
@@ -121,7 +122,8 @@ async fn missing_files_are_corruption_and_torn_pages_are_not() -> anyhow::Result
         data_dir.with_file_name("unmounted"),
     );
 
-    // A power loss tears a page, and the host returns without the tablespace. Three failed starts would cause a re-clone.
+    // A power loss tears a page, and the host returns without the tablespace. Three failed starts
+    // would cause a re-clone.
     cluster.member_mut(&replica)?.kill(Part::Node)?;
     damage(&cluster, &replica, &file)?;
     fs::rename(&mounted, &unmounted)?;

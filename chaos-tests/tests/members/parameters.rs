@@ -1,5 +1,5 @@
-//! Parameters of PostgreSQL: in a member's own configuration, for one member or one role of the cluster, and those that the
-//! cluster takes back.
+//! PostgreSQL parameters: in a member's local configuration, per member or role in the cluster's
+//! settings, and their automatic reversal.
 
 use pgha_harness::refusal::Scene;
 use pgha_harness::{Cluster, ClusterOptions, wait};
@@ -88,7 +88,8 @@ async fn a_bad_one_is_told_and_the_cluster_goes_on() -> anyhow::Result<()> {
         scene.refused(2, &[(FLAG, given)], &words).await?;
     }
 
-    // Without a library PostgreSQL would serve without what it does: the member stays down, and its data stays.
+    // PostgreSQL must not serve without a configured library, so the member stays down and keeps
+    // its data.
     let name = scene.name.clone();
     let member = scene.cluster.member_mut(&name)?;
     member.set_flag(FLAG, "shared_preload_libraries=no_such_library");
@@ -101,7 +102,7 @@ async fn a_bad_one_is_told_and_the_cluster_goes_on() -> anyhow::Result<()> {
     assert_eq!(told.reason.as_deref(), Some("start_failed"));
     scene.goes_on().await?;
 
-    // Without a size it runs with the cluster's, or PostgreSQL's own.
+    // An impossible size falls back to the cluster's value or PostgreSQL's default.
     let member = scene.cluster.member_mut(&name)?;
     member.stop(WITHIN).await?;
     member.set_flag(FLAG, "shared_buffers=7000GB");
@@ -190,7 +191,7 @@ async fn a_member_and_a_role_have_parameters_of_their_own() -> anyhow::Result<()
     Ok(())
 }
 
-/// What is typed stays as it is, to the last space.
+/// Values are stored verbatim, including trailing spaces.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_value_keeps_its_last_space() -> anyhow::Result<()> {
     let options = ClusterOptions::new(1).initial("postgres.parameters.log_line_prefix", "%m [%p] ");
@@ -206,8 +207,8 @@ async fn a_value_keeps_its_last_space() -> anyhow::Result<()> {
 
 const KEY: &str = "postgres.parameters.ssl";
 
-/// The certificate of every member is gone. The first member that restarts runs without it, and the cluster's setting
-/// stays for the others; once no member runs with it any more, it is taken back.
+/// Every member's certificate is gone. The first member to restart runs without TLS while the
+/// setting stays for the others. Once no member runs with it, it is reverted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn it_stays_while_a_member_runs_with_it_and_is_taken_back_then() -> anyhow::Result<()> {
     let cluster = Cluster::start_with(ClusterOptions::new(3).with_tls()).await?;

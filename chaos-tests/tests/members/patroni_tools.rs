@@ -1,4 +1,5 @@
-//! What people have set up for Patroni goes on working: HAProxy with Patroni's health checks, and `check_patroni`.
+//! Tools that operators have set up for Patroni keep working: HAProxy with Patroni's health checks,
+//! and `check_patroni`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -12,7 +13,7 @@ use pgha_harness::{Cluster, http, skip, wait};
 
 use crate::steps::{WITHIN, set, until_value};
 
-/// Less than the ten seconds for which a standby may be one that is promoted by hand.
+/// Less than the ten seconds during which a standby may be suspected of a manual promotion.
 const SOON: Duration = Duration::from_secs(5);
 const CHECK_PATRONI: &str = "check_patroni==2.2.0";
 
@@ -60,7 +61,7 @@ async fn haproxy_and_check_patroni_work_unchanged() -> anyhow::Result<()> {
     written(&writes, "CREATE TABLE IF NOT EXISTS rows (n int)").await?;
     for _ in 0..2 {
         cluster.ctl().done(&["switchover", "--yes"]).await?;
-        // HAProxy still sends clients to the former primary, whose port leads them on.
+        // HAProxy still sends clients to the former primary, whose port forwards them.
         written(&writes, "INSERT INTO rows VALUES (1)").await?;
         until_value(&reads, "SELECT pg_is_in_recovery()", &true).await?;
         cluster.wait_healthy(WITHIN).await?;
@@ -83,12 +84,13 @@ async fn haproxy_and_check_patroni_work_unchanged() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// HAProxy ends the sessions of a server whose checks begin to fail, so a client has to be ready to try again.
+/// HAProxy ends the sessions of a server whose checks begin to fail, so a client has to be ready to
+/// try again.
 async fn written(port: &Target, statement: &str) -> anyhow::Result<()> {
     wait::until(statement, WITHIN, || port.run(statement)).await
 }
 
-/// The program, in a virtual environment of its own that later runs use again.
+/// Installs `check_patroni` in a virtual environment that later runs reuse, and returns its path.
 fn check_patroni() -> anyhow::Result<PathBuf> {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(CHECK_PATRONI);
     let program = directory.join("bin/check_patroni");
@@ -149,10 +151,10 @@ async fn all_checks_pass(cluster: &Cluster, program: &Path) -> anyhow::Result<()
             &["node_patroni_version", "--patroni-version", "4.1.0"],
             &["node_tl_has_changed", "--timeline", &timeline],
         ];
-        // All members tell the same of the cluster, so one is asked.
+        // All members report the same about the cluster, so only one is asked.
         let of_cluster = of_cluster.iter().filter(|_| place == 0);
         for arguments in of_cluster.chain(of_node).chain(&is) {
-            // A replica is on the timeline before until it has received the rest of that one.
+            // A replica stays on the previous timeline until it has received all of it.
             wait::until(&format!("{arguments:?}"), WITHIN, || async {
                 let told = check(member, arguments)?;
                 anyhow::ensure!(told.0 == Some(0), "{} {told:?}", member.name);

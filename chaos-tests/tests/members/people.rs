@@ -1,5 +1,5 @@
-//! What people do to a PostgreSQL keeps no replica from coming back, and none from taking over: rules for all roles, lost and
-//! damaged files, tablespaces.
+//! Operators' changes to PostgreSQL must not keep a replica from rejoining or taking over: settings
+//! for all roles, lost and corrupt files, tablespaces.
 
 use std::fs;
 use std::io::Write as _;
@@ -16,8 +16,8 @@ use crate::steps::{
     until_rows, until_told, until_value,
 };
 
-/// A hot standby refuses every query of a session that is to be serializable; the password of the role that replicas
-/// stream as ends with all others; a library that is on no disk keeps every session out.
+/// A hot standby refuses every query of a serializable session; the replication role's password
+/// expires with all others; a missing library blocks every session.
 const RULES: &str = "\
 ALTER ROLE ALL SET default_transaction_isolation = 'serializable';
 ALTER ROLE ALL SET session_preload_libraries = 'missing';
@@ -45,7 +45,7 @@ async fn rules_for_all_roles_keep_no_replica_out() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// PostgreSQL does not start without the key, and would not with another copy of the data either.
+/// PostgreSQL does not start without the key, and a re-clone would not help.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_key_costs_no_copy_of_the_data() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with(ClusterOptions::new(3).with_tls()).await?;
@@ -85,7 +85,7 @@ async fn a_lost_key_costs_no_copy_of_the_data() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What a failover takes on a busy machine. Without a working way another member never takes over.
+/// Enough for a failover on a busy machine. A broken failover would never complete.
 const SOON: Duration = Duration::from_secs(20);
 
 /// Lines that PostgreSQL refuses, each in another way.
@@ -96,7 +96,8 @@ maintenance_work_mem = much
 include 'conf.d/gone.conf'
 ";
 
-/// Roles that an operator does not recognise, and rights that a list for hardening takes away.
+/// Drops roles that an operator does not recognise, and revokes privileges as a hardening checklist
+/// would.
 const ROLES: &str = "\
 REVOKE EXECUTE ON FUNCTION pg_reload_conf, pg_promote, pg_is_in_recovery, pg_get_replication_slots FROM PUBLIC;
 DROP OWNED BY pgha_replication;
@@ -146,14 +147,14 @@ async fn another_member_takes_over_all_the_same() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// How often a member has copied its data.
+/// How often a member has cloned its data.
 fn copies(cluster: &Cluster, name: &str) -> anyhow::Result<usize> {
     let log = cluster.member(name)?.log_text();
     Ok(log.matches("copying the data from").count())
 }
 
-/// PostgreSQL makes each tablespace at one path on all members. These are on one host, so theirs are inside the data
-/// directories, or gone again before the replicas hear of them.
+/// A tablespace has the same path on all members. These share a host, so their tablespaces are
+/// in-place, or dropped before the replicas replay them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_missing_folder_costs_no_copy_and_rows_are_copied_and_rewound() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;

@@ -1,4 +1,5 @@
-//! Clients of the pooler: no statement fails in a planned switchover, and a failover disconnects them.
+//! Clients of the pooler: no statement fails in a planned switchover, and a failover disconnects
+//! them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,14 +13,14 @@ use pgha_harness::{Cluster, ClusterOptions, wait};
 
 use crate::steps::{WITHIN, lacks, lose, set, until_logged};
 
-/// Where Debian has it.
+/// PgBouncer's path on Debian.
 const PROGRAM: &str = "/usr/sbin/pgbouncer";
 const CLIENTS: usize = 20;
 const SWITCHOVERS: usize = 2;
 /// A short transaction, as the pooler may give each one another session.
 const TRANSACTION: &str = "BEGIN; INSERT INTO notes VALUES (1); SELECT pg_sleep(0.002); COMMIT";
 
-/// A cluster, the poolers that lead to its primary, and those that lead to replicas.
+/// Returns a cluster, its read-write poolers and its read-only poolers.
 async fn pooled(ports: &mut Ports) -> anyhow::Result<(Cluster, Vec<Target>, Vec<Target>)> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(3).with_tls())?;
     let (mut targets, mut readers) = (Vec::new(), Vec::new());
@@ -55,7 +56,8 @@ async fn no_statement_fails_in_a_switchover() -> anyhow::Result<()> {
     let mut ports = Ports::reserve()?;
     let (mut cluster, targets, readers) = pooled(&mut ports).await?;
     targets[0].run("CREATE TABLE notes (i int)").await?;
-    // PgBouncer refuses files that have its own name, and would know none of the users below.
+    // PgBouncer rejects a configuration that uses its own name, and would then know none of the
+    // users below.
     targets[0].run("CREATE DATABASE pgbouncer").await?;
     let ends = Arc::new(AtomicBool::new(false));
     let done = Arc::new(AtomicU64::new(0));
@@ -94,7 +96,8 @@ async fn no_statement_fails_in_a_switchover() -> anyhow::Result<()> {
     let done = i64::try_from(done.load(Ordering::Relaxed))?;
     ensure!(rows == done, "{rows} rows of {done}");
 
-    // Rules hold for pooled clients: PgBouncer's own connection is encrypted, whatever that of its client is.
+    // Rules hold for pooled clients: PgBouncer's own connection is encrypted, whatever that of its
+    // client is.
     let plain = Target {
         tls: None,
         ..targets[0].clone()
@@ -124,7 +127,7 @@ async fn no_statement_fails_in_a_switchover() -> anyhow::Result<()> {
     })
     .await?;
 
-    // A transaction that does not end is cut, and holds up the others for no longer than that.
+    // A transaction that does not finish is disconnected, so that it stops blocking the others.
     let lasts = targets[2].connect(WITHIN).await?;
     lasts.run("BEGIN").await?;
     cluster.ctl().done(&["switchover", "--yes"]).await?;

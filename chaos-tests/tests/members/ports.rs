@@ -1,5 +1,5 @@
-//! The ports of a cluster of three, from every member: where reads, writes and cancel requests arrive, encrypted or not, and
-//! what clients meet while there is no primary, and for how long.
+//! The ports of a three-member cluster: routing of reads, writes and cancel requests, with and
+//! without TLS, and how clients are held while there is no primary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
@@ -19,7 +19,7 @@ use crate::steps::{
 };
 
 const CONNECT: Duration = Duration::from_secs(5);
-/// More clients than a fair choice leaves to one of two replicas.
+/// Enough clients that fair balancing uses both replicas.
 const SESSIONS: u8 = 8;
 /// The port of the very PostgreSQL that serves a session, and whether it is a replica.
 const WHERE: &str = "SELECT inet_server_port(), pg_is_in_recovery()";
@@ -60,8 +60,8 @@ async fn where_sessions_and_cancel_requests_arrive() -> anyhow::Result<()> {
     ends_whole(cluster).await
 }
 
-/// The others still reach the primary, so that no new epoch ends the session, and unacknowledged bytes
-/// keep the kernel from asking whether the other host lives.
+/// The other members still reach the primary, so no new epoch closes the session, and
+/// unacknowledged bytes suppress TCP keepalives.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_statement_through_a_member_that_lost_the_primary_ends() -> anyhow::Result<()> {
     if netns::skipped("a_statement_through_a_member_that_lost_the_primary_ends") {
@@ -87,13 +87,15 @@ async fn a_statement_through_a_member_that_lost_the_primary_ends() -> anyhow::Re
     Ok(())
 }
 
-/// Those of one client stay together.
+/// Checks that different clients reach both replicas. One client's sessions stay on the same
+/// replica.
 async fn reads_are_spread(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
     let servers = servers(cluster);
     let replicas: BTreeSet<String> = others(cluster, primary).into_iter().collect();
     for name in cluster.names() {
         let port = cluster.read_only(&name)?;
-        // Each member hears for itself that a replica streams. A client that has met one stays with it.
+        // Each member learns separately that a replica streams, and a client sticks to its first
+        // replica.
         let clients = AtomicU8::new(0);
         wait::until(&format!("both replicas from {name}"), WITHIN, || async {
             let mut open = Vec::new();
@@ -135,7 +137,7 @@ async fn writes_arrive(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A statement that never ends by itself is ended through `canceler`; the member that ran it.
+/// Cancels a long statement through `canceler`, and returns the member that ran it.
 async fn cancel(cluster: &Cluster, port: Target, canceler: Target) -> anyhow::Result<String> {
     let session = port.connect(CONNECT).await?;
     let (server, _) = whereabouts(&session).await?;
@@ -154,7 +156,7 @@ async fn cancel(cluster: &Cluster, port: Target, canceler: Target) -> anyhow::Re
     let error = ended.err().context("600 s are not over")?;
     let code = error.code().map(|state| state.code().to_owned());
     anyhow::ensure!(code.as_deref() == Some(CANCELED), "{error}");
-    // The statement, and not the session.
+    // Only the statement was cancelled; the session survives.
     anyhow::ensure!(whereabouts(&session).await?.0 == server);
     Ok(member)
 }
@@ -173,12 +175,12 @@ async fn encrypted(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
     let ssl = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
     for name in cluster.names() {
         for port in [cluster.read_write(&name)?, cluster.read_only(&name)?] {
-            // Verified against PostgreSQL's own certificate: the port does not end TLS.
+            // Verified against PostgreSQL's own certificate: the port does not terminate TLS.
             let tls = Some(cluster.tls()?);
             let answer: bool = Target { tls, ..port }.value(ssl).await?;
             assert!(answer, "{name}");
         }
-        // Encrypted as the session, so that no sidecar sees whose statement it is for.
+        // The cancel request is encrypted too, so no sidecar can see which session it is for.
         let tls = Target {
             tls: Some(cluster.tls()?),
             ..cluster.read_only(&name)?
@@ -220,7 +222,7 @@ fn psql(cluster: &Cluster, port: &Target, sql: &str) -> anyhow::Result<std::proc
     command.spawn().context("psql does not start")
 }
 
-/// A look that must not find what it looks for lasts this long.
+/// How long to wait before asserting that nothing happened.
 const QUIET: Duration = Duration::from_secs(2);
 const CANNOT_CONNECT_NOW: &str = "57P03";
 
@@ -254,7 +256,7 @@ async fn clients_are_held_while_there_is_no_primary() -> anyhow::Result<()> {
     }
     cluster.wait_healthy(WITHIN).await?;
 
-    // Refused after the time, and not before.
+    // Clients are refused after the hold time, and not before.
     const HOLD: Duration = Duration::from_millis(1500);
     set(&cluster, &[format!("proxy.hold_ms={}", HOLD.as_millis())]).await?;
     for name in cluster.names() {
@@ -278,7 +280,7 @@ async fn clients_are_held_while_there_is_no_primary() -> anyhow::Result<()> {
     ends_whole(cluster).await
 }
 
-/// Leaves one replica alone, without a quorum; who.
+/// Leaves one replica without a quorum, and returns its name.
 async fn alone(cluster: &mut Cluster) -> anyhow::Result<String> {
     let [_, left] = primary_first(cluster).await?;
     for name in others(cluster, &left) {
@@ -288,7 +290,8 @@ async fn alone(cluster: &mut Cluster) -> anyhow::Result<String> {
     Ok(left)
 }
 
-/// A client that offers encryption hears nothing while it is held, then that there is none, then why.
+/// A client that requests TLS receives nothing while it is held. Then TLS is declined, and the
+/// error follows.
 async fn encryption_is_declined_only_then(port: &Target) -> anyhow::Result<()> {
     const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
     let mut stream = port.stream(CONNECT).await?;

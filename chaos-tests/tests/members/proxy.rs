@@ -1,4 +1,4 @@
-//! One address leads to the primary, wherever that is: that of `pgha proxy` on the host of the clients, or a virtual one.
+//! One address always reaches the primary: `pgha proxy` on the clients' host, or a virtual IP.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -72,7 +72,7 @@ async fn clients_of_localhost_follow_the_primary() -> anyhow::Result<()> {
     let second = cluster.wait_primary_other_than(&first, WITHIN).await?;
     leads_to(&log, &second).await?;
     cluster.wait_healthy(WITHIN).await?;
-    // A login that has begun cannot go on elsewhere.
+    // A login in progress cannot be moved to another server.
     load.advance(20, WITHIN).await?;
 
     cluster.member_mut(&second)?.kill(Part::Node)?;
@@ -95,7 +95,7 @@ async fn clients_of_localhost_follow_the_primary() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The last line about the way names the primary.
+/// Waits until the last routing line in the log names this primary.
 async fn leads_to(log: &Path, primary: &str) -> anyhow::Result<()> {
     let way = format!("primary {primary} at");
     wait::until("the line in the log", WITHIN, || async {
@@ -108,14 +108,15 @@ async fn leads_to(log: &Path, primary: &str) -> anyhow::Result<()> {
     .await
 }
 
-/// A failover, and the announcement that a client believes.
+/// Time for a failover, and for the client to accept the address announcement.
 const REACHED_WITHIN: Duration = Duration::from_secs(8);
 const PRIMARY: &str = "10.77.0.99";
 const READ_ONLY: &str = "10.77.0.98";
 /// CAP_NET_ADMIN and CAP_NET_RAW.
 const RIGHTS: u64 = 1 << 12 | 1 << 13;
 
-/// A program that starts pgha with the two capabilities, as systemd does: the harness has given up all of root's by then.
+/// Creates a wrapper that starts pgha with the two capabilities, as systemd does. The harness has
+/// dropped root's capabilities by then.
 fn with_rights(cluster: &Cluster) -> anyhow::Result<PathBuf> {
     let directory = cluster.scratch.path();
     let (setpriv, program) = (directory.join("setpriv"), directory.join("with-rights"));
@@ -145,7 +146,8 @@ fn has(member: &Member, address: &str) -> anyhow::Result<bool> {
     Ok(String::from_utf8(shown.stdout)?.contains(&format!(" {address}/")))
 }
 
-/// Waits until the member holds the address, or does not: one gives it back a moment after another one has taken it.
+/// Waits until the member has or lacks the address. The old holder releases it shortly after the
+/// new one takes it.
 async fn holds(member: &Member, address: &str, expected: bool) -> anyhow::Result<()> {
     wait::until("the address to move", WITHIN, || async {
         let found = has(member, address)?;
@@ -163,7 +165,7 @@ fn rights(pid: i32) -> anyhow::Result<u64> {
     Ok(u64::from_str_radix(permitted.trim(), 16)?)
 }
 
-/// Through the address, until it leads to a PostgreSQL of that kind.
+/// Connects to the address until it reaches a server of that role, and returns the time taken.
 async fn reach(at: &Target, is_replica: bool) -> anyhow::Result<Duration> {
     let began = Instant::now();
     wait::until("an answer at the address", WITHIN, || async {
@@ -225,7 +227,7 @@ async fn an_address_follows_the_primary() -> anyhow::Result<()> {
     holds(cluster.member(&first)?, PRIMARY, false).await?;
     cluster.wait_healthy(WITHIN).await?;
 
-    // In the place of the sidecar another one runs, which has the capabilities from it.
+    // A replacement sidecar inherits the capabilities.
     let replaced = cluster.member(&first)?;
     let starts = || replaced.log_text().matches("the sidecar is up").count();
     let before = starts();

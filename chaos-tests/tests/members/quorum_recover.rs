@@ -1,5 +1,5 @@
-//! The operator's way on after most members were lost for ever, and the way back of those who were not lost for ever after
-//! all.
+//! Quorum recovery after the permanent loss of most members, and how those members rejoin if they
+//! return after all.
 
 mod alone;
 mod others;
@@ -16,7 +16,8 @@ use crate::steps::{
     WITHIN, is_whole, others, primary_first, raft_ids, status_of, until_fenced, until_value,
 };
 
-/// A lease that a busy machine does not end: here it is counted how often the primary changed.
+/// Uses a lease that does not expire on a busy machine, because these tests count changes of
+/// primary.
 pub(crate) fn patient(members: usize) -> ClusterOptions {
     ClusterOptions::new(members).initial("lease_ms", 4000)
 }
@@ -33,7 +34,8 @@ pub(crate) async fn recover(
     Ok(done)
 }
 
-/// Where a store was moved that has no vote any more, marked with the generation that took it.
+/// Checks that the member's old store was quarantined, and marked with the generation that removed
+/// its vote.
 pub(crate) fn ruled_out(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
     let aside = cluster.member(name)?.directory.join("raft.quarantined-1");
     let mark = std::fs::read_to_string(aside.join("ruled-out"))
@@ -67,8 +69,8 @@ pub(crate) async fn all_are_back(
     Ok(())
 }
 
-/// `kill -9` of the survivor's sidecar at different moments of its recovery: it is of the old generation
-/// afterwards, and can be recovered again, or of the new one, and goes on by itself.
+/// Kills the survivor's sidecar at different points of its recovery. Afterwards it is either in the
+/// old generation and can be recovered again, or in the new one and continues automatically.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovery_that_is_killed_happened_or_did_not() -> anyhow::Result<()> {
     const KILL_AFTER_MS: [u64; 7] = [5, 20, 40, 60, 90, 150, 400];
@@ -103,7 +105,7 @@ async fn a_recovery_that_is_killed_happened_or_did_not() -> anyhow::Result<()> {
         })
         .await?;
         seen.push((after, status.generation, answer.code));
-        // What was answered is on disk.
+        // An acknowledged recovery is durable.
         assert!(answer.code != 0 || status.generation == 2, "{seen:?}");
         if status.generation == 2 {
             break;
@@ -112,7 +114,7 @@ async fn a_recovery_that_is_killed_happened_or_did_not() -> anyhow::Result<()> {
     }
     eprintln!("killed after so many ms: generation, exit code of the command: {seen:?}");
     if seen.last().is_none_or(|(_, generation, _)| *generation < 2) {
-        // On a busy machine each of them came too early: nothing stands in the way of the next one.
+        // On a busy machine every kill came too early. Another recovery must still succeed.
         until_fenced(&cluster, &survivor).await?;
         recover(&cluster, &survivor, &id).await?;
         let generation = status_of(&cluster, &survivor).await?.generation;
@@ -132,7 +134,7 @@ async fn a_recovery_that_is_killed_happened_or_did_not() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A witness has nothing to go on with, and a sidecar without a cluster has nothing to recover.
+/// A witness has no data to continue with, and a sidecar without a cluster has nothing to recover.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_has_no_data_does_not_go_on() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(3))?;
@@ -162,7 +164,7 @@ async fn who_has_no_data_does_not_go_on() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Two votes of three are lost, and one of them is a witness': it comes back as one.
+/// Two of three voters are lost, including the witness, which rejoins as a witness.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_witness_comes_back_too() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(patient(3))?;

@@ -1,4 +1,4 @@
-//! A failover is known to work before it is needed, and what follows it does.
+//! Failover drills, and the features that follow a failover.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,11 +13,11 @@ use crate::steps::{
     WITHIN, lacks, lose, metric_of, others, set, told, until_logged, until_rows, until_value,
 };
 
-/// Lets the primary go on without its replicas.
+/// Suspends the WAL senders, so that the primary gets ahead of its replicas.
 const HOLD_STREAMS: &str = "DO $$ BEGIN EXECUTE (SELECT format('COPY (SELECT WHERE false) TO PROGRAM %L', \
      'kill -STOP ' || string_agg(pid::text, ' ')) FROM pg_stat_replication); END $$";
 
-/// A program that connects again whenever its session has ended.
+/// An application that reconnects whenever its session ends.
 async fn keeps_connecting(port: &Target) -> std::convert::Infallible {
     loop {
         if let Ok(session) = port.connect(WITHIN).await {
@@ -229,7 +229,7 @@ async fn a_replica_that_missed_a_failover_catches_up_from_the_repository() -> an
         &["use_slots=false", "postgres.parameters.wal_keep_size=0"],
     )
     .await?;
-    // A copy would not bring it.
+    // A re-clone would not preserve this file.
     let own = cluster.member("n3")?.postgres_directory().join("own");
     fs::write(&own, "")?;
     ctl.done(&["stop", "n3", "--yes"]).await?;

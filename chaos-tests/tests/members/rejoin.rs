@@ -1,4 +1,4 @@
-//! The ways back into the cluster.
+//! How members rejoin with lost data, or with a lost or stale Raft store.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -55,8 +55,8 @@ async fn members_return_without_data_without_store_without_either() -> anyhow::R
     Ok(())
 }
 
-/// What it voted and promised since the copy was made is forgotten in it. The others were
-/// told how often the store had been written.
+/// A stale store has forgotten its later votes and grants. The other members know how often it had
+/// been written.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_copy_of_a_store_does_not_vote() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
@@ -67,8 +67,8 @@ async fn an_old_copy_of_a_store_does_not_vote() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The same where the machine's network comes up after the sidecar: no member answers what it asks when it
-/// starts.
+/// A stale store is also detected if the network comes up after the sidecar, so that no member
+/// answers at startup.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_copy_that_starts_out_of_reach_is_found_out_once_it_is_reached() -> anyhow::Result<()>
 {
@@ -95,8 +95,9 @@ async fn an_old_copy_that_starts_out_of_reach_is_found_out_once_it_is_reached() 
     Ok(())
 }
 
-/// Members came back without their stores under other raft ids, and then the old stores are found and put back: by those
-/// ids no member calls them any more. When the second one starts, no member runs that would tell it either.
+/// Members rejoin without their stores under new Raft ids, and then the old stores, whose ids no
+/// member uses any more, are put back. When the second one starts, no other member is running to
+/// detect it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stores_that_were_replaced_meanwhile_are_found_out() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
@@ -135,8 +136,8 @@ async fn stores_that_were_replaced_meanwhile_are_found_out() -> anyhow::Result<(
     Ok(())
 }
 
-/// Ends a replica and puts a copy of its store in place that was made before a switchover to it. Tells
-/// its name, and the raft ids before.
+/// Kills a replica and restores a copy of its store from before a switchover to it. Returns its
+/// name and the previous Raft ids.
 async fn set_store_back(cluster: &mut Cluster) -> anyhow::Result<(String, BTreeMap<String, u64>)> {
     let [_, name] = primary_first(cluster).await?;
     let before = raft_ids(cluster).await?;
@@ -146,7 +147,7 @@ async fn set_store_back(cluster: &mut Cluster) -> anyhow::Result<(String, BTreeM
     let from = member.raft_directory();
     let copied = Command::new("cp").arg("-a").args([&from, &copy]).status()?;
     assert!(copied.success(), "{copied}");
-    // What was last heard of it looks healthy for a while.
+    // Its last report keeps it healthy in the status for a while.
     wait::until("it is missed", WITHIN, || async {
         let ailment = cluster.status().await?.ailment(&cluster.names());
         ailment.map(drop).context("not yet")
@@ -156,8 +157,8 @@ async fn set_store_back(cluster: &mut Cluster) -> anyhow::Result<(String, BTreeM
     cluster.wait_healthy(WITHIN).await?;
     assert_eq!(raft_ids(cluster).await?, before, "a start loses nothing");
 
-    // A switchover to it: it has the entries, and the others its report of the next state. It is refused until the
-    // member streams: what was heard of it before may look as if it did.
+    // After a switchover to it, it has the new entries and the others have its report of the next
+    // state. The switchover is refused until it streams, which an old report may wrongly suggest.
     let ctl = cluster.ctl();
     let to = ["switchover", "--to", &name, "--yes"];
     wait::until("a switchover to it", WITHIN, || ctl.done(&to)).await?;
@@ -187,7 +188,7 @@ async fn returns_under_a_new_raft_id(
     name: &str,
     before: &BTreeMap<String, u64>,
 ) -> anyhow::Result<()> {
-    // The cluster looks healthy until the others miss the old process.
+    // The cluster appears healthy until the others notice that the old process is gone.
     let after = wait::until(&format!("a new raft id of {name}"), WITHIN, || async {
         let after = raft_ids(cluster).await?;
         anyhow::ensure!(after[name] > before[name], "{after:?}");

@@ -1,4 +1,4 @@
-//! A member continues with what released versions stored beside PostgreSQL and in it.
+//! Backward compatibility with the state that released versions stored in and beside PostgreSQL.
 
 use std::fs;
 use std::path::Path;
@@ -42,7 +42,8 @@ async fn commit_tokens_collations_and_corrupt_pages_of_0_3_are_kept() -> anyhow:
     }
     assert_eq!(answers, ["committed", "rolled back"]);
 
-    // An unreadable comment is silently replaced, so only a hash that differs shows that it was read.
+    // An unreadable comment is silently replaced, so only a hash that differs shows that it was
+    // read.
     let comment = fixture("0.3.0", "pg_global.json")?.replace(r#""order":""#, r#""order":"0"#);
     port.run(&format!(
         "CREATE TABLE words (word text COLLATE \"en-x-icu\" PRIMARY KEY, code text COLLATE \"C.utf8\" UNIQUE); \

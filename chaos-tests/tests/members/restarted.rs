@@ -1,5 +1,5 @@
-//! Sidecars that end and start again: killed, alone or with their host; replaced, while their PostgreSQL goes on; stopped in
-//! order; started as another member than their Raft store belongs to.
+//! Sidecar restarts: killed, alone or with the host; replaced while PostgreSQL keeps running;
+//! stopped cleanly; started under another identity than that of their Raft store.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -16,13 +16,14 @@ use crate::steps::{
     WITHIN, is_whole, judge_load, others, primary_first, start_load, until_logged, until_told,
 };
 
-/// Promises of the process before it may live for a while, and nothing is granted before that is over. Only time tells:
-/// the member reports nothing while it ends what it found.
+/// A new sidecar grants nothing until its predecessor's grants have expired. This must be a fixed
+/// wait: the member reports nothing while it stops the old PostgreSQL.
 const START_WAIT: Duration = Duration::from_secs(4);
-/// A primary that is refused has lost its lease by then.
+/// A primary whose renewals are refused has lost its lease by then.
 const LEASE: Duration = Duration::from_secs(3);
 
-/// To end what hangs takes 13 s. Another member is lost meanwhile, and the primary needs this one.
+/// Stopping a hung PostgreSQL takes 13 s. Another member is lost meanwhile, so the primary needs
+/// this one's grant.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn it_votes_and_grants_while_the_postgresql_before_it_hangs() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
@@ -51,15 +52,15 @@ async fn it_votes_and_grants_while_the_postgresql_before_it_hangs() -> anyhow::R
     Ok(())
 }
 
-/// After a restart of a host or a container numbers of processes come again. PostgreSQL takes any process with the number of
-/// its dead postmaster for alive, if it is of the same user, and be it a thread.
+/// Pids are reused after a host or container restart. PostgreSQL considers its old postmaster alive
+/// if any process of the same user has that pid, even a thread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postgresql_starts_although_its_old_number_is_somebody_elses() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let [primary, replica] = primary_first(&cluster).await?;
     let other = cluster.member(&primary)?.part(Part::Sidecar)?;
     let other = other.first().context("no sidecar")?.pid;
-    // One that lives as long as its process.
+    // Pick a thread that lives as long as its process.
     let lives = |thread: &fs::DirEntry| {
         let name = fs::read_to_string(thread.path().join("comm"));
         name.is_ok_and(|name| name.trim() == "lease-grantor")
@@ -69,7 +70,7 @@ async fn postgresql_starts_although_its_old_number_is_somebody_elses() -> anyhow
     let taken = taken.file_name().to_string_lossy().into_owned();
 
     cluster.member_mut(&replica)?.kill(Part::Node)?;
-    // What was last heard of it looks healthy for a while, and would after its start.
+    // Its last report keeps it healthy in the status for a while, even after its start.
     wait::until("it is missed", WITHIN, || async {
         let ailment = cluster.status().await?.ailment(&cluster.names());
         ailment.map(drop).context("not yet")
@@ -145,12 +146,13 @@ async fn the_postgresql_of_a_replica_outlives_its_sidecar() -> anyhow::Result<()
     Ok(())
 }
 
-/// As an upgrade does it: one after the other, the primary last.
+/// As in a rollout: one member at a time, the primary last.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_sidecar_is_replaced_and_the_primary_changes_once() -> anyhow::Result<()> {
     // Long enough that a machine busy with other tests causes no failover of its own.
     let options = ClusterOptions::new(3).initial("lease_ms", 6_000);
-    // The next sidecar needs the secret as well, which the one before it has taken out of its environment.
+    // The new sidecar needs the secret too, although its predecessor removed it from its
+    // environment.
     let cluster = access::start_with_variable(options).await?;
     let before = cluster.history().await?.len();
     let primary = cluster.primary().await?;
@@ -182,7 +184,7 @@ async fn each_sidecar_is_replaced_and_the_primary_changes_once() -> anyhow::Resu
     Ok(())
 }
 
-/// Without a replica that can take over the primary stays, and says why.
+/// Without a replica that can take over, the primary's sidecar stays and logs why.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_without_a_replica_is_not_replaced() -> anyhow::Result<()> {
     let cluster = Cluster::start(1).await?;
@@ -202,7 +204,7 @@ async fn a_primary_without_a_replica_is_not_replaced() -> anyhow::Result<()> {
 /// What a sidecar logs once it listens.
 const STARTED: &str = "the sidecar is up";
 
-/// Orders it, and waits until another sidecar runs under the same number.
+/// Requests a replacement, and waits until a new sidecar runs under the same pid.
 async fn replace(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
     let member = cluster.member(name)?;
     let starts = || member.log_text().matches(STARTED).count();
@@ -214,7 +216,8 @@ async fn replace(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The others would look for it where it was, a switchover to it would succeed, and no client would reach it.
+/// Otherwise the others would expect it where it was, a switchover to it would succeed, and no
+/// client would reach it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_is_started_as_somebody_else_says_so_and_ends() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
@@ -246,7 +249,7 @@ async fn who_is_started_as_somebody_else_says_so_and_ends() -> anyhow::Result<()
             member.set_flag(flag, right);
         }
         member.start()?;
-        // Before it is up it does not know what to do when it is asked to stop.
+        // It cannot handle a stop request before it is up.
         let streams = |log: String| log.matches("state=streaming").count();
         let before = streams(member.log_text());
         wait::until_true("it to stream again", WITHIN, || {
@@ -255,7 +258,7 @@ async fn who_is_started_as_somebody_else_says_so_and_ends() -> anyhow::Result<()
         .await?;
     }
     cluster.wait_healthy(WITHIN).await?;
-    // Other addresses are no mistake: the others learn them.
+    // A changed address is not an error: the other members learn it.
     let member = cluster.member_mut(&name)?;
     member.stop(WITHIN).await?;
     member.set_flag("--http-listen", &elsewhere.to_string());
@@ -268,8 +271,8 @@ async fn who_is_started_as_somebody_else_says_so_and_ends() -> anyhow::Result<()
     Ok(())
 }
 
-/// The replicas are gone before anybody could be handed over to. The primary ends its PostgreSQL cleanly
-/// while its lease still lasts, and what it acknowledged last is there when all come back.
+/// The replicas are gone before a handover is possible. The primary shuts PostgreSQL down cleanly
+/// within its lease, and its last acknowledged rows are there when all return.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_that_was_acknowledged_is_there_after_an_orderly_stop_of_all() -> anyhow::Result<()> {
     // A stop takes its time on a machine that is busy with other tests.
@@ -300,11 +303,11 @@ async fn all_that_was_acknowledged_is_there_after_an_orderly_stop_of_all() -> an
     Ok(())
 }
 
-/// Once primary, it follows another one and is stopped before it has run for long. It has nothing that the
-/// others do not have.
+/// A former primary follows the new one and is stopped soon afterwards. It has no WAL that the
+/// others lack.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_former_primary_that_is_stopped_as_a_replica_tells_of_no_loss() -> anyhow::Result<()> {
-    // A restart in place is as good, and not what this is about.
+    // A restart in place would be valid too, but is not under test.
     let options = ClusterOptions::new(3).initial("on_primary_crash", "failover");
     let cluster = Cluster::start_with(options).await?;
     let former = cluster.primary().await?;

@@ -1,4 +1,5 @@
-//! The member as a service of systemd: its unit, the messages to the service manager, and `pgha setup`.
+//! The member as a service of systemd: its unit, the messages to the service manager, and
+//! `pgha setup`.
 
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
@@ -34,7 +35,7 @@ fn systemd_takes_the_unit_and_calls_it_safe() -> anyhow::Result<()> {
         skip::say("the unit of systemd", "systemd-analyze is not installed");
         return Ok(());
     };
-    // An unknown key is a line, and no failure.
+    // An unknown key prints a line but does not fail the command.
     let said = [verified.stdout, verified.stderr].concat();
     ensure!(said.is_empty(), "{}", String::from_utf8_lossy(&said));
     let judged = analyze(&["security", "--offline=true", "--threshold=30"])?;

@@ -1,4 +1,5 @@
-//! Sessions that harm all others: one that holds vacuum back, and one that makes them queue for a table.
+//! Sessions that harm all others: one that holds vacuum back, and one that makes them queue for a
+//! table.
 
 use std::time::{Duration, Instant};
 
@@ -61,7 +62,7 @@ async fn a_schema_change_with_a_queue_is_named_and_cancelled_by_rule() -> anyhow
     until_told(&ctl, &["events"], &["with 50 sessions behind it", cause]).await?;
     ensure!(cluster.member("n1")?.postgres_log_text().contains(cause));
 
-    // Alone it may wait, and the holder was never touched.
+    // Without a queue behind it the statement may wait, and the lock holder is unaffected.
     let commit = async {
         let outlasts_the_rule = "SELECT count(*) FROM pg_stat_activity \
             WHERE wait_event = 'relation' AND query_start < now() - interval '3 seconds'";
@@ -105,7 +106,7 @@ async fn what_holds_vacuum_back_is_named_and_ended_by_rule() -> anyhow::Result<(
     )
     .await?;
     ensure!(idle.run("SELECT 1").await.is_err());
-    // Its snapshot is as old, and only because of the others.
+    // The bystander's snapshot is just as old, but only because of the other transactions.
     bystander.run("COMMIT").await?;
     ensure!(metric_of(&cluster, "n1", "pgha_vacuum_held_transactions").await? >= 11_000);
     set(&cluster, &["vacuum.ends=prepared"]).await?;

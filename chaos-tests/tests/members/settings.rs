@@ -1,4 +1,4 @@
-//! Settings that PostgreSQL takes over at its next start only.
+//! Settings that take effect only when PostgreSQL restarts.
 
 use pgha_harness::member::Part;
 use pgha_harness::{Cluster, ClusterOptions, wait};
@@ -9,8 +9,8 @@ use crate::steps::{WITHIN, refuses, set, told, until_rows, until_told, until_val
 const CONNECTIONS: &str = "137";
 const SHOW: &str = "SHOW max_connections";
 
-/// The primary crashes and is started in place with more connections than its replicas run with: they pause
-/// their replay, and would serve old rows for ever.
+/// The primary crashes and restarts in place with more connections than its replicas have. They
+/// pause their replay, and would serve stale rows indefinitely.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_follow_a_primary_that_was_started_with_higher_settings() -> anyhow::Result<()> {
     let options = ClusterOptions::new(3).initial("on_primary_crash", "restart");
@@ -33,8 +33,9 @@ async fn replicas_follow_a_primary_that_was_started_with_higher_settings() -> an
     Ok(())
 }
 
-/// The first primary restarts with more connections as it hands over. Once they are taken back it serves again, and the
-/// others pause their replay: their own files ask for no restart, and the handover finds them before they follow.
+/// The first primary restarts with more connections as it hands over. After the setting is reverted
+/// it serves again, and the others pause their replay: their own files require no restart, and the
+/// handover finds them before they follow.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_follow_after_a_higher_setting_was_taken_back() -> anyhow::Result<()> {
     let cluster = Cluster::start(3).await?;
@@ -56,7 +57,8 @@ async fn replicas_follow_after_a_higher_setting_was_taken_back() -> anyhow::Resu
     Ok(())
 }
 
-/// The file that `settings show` prints, changed by a person: tried by every member, applied whole, and remembered.
+/// An operator edits the output of `settings show`. It is validated on every member, applied
+/// atomically, and recorded.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_is_tried_applied_and_remembered() -> anyhow::Result<()> {
     let cluster = Cluster::start(3).await?;
@@ -113,7 +115,7 @@ async fn a_file_is_tried_applied_and_remembered() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Lines for the files that decide who may log in, on every member, without a restart.
+/// `pg_hba.conf` and `pg_ident.conf` lines reach every member without a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rules_for_logins_reach_every_member() -> anyhow::Result<()> {
     let cluster = Cluster::start(3).await?;
@@ -163,7 +165,8 @@ async fn rules_for_logins_reach_every_member() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Replicas get more connections before their primary does, and fewer after it: none pauses its replay.
+/// Replicas get more connections before their primary does, and fewer after it: none pauses its
+/// replay.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn limits_rise_and_fall_in_the_order_that_replicas_survive() -> anyhow::Result<()> {
     let cluster = Cluster::start(3).await?;

@@ -1,4 +1,4 @@
-//! Sizes of memory that fit the host. `deploy/test/image.sh` tries the limit of a container.
+//! Memory settings that are tuned to the host. `deploy/test/image.sh` tests a container's limit.
 
 use std::io::Write as _;
 
@@ -8,7 +8,7 @@ use crate::steps::{WITHIN, primary_first, set, told, until_told, until_value};
 
 const BUFFERS: &str = "SELECT pg_size_bytes(current_setting('shared_buffers')) / 1024 / 1024";
 
-/// A quarter of what each of so many members has of this machine, in megabytes.
+/// Returns 25% of each member's share of this machine's memory, in megabytes.
 async fn quarter(cluster: &Cluster, members: i64) -> anyhow::Result<i64> {
     let shown = cluster
         .ctl()
@@ -28,7 +28,7 @@ async fn a_new_cluster_fits_what_is_set_nowhere() -> anyhow::Result<()> {
     assert_eq!(first.value::<i64>(BUFFERS).await?, quarter);
     assert_eq!(second.value::<i64>(BUFFERS).await?, quarter);
 
-    // Without a reload, and although pgha's file is read after this one.
+    // This takes effect without a reload, although pgha's file is read after this one.
     let conf = cluster.member(&replica)?.postgres_directory();
     let mut options = std::fs::OpenOptions::new();
     let mut conf = options.append(true).open(conf.join("postgresql.conf"))?;

@@ -1,4 +1,4 @@
-//! What replicas stream from: slots, which keep WAL for members that are away, and other replicas.
+//! Replication slots, which retain WAL for absent members, and cascading replication.
 
 use std::collections::BTreeSet;
 
@@ -16,15 +16,15 @@ async fn outgrow_the_slots(cluster: &Cluster) -> anyhow::Result<()> {
     let port = cluster.read_write(&cluster.primary().await?)?;
     port.run("CREATE TABLE IF NOT EXISTS t (n int)").await?;
     for _ in 0..8 {
-        // Each time a file of 16 MiB begins.
+        // Each iteration starts a new 16 MiB segment.
         port.run("INSERT INTO t VALUES (1)").await?;
         port.run("SELECT pg_switch_wal()").await?;
     }
     port.run("CHECKPOINT").await
 }
 
-/// Both replicas need a copy. The second one waits for the first, and says so. It has its turn when the first one's host
-/// is gone.
+/// Both replicas need a re-clone. The second reports that it waits for the first, and starts when
+/// the first one's host is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "minutes: make members-long"]
 async fn members_without_their_wal_copy_one_after_the_other() -> anyhow::Result<()> {
@@ -72,7 +72,8 @@ async fn members_without_their_wal_copy_one_after_the_other() -> anyhow::Result<
         assert!(log.contains(kept), "{name}: {log}");
     }
 
-    // Without slots no WAL is kept: the member that is away has to find what `wal_keep_size` has left.
+    // Without slots no WAL is kept: the member that is away has to find what `wal_keep_size` has
+    // left.
     set(&cluster, &["use_slots=false"]).await?;
     ctl.done(&["stop", &second, "--yes"]).await?;
     outgrow_the_slots(&cluster).await?;
@@ -108,9 +109,9 @@ async fn has_slots(cluster: &Cluster, name: &str, wanted: &[&str]) -> anyhow::Re
     .await
 }
 
-/// The slots of the users, and how far a consumer of changes gets. Without feedback of the replicas there are no copies of
-/// a logical slot, so the next primary makes it anew. PostgreSQL 17 and later keep copies themselves, as they are wanted
-/// here. Consumers that go on with a copy are tested with a subscription.
+/// Users' slots and a logical consumer's progress. Without standby feedback the replicas have no
+/// copy of a logical slot, so the next primary recreates it. PostgreSQL 17 and later keep the
+/// copies themselves. The subscription tests cover consumers that continue from a copy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn declared_slots_follow_the_primary_and_foreign_ones_stay() -> anyhow::Result<()> {
     let copied = plain::major()? >= 17;
@@ -146,7 +147,8 @@ async fn declared_slots_follow_the_primary_and_foreign_ones_stay() -> anyhow::Re
     port.run("INSERT INTO told VALUES (1)").await?;
     assert_eq!(port.value::<i64>(read).await?, 1);
 
-    // What a consumer was given may be lost with the primary. It goes on after that.
+    // Positions sent to a consumer may be lost with the primary, so the new WAL must continue
+    // beyond them.
     let given: String = port.value("SELECT pg_current_wal_lsn()::text").await?;
     let second = lose(&mut cluster, &first).await?;
     let port = cluster.read_write(&second)?;
@@ -171,7 +173,7 @@ async fn declared_slots_follow_the_primary_and_foreign_ones_stay() -> anyhow::Re
     cluster.wait_healthy(WITHIN).await?;
     wait::until("the slots of the old primary", WITHIN, || async {
         let there = slots_of(&cluster, &first).await?;
-        // Changes of a logical slot that is no copy would be wrong after another promotion.
+        // A logical slot that is not a copy would return wrong changes after another promotion.
         let good = there.contains("backup") && (copied || !there.contains("changes"));
         anyhow::ensure!(good, "{there:?}");
         Ok(())

@@ -1,4 +1,5 @@
-//! Hosts whose C library sorts text in another order: none of them serves an index that it would misread.
+//! Collation mismatches between the hosts' C libraries: no host serves an index that it would
+//! misread.
 
 use std::process::Command;
 
@@ -16,8 +17,8 @@ const COUNT: &str = "SELECT count(*) FROM keys";
 
 type Environment = Vec<(String, String)>;
 
-/// Two hosts that both have a locale `en_US.utf8`: the first sorts as Debian does, the second by bytes, as Alpine does.
-/// Only the second has `en_NZ.utf8`.
+/// Two hosts that both have a locale `en_US.utf8`: the first sorts as Debian does, the second by
+/// bytes, as Alpine does. Only the second has `en_NZ.utf8`.
 fn hosts(cluster: &Cluster) -> anyhow::Result<[Environment; 2]> {
     let [debian, alpine] = ["debian", "alpine"].map(|name| cluster.scratch.path().join(name));
     for directory in [&debian, &alpine] {
@@ -61,7 +62,7 @@ async fn a_member_that_sorts_differently_leads_only_by_an_order() -> anyhow::Res
     let (ctl, port) = (cluster.ctl(), cluster.read_write("n3")?);
     port.run(&table()).await?;
 
-    // No member has looked at the new index yet.
+    // No member has checked the new index yet.
     let switched = ctl.run(&["switchover", "--to", "n3", "--yes"]).await?;
     ensure!(switched.code == 1, "{switched:?}");
     let words = [
@@ -86,7 +87,7 @@ async fn a_member_that_sorts_differently_leads_only_by_an_order() -> anyhow::Res
         ensure!(found == 3000, "a reader finds {found} rows");
     }
 
-    // n2 keeps its vote, and has no data to lead with.
+    // n2 keeps its vote, but cannot become primary.
     ctl.done(&["stop", "n2", "--yes"]).await?;
     cluster.member_mut("n1")?.kill(Part::Node)?;
     let ctl = cluster.ctl_of("n3")?;
@@ -119,7 +120,7 @@ async fn a_member_that_sorts_differently_leads_only_by_an_order() -> anyhow::Res
     })
     .await?;
 
-    // The order of n3 is the data's now.
+    // The data now uses n3's collation.
     ctl.done(&["start", "n2"]).await?;
     until_member(&cluster, "n2", "another order", |it| {
         it.reason.as_deref() == Some("sorts_differently")

@@ -1,4 +1,5 @@
-//! One cluster follows another one, through its failovers, and the two change places without a lost row.
+//! Disaster recovery: a standby cluster follows its source through failovers, and the two swap
+//! roles without losing a row.
 
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ async fn follows(cluster: &Cluster, source: &Cluster) -> anyhow::Result<()> {
         .map(drop)
 }
 
-/// A cluster with the role that others follow it as, and 100 rows.
+/// Starts a source cluster with a replication role and 100 rows.
 async fn source(members: usize) -> anyhow::Result<(Cluster, String)> {
     let cluster = Cluster::start(members).await?;
     let primary = cluster.primary().await?;
@@ -39,7 +40,7 @@ async fn source(members: usize) -> anyhow::Result<(Cluster, String)> {
     Ok((cluster, primary))
 }
 
-/// The members whose health check says that they lead the standby cluster.
+/// Counts the members whose health check reports them as standby leader.
 async fn leaders(cluster: &Cluster) -> anyhow::Result<usize> {
     let mut leaders = 0;
     for member in &cluster.members {
@@ -66,7 +67,7 @@ async fn two_clusters_change_places() -> anyhow::Result<()> {
     there.ctl().done(&["wait", "--timeout", "90"]).await?;
     let leaders = (leaders(&here).await?, leaders(&there).await?);
     ensure!(leaders == (0, 1), "{leaders:?}");
-    // The WAL crosses the distance once, and the slot without a reader moves along.
+    // The WAL crosses between the sites once, and the unused slot advances too.
     until_value(
         &there.direct("n1")?,
         "SELECT count(*) FROM pg_stat_replication",
@@ -140,7 +141,8 @@ async fn until_callbacks(cluster: &Cluster, expected: &str) -> anyhow::Result<()
     .await
 }
 
-/// The first place was lost with rows that the second one had not received, and comes back as it was.
+/// The first site is lost with rows that the second has not received, and returns with its old
+/// data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_place_comes_back_as_the_second_one() -> anyhow::Result<()> {
     let (mut here, _) = source(2).await?;
@@ -156,7 +158,7 @@ async fn a_lost_place_comes_back_as_the_second_one() -> anyhow::Result<()> {
     until_rows(&there, "notes", 100).await?;
     until_callbacks(&there, "replica standby_leader").await?;
 
-    // Not only frozen: the buffers of a socket can hold all these rows.
+    // Freezing would not be enough: socket buffers can hold all these rows.
     for member in &mut there.members {
         member.kill(Part::Node)?;
     }

@@ -1,4 +1,5 @@
-//! Steps that many tests take: an order, the wait for what it leads to, and a look at what is there.
+//! Helpers that many tests share: running commands, waiting for their effects, and inspecting
+//! state.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ pub(crate) fn shown(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// Whether a program is missing; says that the test is skipped for that.
+/// Returns true, and reports the test as skipped, if a binary is missing.
 pub(crate) fn lacks(test: &str, program: impl AsRef<Path>) -> bool {
     let program = program.as_ref();
     let is_missing = !program.exists();
@@ -47,7 +48,7 @@ pub(crate) fn third(cluster: &Cluster, one: &str, other: &str) -> anyhow::Result
     rest.next().context("there are only two members")
 }
 
-/// The primary, and as many of its replicas as the caller has names for.
+/// Returns the primary, followed by `N - 1` of its replicas.
 pub(crate) async fn primary_first<const N: usize>(
     cluster: &Cluster,
 ) -> anyhow::Result<[String; N]> {
@@ -96,7 +97,7 @@ pub(crate) async fn refuses(
     answer.refused(1, words)
 }
 
-/// What a command prints, which has to hold all of `words`.
+/// Runs a command and returns its stdout, which must contain all of `words`.
 pub(crate) async fn told(ctl: &Ctl, command: &[&str], words: &[&str]) -> anyhow::Result<String> {
     let text = ctl.done(command).await?.stdout;
     for word in words {
@@ -162,7 +163,7 @@ pub(crate) async fn until_no_quorum(cluster: &Cluster, name: &str) -> anyhow::Re
     .await
 }
 
-/// Waits until a member without a quorum serves reads as a fenced standby, and says why.
+/// Waits until a member without a quorum serves reads as a fenced standby, and reports why.
 pub(crate) async fn until_fenced(cluster: &Cluster, name: &str) -> anyhow::Result<Status> {
     wait::until(&format!("{name} fenced"), WITHIN, || async {
         let status = status_of(cluster, name).await?;
@@ -180,7 +181,7 @@ pub(crate) async fn until_fenced(cluster: &Cluster, name: &str) -> anyhow::Resul
     .await
 }
 
-/// Waits until the status shows a member as `is` wants it.
+/// Waits until a member's status satisfies the predicate.
 pub(crate) async fn until_member(
     cluster: &Cluster,
     name: &str,
@@ -200,7 +201,7 @@ pub(crate) async fn until_state(cluster: &Cluster, name: &str, state: &str) -> a
     until_member(cluster, name, state, is).await.map(drop)
 }
 
-/// Waits until the status says all of `words` about a member.
+/// Waits until a member's status detail contains all of `words`.
 pub(crate) async fn until_detail(
     cluster: &Cluster,
     name: &str,
@@ -237,14 +238,14 @@ pub(crate) async fn until_rows(cluster: &Cluster, table: &str, rows: i64) -> any
     Ok(())
 }
 
-/// A client that writes all the time, and has written so many rows by now.
+/// Starts a continuous writer, and waits until it has written `rows` rows.
 pub(crate) async fn start_load(ports: Vec<Target>, rows: usize) -> anyhow::Result<Load> {
     let load = Load::start(LoadOptions::new(1, ports)).await?;
     load.advance(rows, WITHIN).await?;
     Ok(load)
 }
 
-/// Cuts the streams of WAL between these members, which still hear each other.
+/// Cuts replication between these members. Their other traffic still passes.
 pub(crate) fn cut_streams(cluster: &Cluster, pairs: &[(&str, &str)]) -> anyhow::Result<()> {
     let network = cluster.network.as_ref().context("no namespaces")?;
     pairs.iter().try_for_each(|(one, other)| {
@@ -253,20 +254,20 @@ pub(crate) fn cut_streams(cluster: &Cluster, pairs: &[(&str, &str)]) -> anyhow::
     })
 }
 
-/// Ends the primary with its host; the next one.
+/// Kills the primary's node, and returns the next primary.
 pub(crate) async fn lose(cluster: &mut Cluster, primary: &str) -> anyhow::Result<String> {
     cluster.member_mut(primary)?.kill(Part::Node)?;
     cluster.wait_primary_other_than(primary, WITHIN).await
 }
 
-/// Waits until all is well, asked of PostgreSQL too; the primary.
+/// Waits until pgha and PostgreSQL both show a healthy cluster, and returns the primary.
 pub(crate) async fn is_whole(cluster: &Cluster) -> anyhow::Result<String> {
     cluster.wait_healthy(WITHIN).await?;
     cluster.ends_in_one_primary_and_all_streaming(WITHIN).await
 }
 
-/// Ends the load once all is well. Of what it wrote nothing is missing, or, where the primary may have lost some, nothing
-/// that the journal does not tell.
+/// Stops the load once the cluster is healthy. Checks that no row is missing or, if a failover may
+/// have lost some, that the journal reports them.
 pub(crate) async fn judge_load(
     cluster: &Cluster,
     load: Load,
@@ -278,7 +279,7 @@ pub(crate) async fn judge_load(
     trial::judge(cluster, record, in_place).await
 }
 
-/// The last step of a test that leaves all well.
+/// Waits for the cluster to converge, and marks the test as passed.
 pub(crate) async fn ends_whole(cluster: Cluster) -> anyhow::Result<()> {
     is_whole(&cluster).await?;
     cluster.finish();

@@ -1,5 +1,6 @@
-//! A consumer of changes goes on after a change of primary. PostgreSQL 17 and later keep its slot on the replicas (manual,
-//! "Replication Slot Synchronization"); before that pgha does.
+//! Logical slot failover: a consumer continues after a change of primary. PostgreSQL 17 and later
+//! keep its slot on the replicas (manual, "Replication Slot Synchronization"); for earlier versions
+//! pgha does.
 
 mod durability;
 
@@ -58,7 +59,7 @@ async fn a_subscription_outlives_its_primary() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What a subscriber says to follow the server at this port.
+/// Returns the statement that subscribes to the server at this port.
 fn subscribes(port: &Target, with: &str) -> String {
     let (host, number, password) = (port.address.ip(), port.address.port(), &port.password);
     format!(
@@ -67,14 +68,14 @@ fn subscribes(port: &Target, with: &str) -> String {
     )
 }
 
-/// How often the members had a copy of the slot with which a consumer can go on.
+/// Counts how often a member has logged a usable copy of the slot.
 fn copies(cluster: &Cluster, name: &str) -> anyhow::Result<usize> {
     let log = cluster.member(name)?.log_text();
     let good = "a consumer of the logical slot mirror can go on here";
     Ok(log.matches(good).count())
 }
 
-/// Waits until the slot is good on every replica. `before` has how many copies had been good there.
+/// Waits until every replica has a usable copy of the slot. `before` has each one's previous count.
 async fn is_everywhere(
     cluster: &Cluster,
     primary: &str,
@@ -98,8 +99,8 @@ async fn is_everywhere(
     Ok(())
 }
 
-/// What a consumer has not read when the primary changes, it reads from the next one. Each time that is a row from before
-/// a change of the table: to decode it takes rows of the catalog that no session needs any more.
+/// A consumer reads its unread changes from the next primary. They always include a row from before
+/// a schema change, whose decoding needs catalog rows that no session needs any more.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_declared_slot_loses_no_change_with_its_primary() -> anyhow::Result<()> {
     // With a secret, replicas reach the primary by TLS only: so must the copies of its slots.
@@ -127,9 +128,10 @@ async fn a_declared_slot_loses_no_change_with_its_primary() -> anyhow::Result<()
         .await?;
     let slots = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'mirror'";
     until_value(&port, slots, &1_i64).await?;
-    // Members' ports lead to the primary, wherever it is; the one of the member that is killed below does not.
+    // Every member's port routes to the primary, except that of the member that is killed below.
     let [_, spared, second] = primary_first(&cluster).await?;
-    // PostgreSQL 17 and later take the slot away from the replicas where the subscription does not ask for them.
+    // PostgreSQL 17 and later drop the slot on the replicas unless the subscription enables
+    // failover.
     let failover = match plain::major()? {
         ..17 => "",
         _ => ", failover = true",

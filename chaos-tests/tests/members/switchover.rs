@@ -1,5 +1,5 @@
-//! A planned change of primary: the ports turn no client away, what cannot be done changes nothing, and the user's own
-//! scripts run, of which the one before a promotion can refuse it.
+//! Switchover: the ports refuse no client, an impossible request changes nothing, and the user's
+//! scripts run. The pre-promote script can veto a promotion.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -91,7 +91,7 @@ async fn no_new_connection_is_refused_or_closed() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The third member's PostgreSQL runs on all the time, and so do those who read there.
+/// The third member's PostgreSQL keeps running, and its readers stay connected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readers_of_the_third_member_stay() -> anyhow::Result<()> {
     const WHERE: &str = "SELECT inet_server_port()::text || ' ' || pg_backend_pid()::text";
@@ -120,8 +120,7 @@ async fn readers_of_the_third_member_stay() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The load gives up after a second, which is its own doing; a session that ends while it is being
-/// prepared was not refused.
+/// Ignores the load's own one-second timeouts, and sessions that ended while preparing statements.
 fn nobody_was_refused(record: &Record) -> anyhow::Result<()> {
     let own = |kind: &str| kind == "silent" || kind.starts_with("prepare: ");
     let refused = record.failed_connections.keys().find(|kind| !own(kind));
@@ -129,7 +128,7 @@ fn nobody_was_refused(record: &Record) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What must be as before.
+/// State that must not change.
 #[derive(Debug, PartialEq, Eq)]
 struct Untouched {
     primary: Option<String>,
@@ -149,7 +148,7 @@ async fn untouched(cluster: &Cluster, primary: &str) -> anyhow::Result<Untouched
     })
 }
 
-/// The refusals that need no fault are among the orders of `ordered_failover.rs`.
+/// `manual_failover.rs` tests the refusals that need no fault.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refused_switchover_changes_nothing() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with(options().initial("max_lag_on_failover", "1MiB")).await?;
@@ -211,7 +210,7 @@ async fn they_run_before_a_stop_and_before_a_promotion() -> anyhow::Result<()> {
     let log = directory.path().join("log");
     let refuses =
         "[ \"$1 $2\" != \"pre_promote n3\" ] || { echo the storage is not fenced >&2; exit 1; }";
-    // What the script inherits is the user's to print: no secret may be in it.
+    // A user's script may print its environment, so that must contain no secret.
     let tells = "{ echo \"$*\"; env | grep ^PGHA_SECRET; }";
     let tells = format!("{tells} >> '{}'", log.display());
     let text = format!("#!/bin/sh\n{tells}\n{refuses}\n");
@@ -221,7 +220,8 @@ async fn they_run_before_a_stop_and_before_a_promotion() -> anyhow::Result<()> {
     let config = directory.path().join("pgha.yaml");
     let text = format!("scripts: {{before_stop: '{script}', pre_promote: '{script}'}}\n");
     fs::write(&config, text)?;
-    // Another one keeps the notifications. Two may come at once, from two members: each is written in one piece.
+    // A second script records the notifications. Two members may send at once, so each is written
+    // atomically.
     let at = |name: &str| directory.path().join(name);
     let (keeper, news, notify) = (at("keeps"), at("news"), at("notify.yml"));
     let keeps = "printf '%s\\n' \"$(cat)\"";
@@ -252,8 +252,8 @@ async fn they_run_before_a_stop_and_before_a_promotion() -> anyhow::Result<()> {
     let log = cluster.members[2].log_text();
     assert!(log.contains("the storage is not fenced"), "{log}");
 
-    // The primary has changed, and the Raft leader with it. A leader that is replaced between a message and the entry that notes
-    // it leaves that message to the next one, with the same id.
+    // The primary and the Raft leader have changed. If a leader is replaced between sending a
+    // message and recording it, the next leader sends it again with the same id.
     let begin = "script got a message from n";
     told(&cluster.ctl(), &["notify", "test"], &[begin]).await?;
     let newest = format!("\"text\":\"{now} is primary");

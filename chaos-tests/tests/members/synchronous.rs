@@ -1,5 +1,6 @@
-//! Commits wait for replicas, and for `pgha receive` on another host while it keeps up: a lost primary costs no acknowledged
-//! row, and a lost replica holds writes up as the mode says.
+//! Synchronous replication to replicas, and to `pgha receive` on another host while it keeps up.
+//! Losing the primary loses no acknowledged row, and losing a replica blocks writes as the mode
+//! specifies.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -19,7 +20,7 @@ use crate::steps::{
 
 /// A commit that waits for a replica does not end in this time.
 const BLOCKED: Duration = Duration::from_secs(2);
-/// Who stands still holds commits up for less than a second and a half on a machine with nothing else to do.
+/// On an idle machine, a frozen standby blocks commits for less than 1.5 s.
 const LET_GO: Duration = Duration::from_secs(6);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -99,7 +100,8 @@ async fn without_a_replica_commits_wait_or_go_on() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The read-only port leads where `read.mode` says, and a function waits until a replica has a commit.
+/// The read-only port routes according to `read.mode`, and a function waits until a replica has a
+/// commit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_find_what_was_written() -> anyhow::Result<()> {
     let cluster = Cluster::start(3).await?;
@@ -125,7 +127,8 @@ async fn reads_find_what_was_written() -> anyhow::Result<()> {
     let function = function.and_then(|text| text.split("```").next());
     writes.run(function.context("the manual has it")?).await?;
     writes.run("CREATE TABLE notes (i int)").await?;
-    // The primary stands in while the replicas connect anew for the synchronous mode, and would prove nothing.
+    // The primary serves reads while the replicas reconnect for synchronous mode, which would prove
+    // nothing.
     let reader = wait::until("a session at a replica", WITHIN, || async {
         let session = port.connect(WITHIN).await?;
         ensure!(
@@ -184,14 +187,14 @@ async fn a_receiver_with_the_name_of_a_member_is_ended() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs until it is dropped.
+/// A `pgha receive` process that runs until it is dropped.
 pub(crate) struct Receiver {
     child: std::process::Child,
     directory: PathBuf,
 }
 
 impl Receiver {
-    /// Whether this text is in the WAL that it has.
+    /// Fails unless the received WAL contains this text.
     pub(crate) fn has(&self, text: &str) -> anyhow::Result<()> {
         let found = std::process::Command::new("grep")
             .args(["-rlq", text])
@@ -259,7 +262,7 @@ async fn an_acknowledged_row_is_on_another_host() -> anyhow::Result<()> {
         receiver.has(&text)?;
     }
 
-    // The next primary has not heard of it yet, and does not wait.
+    // The new primary does not wait for the receiver until it knows of it.
     let next = lose(&mut cluster, &primary).await?;
     is_waited_for(&cluster, true).await?;
     let port = cluster.read_write(&next)?;
@@ -286,7 +289,7 @@ async fn an_acknowledged_row_is_on_another_host() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// As Governor's own files have it.
+/// Governor's own configuration files have this setting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_promised_of_commits_that_do_not_wait() -> anyhow::Result<()> {
     const KEY: &str = "postgres.parameters.synchronous_commit";

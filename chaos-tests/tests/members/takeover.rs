@@ -1,4 +1,5 @@
-//! What replication does not carry to the next primary: settings, files, binaries and unlogged tables.
+//! What replication does not carry to the next primary: settings, files, binaries and unlogged
+//! tables.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -26,7 +27,8 @@ async fn until_doctor(cluster: &Cluster, level: &str, words: &[&str]) -> anyhow:
     .await
 }
 
-/// Restarts a member with a PostgreSQL of its own below `root`. Returns the directories of its binaries, libraries and shared files.
+/// Restarts a member with a PostgreSQL of its own below `root`. Returns the directories of its
+/// binaries, libraries and shared files.
 async fn install(cluster: &mut Cluster, name: &str, root: &Path) -> anyhow::Result<[PathBuf; 3]> {
     let mut copies = <[PathBuf; 3]>::default();
     let parts = [("BINDIR", "-rL"), ("PKGLIBDIR", "-rs"), ("SHAREDIR", "-rs")];
@@ -132,7 +134,8 @@ async fn replaced_binaries_are_a_pending_restart() -> anyhow::Result<()> {
     let (root, mut cluster) = (open_directory()?, Cluster::start(3).await?);
     let [bin, lib, _] = install(&mut cluster, "n2", root.path()).await?;
     let replace = || {
-        // By another process: a child of this one could inherit the open file, and keep it from running.
+        // Copy in another process: a child of this one could inherit the open file, which would
+        // prevent its execution.
         ensure!(
             Command::new("cp")
                 .args(["postgres", "new"])

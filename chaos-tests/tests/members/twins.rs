@@ -1,5 +1,5 @@
-//! Lines that share a timeline number, or a history that one of them has not lived: they are told
-//! apart before a receiver attaches, and no twin ever streams or serves.
+//! Forked timelines that share a number, or a history that a member never replayed. They are
+//! detected before a WAL receiver attaches, and a forked member never streams or serves.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use pgha_harness::{Cluster, ClusterOptions, trial, wait};
 use crate::steps::{WITHIN, cut_streams, is_whole, lose, primary_first, until_rows, until_value};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
-/// What only the line that is given up has.
+/// Counts the rows that exist only on the abandoned timeline.
 const PRIVATE: &str = "SELECT count(*) FROM twin WHERE note = 'private'";
 
-/// A cluster with an empty table that everybody has.
+/// Starts a cluster with an empty table on all members.
 async fn cluster() -> anyhow::Result<Cluster> {
     let cluster = Cluster::start_with(ClusterOptions::new(3).in_namespaces()).await?;
     let primary = cluster.primary().await?;
@@ -30,8 +30,8 @@ async fn cluster() -> anyhow::Result<Cluster> {
     Ok(cluster)
 }
 
-/// Writes the row that only `on` gets; a position behind the row and before its commit. What is flushed
-/// would be further: up to the end of a page, with half of a record that no other member ever finds.
+/// Writes a row that only `on` has, and returns a position between the row and its commit. The
+/// flush position could be later: at a page end, inside a record that no other member ever sees.
 async fn write_private(cluster: &Cluster, on: &str) -> anyhow::Result<Lsn> {
     let session = cluster.direct(on)?.connect(CONNECT_WITHIN).await?;
     let at: String = session
@@ -40,10 +40,10 @@ async fn write_private(cluster: &Cluster, on: &str) -> anyhow::Result<Lsn> {
     Ok(at.parse()?)
 }
 
-/// Looks at the twin and through every read-only port all the time.
+/// Continuously polls the forked member and every read-only port.
 struct Watch {
     stop: Arc<AtomicBool>,
-    /// How often the twin answered.
+    /// How often the forked member responded.
     answers: Arc<AtomicU32>,
     task: tokio::task::JoinHandle<anyhow::Result<()>>,
 }
@@ -64,7 +64,7 @@ impl Watch {
         })
     }
 
-    /// A member that was never asked was not watched.
+    /// Stops the watch after at least one response, without which it would prove nothing.
     async fn end(self) -> anyhow::Result<()> {
         wait::until_true("an answer of the twin", WITHIN, || {
             self.answers.load(Ordering::Relaxed) > 0 || self.task.is_finished()
@@ -81,7 +81,7 @@ async fn watch(
     stop: Arc<AtomicBool>,
     answers: Arc<AtomicU32>,
 ) -> anyhow::Result<()> {
-    // One statement: the row and the stream are seen at one moment.
+    // One statement, so that the row and the stream are observed together.
     let streams = "EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming')";
     let mixed = format!("SELECT ({PRIVATE}), {streams}");
     while !stop.load(Ordering::Relaxed) {
@@ -103,7 +103,7 @@ async fn watch(
     Ok(())
 }
 
-/// The range that the journal says is lost has the private row.
+/// Checks that a lost range in the journal contains the unreplicated row.
 fn reported(journal: &[HistoryEntry], row: Lsn) -> anyhow::Result<()> {
     let lost = journal
         .iter()
@@ -114,7 +114,7 @@ fn reported(journal: &[HistoryEntry], row: Lsn) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// All hold the same rows, and none of them the twin's.
+/// Checks that all members have the same rows, and none from the fork.
 async fn ends_as_one(cluster: &Cluster, rows: i64) -> anyhow::Result<()> {
     is_whole(cluster).await?;
     until_rows(cluster, "twin", rows).await?;
@@ -125,7 +125,8 @@ async fn ends_as_one(cluster: &Cluster, rows: i64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The twin and the network come back: the cluster tells it apart, and the journal reports what it alone had.
+/// Heals the network and restarts the forked member. The cluster must detect the fork, and the
+/// journal must report its lost WAL.
 async fn twin_returns(mut cluster: Cluster, twin: &str, row: Lsn) -> anyhow::Result<()> {
     let watch = Watch::begin(&cluster, twin)?;
     cluster.network.as_ref().context("no namespaces")?.heal()?;
@@ -163,7 +164,8 @@ async fn a_frozen_history_is_not_followed() -> anyhow::Result<()> {
     }
     let mut cluster = cluster().await?;
     let [first, twin, behind] = primary_first(&cluster).await?;
-    // Only the twin receives the rows, so it is promoted, from further on than the other ever was.
+    // Only one replica receives the rows, so it is promoted at a position that the other never
+    // reached.
     cut_streams(&cluster, &[(&first, &behind), (&twin, &behind)])?;
     let rows = "INSERT INTO twin SELECT 'private' FROM generate_series(1, 1999)";
     cluster.direct(&first)?.run(rows).await?;
@@ -172,7 +174,8 @@ async fn a_frozen_history_is_not_followed() -> anyhow::Result<()> {
     let promoted = lose(&mut cluster, &first).await?;
     assert_eq!(promoted, twin);
     let row = write_private(&cluster, &twin).await?;
-    // As a receiver does that fetches the history of its upstream and dies before it gets that far.
+    // Simulates a WAL receiver that fetches its upstream's history file and dies before reaching
+    // the fork.
     let history = |name: &str| {
         let data = cluster.member(name)?.postgres_directory();
         anyhow::Ok(data.join("pg_wal/00000002.history"))
@@ -182,14 +185,14 @@ async fn a_frozen_history_is_not_followed() -> anyhow::Result<()> {
         cluster.account.file(&history(&behind)?, &text, 0o600)?;
     }
     cluster.member_mut(&twin)?.kill(Part::Node)?;
-    // The first has a vote, and nothing to be promoted from.
+    // The first primary keeps its vote, but has no data to be promoted with.
     cluster.member(&first)?.remove_postgres_directory()?;
     cluster.member_mut(&first)?.start()?;
     let next = cluster.wait_primary_other_than(&twin, WITHIN).await?;
     assert_eq!(next, behind);
     let direct = cluster.direct(&next)?;
     direct.run("INSERT INTO twin VALUES ('kept')").await?;
-    // The new line comes out of the root, not out of the twin that it never followed.
+    // The new timeline descends from the root, not from the fork that this member never followed.
     let data = cluster.member(&next)?.postgres_directory();
     let text = std::fs::read_to_string(data.join("pg_wal/00000003.history"))?;
     let parents = text
@@ -199,8 +202,8 @@ async fn a_frozen_history_is_not_followed() -> anyhow::Result<()> {
     twin_returns(cluster, &twin, row).await
 }
 
-/// It is on the number that the next primary was given, and its number proves nothing: what it alone had
-/// follows from where its own history left the line.
+/// The manually promoted server gets the same timeline number as the next primary, so the number
+/// proves nothing. Its lost WAL follows from where its own history diverged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_promotion_by_hand_hides_no_tail() -> anyhow::Result<()> {
     if netns::skipped("a_promotion_by_hand_hides_no_tail") {
@@ -238,7 +241,8 @@ async fn a_promotion_by_hand_hides_no_tail() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// It takes its first write in the moment in which it is no standby any more, before its sidecar has stopped it.
+/// The server accepts its first write as soon as it leaves recovery, before its sidecar has stopped
+/// it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rows_of_a_promotion_by_hand_are_not_read() -> anyhow::Result<()> {
     if netns::skipped("rows_of_a_promotion_by_hand_are_not_read") {
@@ -262,7 +266,7 @@ async fn rows_of_a_promotion_by_hand_are_not_read() -> anyhow::Result<()> {
             WHILE pg_is_in_recovery() LOOP PERFORM pg_sleep(0.001); COMMIT; END LOOP; \
             INSERT INTO twin VALUES ('private'); COMMIT; \
             PERFORM pg_sleep(10); END $$";
-        // It is ended with its PostgreSQL.
+        // The session is terminated with its PostgreSQL.
         let _ended = writer.run(at_once).await;
     });
     let reads = tokio::spawn(async move {

@@ -9,8 +9,8 @@ use super::{
 };
 use crate::steps::{WITHIN, shown, until_told, until_value};
 
-/// The versions print the views, the rule, the check and the names `json` and `system_user` differently, and differ in the
-/// identity columns of partitions.
+/// The versions print the views, the rule, the check and the names `json` and `system_user`
+/// differently, and differ in the identity columns of partitions.
 const SCHEMA: &str = r#"CREATE ROLE clerk; CREATE ROLE "system_user"; CREATE SCHEMA "json" AUTHORIZATION "system_user";
     CREATE TYPE mood AS ENUM ('good'); CREATE DOMAIN positive AS int CHECK (VALUE BETWEEN 1 AND 9 AND VALUE <> 5);
     CREATE TABLE t (i serial PRIMARY KEY, n numeric DEFAULT 1, kind varchar CHECK (kind IN ('a', 'b')), "system_user" text);

@@ -1,7 +1,8 @@
-//! Random schemas and changes during an upgrade and its rollback. A plain server runs the same statements: the cluster stays
-//! equal to it, or refuses the statement or the cutover.
+//! Random schemas and changes during an upgrade and its rollback. A plain server runs the same
+//! statements: the cluster stays equal to it, or refuses the statement or the cutover.
 //!
-//! `PGHA_UPGRADE_SEEDS=FIRST..END` chooses the seeds, and `PGHA_UPGRADE_VERSIONS=OLD..NEW` the versions.
+//! `PGHA_UPGRADE_SEEDS=FIRST..END` chooses the seeds, and `PGHA_UPGRADE_VERSIONS=OLD..NEW` the
+//! versions.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -33,7 +34,8 @@ const TYPES: [(&str, &str); 8] = [
     ("bytea", "int4send(n)"),
     ("int[]", "ARRAY[n, NULL]"),
 ];
-/// `$t` is a table, `$y` its type and `$v` a value; `$r` and `$q` are roles, `$n` is a number and `$d` a small one.
+/// `$t` is a table, `$y` its type and `$v` a value; `$r` and `$q` are roles, `$n` is a number and
+/// `$d` a small one.
 const SHAPES: &str = "CREATE TABLE $t (i int PRIMARY KEY, v $y)
 CREATE TABLE $t (i int, v $y); ALTER TABLE $t REPLICA IDENTITY FULL
 CREATE TABLE $t (i int PRIMARY KEY, v $y, g int GENERATED ALWAYS AS (i * 2) STORED); ALTER TABLE $t REPLICA IDENTITY FULL
@@ -152,7 +154,8 @@ impl Trial<'_> {
         Ok(any)
     }
 
-    /// Changes things, asks for a cutover to `major`, and compares the result. Returns false if the cutover was refused.
+    /// Changes things, asks for a cutover to `major`, and compares the result. Returns false if the
+    /// cutover was refused.
     async fn cut_over(&mut self, command: &[&str], major: u32) -> anyhow::Result<bool> {
         let ctl = self.cluster.ctl();
         until_following(&ctl).await?;

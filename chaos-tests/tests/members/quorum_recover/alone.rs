@@ -1,4 +1,4 @@
-//! Two of three are lost, and the third goes on.
+//! Quorum recovery on the only survivor of three members.
 
 use std::time::Instant;
 
@@ -12,7 +12,7 @@ use crate::steps::{
     WITHIN, lose, primary_first, raft_ids, start_load, status_of, told, until_fenced,
 };
 
-/// What is asked wrongly is refused, and changes nothing.
+/// Invalid requests are refused and change nothing.
 async fn refusals(cluster: &Cluster, survivor: &str, id: &str) -> anyhow::Result<()> {
     let ctl = cluster.ctl_of(survivor)?;
     let wrong = ["quorum", "recover", "--confirm", "no-such-cluster", "--yes"];
@@ -39,8 +39,8 @@ enum Survivor {
     Replica,
 }
 
-/// Two of three are lost; the third goes on, and the two come back after all. `lost_power` says that the power went out
-/// for all, and came back for the survivor alone.
+/// Two of three members are lost, the third recovers, and the two return after all. With
+/// `lost_power`, all three lost power and only the survivor came back.
 async fn goes_on_alone(was: Survivor, lost_power: bool) -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with(patient(3)).await?;
     let [primary, one, other] = primary_first(&cluster).await?;
@@ -52,7 +52,7 @@ async fn goes_on_alone(was: Survivor, lost_power: bool) -> anyhow::Result<()> {
     let id = cluster.status().await?.cluster_id.context("formed")?;
     let load = start_load(cluster.read_write_except(&[])?, 100).await?;
 
-    // Where a quorum is, there is nothing to recover.
+    // With a quorum there is nothing to recover.
     let order = ["quorum", "recover", "--confirm", &id, "--yes"];
     let ctl = cluster.ctl_of(survivor)?;
     ctl.run(&order).await?.refused(1, &["a quorum answers"])?;
@@ -61,7 +61,8 @@ async fn goes_on_alone(was: Survivor, lost_power: bool) -> anyhow::Result<()> {
         cluster.member_mut(name)?.kill(Part::Node)?;
     }
     if lost_power {
-        // Its next process has heard no member: all that it knows of the others is on its disk.
+        // After the restart it has had no contact with other members, and knows only what is on its
+        // disk.
         cluster.member_mut(survivor)?.kill(Part::Node)?;
         cluster.member_mut(survivor)?.start()?;
     }
@@ -126,7 +127,7 @@ async fn goes_on_alone(was: Survivor, lost_power: bool) -> anyhow::Result<()> {
     if was == Survivor::Primary {
         verdict.nothing_lost()?;
     } else {
-        // All the WAL of one connection's rows: what a replica may lack.
+        // A replica may lack up to all the WAL of this connection's rows.
         verdict.losses_reported(&history, 16 << 20)?;
     }
     // The new votes count: two of them are a quorum without the survivor.

@@ -1,4 +1,4 @@
-//! Those who were called lost and were not, and those who were left beside the survivor.
+//! Quorum recovery and the other members: those wrongly declared lost, and additional survivors.
 
 use std::time::{Duration, Instant};
 
@@ -13,11 +13,11 @@ use crate::steps::{
     WITHIN, is_whole, others, primary_first, raft_ids, status_of, until_fenced, until_rows,
 };
 
-/// From the moment that the old generation can hear of the new one until it takes no write any more.
+/// Time limit for the old generation to stop accepting writes once it can reach the new one.
 const FENCED_WITHIN: Duration = Duration::from_secs(10);
 
-/// The operator was wrong, or somebody started the two again where they do not reach the survivor: they
-/// are a quorum of the old generation, and go on in it. That ends when they hear of the new one.
+/// The operator was wrong, or the two were restarted out of the survivor's reach. They form a
+/// quorum of the old generation and keep serving until they learn of the new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_that_were_not_lost_fence_as_soon_as_they_hear() -> anyhow::Result<()> {
     if netns::skipped("two_that_were_not_lost_fence_as_soon_as_they_hear") {
@@ -38,7 +38,7 @@ async fn two_that_were_not_lost_fence_as_soon_as_they_hear() -> anyhow::Result<(
     let kept = cluster.direct(&survivor)?;
     kept.run("INSERT INTO side VALUES ('kept')").await?;
 
-    // They come up together and reach everybody but the survivor.
+    // They start together and can reach every host except the survivor.
     let index = cluster.index(&survivor)?;
     let network = cluster.network.as_ref().context("no namespaces")?;
     for name in &lost {
@@ -56,7 +56,8 @@ async fn two_that_were_not_lost_fence_as_soon_as_they_hear() -> anyhow::Result<(
     let direct = cluster.direct(&old)?;
     let give_up = "INSERT INTO side VALUES ('given up')";
     wait::until("the old generation serves", WITHIN, || direct.run(give_up)).await?;
-    // What the command warned of: both serve, and nothing but the operator could have known.
+    // This is the split brain that the command warned of, which only the operator could have
+    // foreseen.
     kept.run("INSERT INTO side VALUES ('kept')").await?;
 
     let healed = Instant::now();
@@ -91,7 +92,7 @@ async fn two_that_were_not_lost_fence_as_soon_as_they_hear() -> anyhow::Result<(
     Ok(())
 }
 
-/// Three of five are lost. Of the two that are left one goes on, and the other hears of it.
+/// Three of five members are lost. One survivor recovers, and the other learns of it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_other_one_that_is_left_joins_the_one_that_goes_on() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with(patient(5)).await?;
@@ -113,7 +114,7 @@ async fn the_other_one_that_is_left_joins_the_one_that_goes_on() -> anyhow::Resu
         ends.push(end.context("fenced")?.parse()?);
     }
     if ends[0] < ends[1] {
-        // The member with less data refuses the order.
+        // The member with less data would refuse to recover.
         left.swap(0, 1);
     }
     let [survivor, other] = &left;
@@ -126,12 +127,12 @@ async fn the_other_one_that_is_left_joins_the_one_that_goes_on() -> anyhow::Resu
     assert!(answer.contains(known), "{answer}");
     recover(&cluster, survivor, &id).await?;
 
-    // It needs no restart and no order.
+    // It needs no restart and no operator action.
     wait::until("the other one to stream", WITHIN, || async {
         let status = status_of(&cluster, survivor).await?;
         let member = status.member(other).context("known")?;
         anyhow::ensure!(member.state == "streaming", "{member:?}");
-        // A second vote would only mean that both have to be there.
+        // A second voter would only make both members necessary for a quorum.
         let votes = (status.raft.voters.len(), status.raft.learners.len());
         anyhow::ensure!(votes == (1, 1), "{:?}", status.raft);
         Ok(())

@@ -1,4 +1,5 @@
-//! What the cluster confirms to publishers, consumers and `pgha_commits.status()` under `sync.mode`.
+//! What the cluster confirms to publishers, consumers and `pgha_commits.status()` under
+//! `sync.mode`.
 
 use anyhow::ensure;
 use pgha_harness::plain::Plain;
