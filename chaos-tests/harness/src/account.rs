@@ -1,4 +1,5 @@
-//! The operating system account that pgha and PostgreSQL run as, and the server certificate that it is given.
+//! The operating system account that pgha and PostgreSQL run as, and the server certificate that it
+//! is given.
 
 use std::ffi::OsStr;
 use std::os::unix::process::CommandExt;
@@ -11,7 +12,8 @@ use nix::unistd::{Gid, Uid, User};
 use crate::netns::Namespace;
 use crate::process;
 
-/// Names the directory of another version's programs than the distribution's, for pgha and for tests.
+/// Environment variable that selects PostgreSQL binaries other than the distribution's, for pgha
+/// and for tests.
 pub const BIN_DIR: &str = "PGHA_PG_BIN_DIR";
 /// Every address that a member of a test may have.
 const NAMES: &str = "subjectAltName=DNS:localhost,IP:127.0.0.1,IP:10.77.0.1,IP:10.77.0.2,\
@@ -23,12 +25,12 @@ pub struct Account {
     uid: Uid,
     gid: Gid,
     home: PathBuf,
-    /// True where this process is root and has to change the account of its children.
+    /// True if this process is root and must run its children as another user.
     switch: bool,
 }
 
 impl Account {
-    /// Finds the account, or says how to get one.
+    /// Finds the account. The error explains how to create one.
     pub fn detect() -> anyhow::Result<Self> {
         let current = Uid::effective();
         let switch = current.is_root();
@@ -48,19 +50,18 @@ impl Account {
         })
     }
 
-    /// True where the tests run as root.
+    /// Returns true if the tests run as root.
     pub const fn switches(&self) -> bool {
         self.switch
     }
 
-    /// Its number.
+    /// The numeric user id.
     pub const fn uid(&self) -> u32 {
         self.uid.as_raw()
     }
 
-    /// A command that runs as this account, in `namespace` where one is given, with an environment
-    /// that holds nothing of the caller's but the search path, the log filter and the choice of a
-    /// PostgreSQL.
+    /// Builds a command that runs as this account, in `namespace` if given. It inherits only the
+    /// search path, the log filter and the PostgreSQL selection from the caller's environment.
     pub fn command(&self, program: impl AsRef<OsStr>, namespace: Option<&Namespace>) -> Command {
         let mut command = match namespace {
             None => self.plain(program.as_ref()),
@@ -86,8 +87,8 @@ impl Account {
         command
     }
 
-    /// `nsenter` needs root, so the account changes after it; both replace themselves, which keeps
-    /// the process id of the child that of the daemon. `ip` does too, and adds the namespace's own files.
+    /// `nsenter` needs root, so `setpriv` switches user after it. Both exec, so the child's pid is
+    /// the daemon's. `ip` execs too, and also mounts the namespace's own files.
     fn inside(&self, namespace: &Namespace, program: &OsStr) -> Command {
         let mut command = if namespace.files().is_some() {
             let mut command = Command::new("ip");
@@ -104,7 +105,7 @@ impl Account {
         command
     }
 
-    /// Gives a file or directory to the account.
+    /// Makes the account the owner of a file or directory.
     pub fn own(&self, path: &Path) -> anyhow::Result<()> {
         if self.switch {
             std::os::unix::fs::chown(path, Some(self.uid.as_raw()), Some(self.gid.as_raw()))
@@ -148,7 +149,7 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// Has `openssl` make a self-signed one.
+    /// Generates a self-signed certificate with `openssl`.
     pub fn make(directory: &Path, account: &Account) -> anyhow::Result<Self> {
         let made = Self {
             certificate: directory.join("server.crt"),

@@ -1,14 +1,14 @@
-//! Finds the programs under test and refuses ones that are older than their sources.
+//! Finds the binaries under test and rejects those older than their sources.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::Context;
 
-/// The directory to take the programs from, whatever their age.
+/// Environment variable that overrides the directory of the binaries and skips the staleness check.
 pub const BIN_DIR_VARIABLE: &str = "PGHA_BIN_DIR";
 
-/// The real programs.
+/// The binaries under test.
 #[derive(Debug, Clone)]
 pub struct Binaries {
     /// The daemon.
@@ -31,7 +31,7 @@ impl Binaries {
         Ok(found)
     }
 
-    /// The programs in that directory, whatever their age.
+    /// Uses the binaries in `directory`, without a staleness check.
     pub fn within(directory: &Path) -> anyhow::Result<Self> {
         let program = |name: &str| {
             let path = directory.join(name);
@@ -49,8 +49,8 @@ impl Binaries {
         })
     }
 
-    /// The same programs where the account can reach them: as they are, or copied into `directory`
-    /// where a parent (a checkout below `/root`) is closed to others.
+    /// Returns binaries that the account can execute. They are copied into `directory` if a parent
+    /// directory is closed to other users (a checkout below `/root`).
     pub fn reachable(&self, directory: &Path) -> anyhow::Result<Self> {
         if is_open_to_all(&self.pgha) {
             return Ok(self.clone());
@@ -78,14 +78,15 @@ fn build_directory(executable: &Path) -> &Path {
     }
 }
 
-/// A test of yesterday's program proves nothing. Cargo lists what a program was made of beside it.
+/// Fails if a binary is older than one of the sources in cargo's dep-info file: testing a stale
+/// build proves nothing.
 fn refuse_stale(program: &Path) -> anyhow::Result<()> {
     let built = modified(program)?;
     let list = program.with_extension("d");
     let text = std::fs::read_to_string(&list)
         .with_context(|| format!("{} is missing: run `make build`", list.display()))?;
     for source in sources(&text) {
-        // A source that is gone makes cargo build again; so should we.
+        // Like cargo, treat a missing source as changed.
         let newer = modified(Path::new(source)).map_or(true, |changed| changed > built);
         anyhow::ensure!(
             !newer,
@@ -97,7 +98,8 @@ fn refuse_stale(program: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// As seen from the project's folder: the message is kept in results, which others read elsewhere.
+/// Makes a path relative to the project root, because the message is stored in results that are
+/// read on other machines.
 fn in_project(path: &Path) -> &Path {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
     root.and_then(|root| path.strip_prefix(root).ok())

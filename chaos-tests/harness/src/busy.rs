@@ -1,7 +1,7 @@
-//! Sessions that commit one row after the other without a pause, and when each was acknowledged.
+//! Sessions that commit rows in a tight loop and record when each was acknowledged.
 //!
-//! Their connection knows when the kernel received what was read last: a client that gets to run late must not
-//! count as one that was answered late.
+//! They use kernel receive timestamps, so that a client that is scheduled late does not appear to
+//! have been answered late.
 
 use std::io::{self, IoSliceMut};
 use std::os::fd::AsRawFd;
@@ -24,14 +24,14 @@ use crate::wait;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 
-/// The table of all of them.
+/// Creates the table that all sessions write to.
 pub const TABLE: &str =
     "CREATE TABLE IF NOT EXISTS busy (id bigserial PRIMARY KEY, at timestamptz)";
 const COMMIT: &str = "INSERT INTO busy (at) VALUES (clock_timestamp())";
 
-/// One session.
+/// A session that commits continuously.
 pub struct Busy {
-    /// Its backend.
+    /// The pid of its backend.
     pub backend: i32,
     acknowledged: Arc<Mutex<Vec<SystemTime>>>,
     task: tokio::task::JoinHandle<()>,
@@ -66,7 +66,7 @@ impl Busy {
         acknowledged.clone()
     }
 
-    /// Waits until it has so many more.
+    /// Waits for `by` more acknowledged commits.
     pub async fn advance(&self, by: usize, within: Duration) -> anyhow::Result<()> {
         let from = self.acknowledged().len();
         wait::until_true("acknowledged commits", within, || {
@@ -75,7 +75,7 @@ impl Busy {
         .await
     }
 
-    /// Waits until the session breaks; all acknowledgements that ever came.
+    /// Waits until the session breaks, and returns the times of all acknowledgements.
     pub async fn broken(mut self, within: Duration) -> anyhow::Result<Vec<SystemTime>> {
         tokio::time::timeout(within, &mut self.task)
             .await
@@ -98,7 +98,7 @@ async fn commit(client: Client, stamp: Stamp, acknowledged: Arc<Mutex<Vec<System
     }
 }
 
-/// When the newest bytes came, on the wall clock; shared with the task that waits for an answer.
+/// Wall-clock arrival time of the latest bytes, shared with the task that waits for a response.
 #[derive(Debug, Clone, Default)]
 pub struct Stamp(Arc<AtomicU64>);
 
@@ -110,7 +110,7 @@ pub struct Stamped {
 }
 
 impl Stamp {
-    /// When the newest bytes that were read had come.
+    /// Returns the arrival time of the bytes read last.
     pub fn last(&self) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_nanos(self.0.load(Ordering::Acquire))
     }
@@ -123,7 +123,7 @@ impl Stamp {
 }
 
 impl Stamped {
-    /// Has the kernel stamp what comes from now on.
+    /// Enables kernel receive timestamps on the stream.
     pub fn new(stream: TcpStream) -> anyhow::Result<Self> {
         setsockopt(&stream, sockopt::ReceiveTimestampns, &true)?;
         Ok(Self {
@@ -132,13 +132,13 @@ impl Stamped {
         })
     }
 
-    /// Follows the stamp.
+    /// Returns a shared handle to the latest receive time.
     pub fn stamp(&self) -> Stamp {
         self.stamp.clone()
     }
 
-    /// What came, and when; `None` where the kernel did not note it: it begins to some time after
-    /// the first socket of a machine asks.
+    /// Returns the number of bytes read and their arrival time. The time may be `None`: the kernel
+    /// starts timestamping a little after the first socket on the machine requests it.
     fn receive(&self, space: &mut [u8]) -> io::Result<(usize, Option<SystemTime>)> {
         let mut control = nix::cmsg_space!(TimeSpec);
         let mut parts = [IoSliceMut::new(space)];

@@ -1,4 +1,5 @@
-//! Control groups of the harness: one that pauses hosts, and one that gives it priority on a busy machine.
+//! Control groups of the harness: one that pauses hosts, and one that gives it priority on a busy
+//! machine.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -82,7 +83,7 @@ impl Freezer {
         tried.err().map(|error| format!("{error:#}"))
     }
 
-    /// Freezes all processes that `list` returns, at the same moment.
+    /// Freezes all processes that `list` returns, simultaneously.
     pub fn freeze(list: impl Fn() -> Vec<Process>) -> anyhow::Result<Self> {
         let freezer = Self::empty()?;
         // The second pass finds what was forked during the first.

@@ -1,5 +1,6 @@
-//! Checks that a cluster rides out a fault: no change of primary or timeline, no restart of PostgreSQL, no ended
-//! session and no lost row. A later epoch that reinstates the same primary is allowed.
+//! Checks that a cluster rides out a fault: no change of primary or timeline, no restart of
+//! PostgreSQL, no ended session and no lost row. A later epoch that reinstates the same primary is
+//! allowed.
 
 use std::time::Duration;
 
@@ -16,8 +17,8 @@ const WITHIN: Duration = Duration::from_secs(90);
 /// Rows that each session must write to count as working.
 const ROWS: usize = 3;
 
-/// Long-lived sessions: a writer on each read-write port, one directly on the primary from its own host, and an idle
-/// session on each read-only port.
+/// Long-lived sessions: a writer on each read-write port, one directly on the primary from its own
+/// host, and an idle session on each read-only port.
 pub struct Continuity {
     before: Identity,
     writers: Vec<(String, Load)>,
@@ -48,7 +49,8 @@ impl Identity {
 }
 
 impl Continuity {
-    /// Opens the sessions. Each use on one cluster needs its own `number`; a writer inserts a row `every` so often.
+    /// Opens the sessions. Each use on one cluster needs its own `number`; a writer inserts a row
+    /// `every` so often.
     pub async fn begin(cluster: &Cluster, number: u32, every: Duration) -> anyhow::Result<Self> {
         let before = Identity::of(cluster).await?;
         let direct = cluster.direct(&before.primary)?;
@@ -106,7 +108,8 @@ impl Continuity {
         Ok(())
     }
 
-    /// Checks once more, closes the sessions, and fails if an acknowledged row is missing. Returns the number of rows.
+    /// Checks once more, closes the sessions, and fails if an acknowledged row is missing. Returns
+    /// the number of rows.
     pub async fn end(self, cluster: &Cluster) -> anyhow::Result<usize> {
         self.check(cluster).await?;
         let mut attempts = Vec::new();

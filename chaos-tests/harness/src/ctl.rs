@@ -1,4 +1,4 @@
-//! Runs `pgha-ctl`, and gives orders faster than it does: many entries for the Raft log.
+//! Runs `pgha-ctl`, and fills the Raft log quickly through direct gRPC calls.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -17,31 +17,31 @@ use crate::netns::Namespace;
 use crate::options::PASSWORD;
 use crate::sql::Target;
 
-/// Longer than any command's own default deadline, so that its own one is what is seen.
+/// Longer than any command's default deadline, so that the command times out first.
 const RUN_WITHIN: Duration = Duration::from_secs(90);
-/// A Raft leader takes a snapshot after every 500 entries and keeps 200 behind it: a member that lacks more
-/// than both has to be sent the snapshot.
+/// A Raft leader takes a snapshot after every 500 entries and keeps 200 behind it: a member that
+/// lacks more than both has to be sent the snapshot.
 const FOR_A_SNAPSHOT: usize = 701;
-/// One after the other they would wait 701 times for the disks of two members.
+/// Sequential changes would wait 701 times for the disks of two members.
 const AT_ONCE: usize = 32;
 
 /// `pgha-ctl` with the endpoints of a cluster.
 #[derive(Debug, Clone)]
 pub struct Ctl {
-    /// The program.
+    /// Path of the binary.
     pub program: PathBuf,
     /// `--endpoint`.
     pub endpoints: Vec<String>,
-    /// Where it runs.
+    /// The network namespace that it runs in.
     pub namespace: Option<Namespace>,
     /// The file with the cluster's secret.
     pub secret: Option<PathBuf>,
 }
 
-/// What it said.
+/// Exit code and output of a command.
 #[derive(Debug, Clone)]
 pub struct Answer {
-    /// Exit code; -1 where a signal ended it.
+    /// Exit code, or -1 if it was killed by a signal.
     pub code: i32,
     /// Standard output.
     pub stdout: String,
@@ -50,7 +50,7 @@ pub struct Answer {
 }
 
 impl Ctl {
-    /// The same through one endpoint only.
+    /// Returns a client that uses only this endpoint.
     pub fn through(&self, endpoint: &str) -> Self {
         Self {
             endpoints: vec![endpoint.to_owned()],
@@ -115,7 +115,8 @@ impl Answer {
         one_line(&self.stderr, words)
     }
 
-    /// The same where the daemon had begun its log: the last line is the reason, and the only error.
+    /// Like `refused`, for a daemon that had started logging: the last line must be the reason, and
+    /// the only error.
     pub fn ends_with(&self, code: i32, words: &[&str]) -> anyhow::Result<()> {
         anyhow::ensure!(self.code == code, "expected exit {code}: {self:?}");
         let mut lines: Vec<&str> = self.stderr.trim().lines().collect();
@@ -143,10 +144,10 @@ pub fn one_line(text: &str, words: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Changes a setting through this member until one that was away has to be sent a snapshot.
+/// Changes a setting through this member until an absent member can only catch up by snapshot.
 pub async fn until_a_snapshot_is_due(member: &Target, within: Duration) -> anyhow::Result<()> {
     let (to, from) = (member.address, member.clone());
-    // A member in a network of its own is reached from there alone.
+    // A member in a network namespace is only reachable from inside it.
     let connector = tower::service_fn(move |_: Uri| {
         let from = from.clone();
         async move { from.stream(within).await.map(TokioIo::new) }
@@ -165,17 +166,18 @@ pub async fn until_a_snapshot_is_due(member: &Target, within: Duration) -> anyho
     Ok(())
 }
 
-/// Whether a change of settings came into the log.
+/// Submits a settings change, and returns true if it was appended to the log.
 async fn is_entry(mut client: AdminClient<Channel>, number: usize) -> anyhow::Result<bool> {
     let request = v1::SetSettingsRequest {
         values: [("proxy.hold_ms".to_owned(), (10_000 + number).to_string())].into(),
         ..v1::SetSettingsRequest::default()
     };
     match client.set_settings(request).await.map_err(|s| s.code()) {
-        // Of changes at the same time the first one holds: the others are refused once they are in the log.
+        // The first of several concurrent changes wins. The others are rejected, but only after
+        // they are in the log.
         Ok(_) | Err(Code::InvalidArgument) => Ok(true),
-        // The Raft lead was moved meanwhile: the change is in no log, or it is not known whether it is. Or no quorum
-        // answered for a moment, as on a busy machine.
+        // The Raft leader changed, so the entry was not appended or its outcome is unknown. Or the
+        // quorum was briefly unresponsive, as on a busy machine.
         Err(Code::Unavailable | Code::Unknown | Code::FailedPrecondition) => Ok(false),
         Err(code) => anyhow::bail!("a change of settings ended with {code:?}"),
     }

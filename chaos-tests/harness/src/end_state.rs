@@ -1,5 +1,5 @@
-//! What a cluster ended in, asked of PostgreSQL itself; what it tells about what is wrong, in words for people, and
-//! whether the rest goes on.
+//! Assertions on a cluster: its final state as PostgreSQL reports it, the problems that it shows to
+//! operators, and whether it still accepts writes.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -23,9 +23,9 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 const WITHIN: Duration = Duration::from_secs(90);
 
 impl Cluster {
-    /// Waits until exactly one member's PostgreSQL is out of recovery, every other one streams from
-    /// it on its timeline, all hold the same rows, and every read-write port leads to it. Writes
-    /// must have ended. The primary's name.
+    /// Waits until exactly one member's PostgreSQL is out of recovery, all others stream from it on
+    /// its timeline, all hold the same rows, and every read-write port routes to it. Writes must
+    /// have stopped. Returns the primary's name.
     pub async fn ends_in_one_primary_and_all_streaming(
         &self,
         within: Duration,
@@ -34,7 +34,8 @@ impl Cluster {
             .await
     }
 
-    /// The same of some members, where the others are away.
+    /// Like `ends_in_one_primary_and_all_streaming`, for the named members while the others are
+    /// down.
     pub async fn these_end_in_one_primary_and_all_streaming(
         &self,
         names: &BTreeSet<String>,
@@ -103,7 +104,8 @@ async fn all_stream(primary: &Session, replicas: &[(String, Session)]) -> anyhow
     Ok(())
 }
 
-/// The receiver's own view, and the position: a twin also "streams".
+/// Checks the WAL receiver's status and also the replay position, because a replica on a forked
+/// timeline reports "streaming" too.
 async fn follows(primary: &Session, replica: &Session) -> anyhow::Result<()> {
     let timeline = "SELECT substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8)";
     let expected: String = primary.value(timeline).await?;
@@ -147,14 +149,14 @@ async fn same_rows(primary: &Session, replicas: &[(String, Session)]) -> anyhow:
     Ok(())
 }
 
-/// What people see: the reason, its meaning and the particulars on one line.
+/// Checks that the status table has the reason, its meaning and the details on one line.
 pub fn said_in_one_line(table: &str, start: &str, words: &[&str]) -> anyhow::Result<()> {
     let line = table.lines().find(|line| line.contains(start));
     one_line(line.unwrap_or_default(), &[&[start], words].concat())
 }
 
 impl Cluster {
-    /// Waits until the member at `address` says that it waits for this before it joins a cluster.
+    /// Waits until the member at `address` reports `reason` for not having joined a cluster.
     pub async fn waits_for(
         &self,
         address: SocketAddr,
@@ -192,13 +194,14 @@ impl Cluster {
         .await
     }
 
-    /// A write through the port of that member arrives.
+    /// Checks that a write through the member's port succeeds.
     pub async fn goes_on(&self, name: &str) -> anyhow::Result<()> {
         let sql = "CREATE TABLE IF NOT EXISTS went_on (n int); INSERT INTO went_on VALUES (1)";
         self.read_write(name)?.run(sql).await
     }
 
-    /// Waits until all is well, asked of PostgreSQL too, with so many changes of primary behind it.
+    /// Waits until pgha and PostgreSQL both show a healthy cluster, and checks that the history has
+    /// `changes` changes of primary.
     pub async fn is_whole(&self, changes: usize) -> anyhow::Result<()> {
         self.wait_healthy(WITHIN).await?;
         self.ends_in_one_primary_and_all_streaming(WITHIN).await?;
@@ -209,7 +212,7 @@ impl Cluster {
 }
 
 impl Member {
-    /// Fails unless its sidecar runs and has made no PostgreSQL.
+    /// Fails unless the sidecar is running and has not created a PostgreSQL data directory.
     pub fn formed_nothing(&mut self) -> anyhow::Result<()> {
         anyhow::ensure!(self.is_up(), "{} gave up", self.name);
         let there = self.postgres_directory().join("PG_VERSION").exists();

@@ -1,6 +1,7 @@
-//! A primary under sessions that go straight to PostgreSQL, and the proof that it was fenced in time. A watch on
-//! `/proc` checks that all its processes are gone before the lease is released, and that they are gone or suspended,
-//! and write nothing more, once another member is promoted.
+//! Verifies that a primary with direct PostgreSQL sessions is fenced in time to prevent
+//! split brain. A watch on `/proc` checks that all its processes are gone before the lease is
+//! released, and that they are gone or suspended, and write nothing more, once another member is
+//! promoted.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,26 +21,26 @@ use crate::{plain, wait};
 
 const WITHIN: Duration = Duration::from_secs(90);
 const SESSIONS: usize = 16;
-/// Commits of each session before anything happens.
+/// Commits per session before the fault is injected.
 const WARM: usize = 20;
-/// Past it, a stopped backend is held to keep the others from committing.
+/// After this long, a suspended backend is assumed to block the other sessions' commits.
 const ALONE_WITHIN: Duration = Duration::from_secs(3);
-/// What PostgreSQL has sent waits in the client's socket, however dead it is, until the client runs. A process that
-/// the watch does not know would go on for longer.
+/// Data from PostgreSQL waits in the socket until the client is scheduled, even after the server
+/// has died. A process that the watch missed would keep answering for longer than this.
 const HEARD_WITHIN: Duration = Duration::from_millis(100);
 const PROCEDURE: &str = "DO $$ BEGIN LOOP INSERT INTO busy (at) VALUES (clock_timestamp()); COMMIT; \
                          END LOOP; END $$";
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 
-/// A loaded primary just before the blow.
+/// A primary under load, ready for a fault to be injected.
 pub struct Loaded {
     /// All members.
     pub cluster: Cluster,
-    /// Whose tree is watched.
+    /// The member whose process tree is watched.
     pub primary: String,
     sessions: Vec<Busy>,
     procedure: Owned,
-    /// The stopped backend is that of the first session, since then.
+    /// When the first session's backend was suspended.
     stopped_at: SystemTime,
     before: HistoryEntry,
     tree: Vec<Process>,
@@ -100,7 +101,7 @@ async fn all_advance(sessions: &[Busy], within: Duration) -> anyhow::Result<()> 
     try_join_all(waits).await.map(drop)
 }
 
-/// Stops the backend of the first session, while all others go on; when that was.
+/// Suspends the first session's backend while all others continue, and returns the time.
 async fn stop_first(sessions: &[Busy]) -> anyhow::Result<SystemTime> {
     let (first, others) = sessions.split_first().context("sessions")?;
     wait::until("a backend that can be stopped alone", WITHIN, || async {
@@ -110,8 +111,8 @@ async fn stop_first(sessions: &[Busy]) -> anyhow::Result<SystemTime> {
         })
         .await?;
         let stopped_at = SystemTime::now();
-        // One stop in twenty meets a backend that flushes WAL for everybody: with it all others
-        // would stand still, and no client would be served until the fault.
+        // About 5% of attempts hit a backend that is flushing WAL for the others. They would all
+        // block, and no client would be served until the fault.
         if let Err(reason) = all_advance(others, ALONE_WITHIN).await {
             process::signal(first.backend, Signal::SIGCONT);
             first.advance(1, WITHIN).await?;
@@ -123,8 +124,8 @@ async fn stop_first(sessions: &[Busy]) -> anyhow::Result<SystemTime> {
 }
 
 impl Loaded {
-    /// Loads the primary of a cluster that admits direct logins, stops one of the busy backends, and begins
-    /// to watch.
+    /// Loads the primary of a cluster that admits direct logins, stops one of the busy backends,
+    /// and begins to watch.
     pub async fn begin(cluster: Cluster) -> anyhow::Result<Self> {
         let primary = cluster.primary().await?;
         let direct = cluster.direct(&primary)?;
@@ -160,15 +161,16 @@ impl Loaded {
         })
     }
 
-    /// A later epoch serves: nothing of the old tree ran when that could begin, and no client heard
-    /// anything by it after that. The sessions must have been served until `served_until`.
+    /// Waits for a later epoch to serve. Checks that no process of the old tree was running when
+    /// that became possible, and that none acknowledged a commit afterwards. The sessions must have
+    /// been served until `served_until`.
     pub async fn ends_before_the_next(self, served_until: SystemTime) -> anyhow::Result<Cluster> {
         let cluster = self.cluster;
         wait::until("a later epoch to serve", WITHIN, || async {
             let (last, status) = (newest(&cluster).await?, cluster.status().await?);
             anyhow::ensure!(last.epoch > self.before.epoch, "{last:?}");
             anyhow::ensure!(status.primary.as_ref() == Some(&last.primary), "{status:?}");
-            // The journal has the opening a moment after it.
+            // The journal records the opening of the gate with a short delay.
             let is_open = last.steps().iter().any(|(step, _)| step == "routed");
             anyhow::ensure!(is_open, "not routed: {last:?}");
             Ok(())
@@ -220,7 +222,7 @@ async fn newest(cluster: &Cluster) -> anyhow::Result<HistoryEntry> {
     history.pop().context("no change of primary")
 }
 
-/// When PostgreSQL became, or began as, the primary that serves now, by its own word.
+/// Returns when the current primary was promoted or started, according to PostgreSQL itself.
 async fn opened_at(cluster: &Cluster, before: &HistoryEntry) -> anyhow::Result<SystemTime> {
     let last = newest(cluster).await?;
     if last.timeline > before.timeline {
@@ -232,7 +234,7 @@ async fn opened_at(cluster: &Cluster, before: &HistoryEntry) -> anyhow::Result<S
     Ok(SystemTime::UNIX_EPOCH + Duration::from_secs_f64(seconds))
 }
 
-/// Before the promotion, in milliseconds.
+/// Formats the event times as milliseconds before the promotion.
 fn describe(seen: &Seen, newest: SystemTime, promoted: SystemTime) -> String {
     let before = |at: SystemTime| promoted.duration_since(at).unwrap_or_default().as_millis();
     format!(
@@ -243,34 +245,34 @@ fn describe(seen: &Seen, newest: SystemTime, promoted: SystemTime) -> String {
     )
 }
 
-/// What was seen.
+/// What the watch observed.
 #[derive(Debug, Default)]
 pub struct Seen {
-    /// The first look that found none of them.
+    /// The first poll that found no process of the tree.
     pub empty_at: Option<SystemTime>,
-    /// The first look that found a sign of the release or of the next primary.
+    /// The first poll that found evidence of the release or of the next primary.
     pub released_at: Option<SystemTime>,
-    /// Processes of the tree that lived after a look that had found a sign of the release.
+    /// Processes of the tree that were alive after the release was detected.
     pub alive_after_release: Vec<Process>,
-    /// Processes of the tree that ran or wrote after a look that had found a promotion.
+    /// Processes of the tree that ran or wrote after a promotion was detected.
     pub unfenced: Vec<Process>,
     /// Bytes that each process had written when the promotion was found.
     written: BTreeMap<i32, u64>,
 }
 
-/// What tells the world that a tree is empty, or that another took its place.
+/// Externally visible evidence that the lease was released or another member was promoted.
 #[derive(Debug, Clone)]
 pub struct Signs {
     /// The guard of the tree: without a sidecar it has a child that sends the release.
     pub guard: i32,
-    /// Logs of others, in which the receipt of a release would be, with their lengths before.
+    /// The other members' logs, which would record a release, with their initial lengths.
     pub logs: Vec<(PathBuf, u64)>,
     /// The files that a promotion on another member writes.
     pub promotions: Vec<PathBuf>,
 }
 
-/// The signs first, the tree second: what is found alive then lived after the release for sure, however
-/// late the watch itself is.
+/// Checks the indicators before the tree, so a process found alive certainly outlived the release,
+/// even if the watch is delayed.
 fn look(tree: &[Process], signs: &Signs, seen: &mut Seen) {
     if seen.released_at.is_some() && seen.empty_at.is_some() {
         return;
@@ -352,7 +354,7 @@ mod tests {
         suspend();
         look(&tree, &signs, &mut seen);
         assert!(seen.unfenced.is_empty() && seen.alive_after_release.is_empty());
-        // It runs between two looks only.
+        // The process runs only between two polls.
         let before = tree[0].written_bytes();
         process::signal(pid, Signal::SIGCONT);
         while tree[0].written_bytes() == before {}

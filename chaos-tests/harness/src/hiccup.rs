@@ -1,5 +1,5 @@
-//! Faults of the network, the hosts and their disks. They do not depend on what runs on the hosts, so the benchmark
-//! applies the same ones to Patroni.
+//! Faults of the network, the hosts and their disks. They do not depend on what runs on the hosts,
+//! so the benchmark applies the same ones to Patroni.
 
 use std::fmt;
 use std::path::Path;
@@ -62,7 +62,8 @@ pub enum Hiccup {
     PacketLoss(u8),
 }
 
-/// A hiccup in progress. Drop it before the cluster, whose processes cannot exit while their disk hangs.
+/// A hiccup in progress. Drop it before the cluster, whose processes cannot exit while their disk
+/// hangs.
 #[derive(Default)]
 pub struct Active {
     cut: Option<Cut>,

@@ -1,5 +1,5 @@
-//! The health checks and metrics, asked as a load balancer asks. What `/metrics` says is read as strictly as
-//! Prometheus reads its text format.
+//! HTTP client for health checks and metrics that behaves like a load balancer. `/metrics` is
+//! parsed as strictly as Prometheus parses its text format.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 pub struct Response {
     /// 200, 503 ...
     pub status: u16,
-    /// All of it.
+    /// The complete body.
     pub body: String,
 }
 
@@ -26,7 +26,7 @@ pub async fn get(address: SocketAddr, path: &str) -> anyhow::Result<Response> {
     get_from(None, address, path).await
 }
 
-/// The same from where a client sits.
+/// Sends a GET from the given network namespace.
 pub async fn get_from(
     namespace: Option<&Namespace>,
     address: SocketAddr,
@@ -35,7 +35,7 @@ pub async fn get_from(
     ask("GET", namespace, address, path).await
 }
 
-/// By another method than GET.
+/// Sends a request with any HTTP method.
 pub async fn ask(
     method: &str,
     namespace: Option<&Namespace>,
@@ -66,7 +66,7 @@ pub fn metric(text: &str, name: &str) -> Option<f64> {
         .and_then(|(_, value)| value.parse().ok())
 }
 
-/// The metrics of one answer by their names.
+/// The metrics of one response, by name.
 pub type Metrics = BTreeMap<String, Metric>;
 
 /// One metric.
@@ -78,7 +78,7 @@ pub struct Metric {
     pub samples: BTreeMap<String, f64>,
 }
 
-/// Reads all of an answer; the first line that is wrong is the error.
+/// Parses a whole response, and fails at the first invalid line.
 pub fn parse(text: &str) -> anyhow::Result<Metrics> {
     anyhow::ensure!(text.ends_with('\n'), "the last line does not end: {text}");
     let mut metrics = Metrics::new();
@@ -95,7 +95,7 @@ pub fn parse(text: &str) -> anyhow::Result<Metrics> {
     Ok(metrics)
 }
 
-/// What the documentation promises: names with their types.
+/// Returns the documented metric names with their types.
 pub fn documented() -> anyhow::Result<BTreeMap<String, String>> {
     let rows = table("metrics")?.into_iter();
     rows.map(|cells| {
@@ -121,7 +121,7 @@ pub fn statistics() -> anyhow::Result<BTreeSet<String>> {
     Ok(names)
 }
 
-/// The metrics that an expression asks for although there are none by these names.
+/// Returns the metric names in an expression that do not exist.
 pub fn unknown(expression: &str) -> anyhow::Result<Vec<String>> {
     let (documented, statistics) = (documented()?, statistics()?);
     let is_known = |name: &str| {
@@ -185,7 +185,7 @@ fn read(line: &str, metrics: &mut Metrics, helped: &mut BTreeSet<String>) -> any
     Ok(())
 }
 
-/// The samples of a histogram have names of their own.
+/// Finds the metric that a sample belongs to. Histogram samples have suffixed names.
 fn of<'a>(sample: &str, metrics: &'a mut Metrics) -> Option<&'a mut Metric> {
     let parts = ["_bucket", "_sum", "_count"];
     let base = parts.iter().find_map(|part| sample.strip_suffix(part));
@@ -226,7 +226,7 @@ fn labelled(labels: &str) -> anyhow::Result<()> {
     }
 }
 
-/// No bucket has less than the one before it, and the last has all.
+/// Checks that the buckets are cumulative and that the last one equals the count.
 fn adds_up(name: &str, metric: &Metric) -> anyhow::Result<()> {
     let bucket = format!("{name}_bucket{{le=\"");
     let mut buckets = Vec::new();

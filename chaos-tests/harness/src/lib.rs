@@ -1,7 +1,9 @@
-//! Starts real pgha clusters on real PostgreSQL, breaks them, and judges what clients saw.
+//! Chaos test harness: starts real pgha clusters on real PostgreSQL, injects faults, and checks
+//! what clients observed.
 //!
 //! The harness only uses what an operator has: the documented flags, `pgha-ctl`, the ports, signals
-//! and the file system. What a cluster ended in is asked of PostgreSQL itself, never of pgha alone.
+//! and the file system. A cluster's final state is verified against PostgreSQL itself, never
+//! against pgha alone.
 
 pub mod account;
 pub mod binaries;

@@ -8,7 +8,7 @@ use crate::account::Account;
 use crate::process;
 use crate::scratch::Scratch;
 
-/// The image is sparse. This leaves room for PostgreSQL's default `max_wal_size`.
+/// The image is sparse, and large enough for PostgreSQL's default `max_wal_size`.
 const BYTES: u64 = 4 << 30;
 
 /// A mounted disk; unmounted when dropped.
@@ -39,7 +39,8 @@ impl LoopDisk {
             .clone()
     }
 
-    /// Mounts an empty disk, owned by the account, on the directory `path`. The image lies beside it.
+    /// Mounts an empty disk, owned by the account, on the directory `path`. The image lies beside
+    /// it.
     pub fn mount(path: &Path, account: &Account) -> anyhow::Result<Self> {
         let image = path.with_extension("img");
         std::fs::File::create(&image)?.set_len(BYTES)?;

@@ -30,16 +30,16 @@ pub struct Member {
     pub addresses: Addresses,
     /// Every flag after `pgha run`.
     pub flags: Vec<String>,
-    /// Where it runs.
+    /// The network namespace that it runs in.
     pub namespace: Option<Namespace>,
-    /// What the sidecar finds in its environment beside the usual.
+    /// Additional environment variables for the sidecar.
     pub environment: Vec<(String, String)>,
-    /// What its sidecars wrote to stderr, one after the other.
+    /// The stderr of its successive sidecars.
     pub log: PathBuf,
     program: PathBuf,
     account: Account,
     sidecar: Option<Child>,
-    /// How sidecars ended that the test neither ended nor waited for.
+    /// Exit statuses of sidecars that the test neither stopped nor waited for.
     pub ended: Vec<ExitStatus>,
 }
 
@@ -78,7 +78,8 @@ impl Member {
         let mut command = if self.environment.is_empty() {
             self.account.command(&self.program, self.namespace.as_ref())
         } else {
-            // After the change of account and namespace, whose programs it is not meant for.
+            // Set the variables after switching user and namespace, so that they do not affect the
+            // tools that do so.
             let mut command = self.account.command("env", self.namespace.as_ref());
             let set = self
                 .environment
@@ -101,12 +102,12 @@ impl Member {
         Ok(())
     }
 
-    /// Gives it another program; for the next start. Directory, flags and ports stay.
+    /// Sets the binary for the next start. Directory, flags and ports stay the same.
     pub fn set_program(&mut self, program: &Path) {
         program.clone_into(&mut self.program);
     }
 
-    /// Gives a flag another value, or adds it; for the next start.
+    /// Sets or adds a flag for the next start.
     pub fn set_flag(&mut self, flag: &str, value: &str) {
         set_flag(&mut self.flags, flag, value);
     }
@@ -118,7 +119,7 @@ impl Member {
         given.map_or_else(|| self.directory.join("postgres"), PathBuf::from)
     }
 
-    /// The store of Raft.
+    /// The directory of the Raft store.
     pub fn raft_directory(&self) -> PathBuf {
         self.directory.join("raft")
     }
@@ -154,7 +155,7 @@ impl Member {
         }
     }
 
-    /// Waits until the sidecar ends by itself.
+    /// Waits until the sidecar exits on its own.
     pub async fn exit(&mut self, within: Duration) -> anyhow::Result<ExitStatus> {
         let mut child = self.sidecar.take().context("the sidecar was not started")?;
         let ended = wait::until(&format!("{} to exit", self.name), within, || {
@@ -168,18 +169,18 @@ impl Member {
         ended
     }
 
-    /// SIGTERM, and the exit that must follow.
+    /// Sends SIGTERM and waits for the sidecar to exit.
     pub async fn stop(&mut self, within: Duration) -> anyhow::Result<ExitStatus> {
         process::signal(self.sidecar_pid()?, Signal::SIGTERM);
         self.exit(within).await
     }
 
-    /// Removes PostgreSQL's data directory as an operator's `rm -rf` would, under whatever runs.
+    /// Removes PostgreSQL's data directory like an operator's `rm -rf`, even while it is in use.
     pub fn remove_postgres_directory(&self) -> anyhow::Result<()> {
         remove_under_writers(&self.postgres_directory())
     }
 
-    /// Removes the store of Raft.
+    /// Removes the Raft store.
     pub fn remove_raft_directory(&self) -> anyhow::Result<()> {
         remove_under_writers(&self.raft_directory())
     }
@@ -202,7 +203,8 @@ impl Member {
         all[all.len().saturating_sub(lines)..].join("\n")
     }
 
-    /// The last lines of the log for a report of a failed test: few and short, or the failure itself is cut off.
+    /// The last log lines for a failure report. They are few and short so that the failure itself
+    /// is not truncated.
     pub fn log_gist(&self) -> String {
         const LINES: usize = 10;
         const LENGTH: usize = 240;
@@ -216,9 +218,9 @@ impl Member {
         last.join("\n")
     }
 
-    /// Ends every process of the member.
+    /// Kills every process of the member.
     pub fn destroy(&mut self) {
-        // Twice: the first look can miss what was being forked.
+        // Twice, because the first scan can miss a process that is being forked.
         for _ in 0..2 {
             process::signal_all(&self.processes(), Signal::SIGKILL);
             self.reap();
@@ -241,7 +243,7 @@ pub(crate) fn set_flag(flags: &mut Vec<String>, flag: &str, value: &str) {
     }
 }
 
-/// Says how a status reads: exit code or signal.
+/// Formats an exit status as its code or signal.
 pub fn describe(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit {code}"),
@@ -258,7 +260,7 @@ pub fn first_number(path: &Path) -> anyhow::Result<i32> {
         .with_context(|| format!("{} holds no number: `{word}`", path.display()))
 }
 
-/// A writer may add a file between the listing and the removal of a directory: look again.
+/// Removes a directory with retries, because a writer may add a file between listing and removal.
 fn remove_under_writers(path: &Path) -> anyhow::Result<()> {
     let mut last = None;
     for _ in 0..20 {

@@ -1,4 +1,5 @@
-//! What a cluster under test is made of, and ports that no other test, and no outgoing connection, takes meanwhile.
+//! Options for a test cluster, and port reservations that no other test or outgoing connection can
+//! take.
 
 use std::fs::{File, OpenOptions};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener};
@@ -16,11 +17,13 @@ const FIRST: u16 = 12_000;
 /// Ports of one reservation.
 const BLOCK: u16 = 40;
 const BLOCKS: u16 = 500;
-/// The least that pgha accepts. Where the clusters lie in memory, the kernel clears each page of a reserve.
+/// The smallest reserve that pgha accepts. On tmpfs the kernel zeroes every page of the reserve
+/// file.
 const RESERVE: &str = "128MiB";
 const REGISTRY: &str = "/tmp/pgha-test-ports";
 
-/// A cluster to start. The defaults are pgha's own, but for the sizes of memory and of the reserve: many clusters share this machine.
+/// Options for starting a cluster. The defaults are pgha's own, except for smaller memory and
+/// reserve sizes: many clusters share this machine.
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
     /// How many members.
@@ -45,7 +48,7 @@ impl ClusterOptions {
     /// `members` members on loopback.
     pub fn new(members: usize) -> Self {
         let usual = Self::with_usual_sizes(members);
-        // Programs from elsewhere may know neither.
+        // Binaries of another version may support neither option.
         if std::env::var_os(crate::binaries::BIN_DIR_VARIABLE).is_some() {
             return usual;
         }
@@ -64,7 +67,7 @@ impl ClusterOptions {
         self
     }
 
-    /// The same with the sizes that a cluster has by default.
+    /// `members` members on loopback, with pgha's default sizes.
     pub fn with_usual_sizes(members: usize) -> Self {
         Self {
             members,
@@ -169,7 +172,7 @@ impl Ports {
         Ok(ports)
     }
 
-    /// Takes one more block; starts at a place of its own per process to keep apart.
+    /// Reserves one more block. The search starts at a per-process offset to avoid contention.
     fn reserve_more(&mut self) -> anyhow::Result<()> {
         let registry = Path::new(REGISTRY);
         std::fs::create_dir_all(registry)?;

@@ -1,5 +1,5 @@
-//! PostgreSQL and HAProxy without pgha: to check the harness itself, to be compared with, and to be found in pgha's
-//! way.
+//! PostgreSQL and HAProxy without pgha: to test the harness itself, as a baseline, and as foreign
+//! servers that get in pgha's way.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -13,7 +13,7 @@ use crate::process::{self, Owned};
 use crate::sql::Target;
 use crate::wait;
 
-/// What was killed is gone within this.
+/// Time allowed for killed processes to exit.
 const GONE_WITHIN: Duration = Duration::from_secs(10);
 
 /// The password of its superuser.
@@ -33,8 +33,8 @@ pub struct Plain {
     settings: Vec<(String, String)>,
 }
 
-/// The PostgreSQL that was chosen, or the newest of the distribution, as the packages of Debian and PGDG
-/// lay it out.
+/// Returns the bin directory of the selected PostgreSQL, or of the newest one in the Debian and
+/// PGDG package layout.
 pub fn binaries() -> anyhow::Result<PathBuf> {
     if let Some(chosen) = std::env::var_os(BIN_DIR) {
         return Ok(chosen.into());
@@ -57,12 +57,12 @@ pub fn binaries() -> anyhow::Result<PathBuf> {
         .context("no initdb: run scripts/install.sh")
 }
 
-/// What that PostgreSQL says of its version.
+/// Returns the output of `postgres --version`.
 pub fn version() -> anyhow::Result<String> {
     process::done(Command::new(binaries()?.join("postgres")).arg("--version"))
 }
 
-/// The major version of that PostgreSQL.
+/// Returns the major version of the selected PostgreSQL.
 pub fn major() -> anyhow::Result<u32> {
     let said = version()?;
     let digits = said
@@ -72,7 +72,7 @@ pub fn major() -> anyhow::Result<u32> {
     major.with_context(|| format!("`{}` names no version", said.trim()))
 }
 
-/// Runs one of PostgreSQL's programs as the account.
+/// Runs a PostgreSQL binary as the account.
 pub fn program(account: &Account, name: &str, arguments: &[&str]) -> anyhow::Result<String> {
     let mut command = account.command(binaries()?.join(name), None);
     process::done(command.args(arguments).current_dir("/"))
@@ -97,7 +97,7 @@ impl Plain {
         Ok(Self::there(account, directory, port))
     }
 
-    /// A server on data that another program made.
+    /// A server on an existing data directory.
     pub fn there(account: &Account, directory: &Path, port: u16) -> Self {
         Self {
             directory: directory.to_owned(),
@@ -109,7 +109,7 @@ impl Plain {
         }
     }
 
-    /// Starts it with this parameter from now on.
+    /// Sets a parameter for all later starts.
     pub fn set(&mut self, parameter: &str, value: &str) {
         self.settings.push((parameter.to_owned(), value.to_owned()));
     }
@@ -157,7 +157,8 @@ impl Plain {
         }
     }
 
-    /// Another server on a copy of this one's data: a standby, or one that goes its own way on the same timeline.
+    /// Creates another server from a base backup of this one: a standby, or a primary that diverges
+    /// on the same timeline.
     pub fn copy(&self, directory: &Path, port: u16, is_standby: bool) -> anyhow::Result<Self> {
         let source = format!(
             "host=127.0.0.1 port={} user=postgres password={PASSWORD}",
@@ -179,7 +180,7 @@ impl Plain {
         Ok(Self::there(&self.account, directory, port))
     }
 
-    /// Stops it as its owner would, with a checkpoint.
+    /// Shuts it down cleanly, with a checkpoint.
     pub fn stop(&mut self) -> anyhow::Result<()> {
         let directory = self.directory.display().to_string();
         program(
@@ -193,7 +194,7 @@ impl Plain {
         Ok(())
     }
 
-    /// `kill -9` of its whole tree; what it left in memory is gone when this returns.
+    /// Kills the whole process tree with SIGKILL. Its memory is released when this returns.
     pub fn kill(&mut self) {
         let kill = || {
             let inside = process::inside(&self.directory);
@@ -204,8 +205,8 @@ impl Plain {
         if let Some(mut child) = self.child.take() {
             let _ended = child.wait();
         }
-        // Whom the postmaster forked while the others were listed holds the shared memory, and with it
-        // keeps the next postmaster from starting.
+        // A process forked during the scan holds the shared memory, and would prevent the next
+        // postmaster from starting.
         let until = Instant::now() + GONE_WITHIN;
         while kill() > 0 && Instant::now() < until {
             std::thread::sleep(Duration::from_millis(2));
@@ -219,7 +220,7 @@ impl Drop for Plain {
     }
 }
 
-/// The process.
+/// A running HAProxy.
 #[derive(Debug)]
 pub struct HaProxy {
     /// Its first process.

@@ -1,4 +1,4 @@
-//! Processes: those that tests run, all others as `/proc` shows them, and signals by pid.
+//! Runs child processes, inspects processes through `/proc`, and sends signals.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use anyhow::Context;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// One look at one process.
+/// A snapshot of one process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Process {
     /// Process id.
@@ -22,14 +22,14 @@ pub struct Process {
     pub state: char,
     /// Start in clock ticks since boot: with the pid, the identity of a process.
     pub started: u64,
-    /// The command line, blanks between the words.
+    /// The command line, with arguments separated by spaces.
     pub command: String,
     /// The working directory; PostgreSQL's processes sit in their data directory.
     pub directory: Option<PathBuf>,
 }
 
 impl Process {
-    /// Reads one process; nothing where it is gone.
+    /// Reads a process, or returns `None` if it is gone.
     pub fn of(pid: i32) -> Option<Self> {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let (state, parent, started) = parse_stat(&stat)?;
@@ -47,7 +47,8 @@ impl Process {
         })
     }
 
-    /// Its environment, a variable a line; nothing where it is gone or of another account.
+    /// Returns the environment, one variable per line. Empty if the process is gone or belongs to
+    /// another user.
     pub fn environment(&self) -> String {
         let bytes = std::fs::read(format!("/proc/{}/environ", self.pid)).unwrap_or_default();
         String::from_utf8_lossy(&bytes).replace('\0', "\n")
@@ -60,7 +61,7 @@ impl Process {
         written.and_then(|n| n.parse().ok()).unwrap_or(0)
     }
 
-    /// Dead but for its entry: its parent has not collected its status.
+    /// Returns true if the process has exited but its parent has not reaped it.
     pub const fn is_zombie(&self) -> bool {
         matches!(self.state, 'Z' | 'X')
     }
@@ -76,12 +77,13 @@ impl Process {
         pages.is_ok_and(|pages| !pages.starts_with("0 ")) && self.is_running()
     }
 
-    /// True once the very same process stands still by a signal.
+    /// Returns true if this same process is stopped by a signal.
     pub fn is_stopped(&self) -> bool {
         self.now().is_some_and(|now| matches!(now.state, 'T' | 't'))
     }
 
-    /// Returns true if the process can run its own code: it is neither stopped, nor killed, nor gone.
+    /// Returns true if the process can run its own code: it is neither stopped, nor killed, nor
+    /// gone.
     pub fn can_run(&self) -> bool {
         // In this order, because SIGKILL wakes a stopped process.
         !self.is_stopped() && !self.has_sigkill_pending() && self.has_memory()
@@ -101,7 +103,8 @@ impl Process {
     }
 }
 
-/// `pid (name) state parent ...`; the name may hold blanks and brackets, so the last bracket counts.
+/// `pid (name) state parent ...`; the name may hold blanks and brackets, so the last bracket
+/// counts.
 fn parse_stat(stat: &str) -> Option<(char, i32, u64)> {
     let (_, rest) = stat.rsplit_once(") ")?;
     let fields: Vec<&str> = rest.split(' ').take(20).collect();
@@ -119,7 +122,7 @@ pub fn running() -> Vec<Process> {
     running_among(|_| true)
 }
 
-/// Reads only the processes that `may_be` chooses by their id: there are hundreds, and tests look often.
+/// Reads only the processes whose pid passes the filter: there are hundreds, and tests poll often.
 pub(crate) fn running_among(may_be: impl Fn(i32) -> bool) -> Vec<Process> {
     let Ok(entries) = std::fs::read_dir("/proc") else {
         return Vec::new();
@@ -133,7 +136,8 @@ pub(crate) fn running_among(may_be: impl Fn(i32) -> bool) -> Vec<Process> {
         .collect()
 }
 
-/// The processes that sit in `directory`: PostgreSQL's, also the orphaned ones.
+/// Returns the processes whose working directory is `directory`, such as PostgreSQL's, including
+/// orphans.
 pub fn inside(directory: &Path) -> Vec<Process> {
     let real = directory
         .canonicalize()
@@ -144,7 +148,7 @@ pub fn inside(directory: &Path) -> Vec<Process> {
     })
 }
 
-/// `roots` and everything below them.
+/// Returns `roots` and all their descendants.
 pub fn with_descendants(roots: &[i32]) -> Vec<Process> {
     let all = running();
     let mut wanted: BTreeSet<i32> = roots.iter().copied().collect();
@@ -173,7 +177,7 @@ pub fn signal(pid: i32, signal: Signal) {
     }
 }
 
-/// Sends a signal to each of them.
+/// Sends a signal to each process that is still running.
 pub fn signal_all(processes: &[Process], what: Signal) {
     for process in processes {
         if process.is_running() {
@@ -188,7 +192,7 @@ pub fn cpu_time(pid: i32) -> Option<Duration> {
     clock.now().ok().map(Duration::from)
 }
 
-/// The same of its children that have ended, in the kernel's ticks of 10 ms.
+/// CPU time of a process's exited children, with the kernel's resolution of 10 ms.
 pub fn cpu_time_of_ended(pid: i32) -> Option<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let (_, rest) = stat.rsplit_once(") ")?;
@@ -209,7 +213,7 @@ pub struct Memory {
     pub locked: u64,
 }
 
-/// Memory of a process; nothing where it is gone or of another account.
+/// Returns the memory usage of a process, or `None` if it is gone or belongs to another user.
 pub fn memory(pid: i32) -> Option<Memory> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
     let sum = |names: &[&str]| {
@@ -227,7 +231,7 @@ pub fn memory(pid: i32) -> Option<Memory> {
     })
 }
 
-/// Runs a program to its end, which must be a success; what it printed.
+/// Runs a command that must succeed, and returns its stdout.
 pub fn done(command: &mut Command) -> anyhow::Result<String> {
     let output = command.output();
     let program = command.get_program().to_string_lossy();
@@ -244,7 +248,7 @@ pub fn done(command: &mut Command) -> anyhow::Result<String> {
     Ok(printed)
 }
 
-/// A process that ends with its owner.
+/// A child process that is killed when dropped.
 #[derive(Debug)]
 pub struct Owned(pub Child);
 
@@ -255,14 +259,14 @@ impl Drop for Owned {
     }
 }
 
-/// A thread that looks again and again until its owner ends it.
+/// A thread that polls until it is stopped.
 pub struct Watch<T> {
     stop: Arc<AtomicBool>,
     thread: std::thread::JoinHandle<T>,
 }
 
 impl<T: Default + Send + 'static> Watch<T> {
-    /// Begins; each look adds to what was seen.
+    /// Starts the thread. Each poll adds to the observations.
     pub fn begin(every: Duration, mut look: impl FnMut(&mut T) + Send + 'static) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
@@ -280,7 +284,7 @@ impl<T: Default + Send + 'static> Watch<T> {
         Self { stop, thread }
     }
 
-    /// Ends it with a last look; all that was seen.
+    /// Stops the thread after a final poll, and returns all observations.
     pub fn end(self) -> anyhow::Result<T> {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().ok().context("the watch panicked")

@@ -1,4 +1,4 @@
-//! Reads all rows of the loads again and again, as a client of the primary does.
+//! A client that repeatedly reads all of the load's rows from the primary.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -14,8 +14,8 @@ const EVERY: Duration = Duration::from_millis(300);
 const PATIENCE: Duration = Duration::from_secs(2);
 const END_WITHIN: Duration = Duration::from_secs(20);
 
-/// The numbers of each writer as runs without a hole. The position is read after the snapshot was
-/// taken: every commit that is seen lies before it.
+/// Selects each writer's row numbers as contiguous ranges. The WAL position is read after the
+/// snapshot is taken, so every visible commit precedes it.
 const RUNS: &str = "WITH runs AS (\
        SELECT writer, min(number) AS first, max(number) AS last FROM (\
          SELECT writer, number, number - row_number() OVER (PARTITION BY writer ORDER BY number) AS run \
@@ -23,26 +23,26 @@ const RUNS: &str = "WITH runs AS (\
        GROUP BY writer, run) \
      SELECT coalesce(string_agg(writer || ':' || first || ':' || last, ','), '')";
 
-/// Numbers of writers, as runs without a hole.
+/// The row numbers of each writer, as contiguous ranges.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Runs(BTreeMap<i32, Vec<(i64, i64)>>);
 
-/// One answer.
+/// The result of one read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Read {
-    /// Since the loads began.
+    /// When the query was sent, relative to the start of the load.
     pub sent: Duration,
-    /// Since the loads began.
+    /// When the result arrived, relative to the start of the load.
     pub ended: Duration,
-    /// Every commit that was seen lies before it, on this timeline.
+    /// Every visible commit precedes this position on this timeline.
     pub before: Lsn,
-    /// The server's.
+    /// The server's timeline.
     pub timeline: u32,
-    /// What was there.
+    /// The visible rows.
     pub rows: Runs,
 }
 
-/// A client that reads until it is ended.
+/// A client that reads until it is stopped.
 pub struct Reader(Witnesses<Vec<Read>>);
 
 impl Runs {
@@ -92,15 +92,15 @@ impl FromIterator<(i32, i64)> for Runs {
 }
 
 impl Reader {
-    /// Reads the rows of all writers from `writer` on, through the ports in turn. Its times count from
-    /// `origin`.
+    /// Reads the rows of all writers from `writer` on, through the ports in turn. Its times count
+    /// from `origin`.
     pub fn begin(targets: Vec<Target>, writer: i32, origin: Instant) -> Self {
         let mut client = Witnesses::new(origin);
         client.begin(read_for_ever(targets, writer, client.notes.clone()));
         Self(client)
     }
 
-    /// Ends it; what it read.
+    /// Stops the reader and returns its reads.
     pub async fn end(self) -> anyhow::Result<Vec<Read>> {
         self.0.end("the reader", END_WITHIN).await
     }

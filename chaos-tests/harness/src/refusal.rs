@@ -1,5 +1,5 @@
-//! Runs the daemon where it must refuse to run: also as a member that is started where something stands in its way,
-//! beside a cluster that must not notice.
+//! Runs the daemon in situations where it must refuse to start, also as a member of a running
+//! cluster that must stay unaffected.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -19,12 +19,12 @@ use crate::wait;
 const REFUSED_WITHIN: Duration = Duration::from_secs(15);
 const WITHIN: Duration = Duration::from_secs(60);
 
-/// Runs `pgha` with `arguments` as the account and waits for its end.
+/// Runs `pgha` with `arguments` as the account and waits for it to exit.
 pub async fn run(account: &Account, pgha: &Path, arguments: &[String]) -> anyhow::Result<Answer> {
     finish(account.command(pgha, None), arguments).await
 }
 
-/// The same on the host of a member.
+/// Like `run`, in a member's network namespace.
 pub async fn run_in(
     account: &Account,
     namespace: Option<&Namespace>,
@@ -34,7 +34,7 @@ pub async fn run_in(
     finish(account.command(pgha, namespace), arguments).await
 }
 
-/// The same under the account of the test, which may be root.
+/// Like `run`, as the test's own user, which may be root.
 pub async fn run_as_caller(pgha: &Path, arguments: &[String]) -> anyhow::Result<Answer> {
     finish(std::process::Command::new(pgha), arguments).await
 }
@@ -59,18 +59,18 @@ async fn finish(
     Ok(output.into())
 }
 
-/// A cluster with one replica that was stopped in peace.
+/// A cluster with one replica that was shut down cleanly.
 pub struct Scene {
     /// All three members.
     pub cluster: Cluster,
-    /// The stopped one.
+    /// The name of the stopped replica.
     pub name: String,
-    /// Who stays primary.
+    /// The primary, which must not change.
     pub primary: String,
 }
 
 impl Scene {
-    /// Starts it.
+    /// Starts a cluster and stops one replica.
     pub async fn new() -> anyhow::Result<Self> {
         let mut cluster = Cluster::start(3).await?;
         let primary = cluster.primary().await?;
@@ -86,12 +86,12 @@ impl Scene {
         })
     }
 
-    /// Of the stopped member.
+    /// The data directory of the stopped member.
     pub fn directory(&self) -> anyhow::Result<PathBuf> {
         Ok(self.cluster.member(&self.name)?.directory.clone())
     }
 
-    /// PostgreSQL's, of the stopped member.
+    /// The PostgreSQL data directory of the stopped member.
     pub fn postgres(&self) -> anyhow::Result<PathBuf> {
         Ok(self.cluster.member(&self.name)?.postgres_directory())
     }
@@ -107,7 +107,8 @@ impl Scene {
         run(account, &self.cluster.binaries.pgha, &arguments).await
     }
 
-    /// The stopped member is refused, touches nothing of its own, and no other member notices.
+    /// Checks that the stopped member refuses to start, leaves its files untouched, and affects no
+    /// other member.
     pub async fn refused(
         &self,
         code: i32,
@@ -124,7 +125,8 @@ impl Scene {
         self.goes_on().await
     }
 
-    /// Asked of PostgreSQL: the same primary still takes writes, and the other replica gets them.
+    /// Checks in PostgreSQL that the same primary still accepts writes and the other replica
+    /// receives them.
     pub async fn goes_on(&self) -> anyhow::Result<()> {
         let status = self.cluster.status().await?;
         anyhow::ensure!(status.primary.as_ref() == Some(&self.primary), "{status:?}");
@@ -144,7 +146,7 @@ impl Scene {
         .await
     }
 
-    /// Nothing was lost by all the refusals: as it is, the member comes back.
+    /// Checks that the refused starts did no harm: the member rejoins as it is.
     pub async fn returns(mut self) -> anyhow::Result<()> {
         self.cluster.member_mut(&self.name)?.start()?;
         self.cluster.wait_healthy(WITHIN).await?;

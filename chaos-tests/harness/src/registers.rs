@@ -1,8 +1,8 @@
 //! Clients that read, write and compare-and-set single values through the ports.
 //!
-//! Each write leaves a row of the load in the same transaction, so that in the end PostgreSQL itself
-//! says which writes happened. That closes what a client could not know, and it tells what an
-//! asynchronous failover rolled back.
+//! Each write also inserts a load row in the same transaction, so the final table shows which
+//! writes happened. That resolves unknown outcomes, and reveals what an asynchronous failover
+//! rolled back.
 
 use std::time::{Duration, Instant};
 
@@ -21,12 +21,14 @@ const END_WITHIN: Duration = Duration::from_secs(20);
 /// The table of all registers.
 const TABLE: &str =
     "CREATE TABLE IF NOT EXISTS pgha_register (key int PRIMARY KEY, value bigint NOT NULL)";
-/// Of a login, too: on a busy machine clients that give up and come again are what keeps it busy.
+/// Also applies to logins: on a busy machine, clients that time out and reconnect are what keeps it
+/// busy.
 const PATIENCE: Duration = Duration::from_secs(3);
 const EVERY: Duration = Duration::from_millis(15);
 /// Values of one client differ by this, so that no two clients write the same.
 const CLIENTS_MAX: i64 = 16;
-/// Value and row in one transaction; who expects nothing passes null.
+/// Sets the value and inserts the row in one transaction. A null expected value makes the write
+/// unconditional.
 const WRITE: &str = "WITH done AS (\
        UPDATE pgha_register SET value = $2 WHERE key = $1 AND value = coalesce($3, value) RETURNING 1), \
      noted AS (INSERT INTO pgha_load (writer, number) SELECT $4, $2 FROM done RETURNING 1) \
@@ -44,14 +46,14 @@ pub async fn prepare(session: &Session, first: i32) -> anyhow::Result<()> {
         .await
 }
 
-/// What a client asked for.
+/// A client's request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Asked {
-    /// The value.
+    /// Read the value.
     Read,
-    /// Another value.
+    /// Set the value.
     Write(i64),
-    /// Another value where the present one is as expected.
+    /// Compare-and-set.
     Swap {
         /// Expected.
         from: i64,
@@ -60,18 +62,18 @@ pub enum Asked {
     },
 }
 
-/// What it was told.
+/// The response that a client received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Told {
     /// The value that was read.
     Value(i64),
     /// It was written.
     Done,
-    /// The value was another one.
+    /// The current value was not the expected one.
     Differs,
-    /// No, before anything could have happened.
+    /// Rejected before it could take effect.
     Refused,
-    /// Nothing, or an error that leaves it open.
+    /// No response, or an error that leaves the outcome unknown.
     Nothing,
 }
 
@@ -82,22 +84,22 @@ pub struct Operation {
     pub writer: i32,
     /// On which register.
     pub key: i32,
-    /// What.
+    /// What the client requested.
     pub asked: Asked,
-    /// With what result.
+    /// What the client received.
     pub told: Told,
-    /// Since the clock of the round began.
+    /// When it was sent, relative to the start of the round.
     pub sent: Duration,
-    /// Since the clock of the round began.
+    /// When it completed, relative to the start of the round.
     pub ended: Duration,
     /// End of WAL on the server before the commit, where it answered.
     pub before_commit: Option<pgha_core::Lsn>,
-    /// Of the server, where it answered.
+    /// The server's timeline, if it responded.
     pub timeline: Option<u32>,
 }
 
 impl Operation {
-    /// The row that the operation leaves, as an attempt of its client; none where it leaves none.
+    /// Returns the row that the operation inserts, if any, as an attempt of its client.
     pub fn attempt(&self) -> Option<Attempt> {
         let number = self.asked.value()?;
         let outcome = match self.told {
@@ -129,12 +131,12 @@ impl Asked {
     }
 }
 
-/// The clients, at work.
+/// The running register clients.
 pub struct Registers(Witnesses<Vec<Operation>>);
 
 impl Registers {
-    /// Starts one client for each port, on registers that are there. Keys and writers are numbered from
-    /// `first` on; times count from `origin`.
+    /// Starts one client for each port, on registers that are there. Keys and writers are numbered
+    /// from `first` on; times count from `origin`.
     pub fn begin(targets: &[Target], first: i32, origin: Instant) -> Self {
         let mut clients = Witnesses::new(origin);
         let mut targets = targets.to_vec();
@@ -151,7 +153,7 @@ impl Registers {
         Self(clients)
     }
 
-    /// Ends them; what they did, in the order of the ends.
+    /// Stops the clients and returns their operations in completion order.
     pub async fn end(self) -> anyhow::Result<Vec<Operation>> {
         self.0.end("a client of the registers", END_WITHIN).await
     }

@@ -1,4 +1,4 @@
-//! What runs keep: a table for the terminal, a file, and the machine that figures depend on.
+//! Output of test runs: a table for the terminal, a results file, and a description of the machine.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use anyhow::Context;
 use comfy_table::{Table, presets};
 use serde::Serialize;
 
-/// The time for the names of results.
+/// Returns the current time, formatted for result file names.
 pub fn timestamp() -> String {
     let now = jiff::Timestamp::now();
     now.strftime("%Y-%m-%dT%H%M%SZ").to_string()
@@ -20,19 +20,19 @@ pub fn table_of<const N: usize>(columns: [&str; N]) -> Table {
     table
 }
 
-/// Writes results down, over what there was by that name; where.
+/// Writes the results, replacing any file of that name, and returns the path.
 pub fn keep(directory: &Path, name: &str, results: &impl Serialize) -> anyhow::Result<PathBuf> {
     std::fs::create_dir_all(directory)?;
     let path = directory.join(format!("{name}.json"));
     let next = path.with_extension("next");
     std::fs::write(&next, serde_json::to_string_pretty(results)? + "\n")
-        // At once: a run that is killed keeps what was there before.
+        // Atomically, so that a killed run leaves the previous file intact.
         .and_then(|()| std::fs::rename(&next, &path))
         .with_context(|| format!("cannot write {}", path.display()))?;
     Ok(path)
 }
 
-/// What figures depend on.
+/// The hardware and software that measurements depend on.
 #[derive(Debug, Clone, Serialize)]
 pub struct Machine {
     /// Processors.
@@ -43,7 +43,7 @@ pub struct Machine {
     kernel: String,
     /// The version of PostgreSQL.
     pub postgres: String,
-    /// Whether the programs were built with optimisation.
+    /// Whether the binaries were built with optimisation.
     pub release: bool,
 }
 

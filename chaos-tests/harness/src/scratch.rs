@@ -1,5 +1,6 @@
-//! Directories of tests: one of its own for every cluster, which the daemons' account may enter; file systems of
-//! limited size, for a full disk; and what lies in a directory, to tell whether a refused start has touched anything.
+//! Test directories: a scratch directory per cluster that the daemons' account can enter,
+//! size-limited file systems for disk-full tests, and directory snapshots that show whether a
+//! refused start touched anything.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,7 +18,7 @@ use tempfile::TempDir;
 use crate::account::Account;
 use crate::{process, sweep};
 
-/// Kept on failure, removed otherwise.
+/// A temporary directory that is kept on failure and removed otherwise.
 #[derive(Debug)]
 pub struct Scratch {
     directory: Option<TempDir>,
@@ -46,7 +47,7 @@ impl Scratch {
         &self.path
     }
 
-    /// Leaves the directory for the search for the cause.
+    /// Keeps the directory for debugging.
     pub fn keep(&mut self) {
         if let Some(directory) = self.directory.take() {
             let _marked = std::fs::write(directory.path().join(sweep::KEPT), "");
@@ -78,7 +79,7 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts one of `mebibytes` over `path`.
+    /// Mounts a tmpfs of `mebibytes` over `path`.
     pub fn over(path: &Path, mebibytes: u32) -> anyhow::Result<Self> {
         process::done(
             Command::new("mount")
@@ -96,7 +97,8 @@ impl SmallDisk {
         })
     }
 
-    /// Mounts an XFS of `mebibytes` over `path`. Its sparse image lies beside it, and it cannot be resized.
+    /// Mounts an XFS of `mebibytes` over `path`. Its sparse image lies beside it, and it cannot be
+    /// resized.
     pub fn xfs_over(path: &Path, mebibytes: u32) -> anyhow::Result<Self> {
         let image = path.with_extension("img");
         File::create(&image)?.set_len(u64::from(mebibytes) << 20)?;
@@ -111,9 +113,10 @@ impl SmallDisk {
         })
     }
 
-    /// Takes all free room, as another program would; [`SmallDisk::free`] gives it back.
+    /// Uses up all free space, as another application would. [`SmallDisk::free`] releases it.
     pub fn fill(&self) -> anyhow::Result<()> {
-        // What the file takes is memory. On less than this pgha would lower its reserve.
+        // The filler uses memory, so shrink the disk first. Below this size pgha would lower its
+        // reserve.
         const LEAST: u64 = 512 << 20;
         let seen = statvfs(&self.path)?;
         let used = (seen.blocks() - seen.blocks_free()) * seen.fragment_size();
@@ -139,7 +142,7 @@ impl SmallDisk {
         Ok(std::fs::remove_file(self.path.join(FILLER))?)
     }
 
-    /// Gives it more room while it is in use.
+    /// Enlarges the file system while it is in use.
     pub fn grow(&self, mebibytes: u32) -> anyhow::Result<()> {
         let size = format!("remount,size={mebibytes}m");
         process::done(Command::new("mount").args(["-o", &size]).arg(&self.path)).map(drop)
@@ -148,12 +151,12 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: a process that is just ending may still sit in it.
+        // Lazily, because a process that is exiting may still use it.
         let _best_effort = process::done(Command::new("umount").arg("--lazy").arg(&self.path));
     }
 }
 
-/// Every file below a directory, as far as its name, owner, size and times go.
+/// The name, owner, size and times of every file below a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Footprint(BTreeMap<PathBuf, Entry>);
 
@@ -166,12 +169,12 @@ struct Entry {
 }
 
 impl Footprint {
-    /// Looks at the directory itself and everything below it.
+    /// Takes a snapshot of the directory and everything below it.
     pub fn of(directory: &Path) -> anyhow::Result<Self> {
         Self::of_some(&[directory.to_owned()], |_, _| true)
     }
 
-    /// Looks at these directories and everything below them, as far as it `counts`.
+    /// Takes a snapshot of the entries in these directory trees that `counts` accepts.
     pub fn of_some(
         directories: &[PathBuf],
         counts: impl Fn(&Path, &Metadata) -> bool,
@@ -200,12 +203,12 @@ impl Footprint {
         Ok(Self(entries))
     }
 
-    /// Fails with what was made, changed or removed since.
+    /// Fails with the files that were created, changed or removed since the snapshot.
     pub fn is_unchanged(&self, directory: &Path) -> anyhow::Result<()> {
         self.is_still(&Self::of(directory)?)
     }
 
-    /// The same of a later look.
+    /// Fails with the files that differ in a later snapshot.
     pub fn is_still(&self, now: &Self) -> anyhow::Result<()> {
         let differing: Vec<&PathBuf> = (self.0.keys())
             .chain(now.0.keys().filter(|path| !self.0.contains_key(*path)))

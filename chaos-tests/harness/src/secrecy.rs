@@ -1,4 +1,4 @@
-//! Looks for a secret where it must not be: in what processes show of themselves, in logs, in answers.
+//! Searches for leaked secrets in command lines, environments, logs and API responses.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
@@ -15,22 +15,22 @@ use crate::process::{self, Process, Watch};
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
-/// Where each member keeps the replication role's, for its own account alone.
+/// The file with the replication role's password, readable only by the member's account.
 const PASSFILE: &str = "conf/replication.pgpass";
 
 /// A text that must not have the secret in it.
 #[derive(Debug)]
 pub struct Place {
-    /// What it is.
+    /// Where the text came from.
     pub name: String,
-    /// All of it.
+    /// The complete text.
     pub text: String,
-    /// What it must have: who does not find this would not find a secret.
+    /// A string that must be present, to prove that the search could have found a secret.
     pub sign: String,
 }
 
 impl Place {
-    /// A text and what it must have.
+    /// Creates a text with its required marker.
     pub fn new(name: impl Into<String>, text: String, sign: impl Into<String>) -> Self {
         Self {
             name: name.into(),
@@ -39,7 +39,7 @@ impl Place {
         }
     }
 
-    /// Fails where the secret is in the text, and where the sign is not.
+    /// Fails if the text contains the secret or lacks the marker.
     pub fn lacks(&self, secret: &str) -> anyhow::Result<()> {
         let has = |word: &str| !word.is_empty() && self.text.contains(word);
         anyhow::ensure!(!has(secret), "the secret is in {}", self.name);
@@ -49,7 +49,7 @@ impl Place {
     }
 }
 
-/// What a process showed at one look.
+/// What a process exposed at one poll.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Shown {
     /// Its command line.
@@ -58,7 +58,8 @@ pub struct Shown {
     pub environment: String,
 }
 
-/// Watches all processes of a directory: those that name it, and those that sit in it.
+/// Watches all processes that have the directory in their command line or as their working
+/// directory.
 pub fn watch(directory: &Path) -> Watch<BTreeSet<Shown>> {
     let directory = directory.to_owned();
     Watch::begin(LOOK_EVERY, move |shown: &mut BTreeSet<Shown>| {
@@ -81,15 +82,15 @@ fn look(directory: &Path) -> impl Iterator<Item = Shown> {
         })
 }
 
-/// A cluster whose PostgreSQL and sidecars log all they ever would.
+/// Enables the most verbose logging in PostgreSQL and the sidecars.
 pub fn talkative(options: ClusterOptions) -> ClusterOptions {
     options
         .initial("postgres.parameters.log_statement", "all")
         .flag("--log-level", "trace")
 }
 
-/// A sidecar that crashes leaves no core dump, which would have its secrets in it. PostgreSQL keeps the limit that its
-/// user gave.
+/// A sidecar that crashes leaves no core dump, which would have its secrets in it. PostgreSQL keeps
+/// the limit that its user gave.
 pub fn only_postgresql_dumps_core(cluster: &Cluster) -> anyhow::Result<()> {
     let (given, most) = getrlimit(Resource::RLIMIT_CORE)?;
     for member in &cluster.members {
@@ -118,7 +119,8 @@ fn core_limit(pid: i32) -> anyhow::Result<rlim_t> {
     }
 }
 
-/// It was drawn at the formation: no operator gave it, and it is the same everywhere.
+/// Returns the replication password, which is generated at cluster formation and must be the same
+/// on all members.
 pub fn replication_secret(cluster: &Cluster) -> anyhow::Result<String> {
     let mut secrets = BTreeSet::new();
     for member in &cluster.members {
@@ -134,7 +136,8 @@ pub fn replication_secret(cluster: &Cluster) -> anyhow::Result<String> {
     Ok(secret)
 }
 
-/// Everywhere it must not be: logs, settings, answers, and what processes showed since the watch began.
+/// Collects all texts that must not contain a secret: logs, settings, responses, and what processes
+/// exposed since the watch started.
 pub async fn places(
     cluster: &Cluster,
     processes: Watch<BTreeSet<Shown>>,
@@ -198,7 +201,8 @@ async fn answers(cluster: &Cluster) -> anyhow::Result<Vec<Place>> {
     Ok(places)
 }
 
-/// By program: the clones, which are given the secret, have to be among them.
+/// Groups the observations by binary. `pg_basebackup`, which is given the secret, must be among
+/// them.
 fn by_program(shown: &BTreeSet<Shown>) -> Vec<Place> {
     let programs = [
         ("pgha run", "--data-dir", "PATH="),

@@ -1,4 +1,4 @@
-//! What a test run says where somebody sees it: which tests cannot run here, and how long the chaos rounds take.
+//! Reports skipped tests and the duration of chaos rounds directly on the terminal.
 
 use std::fmt::Display;
 use std::io::Write;
@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// Writes it to the terminal itself: of a test that passes the runner shows nothing that was printed.
+/// Reports a skipped test directly on stderr, because the runner hides the output of passing tests.
 pub fn say(test: &str, reason: impl Display) {
     let mut terminal = std::io::stderr();
     let _closed = writeln!(terminal, "SKIPPED {test}: {reason}");
 }
 
-/// Rounds that belong together, and the time that they may take together.
+/// A time limit shared by a group of rounds.
 #[derive(Debug)]
 pub struct TimeBudget {
     name: &'static str,
@@ -27,12 +27,12 @@ struct Clock {
     rounds: usize,
 }
 
-/// A test that spends some of it, while it plays.
+/// Held by a test while it uses the budget.
 #[derive(Debug)]
 pub struct Turn(&'static TimeBudget);
 
 impl TimeBudget {
-    /// None of its tests has begun.
+    /// Creates an unused budget.
     pub const fn new(name: &'static str, within: Duration) -> Self {
         Self {
             name,
@@ -49,7 +49,7 @@ impl TimeBudget {
         self.clock.lock()
     }
 
-    /// Begins a test that has something to play; it ends with what is returned.
+    /// Registers a running test until the returned guard is dropped.
     pub fn begin(&'static self) -> Turn {
         let mut clock = self.clock();
         clock.began.get_or_insert_with(Instant::now);
@@ -60,7 +60,7 @@ impl TimeBudget {
     fn describe(&self, rounds: usize, took: Duration) -> String {
         let (name, took_s, within) = (self.name, took.as_secs(), self.within.as_secs());
         let text = format!("{name}: {rounds} rounds took {took_s} s together");
-        // A warning first: how long it takes is also a matter of what else the machine has to do.
+        // Only a warning, because the duration also depends on the machine's load.
         if took > self.within {
             format!("WARNING {text}, more than the {within} s that they may take")
         } else {
@@ -68,7 +68,8 @@ impl TimeBudget {
         }
     }
 
-    /// An error once the rounds have taken twice its time: no machine is that busy with the other tests.
+    /// Fails once the rounds have taken twice the budget, which load from other tests cannot
+    /// explain.
     fn is_in_time(&self, took: Duration) -> anyhow::Result<()> {
         let (name, took_s, within) = (self.name, took.as_secs(), self.within.as_secs());
         anyhow::ensure!(
@@ -80,7 +81,7 @@ impl TimeBudget {
 }
 
 impl Turn {
-    /// Counts a round that begins; an error where there is no time for one more.
+    /// Counts a new round, and fails if there is no time left for it.
     pub fn plays(&self) -> anyhow::Result<()> {
         let mut clock = self.0.clock();
         clock.rounds += 1;
@@ -90,8 +91,8 @@ impl Turn {
 }
 
 impl Drop for Turn {
-    /// No test knows that it is the last: this prints whenever none runs, to the terminal itself, as the
-    /// runner shows nothing of a test that passes.
+    /// No test knows that it is the last, so this prints whenever none is running. It writes
+    /// directly to stderr, because the runner hides the output of passing tests.
     fn drop(&mut self) {
         let mut clock = self.0.clock();
         clock.running -= 1;

@@ -18,7 +18,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::netns::{self, Namespace};
 
-/// No single question of a test takes longer.
+/// Time limit for any single query of a test.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 /// The end of a primary's WAL and its timeline, two columns for [`end_of_wal`].
@@ -30,9 +30,9 @@ pub(crate) const END_OF_WAL: &str = "pg_current_wal_insert_lsn()::text, \
 pub struct Target {
     /// A port of a member or its PostgreSQL.
     pub address: SocketAddr,
-    /// Where the client sits.
+    /// The client's network namespace.
     pub namespace: Option<Namespace>,
-    /// The superuser's.
+    /// The superuser's password.
     pub password: String,
     /// Present where TLS is demanded.
     pub tls: Option<Tls>,
@@ -44,7 +44,7 @@ type Encryption = <MakeRustlsConnect as MakeTlsConnect<TcpStream>>::TlsConnect;
 #[derive(Clone)]
 pub struct Tls(MakeRustlsConnect);
 
-/// Why there is no session. The load counts the three apart.
+/// Why a connection attempt failed. The load counts the three cases separately.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// No connection at all.
@@ -53,7 +53,7 @@ pub enum ConnectError {
     /// The server refused, or broke off.
     #[error("{0} refused the session: {1}")]
     Refused(SocketAddr, tokio_postgres::Error),
-    /// Held, or silent.
+    /// The connection was held, or the server did not respond.
     #[error("{0} did not answer within {1:?}")]
     Silent(SocketAddr, Duration),
 }
@@ -68,7 +68,7 @@ impl ConnectError {
     }
 }
 
-/// One session; closes with its owner.
+/// A session, closed when dropped.
 pub struct Session {
     client: Client,
     notices: Arc<Mutex<Vec<(Instant, String)>>>,
@@ -88,7 +88,7 @@ impl Tls {
         Ok(Self(MakeRustlsConnect::new(config)))
     }
 
-    /// What encrypts one connection to that address.
+    /// Returns a TLS connector for one connection to `address`.
     fn to(&self, address: SocketAddr) -> std::io::Result<Encryption> {
         let host = address.ip().to_string();
         MakeTlsConnect::<TcpStream>::make_tls_connect(&mut self.0.clone(), &host)
@@ -97,7 +97,7 @@ impl Tls {
 }
 
 impl Target {
-    /// Opens a session, or says within the time why not.
+    /// Opens a session, with a timeout.
     pub async fn connect(&self, within: Duration) -> Result<Session, ConnectError> {
         tokio::time::timeout(within, self.open(within))
             .await
@@ -151,7 +151,7 @@ impl Target {
         netns::stream(self.namespace.as_ref(), self.address, within).await
     }
 
-    /// Sends a cancel request the way a session was opened; what it did is seen on the session.
+    /// Sends a cancel request by the same route as a session. Its effect shows on that session.
     pub async fn cancel(&self, token: &tokio_postgres::CancelToken) {
         let within = Duration::from_secs(2);
         let request = async {
@@ -236,7 +236,7 @@ impl Session {
         row.try_get(0).with_context(|| sql.to_owned())
     }
 
-    /// Waits until the server or the port ends the session; the error it ended with, if any.
+    /// Waits until the server or the port closes the session, and returns the error, if any.
     pub async fn ended(
         &mut self,
         within: Duration,
@@ -252,7 +252,7 @@ impl Drop for Session {
     }
 }
 
-/// Reads the two columns of [`END_OF_WAL`], the first of which has that number.
+/// Reads the two columns of [`END_OF_WAL`], starting at column `first`.
 pub(crate) fn end_of_wal(row: &Row, first: usize) -> (Option<Lsn>, Option<u32>) {
     let text = |column| row.try_get::<_, &str>(column).ok();
     let position = text(first).and_then(|text| text.parse().ok());

@@ -1,4 +1,4 @@
-//! What `pgha-ctl` says with `--output json`: the status, and the journal of changes of primary.
+//! The JSON output of `pgha-ctl`: the status, and the journal of changes of primary.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -6,7 +6,7 @@ use std::str::FromStr;
 use pgha_core::Lsn;
 use serde::{Deserialize, Deserializer};
 
-/// The whole answer.
+/// The output of `pgha-ctl status`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Status {
     /// Name of the cluster.
@@ -15,9 +15,9 @@ pub struct Status {
     pub cluster_id: Option<String>,
     /// Raised by the recovery of a lost quorum.
     pub generation: u64,
-    /// Whether the answering member hears a quorum.
+    /// Whether the responding member is in contact with a quorum.
     pub quorum: bool,
-    /// PostgreSQL's; null before formation.
+    /// PostgreSQL's system identifier; null before formation.
     pub system_identifier: Option<serde_json::Value>,
     /// Null before formation.
     pub epoch: Option<u64>,
@@ -34,10 +34,11 @@ pub struct Status {
     /// Why there is no cluster or no primary.
     #[serde(default)]
     pub reason: Option<String>,
-    /// The same with names and numbers.
+    /// Details of the reason, with names and numbers.
     #[serde(default)]
     pub detail: Option<String>,
-    /// What all members agree to use of each other; absent in versions that have nothing to agree on.
+    /// The feature level that all members have agreed on; absent in versions that do not negotiate
+    /// one.
     #[serde(default)]
     pub feature_level: Option<u64>,
 }
@@ -58,9 +59,9 @@ pub struct Raft {
 pub struct Sync {
     /// `async`, `sync` or `strict`.
     pub mode: String,
-    /// Those that a commit waits for now, or some of them.
+    /// The current synchronous standbys. A commit waits for all or some of them.
     pub standbys: Vec<String>,
-    /// Whether a failover would lose no commit; release 0.1.0 does not say.
+    /// Whether a failover would lose no commit; absent in release 0.1.0.
     #[serde(default)]
     pub keeps_commits: bool,
 }
@@ -76,18 +77,19 @@ pub struct MemberStatus {
     pub role: String,
     /// `running`, `streaming`, `fenced` ...
     pub state: String,
-    /// One of the documented list.
+    /// A documented reason code.
     pub reason: Option<String>,
-    /// The same with names and numbers.
+    /// Details of the reason, with names and numbers.
     #[serde(default)]
     pub detail: Option<String>,
     /// Timeline of its PostgreSQL.
     pub timeline: Option<u32>,
     /// Received and flushed WAL.
     pub received_lsn: Option<String>,
-    /// Behind the primary.
+    /// Replication lag behind the primary.
     pub lag_bytes: Option<u64>,
-    /// Whether it has promised the primary its support; null where it does not report, and from release 0.1.0.
+    /// Whether it has granted the primary's lease; null if it does not report, and in release
+    /// 0.1.0.
     #[serde(default)]
     pub supports_primary: Option<bool>,
 }
@@ -98,14 +100,15 @@ impl Status {
         self.members.iter().find(|member| member.name == name)
     }
 
-    /// What keeps the cluster from being healthy: a quorum, a primary that runs, and all others streaming.
+    /// Returns why the cluster is unhealthy, if it is. Healthy means a quorum, a running primary,
+    /// and all others streaming.
     pub fn ailment(&self, names: &BTreeSet<String>) -> Option<String> {
         let voters: BTreeSet<String> = self.raft.voters.iter().cloned().collect();
         self.ailment_of(names)
             .or_else(|| (voters != *names).then(|| format!("voters are {voters:?}, not {names:?}")))
     }
 
-    /// The same of some members, where the others are away.
+    /// Like `ailment`, for the named members while the others are down.
     pub fn ailment_of(&self, names: &BTreeSet<String>) -> Option<String> {
         let Some(primary) = &self.primary else {
             return Some(format!(
@@ -140,9 +143,9 @@ pub struct HistoryEntry {
     pub timeline: u32,
     /// Who became primary.
     pub primary: String,
-    /// Who was it before; null for the first.
+    /// The previous primary; null for the first entry.
     pub previous_primary: Option<String>,
-    /// Why.
+    /// Why the primary changed.
     pub cause: String,
     /// Where the new timeline leaves the old one.
     #[serde(default, deserialize_with = "lsn")]
@@ -150,14 +153,14 @@ pub struct HistoryEntry {
     /// Start of what the old primary wrote and the new one lacks.
     #[serde(default, deserialize_with = "lsn")]
     pub lost_from_lsn: Option<Lsn>,
-    /// End of it.
+    /// End of the lost WAL range.
     #[serde(default, deserialize_with = "lsn")]
     pub lost_to_lsn: Option<Lsn>,
-    /// The difference.
+    /// Size of the lost WAL range.
     pub lost_bytes: Option<u64>,
     /// False until the old primary's own WAL was seen again.
     pub lost_final: Option<bool>,
-    /// The commits in it, once that is known.
+    /// The number of commits in the lost range, once known.
     #[serde(default)]
     pub lost_commits: Option<u64>,
     /// Milliseconds from the fault to the end of each step.
@@ -166,7 +169,8 @@ pub struct HistoryEntry {
 }
 
 impl HistoryEntry {
-    /// For tests of judges: a failover from `n1` to `n2` that left the old line at 100, or lost a range of it for good.
+    /// Example for checker tests: a failover from `n1` to `n2` that forked the timeline at 100, or
+    /// permanently lost the given range.
     pub fn example(timeline: u32, lost: Option<(u64, u64)>) -> Self {
         Self {
             epoch: 2,
@@ -184,7 +188,7 @@ impl HistoryEntry {
         }
     }
 
-    /// The steps in the order of their end.
+    /// Returns the steps in completion order.
     pub fn steps(&self) -> Vec<(String, u64)> {
         let mut steps: Vec<(String, u64)> = self
             .steps_ms

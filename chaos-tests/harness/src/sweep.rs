@@ -1,7 +1,8 @@
-//! Takes away what a harness left that was killed: it never dropped its members, networks and small disks.
+//! Cleans up the members, networks and mounts that a killed harness left behind.
 //!
-//! Each of them has the harness' process id in its name. What belongs to one that lives is let alone, and
-//! so are directories: some were kept after a failure, and a developer may have started a server there.
+//! Each resource has the harness's pid in its name. Resources of a live harness are left alone, and
+//! so are directories: some were kept after a failure, and a developer may have started a server
+//! there.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,7 @@ use nix::unistd::Pid;
 
 use crate::process::{self, Process};
 
-/// What a harness' directories and its namespaces begin with, the process id next.
+/// Name prefix of a harness's directories and namespaces, followed by its pid.
 const PREFIX: &str = "pgha";
 /// `ip netns add NAME` makes `NAME` in this directory.
 pub(crate) const NAMESPACES: &str = "/run/netns";
@@ -24,23 +25,23 @@ pub(crate) const FILES: &str = "/etc/netns";
 pub(crate) const UNIFIED_CGROUPS: [&str; 2] = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"];
 /// The `cpu` controller of cgroup v1.
 pub(crate) const CPU_CGROUPS: &str = "/sys/fs/cgroup/cpu";
-/// A file in a directory that was kept.
+/// Marker file in a directory that was kept for debugging.
 pub(crate) const KEPT: &str = "kept";
-/// Whose data or directory may be named in a command line; an editor's may, too.
+/// Only these binaries are killed, since an editor's command line may name a test directory too.
 const PROGRAMS: [&str; 2] = ["pgha", "postgres"];
 
-/// Where the directories of clusters lie: `PGHA_TEST_DIR`, or `/tmp`. `TMPDIR` may be closed to the daemons' account, or
-/// too long for a unix socket's path of 107 bytes.
+/// Where the directories of clusters lie: `PGHA_TEST_DIR`, or `/tmp`. `TMPDIR` may be closed to the
+/// daemons' account, or too long for a unix socket's path of 107 bytes.
 pub(crate) fn home() -> PathBuf {
     std::env::var_os("PGHA_TEST_DIR").map_or_else(|| "/tmp".into(), PathBuf::from)
 }
 
-/// The beginning of the names of everything that this process makes.
+/// Returns the name prefix of everything that this process creates.
 pub(crate) fn prefix() -> String {
     format!("{PREFIX}{}x", std::process::id())
 }
 
-/// Sweeps, the first time that this process makes something.
+/// Runs the cleanup once per process, when it first creates a resource.
 pub(crate) fn once() {
     static SWEPT: Once = Once::new();
     SWEPT.call_once(sweep);
@@ -53,20 +54,21 @@ fn is_left(name: &str) -> bool {
         .and_then(|rest| rest.split_once('x'))
         .and_then(|(pid, _)| pid.parse().ok());
     pid.is_some_and(|pid| {
-        // A harness that cannot be looked at counts as alive: its members would be killed.
+        // A harness that cannot be inspected counts as alive; otherwise its members would be
+        // killed.
         let is_gone = kill(Pid::from_raw(pid), None) == Err(Errno::ESRCH);
         is_gone || Process::of(pid).is_some_and(|process| process.is_zombie())
     })
 }
 
-/// Whether the path leads into a directory of such a harness.
+/// Returns true if the path is inside a dead harness's directory.
 fn is_in_left(path: &str) -> bool {
     let inside = Path::new(path).strip_prefix(home()).ok();
     let name = inside.and_then(|inside| inside.iter().next()?.to_str());
     name.is_some_and(|name| is_left(name) && !home().join(name).join(KEPT).exists())
 }
 
-/// The entries of a directory that belong to such a harness.
+/// Returns the entries of a directory that belong to a dead harness.
 fn left_in(directory: &str) -> Vec<String> {
     std::fs::read_dir(directory)
         .into_iter()
@@ -80,7 +82,7 @@ fn left_in(directory: &str) -> Vec<String> {
 /// Best effort, as another harness may be sweeping at the same time.
 fn sweep() {
     let namespaces = left_in(NAMESPACES);
-    // All processes first: who still runs could start others, or keep a mount busy.
+    // Processes first: a running one could start others or keep a mount busy.
     for process in members().into_iter().chain(inside(&namespaces)) {
         eprintln!("left by a harness that was killed: {}", process.command);
         process::signal(process.pid, Signal::SIGKILL);
@@ -105,7 +107,7 @@ fn members() -> Vec<Process> {
     let is_program = |process: &Process| {
         let program = std::fs::read_link(format!("/proc/{}/exe", process.pid));
         let program = program.unwrap_or_default();
-        // One that was built anew since: `pgha (deleted)`.
+        // A binary that was rebuilt meanwhile appears as `pgha (deleted)`.
         let name = program.file_name().unwrap_or_default().to_string_lossy();
         PROGRAMS.contains(&name.trim_end_matches(" (deleted)"))
     };
@@ -135,7 +137,7 @@ fn inside(namespaces: &[String]) -> Vec<Process> {
     pids.into_iter().filter_map(Process::of).collect()
 }
 
-/// Those that were mounted last first.
+/// Returns the mounts of dead harnesses, newest first.
 fn mounts() -> Vec<String> {
     let text = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let targets = text.lines().filter_map(|line| line.split(' ').nth(1));

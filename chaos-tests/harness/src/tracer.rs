@@ -11,10 +11,10 @@ use anyhow::Context;
 use crate::process::Owned;
 use crate::wait;
 
-/// What a tracer does to each flush.
+/// The injection that fails each flush.
 pub(crate) const FAILS: &str = "error=EIO";
 const CALLS: &str = "fsync,fdatasync";
-/// An account that has nothing.
+/// An unprivileged uid.
 const NOBODY: u32 = 65_534;
 const ATTACHED_WITHIN: Duration = Duration::from_secs(10);
 
@@ -35,7 +35,7 @@ fn trace_once() -> anyhow::Result<()> {
         .stderr(Stdio::piped())
         .spawn()
         .context("strace does not start: run scripts/install.sh");
-    // It ends with the process, or because it may not attach to it.
+    // strace exits with the process, or because it is not allowed to attach.
     let traced = tracer.and_then(|mut tracer| {
         let pid = i32::try_from(victim.id())?;
         while !is_traced(pid) && tracer.try_wait()?.is_none() {
@@ -85,7 +85,7 @@ impl Tracer {
             process: Owned(child),
             log,
         };
-        // The first flush that fails may end the processes between two looks.
+        // The first failed flush may terminate the processes between two polls.
         let traced = || pids.iter().any(|pid| is_traced(*pid)) || has_struck(&tracer.log);
         wait::until_true("the tracer to attach", ATTACHED_WITHIN, traced).await?;
         Ok(tracer)

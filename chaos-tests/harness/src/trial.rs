@@ -1,5 +1,5 @@
-//! The faults that a cluster must survive without an operator, and what ends each; one of them under an insert
-//! load, to the end state and the judgement of what clients were told.
+//! The faults that a cluster must survive without an operator. Injects and heals one under an
+//! insert load, then checks the final state and the acknowledged writes.
 
 use std::time::{Duration, Instant};
 
@@ -12,9 +12,9 @@ use crate::netns::Cut;
 use crate::sql::Target;
 use crate::{checker, plain};
 
-/// Writes work again within this, whatever the machine is busy with.
+/// Time limit for writes to work again, even on a busy machine.
 const SERVICE_WITHIN: Duration = Duration::from_secs(40);
-/// Every member streams again within this after the end of the fault: rewind or clone included.
+/// Time limit for all members to stream again after the fault is healed, including rewind or clone.
 const CONVERGED_WITHIN: Duration = Duration::from_secs(90);
 /// Default of `max_lag_on_failover`.
 const LAG_MAX: u64 = 16 << 20;
@@ -23,7 +23,7 @@ pub const EXPOSED: Duration = Duration::from_millis(1150);
 
 /// Runs clients beside the insert load through a fault; see the client mix.
 pub trait Companion {
-    /// After the fault struck and the load writes again, before lasting faults end.
+    /// Called once the load writes again after the fault, before persistent faults are healed.
     fn service_is_back(&mut self) -> impl Future<Output = anyhow::Result<()>>;
 }
 
@@ -36,7 +36,8 @@ impl Companion for Alone {
     }
 }
 
-/// Strikes while `writer` inserts, waits for service, heals, waits for the end state, and judges.
+/// Injects the fault while `writer` inserts, waits for service, heals the fault, waits for
+/// convergence, and checks the rows.
 pub async fn survive(
     cluster: &mut Cluster,
     fault: Fault,
@@ -84,7 +85,8 @@ pub fn ports_for(cluster: &Cluster, fault: Fault, victim: &str) -> anyhow::Resul
     }
 }
 
-/// The rows against the database and, where a change of primary may have cost some, the journal.
+/// Checks the acknowledged rows against the database, and against the journal if a failover may
+/// have lost some.
 pub async fn judge(cluster: &Cluster, record: Record, in_place: bool) -> anyhow::Result<()> {
     let primary = cluster.primary().await?;
     let present = checker::read_rows(&cluster.direct(&primary)?).await?;
@@ -97,7 +99,7 @@ pub async fn judge(cluster: &Cluster, record: Record, in_place: bool) -> anyhow:
     verdict.losses_reported(&journal, LAG_MAX + exposed_bytes)
 }
 
-/// Something that happens to a cluster.
+/// A fault to inject into a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// `kill -9` of the primary's postmaster.
@@ -128,12 +130,12 @@ pub enum Fault {
     Switchover,
 }
 
-/// What the sessions of clients on surviving members' ports meet.
+/// How a fault affects client sessions on the surviving members' ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Impact {
-    /// The primary they talk to ends.
+    /// Their primary stops.
     PrimaryEnds,
-    /// Every port ends, too.
+    /// All ports go down too.
     EveryPortEnds,
     /// Nothing that they talk to is touched.
     Untouched,
@@ -158,7 +160,7 @@ impl Fault {
         }
     }
 
-    /// Who is hit: the primary or, where the fault is a replica's, the first of them.
+    /// Returns the member to hit: the primary, or the first replica for a replica fault.
     pub async fn victim(self, cluster: &Cluster) -> anyhow::Result<String> {
         let primary = cluster.primary().await?;
         match self {
@@ -170,7 +172,7 @@ impl Fault {
         }
     }
 
-    /// Makes it happen.
+    /// Injects the fault.
     pub async fn strike(self, cluster: &mut Cluster, victim: &str) -> anyhow::Result<()> {
         let member = cluster.member_mut(victim)?;
         match self {
@@ -210,8 +212,8 @@ impl Fault {
         }
     }
 
-    /// Ends what lasts: thaws, heals the network, starts what a service manager would start.
-    /// `struck` is when it began.
+    /// Heals a persistent fault once its duration has elapsed: thaws processes, heals the network,
+    /// and restarts what a service manager would.
     pub async fn heal(
         self,
         cluster: &mut Cluster,
@@ -224,7 +226,7 @@ impl Fault {
             tokio::time::sleep(length.saturating_sub(struck.elapsed())).await;
         }
         match self {
-            // The guard empties its tree and ends; the sidecar may have been ended with it.
+            // The guard kills its tree and exits; the sidecar may have been terminated with it.
             Self::SidecarFrozen(_) => cluster.member(victim)?.thaw(Part::Sidecar)?,
             Self::NodeFrozen(_) => cluster.member(victim)?.thaw(Part::Node)?,
             Self::NetworkCut(_) => cluster.network.as_ref().context("no network")?.heal()?,
@@ -234,7 +236,7 @@ impl Fault {
     }
 }
 
-/// By hand, as the account that owns the data directory and behind the sidecar's back.
+/// Runs `pg_ctl` manually as the owner of the data directory, bypassing the sidecar.
 pub fn pg_ctl(cluster: &Cluster, name: &str, arguments: &[&str]) -> anyhow::Result<()> {
     let directory = cluster.member(name)?.postgres_directory();
     let directory = directory.display().to_string();

@@ -1,4 +1,4 @@
-//! Waiting for an event, always with a deadline; Ctrl-C ends what a program of this crate began.
+//! Polling with a deadline, and cleanup on Ctrl-C for this crate's binaries.
 
 use std::future::Future;
 use std::time::{Duration, Instant};
@@ -6,17 +6,16 @@ use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-/// Pauses between two looks at a condition that sends no event, from first to last. Each look may start a process: a wait of
-/// seconds that looked all the time would take the processors from what it waits for.
+/// Bounds of the poll interval. Each poll may start a process, so polling fast for seconds would
+/// take CPU from what is being waited for.
 const LOOK_FIRST: Duration = Duration::from_millis(50);
 const LOOK_LAST: Duration = Duration::from_millis(250);
-/// A pause is this part of the time waited so far.
+/// The poll interval is the time waited so far divided by this.
 const LOOKS: u32 = 8;
 
-/// Asks `probe` until it answers `Ok`; past `within` it fails with the last reason given.
+/// Polls `probe` until it returns `Ok`. After `within`, fails with the last error.
 ///
-/// An answer that itself takes longer than what is left counts as none, so a hung probe cannot
-/// stretch the wait.
+/// A probe that outlasts the deadline is cancelled, so a hung probe cannot extend the wait.
 pub async fn until<T, F, Fut>(what: &str, within: Duration, mut probe: F) -> anyhow::Result<T>
 where
     F: FnMut() -> Fut,
@@ -55,12 +54,12 @@ pub async fn until_true(
     .await
 }
 
-/// True for a client that was told to stop, or whose owner is gone.
+/// Returns true if a client was asked to stop, or its owner is gone.
 pub fn is_over(stopped: &watch::Receiver<bool>) -> bool {
     *stopped.borrow() || stopped.has_changed().is_err()
 }
 
-/// Does `work`, unless somebody interrupts or terminates this process: its members end where it is dropped.
+/// Runs `work` until SIGINT or SIGTERM. Dropping `work` stops the members that it started.
 pub async fn unless_interrupted<T>(
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {

@@ -1,5 +1,5 @@
-//! Clients that note the answers they get, all on one clock, until their owner ends them. The plainest of them
-//! connect, ask one question, leave and connect again, without pause.
+//! Groups of clients that record their results on a shared clock until stopped. The simplest, a
+//! connection storm, connects, runs one query and disconnects in a tight loop.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,27 +14,27 @@ use tokio::time::{Interval, MissedTickBehavior};
 use crate::sql::{ConnectError, Session, Target};
 use crate::wait;
 
-/// Longer than the ports hold, so that it is the port that gives up, if anybody.
+/// Longer than the ports hold a connection, so that the port times out first.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// The clients, at work.
+/// A group of running clients.
 pub(crate) struct Witnesses<T> {
     pub(crate) notes: Notes<T>,
     stop: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
 }
 
-/// What each client has of what all share.
+/// A client's handle to the shared clock, results and stop signal.
 #[derive(Clone)]
 pub(crate) struct Notes<T> {
-    /// The times in the notes count from it.
+    /// Recorded times are relative to this instant.
     pub(crate) origin: Instant,
     noted: Arc<Mutex<T>>,
     stopped: watch::Receiver<bool>,
 }
 
 impl<T: Default> Witnesses<T> {
-    /// None yet.
+    /// Creates an empty group.
     pub(crate) fn new(origin: Instant) -> Self {
         let (stop, stopped) = watch::channel(false);
         Self {
@@ -48,12 +48,12 @@ impl<T: Default> Witnesses<T> {
         }
     }
 
-    /// Starts one more.
+    /// Starts another client.
     pub(crate) fn begin(&mut self, client: impl Future<Output = ()> + Send + 'static) {
         self.tasks.push(tokio::spawn(client));
     }
 
-    /// Ends them after what each is at, for which it has that time; what they noted.
+    /// Stops the clients, allowing each `within` to finish its operation, and returns the results.
     pub(crate) async fn end(self, who: &str, within: Duration) -> anyhow::Result<T> {
         self.stop.send_replace(true);
         for task in self.tasks {
@@ -66,45 +66,45 @@ impl<T: Default> Witnesses<T> {
 }
 
 impl<T> Notes<T> {
-    /// The time on the clock.
+    /// Returns the time on the shared clock.
     pub(crate) fn now(&self) -> Duration {
         self.origin.elapsed()
     }
 
-    /// What all of them noted so far, to read and to add to.
+    /// Locks the shared results.
     pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
         self.noted.lock()
     }
 
-    /// True once a client has to end.
+    /// Returns true once the client must stop.
     pub(crate) fn is_over(&self) -> bool {
         wait::is_over(&self.stopped)
     }
 }
 
-/// The pace of a client: what takes longer delays all that follows.
+/// Paces a client. A slow operation delays all later ones.
 pub(crate) fn ticks(every: Duration) -> Interval {
     let mut tick = tokio::time::interval(every);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     tick
 }
 
-/// What one client met.
+/// The results of one client.
 #[derive(Debug, Clone, Default)]
 pub struct Tally {
-    /// Logins that ended in a session.
+    /// Successful logins.
     pub logins: u64,
-    /// Logins that did not: refused, closed on the way, or silent.
+    /// Failed logins: refused, disconnected or timed out.
     pub failed: Vec<String>,
-    /// Sessions whose question was answered by a primary.
+    /// Sessions whose query was answered by a primary.
     pub answered: u64,
     /// Sessions that ended before their answer, by SQLSTATE or `closed`.
     pub ended: BTreeMap<String, u64>,
-    /// Sessions that led to somebody who is no primary.
+    /// Sessions that reached a server that is not a primary.
     pub astray: u64,
 }
 
-/// Clients that each go round their own list of ports.
+/// Clients that each reconnect in a loop over their own list of ports.
 pub struct Storm(Witnesses<Vec<Tally>>);
 
 impl Storm {
@@ -138,7 +138,8 @@ impl Storm {
         .await
     }
 
-    /// Ends the clients after their present connections; what they met, in the order of the lists.
+    /// Stops the clients after their current connections, and returns their results in the order of
+    /// the lists.
     pub async fn stop(self) -> anyhow::Result<Vec<Tally>> {
         self.0.end("a client of the storm", PATIENCE * 2).await
     }

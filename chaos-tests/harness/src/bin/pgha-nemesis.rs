@@ -1,4 +1,4 @@
-//! Plays faults on a real cluster and judges what clients were told.
+//! Injects faults into a real cluster and checks the results that clients received.
 
 use std::process::ExitCode;
 

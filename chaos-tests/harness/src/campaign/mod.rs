@@ -1,4 +1,4 @@
-//! All faults, so many rounds of each, and the table that says what came of them.
+//! A chaos campaign: runs several rounds of every fault and tabulates the results.
 
 mod results;
 
@@ -40,7 +40,8 @@ pub struct Plan {
     pub results: PathBuf,
 }
 
-/// Plays all rounds. What came of them is kept after each kind: a campaign takes hours, and may be ended.
+/// Runs all rounds. Results are saved after each kind, because a campaign takes hours and may be
+/// interrupted.
 pub async fn run(plan: &Plan) -> anyhow::Result<Results> {
     let mut results = Results {
         machine: Machine::look()?,
@@ -87,8 +88,8 @@ pub async fn run(plan: &Plan) -> anyhow::Result<Results> {
     Ok(results)
 }
 
-/// The cluster that is in use. One that a round has left broken is given up, and what members were made
-/// ready for (a setting, a clock, a small disk) does not follow them into rounds of other kinds.
+/// Runs rounds on a reused cluster. The cluster is replaced if a round breaks it, or if it was
+/// prepared for another kind of fault (a setting, a clock, a small disk).
 #[derive(Default)]
 pub struct Stage {
     settings: Vec<String>,
@@ -98,7 +99,7 @@ pub struct Stage {
 }
 
 impl Stage {
-    /// Its clusters get these settings, each `KEY=VALUE`.
+    /// Creates a runner whose clusters get these settings, each `KEY=VALUE`.
     pub fn with(settings: Vec<String>) -> Self {
         Self {
             settings,
@@ -106,7 +107,7 @@ impl Stage {
         }
     }
 
-    /// Plays one round. That no cluster formed for it is a failure of the round.
+    /// Runs one round. The round fails if no cluster forms.
     pub async fn play(&mut self, schedule: &Schedule) -> Outcome {
         if !is_fit(self.last, schedule.kind) {
             self.finish();
@@ -148,7 +149,7 @@ impl Stage {
         Ok(cluster)
     }
 
-    /// Ends the cluster, if there is one.
+    /// Stops the cluster, if there is one.
     pub fn finish(&mut self) {
         if let Some(cluster) = self.cluster.take() {
             cluster.finish();

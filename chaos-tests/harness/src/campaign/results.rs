@@ -1,4 +1,4 @@
-//! What came of a campaign: the table for the terminal and the file that keeps it.
+//! Campaign results: the table for the terminal and the results file.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use crate::results::{Machine, keep, table_of};
 use crate::round::{Outcome, Switchovers, Verdict};
 use crate::sampler::Pace;
 
-/// One round as it was planned and as it went.
+/// The schedule and outcome of one round.
 #[derive(Debug, Serialize)]
 pub(super) struct Played {
     pub(super) schedule: Schedule,
@@ -18,7 +18,7 @@ pub(super) struct Played {
     pub(super) outcome: Outcome,
 }
 
-/// What came of one kind.
+/// The results for one kind of fault.
 #[derive(Debug, Serialize)]
 pub(super) struct Row {
     kind: Kind,
@@ -32,13 +32,13 @@ pub(super) struct Row {
     played: Vec<Played>,
 }
 
-/// What came of all of them.
+/// The results of a whole campaign.
 #[derive(Debug, Serialize)]
 pub struct Results {
     pub(super) machine: Machine,
     pub(super) begun_at: String,
     pub(super) seed: u64,
-    /// False where the campaign was ended before all kinds were played.
+    /// False if the campaign was interrupted before all kinds had run.
     pub(super) finished: bool,
     pub(super) skipped: Vec<String>,
     pub(super) rows: Vec<Row>,
@@ -88,7 +88,7 @@ impl Row {
     }
 }
 
-/// A failure counts before a doubt, a doubt before success; nothing played is a doubt.
+/// Fail outranks unknown, which outranks pass. Without any round the verdict is unknown.
 fn worst(verdicts: impl Iterator<Item = Verdict>) -> Verdict {
     let all: Vec<Verdict> = verdicts.collect();
     [Verdict::Fail, Verdict::Unknown, Verdict::Pass]
@@ -115,12 +115,12 @@ impl Results {
         table
     }
 
-    /// Writes them down, over what there was of this campaign; where.
+    /// Saves the results, replacing this campaign's earlier file, and returns the path.
     pub fn keep(&self, directory: &Path) -> anyhow::Result<PathBuf> {
         keep(directory, &format!("chaos-{}", self.begun_at), self)
     }
 
-    /// True where every kind passed, none was skipped, and there was one.
+    /// Returns true if at least one kind ran, all passed, and none was skipped.
     pub fn all_passed(&self) -> bool {
         self.skipped.is_empty()
             && !self.rows.is_empty()
@@ -133,7 +133,7 @@ fn changes(changes: &[String]) -> String {
     changes.collect()
 }
 
-/// The lane that was looked at least, and the lane that stood still for longest.
+/// Describes the lowest sample count and the longest pause of any lane.
 fn paces(lanes: &[Pace]) -> String {
     let fewest = lanes.iter().map(|lane| lane.looks).min().unwrap_or(0);
     let stillest = lanes.iter().max_by_key(|lane| lane.longest_pause_ms);

@@ -1,9 +1,10 @@
-//! Whether some order of the operations on one register, each at a moment between its sending and its
-//! end, explains all answers (Wing and Gong's search, with Lowe's memory of what was tried).
+//! Linearizability checker for one register: searches for an ordering of the operations, each
+//! between its invocation and completion, that explains all responses (Wing and Gong's search with
+//! Lowe's memoization).
 //!
-//! The testers at hand answer yes or no for a whole history and remember nothing of what they tried. A
-//! round has thousands of operations, so it is cut where nothing is under way, and the search has to say
-//! with which values each piece can end. The tests hold it against such a tester.
+//! The available checkers return only yes or no for a whole history, and do not memoize. A round
+//! has thousands of operations, so the history is split where none is in flight, and the search
+//! returns the possible final values of each piece. The tests compare it with such a checker.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
@@ -12,8 +13,8 @@ use fixedbitset::FixedBitSet;
 
 use crate::registers::{Asked, Told};
 
-/// What may be tried for one piece. A write without an answer that comes through late overlaps hundreds
-/// of others, with which it can change places; only many of those at a time take too long.
+/// Limit on the states explored per piece. An unanswered write that applies late overlaps hundreds
+/// of operations and can be reordered with them; only many such writes at once exceed the limit.
 const TRIED_MAX: usize = 20_000;
 
 /// An operation that certainly happened.
@@ -22,20 +23,20 @@ pub(super) struct Step {
     pub(super) asked: Asked,
     pub(super) told: Told,
     pub(super) sent: Duration,
-    /// None where nothing says by when it had happened.
+    /// `None` if there is no upper bound on when it took effect.
     pub(super) ended: Option<Duration>,
 }
 
-/// Why there is no yes.
+/// Why linearizability could not be shown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Objection {
-    /// No order of these explains the answers, whichever of these values was there before.
+    /// No ordering of these operations explains the responses, for any of these initial values.
     NoOrder(Vec<Step>, BTreeSet<i64>),
-    /// So many overlapping operations have more orders than can be tried.
+    /// This many overlapping operations have too many orderings to try.
     TooMany(usize),
 }
 
-/// Looks for an order. The register begins with `initial`.
+/// Searches for a linearization of a register that starts at `initial`.
 pub(super) fn explain(initial: i64, mut steps: Vec<Step>) -> Result<(), Objection> {
     steps.sort_by_key(|step| step.sent);
     let mut values = BTreeSet::from([initial]);
@@ -49,7 +50,7 @@ pub(super) fn explain(initial: i64, mut steps: Vec<Step>) -> Result<(), Objectio
     Ok(())
 }
 
-/// Between two pieces nothing was under way.
+/// Splits the history at the points where no operation is in flight.
 fn pieces(steps: &[Step]) -> Vec<&[Step]> {
     let mut pieces = Vec::new();
     let mut first = 0;
@@ -65,7 +66,7 @@ fn pieces(steps: &[Step]) -> Vec<&[Step]> {
     pieces
 }
 
-/// Every value with which the piece can end; nothing where that takes too long.
+/// Returns all possible final values of a piece, or `None` if the search exceeds its limit.
 fn ends_of(before: &BTreeSet<i64>, piece: &[Step]) -> Option<BTreeSet<i64>> {
     let mut ends = BTreeSet::new();
     let mut tried: HashSet<(FixedBitSet, i64)> = HashSet::new();
@@ -85,7 +86,7 @@ fn ends_of(before: &BTreeSet<i64>, piece: &[Step]) -> Option<BTreeSet<i64>> {
         if done.is_full() {
             ends.insert(*value);
         }
-        // Nothing can come next that was sent after something left had ended.
+        // The next operation cannot have been sent after a remaining one completed.
         let first_end = done.zeroes().filter_map(|index| piece[index].ended).min();
         for index in done.zeroes() {
             let step = &piece[index];
@@ -169,11 +170,11 @@ mod tests {
             vec![write(1, 0, 1), read(0, 2, 3)],
             // Seen and gone again.
             vec![write(1, 0, 10), read(1, 1, 2), read(0, 3, 4)],
-            // Two that both found the same.
+            // Two successful swaps from the same value.
             vec![swap(0, 1, Told::Done, 0, 5), swap(0, 2, Told::Done, 1, 6)],
             // A value that no client wrote.
             vec![read(7, 0, 1)],
-            // Refused although nothing else was there.
+            // A mismatch although the value was as expected.
             vec![swap(0, 1, Told::Differs, 0, 1)],
             // Both orders of two writes are seen, in later pieces.
             vec![
@@ -205,7 +206,7 @@ mod tests {
         assert!(explain(0, vec![open, read(1, 100, 101), read(0, 102, 103)]).is_err());
     }
 
-    /// Two clients that take turns, while what another one sent at first comes through at some time.
+    /// Two clients take turns, while a third client's initial write may apply at any time.
     fn long_overlapped(turns: i64) -> Vec<Step> {
         let mut steps = vec![write(-1, 0, 1_000_000)];
         for value in 1..=turns {
@@ -257,7 +258,7 @@ mod tests {
         }
     }
 
-    /// Another tester's word on a history of clients that each do one thing at a time.
+    /// Returns the reference checker's verdict on a history of sequential clients.
     fn other_tester(clients: &[Vec<Step>]) -> bool {
         let mut events: Vec<(Duration, bool, usize, Step)> = Vec::new();
         for (client, steps) in clients.iter().enumerate() {
@@ -266,7 +267,7 @@ mod tests {
                 events.extend(step.ended.map(|ended| (ended, true, client, *step)));
             }
         }
-        // Sent at the very moment of another's end is at the same time as it.
+        // An operation sent exactly when another completes is concurrent with it.
         events.sort_by_key(|(at, is_end, client, _)| (*at, *is_end, *client));
         let mut tester = LinearizabilityTester::new(Register(0));
         for (_, is_end, client, step) in events {
@@ -317,7 +318,7 @@ mod tests {
             prop_assert_eq!(ours, other_tester(&clients), "{:?}", clients);
         }
 
-        /// What one register really did is never refused, however long the answers took.
+        /// A history of a real register always passes, however long the responses took.
         #[test]
         fn true_histories_pass(drawn in proptest::collection::vec((any_step(), 0_u64..40, 0_u64..40), 1..120)) {
             let mut register = Register(0);

@@ -1,4 +1,5 @@
-//! Judges the answers that clients got against what the database holds in the end. This file judges the rows.
+//! Checks the responses that clients received against the final contents of the database. This file
+//! checks the rows.
 //!
 //! Losing the end of a WAL is losing elements of a set, so checking is linear and needs no solver:
 //! every acknowledged row must be there or, with asynchronous replication, inside a range that the
@@ -24,12 +25,12 @@ const ACKNOWLEDGED_MIN: usize = 50;
 /// The journal reports a tail up to the end of its page.
 const WAL_PAGE_BYTES: u64 = 8192;
 
-/// What came of the rows of a run.
+/// The result of checking a run's rows.
 #[derive(Debug, Clone, Default)]
 pub struct Verdict {
-    /// Rows that a client was told are safe.
+    /// Rows whose commit was acknowledged to a client.
     pub acknowledged: usize,
-    /// Of these, the ones that are not there.
+    /// Acknowledged rows that are missing.
     pub lost: Vec<Attempt>,
     /// Rows of unknown outcome that are there.
     pub unknown_present: usize,
@@ -55,8 +56,9 @@ pub fn judge(attempts: &[Attempt], present: &BTreeSet<(i32, i64)>) -> anyhow::Re
     Ok(verdict)
 }
 
-/// Compares, and fails on what no replication mode permits: rows that no client sent or that were refused, and a
-/// loss that is not the end of its timeline (which shows a fork rather than a cut tail).
+/// Compares, and fails on what no replication mode permits: rows that no client sent or that were
+/// refused, and a loss that is not the end of its timeline (which shows a fork rather than a cut
+/// tail).
 pub fn compare(attempts: &[Attempt], present: &BTreeSet<(i32, i64)>) -> anyhow::Result<Verdict> {
     let sent: BTreeSet<(i32, i64)> = attempts
         .iter()
@@ -139,14 +141,14 @@ impl Verdict {
     }
 }
 
-/// Fails unless that row lies inside a range that the journal reports, and the range inside the bound
-/// of P3.
+/// Fails unless that row lies inside a range that the journal reports, and the range inside the
+/// bound of P3.
 pub fn reported(row: &Attempt, journal: &[HistoryEntry], bytes_max: u64) -> anyhow::Result<()> {
     let entry = journal
         .iter()
         .find(|entry| holds(entry, row))
         .with_context(|| format!("no lost range of the journal holds {row:?}: {journal:?}"))?;
-    // Not the journal's own figure: it has to be the size of the range that held the row.
+    // Do not trust the journal's byte count: it must equal the size of the range that held the row.
     let (from, to) = (entry.lost_from_lsn, entry.lost_to_lsn);
     let bytes = from.zip(to).map(|(from, to)| from.bytes_behind(to));
     let bytes = bytes.context("a lost range without its ends")?;
@@ -161,8 +163,9 @@ pub fn reported(row: &Attempt, journal: &[HistoryEntry], bytes_max: u64) -> anyh
     Ok(())
 }
 
-/// The commit record lies between the two positions that the client saw; it is inside the range
-/// where the two overlap. Of a row whose second position never came only the first binds.
+/// The commit record lies between the two positions that the client saw, so the row counts as lost
+/// if that interval overlaps the range. If the second position never arrived, only the first
+/// applies.
 fn holds(entry: &HistoryEntry, row: &Attempt) -> bool {
     let (Some(from), Some(to), Some(before)) =
         (entry.lost_from_lsn, entry.lost_to_lsn, row.before_commit)
@@ -175,7 +178,8 @@ fn holds(entry: &HistoryEntry, row: &Attempt) -> bool {
     later_timeline && before < to && row.after_commit.is_none_or(|after| after > from)
 }
 
-/// The most WAL that any stretch of that length saw, as far as the clients' positions tell.
+/// Returns the most WAL written in any window of the given length, based on the positions that
+/// clients saw.
 pub fn wal_bytes_in_any(attempts: &[Attempt], stretch: Duration) -> u64 {
     let mut seen: Vec<(Duration, Lsn)> = attempts
         .iter()
@@ -194,8 +198,9 @@ pub fn wal_bytes_in_any(attempts: &[Attempt], stretch: Duration) -> u64 {
     most
 }
 
-/// The journal, as if it told of each loss of `destroyed`'s data the most that P3 permits: `unheard_bytes`
-/// more than was last known of it. What was read from the data itself stays as it is.
+/// Returns the journal with each loss of a `destroyed` member widened to the most that P3 permits:
+/// `unheard_bytes` past its last known position. Losses measured from the data itself are
+/// unchanged.
 pub fn at_most(
     journal: &[HistoryEntry],
     destroyed: &[String],
@@ -279,7 +284,7 @@ mod tests {
         assert!(verdict.losses_reported(&[], 1000).is_err());
         assert!(reported(9_000, 9_950).is_err());
         assert!(reported(10_060, 10_100).is_err());
-        // A page more than the bound may be told, and not a byte beyond.
+        // The reported range may exceed the bound by one page, but no more.
         let told_to = |to| verdict.losses_reported(&[lost_range(9_000, to)], 1_050);
         told_to(10_050 + 8_192)?;
         assert!(told_to(10_050 + 8_193).is_err());

@@ -1,7 +1,7 @@
-//! Judges what the reader of all rows saw while the run went on.
+//! Checks the full-table reads that were made during a run.
 //!
-//! Every read goes to the primary, so it holds every row that was acknowledged before it was sent and
-//! is not lost; and what it saw is there in the end, or lost and reported.
+//! Every read goes to the primary, so it holds every row that was acknowledged before it was sent
+//! and is not lost; and what it saw is there in the end, or lost and reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::load::Attempt;
 use crate::reader::Read;
 use crate::status::HistoryEntry;
 
-/// What is wrong, in words; one for each read at most.
+/// Returns descriptions of the violations, at most one per read.
 pub fn judge(
     attempts: &[Attempt],
     reads: &[Read],
@@ -32,7 +32,8 @@ pub fn judge(
         .collect()
 }
 
-/// A row that was acknowledged before the question, and is there to this day, was not in the answer.
+/// Finds a row that was acknowledged before the read and still exists, but was missing from the
+/// result.
 fn stale(attempts: &[Attempt], read: &Read, present: &BTreeSet<(i32, i64)>) -> Option<String> {
     let missing = attempts
         .iter()
@@ -45,7 +46,7 @@ fn stale(attempts: &[Attempt], read: &Read, present: &BTreeSet<(i32, i64)>) -> O
     ))
 }
 
-/// A row that was seen is gone, and the journal does not say so.
+/// Finds a row that was read and is now gone, without a matching loss in the journal.
 fn vanished(
     rows: &BTreeMap<(i32, i64), &Attempt>,
     read: &Read,
@@ -69,8 +70,8 @@ fn vanished(
     ))
 }
 
-/// A position that the row is certainly behind: the end of WAL when it was inserted, or when its writer was
-/// told of an earlier row on the same timeline.
+/// Returns a position that certainly precedes the row: the end of WAL at its insert, or at its
+/// writer's previous acknowledged row on the same timeline.
 fn behind(
     rows: &BTreeMap<(i32, i64), &Attempt>,
     read: &Read,
@@ -82,7 +83,7 @@ fn behind(
     on_timeline.filter_map(|(_, row)| row.before_commit).next()
 }
 
-/// The range has some of what lies between the two positions.
+/// Returns true if the lost range overlaps the interval between the two positions.
 fn may_hold(entry: &HistoryEntry, behind: Option<Lsn>, before: Lsn) -> bool {
     let (Some(from), Some(to)) = (entry.lost_from_lsn, entry.lost_to_lsn) else {
         return false;
@@ -90,7 +91,7 @@ fn may_hold(entry: &HistoryEntry, behind: Option<Lsn>, before: Lsn) -> bool {
     to > from && from < before && behind.is_none_or(|position| position < to)
 }
 
-/// A row was there before anybody sent it.
+/// Finds a row that was read before it was sent.
 fn too_early(attempts: &[Attempt], read: &Read) -> Option<String> {
     let early = attempts
         .iter()
@@ -129,7 +130,7 @@ mod tests {
         let all = attempts(20);
         let seen = |rows| judge(&all, &[read(100, rows)], &present(1..=20), &[]);
         assert!(seen(1..=9).is_empty());
-        // Row 10 was under way: there or not.
+        // Row 10 was in flight, so it may or may not be visible.
         assert!(seen(1..=10).is_empty());
         assert!(!seen(1..=8).is_empty());
     }
@@ -154,7 +155,8 @@ mod tests {
     #[test]
     fn each_row_that_is_gone_has_to_be_in_a_range() {
         let all = attempts(20);
-        // The range ends before row 14 was inserted, begins after row 10 was committed, and has row 12.
+        // The range ends before row 14 was inserted, begins after row 10 was committed, and has
+        // row 12.
         let journal = [lost(2, 1_150, 1_350)];
         let gone = |rows: &[i64]| {
             let left = present((1..=20).filter(|number| !rows.contains(number)));
@@ -188,7 +190,8 @@ mod tests {
     }
 
     proptest! {
-        /// What a single server answers is never blamed; without one acknowledged row it always is.
+        /// Reads from a single server always pass, and always fail if an acknowledged row is
+        /// removed.
         #[test]
         fn a_missing_row_is_always_blamed(at in 50_u64..400, gone in 1_i64..40) {
             let all = attempts(40);

@@ -1,8 +1,8 @@
-//! Judges whether one register for each key explains all answers that its clients got.
+//! Checks that the operations on each key are linearizable.
 //!
-//! Asynchronous replication may roll writes back that were acknowledged. These are left out, with what
-//! was seen of them: whether the loss was permitted and reported is judged by their rows, as every
-//! loss. What is left must be explained by one register for each key.
+//! Asynchronous replication may roll back acknowledged writes. They are excluded, along with the
+//! operations that observed them; the row checker decides whether the loss was permitted and
+//! reported. The rest must be linearizable per key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,21 +11,21 @@ use super::linear::{self, Objection, Step};
 use crate::reader::Read;
 use crate::registers::{Asked, Operation, Told};
 
-/// What came of the registers.
+/// The result of checking the registers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Judgement {
-    /// What nothing explains, in words.
+    /// Descriptions of linearizability violations.
     pub wrong: Vec<String>,
-    /// What could not be judged.
+    /// What could not be checked.
     pub doubts: Vec<String>,
-    /// Operations that were judged.
+    /// The number of operations checked.
     pub judged: usize,
     /// Answers that were left out because they may have seen what was rolled back.
     pub left_out: usize,
 }
 
-/// Judges every key. `present` are the rows that are there in the end; a read that holds the row of an
-/// unanswered write says by when that had happened.
+/// Checks every key. `present` holds the final rows. A read that contains the row of an unanswered
+/// write bounds when that write took effect.
 pub fn judge(
     operations: &[Operation],
     reads: &[Read],
@@ -57,7 +57,8 @@ pub fn judge(
     judgement
 }
 
-/// Of each operation what certainly happened, unless it did not or saw what was rolled back.
+/// Returns the definite effect of each operation, or `None` if it had none or observed a
+/// rolled-back write.
 fn certain(
     operations: &[&Operation],
     reads: &[Read],
@@ -105,13 +106,13 @@ fn certain(
         .collect()
 }
 
-/// It saw the value of a write that is gone.
+/// Returns true if the read saw the value of a lost write.
 fn saw(value: i64, read: &Operation, gone: &[&Operation]) -> bool {
     gone.iter()
         .any(|write| write.asked.value() == Some(value) && write.sent <= read.ended)
 }
 
-/// It found another value than expected, and that may have been one that is gone.
+/// Returns true if the swap's mismatch may have been caused by a lost write.
 fn may_have_met(swap: &Operation, gone: &[&Operation]) -> bool {
     gone.iter().any(|write| {
         write.sent <= swap.ended && (write.timeline.is_none() || write.timeline == swap.timeline)
@@ -180,7 +181,7 @@ mod tests {
         let rolled_back = judge(&history, &[], &present([16]));
         assert_eq!(rolled_back.wrong, Vec::<String>::new());
         assert_eq!((rolled_back.judged, rolled_back.left_out), (2, 3));
-        // The same where nothing was rolled back: the last read is stale.
+        // Without the rollback, the last read is stale.
         assert_eq!(judge(&history, &[], &present([16, 32])).wrong.len(), 1);
     }
 
@@ -194,7 +195,7 @@ mod tests {
         };
         let there = present([16]);
         assert!(judge(&history(16), &[], &there).wrong.is_empty());
-        // Nothing says by when it happened, until a read of all rows does.
+        // Only a full-table read bounds when it took effect.
         assert!(judge(&history(0), &[], &there).wrong.is_empty());
         assert_eq!(
             judge(&history(0), &[read_of(10, &[16])], &there)
@@ -217,9 +218,9 @@ mod tests {
         };
         let nowhere = present([]);
         assert_eq!(judge(&history(Told::Refused), &[], &nowhere).wrong.len(), 1);
-        // Of unknown outcome it may have been there, and lost again.
+        // With an unknown outcome it may have been applied and then lost.
         assert_eq!(judge(&history(Told::Nothing), &[], &nowhere).left_out, 1);
-        // Its row is judged as that of every writer.
+        // Its row is checked like any other writer's.
         let [refused, _] = history(Told::Refused);
         let outcome = refused.attempt().map(|attempt| attempt.outcome);
         assert_eq!(outcome, Some(Outcome::Refused));

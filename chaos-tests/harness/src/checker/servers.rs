@@ -1,27 +1,27 @@
-//! At most one PostgreSQL completes writes, at most one gate is open, an epoch has one start, and neither
-//! epochs nor timelines go back.
+//! Split brain checker: at most one PostgreSQL completes writes, at most one gate is open, an epoch
+//! has one start, and neither epochs nor timelines decrease.
 //!
-//! An acknowledged write was committed somewhere between its sending and its end, and a gate was open at
-//! some moment between question and answer. Only what no choice of these moments explains is a violation.
+//! An acknowledged write was committed, and a gate was open, at some instant between request and
+//! response. A history is a violation only if no choice of these instants explains it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::sampler::{Open, Seen, Server, Via, Write};
 
-/// Direct writes to a member within this time say nothing about P1: it leaves them out while the guard itself is frozen,
-/// and pgha cannot keep an operator from promoting by hand.
+/// A period in which direct writes to a member are exempt from P1. P1 does not cover a frozen
+/// guard, and pgha cannot prevent a manual promotion.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Excuse {
-    /// Whose PostgreSQL.
+    /// The member whose PostgreSQL is exempt.
     pub member: String,
-    /// From here on, on the sampler's clock.
+    /// Start of the period, on the sampler's clock.
     pub from: Duration,
-    /// Up to here.
+    /// End of the period.
     pub until: Duration,
 }
 
-/// What is wrong, in words, and how many writes were left out by an excuse.
+/// Returns descriptions of the violations, and the number of exempt writes.
 pub fn judge(seen: &Seen, excuses: &[Excuse]) -> (Vec<String>, usize) {
     let excused = |write: &&Write| {
         let Via::Direct(name) = &write.via else {
@@ -41,7 +41,8 @@ pub fn judge(seen: &Seen, excuses: &[Excuse]) -> (Vec<String>, usize) {
     (wrong, left_out.len())
 }
 
-/// When somebody certainly served: the end of his first act to the beginning of his last.
+/// The period in which a server was certainly serving: from the end of its first operation to the
+/// start of its last.
 #[derive(Debug, Clone, Copy)]
 struct Span {
     by: Duration,
@@ -58,7 +59,8 @@ impl Span {
         span.still = span.still.max(sent);
     }
 
-    /// Each began an act after the other had ended one: no order of the two explains it.
+    /// Returns true if each started an operation after the other had completed one, so neither can
+    /// have come first.
     fn overlaps(self, other: Self) -> bool {
         self.by < other.still && other.by < self.still
     }
@@ -159,7 +161,7 @@ fn epochs_back(open: &[Open]) -> Vec<String> {
     )
 }
 
-/// Who begins after another has ended must not be lower.
+/// An operation that starts after another has completed must not have a lower number.
 pub(crate) fn goes_back(what: &str, mut acts: Vec<(u64, Duration, Duration)>) -> Vec<String> {
     let mut ends: Vec<(Duration, u64)> = acts.iter().map(|(n, _, ended)| (*ended, *n)).collect();
     ends.sort_unstable();
@@ -198,7 +200,7 @@ mod tests {
         }
     }
 
-    /// Of the server that was started then, in that epoch.
+    /// Sets a write's epoch and server start time.
     fn in_epoch(epoch: u64, started_us: i64, write: Write) -> Write {
         Write {
             server: Server {
@@ -313,7 +315,7 @@ mod tests {
     }
 
     proptest! {
-        /// Real commits of one server after the other are never blamed, however long the answers took.
+        /// Commits of successive servers always pass, however long the responses took.
         #[test]
         fn true_histories_pass(commits in proptest::collection::vec((0_u64..60, 0_u64..60), 1..60)) {
             let mut writes = Vec::new();
@@ -326,7 +328,8 @@ mod tests {
             prop_assert_eq!(judge(&of(writes, Vec::new()), &[]).0, Vec::<String>::new());
         }
 
-        /// A late commit of the predecessor is blamed where its interval lies behind the successor's.
+        /// A commit of the old primary is a violation if its interval lies after one of the new
+        /// primary.
         #[test]
         fn a_late_commit_is_blamed(delay in 1_u64..1000, took in 0_u64..1000) {
             let late = 30 + delay;

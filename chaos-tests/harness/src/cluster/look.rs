@@ -1,5 +1,5 @@
-//! How a test speaks to a cluster, by the control program and the ports; what the cluster says of itself, and waiting
-//! for it to say so.
+//! Access to a test cluster through `pgha-ctl` and the ports, and waiting for it to report a given
+//! state.
 
 use std::time::Duration;
 
@@ -14,21 +14,22 @@ use crate::status::{HistoryEntry, Status};
 use crate::wait;
 
 const PRIMARY_WITHIN: Duration = Duration::from_secs(30);
-/// A standby that was lost may have to be copied first.
+/// A lost standby may have to be re-cloned first.
 const STANDBYS_WITHIN: Duration = Duration::from_secs(90);
 
 impl Cluster {
-    /// The status as any member tells it.
+    /// Fetches the status from any member.
     pub async fn status(&self) -> anyhow::Result<Status> {
         self.ctl().json(&["status"]).await
     }
 
-    /// The journal as any member tells it.
+    /// Fetches the journal from any member.
     pub async fn history(&self) -> anyhow::Result<Vec<HistoryEntry>> {
         self.ctl().json(&["history"]).await
     }
 
-    /// The primary's name. On a busy machine a lease may have lapsed, and the next primary is on its way.
+    /// The primary's name. On a busy machine a lease may have lapsed, and the next primary is on
+    /// its way.
     pub async fn primary(&self) -> anyhow::Result<String> {
         wait::until("a primary", PRIMARY_WITHIN, || async {
             self.status().await?.primary.context("none is known")
@@ -36,7 +37,7 @@ impl Cluster {
         .await
     }
 
-    /// Waits until the status says that all is well.
+    /// Waits until the status shows a healthy cluster.
     pub async fn wait_healthy(&self, within: Duration) -> anyhow::Result<Status> {
         let names = self.names();
         wait::until("a healthy cluster", within, || async {
@@ -72,11 +73,12 @@ impl Cluster {
         .await
     }
 
-    /// Waits until a member that was just started anew supports the primary again. It promises nothing before the
-    /// promises of the process before it are over, and the primary needs the other voters until then.
+    /// Waits until a restarted member grants the primary's lease again. It grants nothing until its
+    /// previous process's grants have expired, and until then the primary depends on the other
+    /// voters.
     pub async fn wait_support_again(&self, name: &str, within: Duration) -> anyhow::Result<()> {
-        // Other members show what the process before it reported, for a moment: only its own answer proves that it
-        // supports the primary.
+        // Other members briefly show the previous process's report, so only the member's own
+        // response proves that it supports the primary.
         let (any, own) = (self.ctl(), self.ctl_of(name)?);
         for (supports, ctl) in [(false, any), (true, own)] {
             let what = format!("{name} supports the primary: {supports}");
@@ -92,7 +94,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits for a primary that is not `former`; its name.
+    /// Waits for a primary other than `former`, and returns its name.
     pub async fn wait_primary_other_than(
         &self,
         former: &str,
@@ -117,7 +119,7 @@ impl Cluster {
         self.network.as_ref().map(Network::client)
     }
 
-    /// `pgha-ctl` with every member as endpoint, from where clients sit.
+    /// `pgha-ctl` with every member as endpoint, run in the client namespace.
     pub fn ctl(&self) -> Ctl {
         Ctl {
             program: self.binaries.pgha_ctl.clone(),
@@ -147,22 +149,22 @@ impl Cluster {
         }
     }
 
-    /// Where a member answers orders, from where clients sit.
+    /// The gRPC port of a member, reached from the client namespace.
     pub fn orders(&self, name: &str) -> anyhow::Result<Target> {
         Ok(self.target(self.member(name)?.addresses.raft))
     }
 
-    /// The read-write port of a member, from where clients sit.
+    /// The read-write port of a member, reached from the client namespace.
     pub fn read_write(&self, name: &str) -> anyhow::Result<Target> {
         Ok(self.target(self.member(name)?.addresses.read_write))
     }
 
-    /// The read-only port of a member, from where clients sit.
+    /// The read-only port of a member, reached from the client namespace.
     pub fn read_only(&self, name: &str) -> anyhow::Result<Target> {
         Ok(self.target(self.member(name)?.addresses.read_only))
     }
 
-    /// PostgreSQL of a member itself, from the member's own host: only from there it lets in.
+    /// A member's PostgreSQL, reached from its own host: it accepts direct logins only from there.
     pub fn direct(&self, name: &str) -> anyhow::Result<Target> {
         let member = self.member(name)?;
         let namespace = member.namespace.clone();

@@ -1,5 +1,4 @@
-//! A cluster under test: everything that it needs before its processes start, its members by name, and those that
-//! come later.
+//! A cluster under test: its setup, access to its members by name, and adding members.
 
 mod look;
 
@@ -19,17 +18,18 @@ use crate::options::{Addresses, ClusterOptions, PASSWORD, Ports};
 use crate::process;
 use crate::scratch::{Scratch, SmallDisk};
 
-/// Empty directories to healthy, on a machine that is busy with other tests.
+/// Time limit from empty directories to a healthy cluster, on a machine that is busy with other
+/// tests.
 pub const FORMED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Members, where they are, and how to speak to them. Ends everything it started when dropped, and
-/// prints the logs unless [`Cluster::finish`] was called.
+/// The members of a test cluster and their resources. When dropped, it stops everything that it
+/// started, and prints the logs unless [`Cluster::finish`] was called.
 pub struct Cluster {
     /// In the order of their names, n1 first.
     pub members: Vec<Member>,
     /// The account of the daemons.
     pub account: Account,
-    /// The programs, where the account can reach them.
+    /// The binaries, at a path that the account can access.
     pub binaries: Binaries,
     /// The file with the cluster's secret, where it has one.
     pub secret: Option<PathBuf>,
@@ -54,7 +54,7 @@ impl Cluster {
         Self::start_with(ClusterOptions::new(members)).await
     }
 
-    /// Started and healthy.
+    /// Starts a cluster with these options and waits until it is healthy.
     pub async fn start_with(options: ClusterOptions) -> anyhow::Result<Self> {
         let mut cluster = Self::prepare(options)?;
         for member in &mut cluster.members {
@@ -64,7 +64,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Says that the test passed: the logs need not be shown, the directory need not be kept.
+    /// Marks the test as passed, so that the logs are not printed and the directory is removed.
     pub fn finish(mut self) {
         self.finished = true;
     }
@@ -75,7 +75,7 @@ impl Cluster {
         self.finished = true;
     }
 
-    /// Freezes or thaws must never outlive a test.
+    /// Thaws all members: frozen processes must never outlive a test.
     fn thaw_all(&self) {
         for member in &self.members {
             let _nothing_there = member.thaw(Part::Node);
@@ -101,13 +101,13 @@ impl Drop for Cluster {
             self.scratch.keep();
         }
         self.thaw_all();
-        // Their processes end here, before the network and the directory that they use.
+        // Stop the processes before removing the network and directory that they use.
         self.members.clear();
     }
 }
 
 impl Cluster {
-    /// Everything but the processes.
+    /// Sets up a cluster without starting its processes.
     pub fn prepare(options: ClusterOptions) -> anyhow::Result<Self> {
         let account = Account::detect()?;
         let scratch = Scratch::new(&account)?;
@@ -166,7 +166,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// The next member, which finds the others by this flag; not started yet. Returns its name.
+    /// Adds a member that finds its peers through the flag in `others`, without starting it.
+    /// Returns its name.
     fn add(
         &mut self,
         at: Addresses,
@@ -261,7 +262,7 @@ impl Cluster {
         Ok(&self.members[self.index(name)?])
     }
 
-    /// The member of that name, to do something to.
+    /// The member of that name, mutably.
     pub fn member_mut(&mut self, name: &str) -> anyhow::Result<&mut Member> {
         let index = self.index(name)?;
         Ok(&mut self.members[index])

@@ -1,5 +1,5 @@
-//! Whether a program still takes what a line of the list says. `--help` after it ends the program before it does
-//! anything, and only once all before it was understood.
+//! Checks that the binaries still accept each listed input. A trailing `--help` makes a command
+//! exit without doing anything, but only after all earlier arguments have been parsed.
 
 use std::fmt::Display;
 use std::io::Write;
@@ -17,7 +17,7 @@ use crate::ctl::Answer;
 /// The least that a configuration needs.
 const BASE: [(&str, &str); 2] = [("name", "n1"), ("advertise", "127.0.0.1:7400")];
 
-/// Why it does not, if so.
+/// Returns why the input in this line is rejected, if it is.
 pub(super) fn refusal(programs: &Programs, line: &str) -> anyhow::Result<Option<String>> {
     let (sort, rest) = line.split_once(' ').context("a line without a sort")?;
     match sort {
@@ -35,7 +35,7 @@ pub(super) fn refusal(programs: &Programs, line: &str) -> anyhow::Result<Option<
         "reason" => Ok(gone(Reason::ALL.iter().any(|reason| reason.code() == rest))),
         "role" => Ok(gone(is_word::<Role>(rest))),
         "state" => Ok(gone(is_word::<MemberState>(rest))),
-        // What programs print is looked at where it is printed.
+        // Output is checked by the tests that produce it.
         _ => Ok(None),
     }
 }
@@ -44,13 +44,13 @@ fn gone(is_there: bool) -> Option<String> {
     (!is_there).then(|| "it is gone".to_owned())
 }
 
-/// Whether `pgha-ctl` has this word for one of these.
+/// Returns true if `word` is the name that `pgha-ctl` uses for a variant of `T`.
 fn is_word<T: DeserializeOwned + Display>(word: &str) -> bool {
     let known = serde_json::from_value::<T>(Value::from(word));
     known.is_ok_and(|known| known.to_string() == word)
 }
 
-/// The first refusal of one of the values that `rest` allows for its subject.
+/// Tries each value that `rest` allows for its subject, and returns the first rejection.
 fn each(
     rest: &str,
     mut one: impl FnMut(&str, &str) -> anyhow::Result<Option<String>>,
@@ -64,13 +64,13 @@ fn each(
     Ok(None)
 }
 
-/// A value of a kind; a kind in small letters is the value itself.
+/// Returns an example value of a type. A lowercase type is a literal value.
 fn example(kind: &str) -> &str {
     match kind {
         "BOOL" => "true",
         "DIR" => "/srv/pgha",
         "FD" | "MS" | "N" => "5000",
-        // A password is the only line of its file, and every Linux has this one.
+        // A password file has a single line, like this file, which exists on every Linux system.
         "FILE" => "/proc/self/comm",
         "DAYS" | "NUMBER" | "SECONDS" => "10",
         "FORMAT" => "json",
@@ -135,7 +135,7 @@ fn report(
     })
 }
 
-/// Why the key does not have its value from there, if so.
+/// Returns an error message unless the key's value came from `source`.
 fn is_from(source: &str, key: &str, report: Result<Value, String>) -> Option<String> {
     match report {
         Ok(report) if report["keys"][key]["source"] == source => None,
@@ -146,7 +146,7 @@ fn is_from(source: &str, key: &str, report: Result<Value, String>) -> Option<Str
 
 fn from_file(programs: &Programs, key: &str, value: &str) -> anyhow::Result<Option<String>> {
     let list = format!("[{value}]");
-    // A list of settings is one also with a single item.
+    // A list of settings needs list syntax even with a single item.
     let is_list = matches!(key, "initial" | "pooler.parameters");
     let value = if is_list { &list } else { value };
     let mut entries = vec![(key, value)];
@@ -176,7 +176,7 @@ fn variable(programs: &Programs, rest: &str) -> anyhow::Result<Option<String>> {
         return from_file(programs, "cluster", "orders");
     }
     if name == "PGHA_ENDPOINTS" {
-        // A program reads it before its command, which asks no member.
+        // The variable is parsed before the command runs, and this command contacts no member.
         let answer = programs.run(&["pgha-ctl", "version"], &[(name, "nowhere")])?;
         return Ok((answer.code != 2).then(|| "it is not read".to_owned()));
     }

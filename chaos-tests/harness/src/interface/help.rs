@@ -1,9 +1,10 @@
-//! Commands, flags and variables as the help tells them: what a list may not have yet.
+//! Extracts commands, flags and variables from the help output, to find those that are not yet
+//! listed.
 
 use super::Programs;
 use super::accepts;
 
-/// Names that the help of the command above does not show as commands.
+/// Commands that their parent's help does not list.
 const HIDDEN: [&str; 8] = [
     "pgha release",
     "pgha-ctl cluster",
@@ -26,7 +27,7 @@ struct Flag {
     variable: Option<String>,
 }
 
-/// Lines for both programs.
+/// Returns the interface lines for both binaries.
 pub(super) fn lines(programs: &Programs) -> anyhow::Result<Vec<String>> {
     let mut found = Vec::new();
     for program in ["pgha", "pgha-ctl"] {
@@ -61,7 +62,7 @@ pub(super) fn lines(programs: &Programs) -> anyhow::Result<Vec<String>> {
     Ok(found)
 }
 
-/// `known` are the flags of the commands above, which go with this one too.
+/// `known` holds the flags inherited from parent commands.
 fn below(
     programs: &Programs,
     command: &str,
@@ -84,7 +85,7 @@ fn below(
     for name in commands(&help) {
         let command = format!("{command} {name}");
         found.push(format!("command {command}"));
-        // One command stands for all that take the flags of every command.
+        // Global flags are listed for one representative command.
         let known = if command == "pgha-ctl status" {
             &[]
         } else {
@@ -119,7 +120,7 @@ fn flags(help: &str) -> Vec<Flag> {
         let Some(flag) = flags.last_mut() else {
             continue;
         };
-        // A variable may stand in the next line.
+        // The variable may be wrapped onto the next line.
         text.push_str(line);
         text.push(' ');
         let variable = text.split_once("[env: ").map(|(_, rest)| rest);

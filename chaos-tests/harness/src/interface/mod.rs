@@ -1,6 +1,8 @@
-//! What users rely on, held against the programs of this build: `docs/interface.txt`, one promise a line.
+//! Compatibility check of this build against `docs/interface.txt`, which lists one guarantee per
+//! line.
 //!
-//! [`Seen`] has what programs print, with its kinds. [`Programs::accept_the_list`] tries what they accept.
+//! [`Seen`] checks the binaries' output and its types. [`Programs::accept_the_list`] checks the
+//! input that they accept.
 
 mod accepts;
 mod help;
@@ -19,13 +21,13 @@ use crate::ctl::Answer;
 
 pub use seen::Seen;
 
-/// Adds what the programs have and the list has not, for a release. It never changes a line that is there.
+/// If set, adds new interface items to the list, for a release. Existing lines never change.
 const UPDATE_VARIABLE: &str = "PGHA_UPDATE_GOLDEN";
 
 /// Tests that run side by side may add to the list.
 static FILE: Mutex<()> = Mutex::new(());
-/// What the guard of 0.1.0 writes for `pgha release`, here without a guard to tell. A guard outlives the sidecar that
-/// started it, and the file of the program may be a newer one by then.
+/// What the guard of 0.1.0 writes to `pgha release`, here with no peer to notify. A guard outlives
+/// the sidecar that started it, and the binary may have been replaced by then.
 const RELEASE_NOTE: &str = r#"{"cluster_id":"c","generation":1,"epoch":1,"holder":"n1","peers":[],
     "secret":"0000000000000000000000000000000000000000000000000000000000000000",
     "seen_to_fenced_us":1,"seen_to_empty_us":1,"cause":"deadline"}"#;
@@ -38,7 +40,8 @@ pub fn promises() -> anyhow::Result<Vec<String>> {
     Ok(lines.map(str::to_owned).collect())
 }
 
-/// What a line is about, and the kinds that it allows: none of a command, a reason, or a flag without a value.
+/// Splits a line into its subject and the allowed types. Commands, reasons and flags without a
+/// value have no type.
 pub fn parts(line: &str) -> (&str, Vec<&str>) {
     let bare = ["command ", "reason ", "role ", "state "]
         .iter()
@@ -60,7 +63,7 @@ pub fn takes_a_cluster(line: &str) -> bool {
         "json ",
         "metric ",
     ];
-    // Some orders have tests of their own, which look at what is printed.
+    // Some operations have their own tests, which check their output.
     let elsewhere = [
         "json check-config ",
         "json quorum recover ",
@@ -70,7 +73,7 @@ pub fn takes_a_cluster(line: &str) -> bool {
     starts(&sorts) && !starts(&elsewhere)
 }
 
-/// Fails with every promise that is broken.
+/// Fails with the list of broken guarantees.
 pub fn all_kept(broken: &[String]) -> anyhow::Result<()> {
     anyhow::ensure!(
         broken.is_empty(),
@@ -81,7 +84,8 @@ pub fn all_kept(broken: &[String]) -> anyhow::Result<()> {
 }
 
 impl Programs {
-    /// Fails where a command, flag, variable, key, setting or reason of the list is gone or takes something else.
+    /// Fails where a command, flag, variable, key, setting or reason of the list is gone or takes
+    /// something else.
     pub fn accept_the_list(&self) -> anyhow::Result<()> {
         add(help::lines(self)?)?;
         let mut broken = Vec::new();
@@ -94,7 +98,7 @@ impl Programs {
     }
 }
 
-/// Where an update is asked for, writes those of `lines` whose subject the list has not.
+/// If an update is requested, adds the `lines` whose subject is not yet in the list.
 fn add(lines: impl IntoIterator<Item = String>) -> anyhow::Result<()> {
     if std::env::var_os(UPDATE_VARIABLE).is_none() {
         return Ok(());
@@ -116,17 +120,17 @@ fn file() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/interface.txt")
 }
 
-/// Both programs.
+/// Runs `pgha` and `pgha-ctl`.
 #[derive(Debug)]
 pub struct Programs(Binaries);
 
 impl Programs {
-    /// Those of this build.
+    /// Finds the binaries of this build.
     pub fn find() -> anyhow::Result<Self> {
         Ok(Self(Binaries::find()?))
     }
 
-    /// Runs the first of these words with the others, in an environment of these variables alone.
+    /// Runs the command line `words` with only these environment variables.
     pub fn run(&self, words: &[&str], variables: &[(&str, &str)]) -> anyhow::Result<Answer> {
         self.told(words, variables, "")
     }
@@ -153,7 +157,7 @@ impl Programs {
             .stderr(Stdio::piped());
         let mut child = command.spawn().with_context(|| format!("{words:?}"))?;
         if let Some(mut stdin) = child.stdin.take() {
-            // A program that reads nothing may have ended already.
+            // A command that reads no input may have exited already.
             let _ = stdin.write_all(input.as_bytes());
         }
         Ok(child.wait_with_output()?.into())

@@ -1,4 +1,4 @@
-//! What programs printed and a running cluster answered, by its place and kind.
+//! Records the output of the binaries and of a running cluster, by path and type.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::member::Member;
 use crate::netns::Namespace;
 use crate::{Cluster, http};
 
-/// Objects whose fields are data: what they are called is no promise.
+/// Objects used as maps: their keys are data and not part of the interface.
 const MAPS: [&str; 6] = [
     "keys",
     "own_parameters",
@@ -18,7 +18,7 @@ const MAPS: [&str; 6] = [
     "tags",
     "values",
 ];
-/// Questions that change nothing.
+/// Commands that change nothing.
 const QUESTIONS: [&str; 12] = [
     "status",
     "events",
@@ -39,13 +39,13 @@ const QUESTIONS: [&str; 12] = [
 pub struct Seen(BTreeMap<String, BTreeMap<String, usize>>);
 
 impl Seen {
-    /// Takes down one sight.
+    /// Records one observation.
     pub fn note(&mut self, subject: &str, kind: &str) {
         let kinds = self.0.entry(subject.to_owned()).or_default();
         *kinds.entry(kind.to_owned()).or_default() += 1;
     }
 
-    /// Takes down every field of what `command` printed, at the path that jq has for it.
+    /// Records every field of `command`'s output under its jq path.
     pub fn json(&mut self, command: &str, text: &str) -> anyhow::Result<()> {
         self.value(command, ".", &serde_json::from_str(text)?);
         Ok(())
@@ -85,7 +85,8 @@ impl Seen {
         }
     }
 
-    /// Fails unless all that was seen is of a promised kind, and all that is `due` here was seen.
+    /// Fails unless every observed value has a guaranteed type, and every line selected by `due`
+    /// was observed.
     pub fn keeps(&self, due: impl Fn(&str) -> bool) -> anyhow::Result<()> {
         let new = self.0.iter().map(|(subject, kinds)| {
             let kinds: Vec<&str> = kinds.keys().map(String::as_str).collect();
@@ -103,7 +104,7 @@ impl Seen {
     fn breaks(&self, line: &str, due: &impl Fn(&str) -> bool) -> Option<String> {
         let (subject, promised) = parts(line);
         let Some(kinds) = self.0.get(subject) else {
-            // Of an empty list there is no item to look at, only the list.
+            // An empty list has no items to check, only the list itself.
             let root = subject.rfind(' ').filter(|_| subject.starts_with("json "));
             let root = root.map(|end| format!("{} .", &subject[..end]));
             let printed = root.is_some_and(|root| self.0.contains_key(&root));
@@ -145,7 +146,8 @@ fn kind(value: &Value) -> &'static str {
 }
 
 impl Seen {
-    /// Asks the first of these members all that `pgha-ctl` can ask, and each of them over HTTP.
+    /// Runs every read-only `pgha-ctl` command against the first member, and queries each member
+    /// over HTTP.
     pub async fn look(&mut self, cluster: &Cluster, names: &[&str]) -> anyhow::Result<()> {
         let client = cluster.client();
         for name in names {
@@ -162,7 +164,7 @@ impl Seen {
             let answer = ctl
                 .run(&[&["--output", "json"], &words[..]].concat())
                 .await?;
-            // Where there is nothing to tell yet the answer is an error.
+            // A command with nothing to report yet returns an error.
             if !answer.stdout.is_empty() {
                 self.json(question, &answer.stdout)?;
             }
@@ -170,7 +172,7 @@ impl Seen {
         Ok(())
     }
 
-    /// Changes a setting, and is refused an order.
+    /// Records the output of a settings change and of a rejected operation.
     pub async fn change(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
         let ctl = cluster.ctl();
         let unknown = ["switchover", "--to", "no-such-member", "--yes"];
@@ -190,7 +192,7 @@ impl Seen {
         Ok(())
     }
 
-    /// Every listed question; that of a path that is gone has another code.
+    /// Sends every listed HTTP request. A removed path shows up as a different status code.
     async fn health(&mut self, member: &Member, from: Option<&Namespace>) -> anyhow::Result<()> {
         for line in promises()? {
             let (subject, _) = parts(&line);

@@ -23,7 +23,7 @@ pub const TABLE: &str = "CREATE TABLE IF NOT EXISTS pgha_load \
 const INSERT: &str = "INSERT INTO pgha_load VALUES ($1, $2) RETURNING";
 const POSITION: &str = "SELECT pg_current_wal_insert_lsn()::text";
 
-/// How to load.
+/// Options for an insert client.
 #[derive(Clone)]
 pub struct LoadOptions {
     /// Tried in turn when a connection fails.
@@ -32,11 +32,12 @@ pub struct LoadOptions {
     pub writer: i32,
     /// Pause between two rows.
     pub every: Duration,
-    /// Time to connect. The port holds for up to ten seconds; a patient client sees no refusal.
+    /// Connect timeout. The port holds a connection for up to ten seconds, so a client that waits
+    /// longer sees no refusal.
     pub connect_within: Duration,
     /// Time for a statement to be answered.
     pub answer_within: Duration,
-    /// Ask for the end of WAL after each row, for the judgement of losses.
+    /// Query the end of WAL after each row, so that losses can be checked.
     pub positions: bool,
     /// Keep a session on a standby and try again, instead of reconnecting.
     pub awaits_promotion: bool,
@@ -49,7 +50,7 @@ pub struct Load {
 }
 
 impl LoadOptions {
-    /// The client whose gaps docs/performance.md has.
+    /// The default client, whose write gaps are reported in docs/performance.md.
     pub const fn new(writer: i32, targets: Vec<Target>) -> Self {
         Self {
             targets,
@@ -64,19 +65,19 @@ impl LoadOptions {
 }
 
 impl Load {
-    /// Starts after the table was made.
+    /// Creates the table and starts the client.
     pub async fn start(options: LoadOptions) -> anyhow::Result<Self> {
         let first = options.targets.first().context("a load needs a port")?;
         first.run(TABLE).await?;
         Ok(Self::resume(options))
     }
 
-    /// Starts on a table that is there.
+    /// Starts the client on an existing table.
     pub fn resume(options: LoadOptions) -> Self {
         Self::begin(options, Instant::now())
     }
 
-    /// As [`Load::resume`], on the clock of others: its times count from `origin`.
+    /// Like [`Load::resume`], with times relative to a shared `origin`.
     pub(crate) fn begin(options: LoadOptions, origin: Instant) -> Self {
         let answer_within = options.answer_within;
         let mut witness = Witnesses::new(origin);
@@ -136,7 +137,7 @@ impl Load {
         .await
     }
 
-    /// Ends the client after its current row; what it did.
+    /// Stops the client after its current row, and returns its record.
     pub async fn stop(self) -> anyhow::Result<Record> {
         let patience = PATIENCE * 20 + self.answer_within;
         self.witness.end("the load", patience).await

@@ -10,16 +10,16 @@ use pgha_core::Lsn;
 pub enum Outcome {
     /// ReadyForQuery came after the commit.
     Acknowledged,
-    /// The server said no before it could have committed.
+    /// The server rejected it before it could have committed.
     Refused,
     /// Anything else: the row may be there or not.
     Unknown,
 }
 
 impl Outcome {
-    /// Of a statement that ended with an error. Only what PostgreSQL says before it executes the statement is a
-    /// definite no (manual, appendix A): read only transaction, cannot connect now. An administrator's shutdown
-    /// can hit a commit that already waits, so it is unknown.
+    /// Classifies a failed statement. Only errors that PostgreSQL raises before execution are
+    /// definite (manual, appendix A): read only transaction, cannot connect now. An administrator
+    /// shutdown can interrupt a commit that is already waiting, so its outcome is unknown.
     pub fn of(error: &tokio_postgres::Error) -> Self {
         match error.code().map(|state| state.code()) {
             Some("25006" | "57P03") => Self::Refused,
@@ -35,11 +35,11 @@ pub struct Attempt {
     pub writer: i32,
     /// The client's counter.
     pub number: i64,
-    /// Since the start of the load.
+    /// When it was sent, relative to the start of the load.
     pub sent: Duration,
-    /// Since the start of the load.
+    /// When it completed, relative to the start of the load.
     pub ended: Duration,
-    /// What came of it.
+    /// The outcome as the client saw it.
     pub outcome: Outcome,
     /// End of WAL after the row and before its commit record, on its primary.
     pub before_commit: Option<Lsn>,
@@ -50,7 +50,7 @@ pub struct Attempt {
 }
 
 impl Attempt {
-    /// Whether the server said that the row is safe.
+    /// Whether the server acknowledged the commit.
     pub fn is_acknowledged(&self) -> bool {
         self.outcome == Outcome::Acknowledged
     }
@@ -58,7 +58,8 @@ impl Attempt {
 
 #[cfg(test)]
 impl Attempt {
-    /// The row of that number: acknowledged on timeline 1, in its time, between its own positions.
+    /// An example row, acknowledged on timeline 1, with times and positions derived from its
+    /// number.
     pub(crate) fn example(number: i64) -> Self {
         let at = number.unsigned_abs();
         Self {
@@ -102,7 +103,7 @@ impl Record {
         self.attempts.iter().filter(|row| row.is_acknowledged())
     }
 
-    /// Connections that were answered with a refusal, not merely given up by the client.
+    /// Counts the connections that were refused, as opposed to timed out.
     pub fn refused_connections(&self) -> u64 {
         let given_up = |kind: &str| kind == "silent" || kind == "prepare: silent";
         self.failed_connections

@@ -1,4 +1,4 @@
-//! The processes of a member: which of them a fault is aimed at, and how it strikes them.
+//! Finds, kills, freezes and thaws the processes of a member.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use crate::process::{self, Process};
 
 /// How PostgreSQL titles a session of the superuser that came over TCP: name, database, address.
 const SESSION: &str = ": postgres postgres 1";
-/// A process that waits for a disk stops once it has answered.
+/// A process that waits for disk I/O stops only when the I/O completes.
 const FROZEN_WITHIN: Duration = Duration::from_secs(10);
 
 /// Which processes of a member a fault is aimed at.
@@ -25,7 +25,7 @@ pub enum Part {
     Postgres,
     /// One of PostgreSQL's processes that serves a session.
     Backend,
-    /// Everything of the member.
+    /// All processes of the member.
     Node,
 }
 
@@ -72,7 +72,7 @@ impl Member {
         found
     }
 
-    /// A pid file outlives its process, and the number may be somebody else's by now.
+    /// A pid file outlives its process, and the pid may have been reused.
     fn is_ours(&self, pid: i32) -> bool {
         let started = self
             .sidecar
@@ -90,9 +90,10 @@ impl Member {
             .collect()
     }
 
-    /// The processes of a part; [`NothingThere`] where there are none, for a fault that hits nothing is none.
+    /// Returns the processes of a component. Fails with [`NothingThere`] if there are none, because
+    /// the fault would have no effect.
     pub fn part(&self, part: Part) -> anyhow::Result<Vec<Process>> {
-        // A part that has ended has no number, or one without a process.
+        // A component that has exited has no pid, or a stale one.
         let one = |pid: anyhow::Result<i32>| pid.ok().and_then(Process::of).into_iter().collect();
         let found: Vec<Process> = match part {
             Part::Sidecar => one(self.sidecar_pid()),
@@ -110,8 +111,8 @@ impl Member {
         Ok(alive)
     }
 
-    /// `kill -9` of a part. A whole node is stopped first, so that no process of it acts on the
-    /// death of another: a host that loses power does not either.
+    /// Sends SIGKILL to a component. A whole node is frozen first so that, as in a power failure,
+    /// no process reacts to the death of another.
     pub fn kill(&mut self, part: Part) -> anyhow::Result<()> {
         if part == Part::Node {
             self.freeze(part)?;
@@ -123,8 +124,8 @@ impl Member {
         Ok(())
     }
 
-    /// SIGSTOP of a part, until a look finds that all stand still: a process that was forked between a look and
-    /// the signals would run on alone. An error leaves no process stopped.
+    /// Sends SIGSTOP to a component until a scan finds all its processes stopped: one forked
+    /// between scan and signal would keep running. On error no process is left stopped.
     pub fn freeze(&self, part: Part) -> anyhow::Result<()> {
         let end = Instant::now() + FROZEN_WITHIN;
         while Instant::now() < end {
@@ -140,8 +141,8 @@ impl Member {
         anyhow::bail!("not all of {part:?} of {} stands still", self.name)
     }
 
-    /// SIGCONT of a part. PostgreSQL comes first: the guard may suspend it as soon as it runs, and would kill it for
-    /// a later SIGCONT.
+    /// Sends SIGCONT to a component. PostgreSQL comes first: the guard may suspend it as soon as it
+    /// runs, and would kill it for a later SIGCONT.
     pub fn thaw(&self, part: Part) -> anyhow::Result<()> {
         let postgres = self.postgres_processes();
         let mut processes = self.part(part)?;
@@ -170,7 +171,7 @@ mod tests {
 
     const WITHIN: Duration = Duration::from_secs(30);
 
-    /// As a postmaster does it whose clients come and go.
+    /// Forks continuously, like a postmaster with short-lived clients.
     const FORKS: &[u8] = b"#!/bin/sh\nfor n in $(seq 1000); do sleep 30 & done\nwait\n";
 
     #[test]

@@ -9,7 +9,7 @@ use crate::mix::link::{Driver, Failure, Link};
 use crate::mix::{Class, Doing, Stage};
 use crate::sql::Target;
 
-/// Longer than the ports hold, so that it is the port that gives up, if anybody.
+/// Longer than the ports hold a connection, so that the port times out first.
 const PATIENCE: Duration = Duration::from_secs(15);
 /// A cancel request that comes too early is lost, so it is repeated.
 const CANCEL_EVERY: Duration = Duration::from_millis(500);
@@ -17,18 +17,18 @@ const SLEEP: &str = "SELECT pg_sleep(600)";
 /// PostgreSQL manual, appendix A: query canceled.
 const CANCELLED: &str = "57014";
 
-/// What became of one client.
+/// The outcome of one client.
 #[derive(Debug, Clone)]
 pub struct Fate {
-    /// The session of before the fault still answered after it.
+    /// The session opened before the fault still worked after it.
     pub session_kept: bool,
-    /// The code that ended the session, where the server said one.
+    /// The SQLSTATE that terminated the session, if the server sent one.
     pub session_code: Option<String>,
-    /// Of a client in a transaction: it could commit, and its row is there.
+    /// For a client in a transaction: whether it could commit and its row exists.
     pub committed: Option<bool>,
-    /// Statements that hung, and long ones that ended otherwise than by a cancel or a cut.
+    /// Statements that hung, and long statements that ended without a cancel or a disconnect.
     pub odd_ends: Vec<String>,
-    /// SQLSTATE or words of every attempt to connect again that was not answered with a session.
+    /// The SQLSTATE or message of each failed reconnect attempt.
     pub refusals: Vec<String>,
     /// Time to the new session.
     pub reconnected_in: Duration,
@@ -42,7 +42,7 @@ pub(super) struct MixClient {
 }
 
 impl Fate {
-    /// What the session met: `kept`, an SQLSTATE, or `cut` for an end without a word.
+    /// Returns `kept`, an SQLSTATE, or `cut` for a disconnect without an error message.
     pub fn met(&self) -> &str {
         match &self.session_code {
             _ if self.session_kept => "kept",
@@ -158,12 +158,12 @@ impl MixClient {
                     .odd_ends
                     .push("the long statement ended by itself".to_owned()),
             }
-            // psql ends with its first error.
+            // psql exits on its first error.
             link = (self.class.driver == Driver::TokioPostgres).then_some(open);
         }
     }
 
-    /// A new session, and the proof that it is the primary's.
+    /// Opens a new session and verifies that it is on the primary.
     async fn come_back(&self, fate: &mut Fate) -> anyhow::Result<()> {
         let started = Instant::now();
         let mut link = loop {
@@ -231,11 +231,12 @@ impl MixClient {
     }
 }
 
-/// Returns once the statement ended; the requests end with it.
+/// Runs a long statement and sends cancel requests until it ends.
 async fn sleep_and_cancel(link: &mut Link) -> Result<Vec<String>, Failure> {
     let canceller = link.canceller();
     let requests = async {
-        // The first look at a statement that has not begun yet would be for nothing, and ends psql.
+        // Delay the first request: before the statement starts, it cancels nothing and terminates
+        // psql.
         let mut tick =
             tokio::time::interval_at(tokio::time::Instant::now() + CANCEL_EVERY, CANCEL_EVERY);
         loop {

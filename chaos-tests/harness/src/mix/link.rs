@@ -25,14 +25,15 @@ pub enum Driver {
 /// How a statement, or the connection, failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Failure {
-    /// SQLSTATE where the server said one.
+    /// The SQLSTATE, if the server sent one.
     pub(super) code: Option<String>,
-    /// In words.
+    /// The error message.
     pub(super) text: String,
 }
 
 impl Failure {
-    /// psql was interrupted before it had sent the statement: it ends without a word.
+    /// Returns true if psql was interrupted before it sent the statement, in which case it exits
+    /// silently.
     pub(super) fn came_too_early(&self) -> bool {
         self.code.is_none() && self.text.trim().is_empty()
     }
@@ -49,13 +50,13 @@ pub(super) enum Link {
     Tokio(Session, Target),
 }
 
-/// A statement that is neither answered nor broken off within this is a hang.
+/// A statement that neither completes nor fails within this time counts as hung.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
-/// A session that takes no statement has ended, or is about to.
+/// A session that rejects a statement has closed, or is about to.
 const LAST_WORDS_WITHIN: Duration = Duration::from_secs(5);
 
 impl Link {
-    /// Connects; a held connection is waited for up to `patience`.
+    /// Connects, waiting up to the timeout while the port holds the connection.
     pub(super) async fn open(
         driver: Driver,
         target: &Target,
@@ -73,7 +74,7 @@ impl Link {
         }
     }
 
-    /// Runs one statement; the first column of its rows.
+    /// Runs one statement and returns the first column of its rows.
     pub(super) async fn run(&mut self, sql: &str) -> Result<Vec<String>, Failure> {
         let answer = tokio::time::timeout(ANSWER_WITHIN, self.ask(sql)).await;
         answer.unwrap_or_else(|_| {
@@ -94,7 +95,7 @@ impl Link {
         }
     }
 
-    /// What cancels the statement that runs on this session, from beside it.
+    /// Returns a handle that cancels this session's running statement.
     pub(super) fn canceller(&self) -> Canceller {
         match self {
             Self::Psql(psql) => Canceller::Interrupt(psql.pid()),
@@ -105,7 +106,8 @@ impl Link {
     }
 }
 
-/// The task that drives the session hears what a server says between two statements.
+/// Finds the cause of a failure. Errors sent between two statements are received by the connection
+/// task.
 async fn broken_off(session: &mut Session, error: &tokio_postgres::Error) -> Failure {
     let last_words = match error.code() {
         Some(_) => None,
@@ -145,7 +147,7 @@ impl Canceller {
     }
 }
 
-/// psql fed line by line; it ends at the first error, as `ON_ERROR_STOP` makes it.
+/// psql, fed line by line. `ON_ERROR_STOP` makes it exit on the first error.
 pub(super) struct Psql {
     child: Child,
     input: ChildStdin,
@@ -252,7 +254,7 @@ impl Psql {
         }
     }
 
-    /// What psql said last; it closes stderr as it ends, so the collector ends as well.
+    /// Returns psql's last error. The collector finishes when psql exits and closes stderr.
     async fn failure(&mut self) -> Failure {
         let _ended = tokio::time::timeout(Duration::from_secs(5), &mut self.collector).await;
         let text = self.errors.lock().clone();

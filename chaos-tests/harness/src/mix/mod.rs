@@ -1,4 +1,5 @@
-//! Fifty clients of every kind beside a fault: what becomes of each kind is a table in the test.
+//! A mix of fifty clients of different kinds that run during a fault. The test has a table of the
+//! expected outcome for each kind.
 
 mod client;
 mod link;
@@ -18,12 +19,13 @@ pub use link::Driver;
 
 /// Clients of each class: 12 classes make 48, two insert loads make 50.
 const CLIENTS_PER_CLASS: usize = 4;
-/// All clients connected and at their work, on a busy machine.
+/// Time for all clients to connect and start working, on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(40);
-/// Fate of the old session, a new one, and its proof: longer than the hold of the ports.
+/// Time to check the old session, and to open and verify a new one. Longer than the ports hold a
+/// connection.
 const TOLD_WITHIN: Duration = Duration::from_secs(60);
 
-/// What a client does when the fault strikes.
+/// What a client is doing when the fault is injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Doing {
     /// Between two statements, outside a transaction.
@@ -45,12 +47,12 @@ pub struct Class {
     pub doing: Doing,
 }
 
-/// Where the clients are, as they are told.
+/// The stage of the test, as broadcast to the clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     /// Connect and begin to work.
     Working,
-    /// The fault struck and writes work again: tell what became of the session, get a new one.
+    /// Writes work again after the fault: report the old session's outcome and reconnect.
     ServiceIsBack,
 }
 
@@ -73,8 +75,8 @@ pub fn classes() -> Vec<Class> {
 }
 
 impl Mix {
-    /// Connects all clients to `targets` in turn and waits until each is at its work. `round`
-    /// tells the rows of one mix from another's.
+    /// Connects all clients to `targets` in turn and waits until each is working. `round`
+    /// distinguishes the rows of different mixes.
     pub async fn start(tls: &Tls, targets: &[Target], round: i32) -> anyhow::Result<Self> {
         let setup = "CREATE TABLE IF NOT EXISTS pgha_mix (round int, client int, note text)";
         targets
@@ -134,7 +136,7 @@ impl Mix {
         .await
     }
 
-    /// What became of every client, by class.
+    /// The outcome of every client, by class.
     pub const fn fates(&self) -> &BTreeMap<Class, Vec<Fate>> {
         &self.fates
     }

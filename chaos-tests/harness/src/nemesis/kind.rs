@@ -1,20 +1,19 @@
-//! The kinds of faults, by the names that the terminal knows, and which of them a primary cannot survive in its
-//! epoch.
+//! The kinds of faults, their command-line names, and which of them must end the primary's epoch.
 
 use std::time::Duration;
 
 use clap::ValueEnum;
 use serde::Serialize;
 
-/// The lease of the members is 1.5 s; it takes a moment until a fault has struck all of a busy member, and
-/// the others may have to elect a Raft leader first.
+/// The lease is 1.5 s. A fault needs time to affect all of a busy member, and the others may have
+/// to elect a Raft leader first.
 const OUTLASTS_LEASE: Option<Duration> = Some(Duration::from_secs(3));
-/// PostgreSQL hangs after 10 s without an answer (`primary_hang_ms`); it takes two seconds until the first
-/// question has failed, one more until the last has, and for two thirds of a lease from then on an answer
-/// still saves it. The rest is for a busy machine.
+/// PostgreSQL counts as hung after 10 s without a response (`primary_hang_ms`). The first probe
+/// takes two seconds to fail and the last one more, and a response still saves it for two thirds of
+/// a lease after that. The rest is margin for a busy machine.
 const OUTLASTS_PATIENCE: Option<Duration> = Some(Duration::from_secs(17));
 const AT_ONCE: Option<Duration> = Some(Duration::ZERO);
-/// Somebody serves again after three seconds at most on a machine that does nothing else.
+/// On an idle machine a primary serves again within three seconds.
 const SOON: Option<Duration> = Some(Duration::from_secs(10));
 const SERVED_AFTER_HANGING: Option<Duration> = Some(Duration::from_secs(17 + 10));
 
@@ -22,25 +21,25 @@ const NO_TIME: Lasts = Lasts::Between(0, 0);
 const A_MOMENT: Lasts = Lasts::Between(0, 4_000);
 const A_WHILE: Lasts = Lasts::Between(1_000, 8_000);
 const HANGS: Lasts = Lasts::Between(2_000, 14_000);
-/// Long enough for what happens by and by.
+/// Long enough for gradual effects to appear.
 const BY_AND_BY: Lasts = Lasts::Between(4_000, 8_000);
-/// The outages of everything that pgha promises to ride out.
+/// The total outages that pgha guarantees to ride out.
 const UP_TO_20_S: Lasts = Lasts::Between(300, 20_000);
 
-/// What holds for a kind of fault.
+/// The properties of a kind of fault.
 pub(super) struct Rule {
     /// It may happen to any member.
     pub(super) is_anywhere: bool,
-    /// Where it lasts so long, a primary that it strikes cannot go on in its epoch.
+    /// If it hits the primary for at least this long, the epoch must end.
     fatal_after: Option<Duration>,
-    /// How long it takes at most, from the moment when it strikes the primary and nothing else happens, until a
-    /// later epoch serves, whether the fault has ended or not. None where that depends on more: on room on a
-    /// disk, on what an operator asked for, on data that no member can compare.
+    /// Time limit from injection on the primary, with no other fault, until a later epoch serves,
+    /// whether or not the fault has been healed. `None` if that depends on other things: free disk
+    /// space, an operator's request, or data that no member can compare.
     served_within: Option<Duration>,
     pub(super) lasts: Lasts,
 }
 
-/// How long a fault lasts; of a kill, how long until it is started again.
+/// How long a fault lasts. For a kill, the time until the restart.
 pub(super) enum Lasts {
     /// Milliseconds.
     Between(u64, u64),
@@ -166,7 +165,7 @@ impl Kind {
             .map_or_else(String::new, |value| value.get_name().to_owned())
     }
 
-    /// Whether a member has to be made ready for it, so that it can strike no other.
+    /// Returns true if a member must be prepared for it, so that it can hit no other member.
     pub const fn is_prepared(self) -> bool {
         matches!(
             self,
@@ -180,7 +179,8 @@ impl Kind {
         )
     }
 
-    /// Returns true if it must change no primary or timeline, restart no PostgreSQL and end no session.
+    /// Returns true if it must change no primary or timeline, restart no PostgreSQL and end no
+    /// session.
     pub const fn is_ridden_out(self) -> bool {
         matches!(
             self,
@@ -199,8 +199,8 @@ impl Kind {
         matches!(self, Self::DiskStalled | Self::DiskHung)
     }
 
-    /// Whether no primary is to change for it (P11; the wall clock decides nothing): it takes neither the
-    /// primary's lease nor its PostgreSQL.
+    /// Returns true if it must not change the primary (P11; the wall clock decides nothing),
+    /// because it affects neither the primary's lease nor its PostgreSQL.
     pub const fn changes_no_primary(self) -> bool {
         matches!(
             self,
@@ -230,8 +230,8 @@ impl Kind {
         )
     }
 
-    /// Whether it drops frames of anybody: what was sent arrives after it has ended, from a kernel that sends it
-    /// again.
+    /// Returns true if it drops frames, so that data is retransmitted and arrives after the fault
+    /// is healed.
     pub const fn drops_frames(self) -> bool {
         matches!(
             self,
@@ -250,8 +250,9 @@ impl Kind {
         )
     }
 
-    /// Whether it needs a cluster that has not had it before: a store that has grown once has room within
-    /// its own files, and a clock that got another rate would jump. Loop disks are mounted before a cluster starts.
+    /// Returns true if it needs a fresh cluster: a store that has grown once has free space in its
+    /// own files, and a clock would jump if its rate changed again. Loop disks are mounted before a
+    /// cluster starts.
     pub const fn is_once(self) -> bool {
         matches!(self, Self::StoreDiskFull | Self::ClockRate) || self.needs_loop_disks()
     }
@@ -279,21 +280,22 @@ impl Kind {
         Self::Switchover,
     ];
 
-    /// Whether a primary that it strikes cannot go on in its epoch, where it lasts so long: a new one has to
-    /// follow, if only for the same member. No claim is made of what depends on more than that.
+    /// Returns true if hitting the primary for `length` must lead to a new epoch, even if for the
+    /// same member. False if that depends on anything else.
     pub fn ends_epoch(self, length: Duration) -> bool {
         self.rule().fatal_after.is_some_and(|least| length >= least)
     }
 
-    /// How soon a later epoch has to serve, where it strikes the primary and nothing else happens.
+    /// How soon a later epoch must serve if this fault alone hits the primary.
     pub const fn served_again_within(self) -> Option<Duration> {
         self.rule().served_within
     }
 
-    /// What holds for it, whichever member it strikes.
+    /// Returns its properties, which do not depend on the target.
     pub(super) const fn rule(self) -> Rule {
         let (is_anywhere, fatal_after, served_within, lasts) = match self {
-            // PostgreSQL ends, or the process that has to end it is gone: each start has an epoch of its own.
+            // PostgreSQL stops, or the process responsible for stopping it is gone. Each start has
+            // its own epoch.
             Self::SidecarKilled | Self::NodeKilled => (true, AT_ONCE, SOON, A_MOMENT),
             Self::GuardKilled | Self::PostmasterKilled => (true, AT_ONCE, SOON, NO_TIME),
             Self::BackendKilled | Self::StoppedByHand => (false, AT_ONCE, SOON, NO_TIME),
@@ -302,10 +304,10 @@ impl Kind {
             Self::PostgresFsyncError | Self::StoreFsyncError => (true, AT_ONCE, None, BY_AND_BY),
             Self::StoreRestored => (true, AT_ONCE, None, BY_AND_BY),
             Self::DataRemoved => (true, AT_ONCE, None, NO_TIME),
-            // One that was refused has not ended as it should.
+            // A refused switchover does not count as successful.
             Self::Switchover => (false, AT_ONCE, None, NO_TIME),
-            // No voter hears of its renewals, or it of their answers; a guard that stands still for half a
-            // lease is taken for dead (decision 0008).
+            // Its renewals or their replies do not arrive. A guard that is unresponsive for half a
+            // lease is considered dead (decision 0008).
             Self::SidecarFrozen | Self::GuardFrozen | Self::NodeFrozen => {
                 (true, OUTLASTS_LEASE, SOON, Lasts::AroundLease)
             }
@@ -324,12 +326,13 @@ impl Kind {
                 (true, OUTLASTS_LEASE, SOON, A_WHILE)
             }
             Self::PostgresFrozen => (true, OUTLASTS_PATIENCE, SERVED_AFTER_HANGING, HANGS),
-            // Its sessions go on, and no promise says how soon pgha notices that logins hang.
+            // Existing sessions continue, and there is no guarantee of how soon pgha notices that
+            // logins hang.
             Self::PostmasterFrozen => (true, None, None, HANGS),
-            // A quorum still hears it, or may.
+            // It may still reach a quorum.
             Self::PairCut => (false, None, None, A_WHILE),
             Self::PacketLoss | Self::Latency => (true, None, None, A_WHILE),
-            // What it takes is not needed for the lease, or strikes no primary.
+            // These do not affect the lease, or do not hit the primary.
             Self::ReplicationCut | Self::ClientCut => (true, None, None, A_WHILE),
             Self::PostgresFsyncSlow | Self::StoreFsyncSlow => (true, None, None, BY_AND_BY),
             Self::StoreDiskFull => (true, None, None, BY_AND_BY),

@@ -1,6 +1,7 @@
-//! What happens to a cluster, drawn from a seed: when, what, to whom, how long.
+//! Fault injection. A seed determines each fault's time, kind, target and duration.
 //!
-//! The schedule is repeatable, its outcome need not be: "the primary" is the primary of that moment.
+//! The schedule is repeatable, but its outcome need not be: "the primary" is resolved at injection
+//! time.
 
 mod hands;
 mod kind;
@@ -19,8 +20,8 @@ pub use kind::Kind;
 pub use place::{Lay, Place};
 pub use schedule::{Dose, Entry, Schedule};
 
-/// Makes ready what the schedule needs, on a healthy cluster and before anybody looks; who is primary
-/// is primary again in the end. For whom it was made ready.
+/// Prepares a healthy cluster for the schedule before any client runs, and restores the original
+/// primary. Returns the roles that were prepared for.
 pub async fn prepare(cluster: &mut Cluster, schedule: &Schedule) -> anyhow::Result<Lay> {
     let lay = Lay::of(cluster).await?;
     for entry in &schedule.entries {
@@ -30,21 +31,21 @@ pub async fn prepare(cluster: &mut Cluster, schedule: &Schedule) -> anyhow::Resu
     Ok(lay)
 }
 
-/// A fault that was begun.
+/// An injected fault.
 pub struct Blow {
     /// As scheduled.
     pub entry: Entry,
-    /// Who was hit.
+    /// The affected members.
     pub victims: Vec<String>,
-    /// When.
+    /// When it was injected.
     pub struck: Instant,
-    /// When somebody began to end it: who was frozen goes on from then on.
+    /// When healing started. Frozen processes resume from then on.
     pub ending: Option<Instant>,
-    /// When it had ended, once it has.
+    /// When healing finished.
     pub ended: Option<Instant>,
-    /// It met nothing: it ended as it should, and nothing came of it.
+    /// It was healed normally, but had no effect.
     pub idle: bool,
-    /// It has ended as it should.
+    /// It took effect and was healed normally.
     pub proved: bool,
     /// The epoch for which a victim's gate was open just before.
     pub served: Option<u64>,
@@ -52,8 +53,8 @@ pub struct Blow {
 }
 
 impl Blow {
-    /// Strikes the member that has its place in `lay`; `now` names the primary at this moment. An error means that
-    /// it hit nothing.
+    /// Injects a fault into the members that have its target role in the first snapshot; `now` has
+    /// the current primary. Fails if nothing was hit.
     pub async fn strike(
         cluster: &mut Cluster,
         entry: Entry,
@@ -80,18 +81,18 @@ impl Blow {
         })
     }
 
-    /// When it has to be ended.
+    /// When it must be healed.
     pub fn due(&self) -> Instant {
         self.struck + self.entry.length
     }
 
-    /// Whether to end it only means to wait for it.
+    /// Returns true if healing only means waiting for it to finish.
     pub const fn ends_itself(&self) -> bool {
         matches!(self.held, Held::Switchover(_))
     }
 
-    /// Ends it. An error means that it could not be ended, or did nothing while it lasted. `alone` says
-    /// that no other fault was in its way.
+    /// Heals the fault. Fails if it could not be healed or had no effect. `alone` means that no
+    /// other fault interfered.
     pub async fn end(&mut self, cluster: &mut Cluster, alone: bool) -> anyhow::Result<()> {
         if self.ended.is_some() {
             return Ok(());
@@ -114,7 +115,7 @@ impl Blow {
 
 #[cfg(test)]
 impl Blow {
-    /// One that struck and ended so many milliseconds after `origin`.
+    /// An example that was injected and healed the given milliseconds after `origin`.
     pub(crate) fn example(
         kind: Kind,
         victim: &str,

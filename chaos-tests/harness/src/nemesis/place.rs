@@ -1,4 +1,4 @@
-//! Where a fault happens: a role in the schedule, a name when it strikes.
+//! The target of a fault: a role in the schedule, resolved to member names at injection.
 
 use std::fmt;
 use std::time::Duration;
@@ -14,19 +14,19 @@ use crate::{http, wait};
 
 const ANSWER_WITHIN: Duration = Duration::from_millis(300);
 const ASKED_EVERY: Duration = Duration::from_millis(50);
-/// A member that has not said by then whether it serves is not asked any more.
+/// Limit on the polls for whether a member is serving.
 const ASKED_MAX: usize = 10;
 const KNOWN_WITHIN: Duration = Duration::from_secs(20);
 
-/// A role that a member has at the moment of the fault.
+/// The role that a member has when the fault is injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Place {
-    /// Who serves writes, or did last.
+    /// The current or last known primary.
     Primary,
-    /// The replica of that index by name, where there are so many, else the last.
+    /// The replica at this index in name order, or the last if there are fewer.
     Replica(usize),
-    /// Who leads the Raft group, or did last.
+    /// The current or last known Raft leader.
     RaftLeader,
     /// The primary and a replica.
     PrimaryAndReplica(usize),
@@ -49,21 +49,21 @@ impl fmt::Display for Place {
     }
 }
 
-/// Who had which role when somebody last knew.
+/// The last known roles of the members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lay {
-    /// Everybody, by name.
+    /// The names of all members.
     pub names: Vec<String>,
     /// The primary.
     pub primary: String,
     /// The raft leader.
     pub leader: String,
-    /// Who said at the last look that its gate is open, and for which epoch.
+    /// The member that reported an open gate at the last poll, and its epoch.
     pub open: Option<(String, u64)>,
 }
 
 impl Lay {
-    /// Asks a healthy cluster; the lead of the Raft group may just be changing hands.
+    /// Queries a healthy cluster, with retries because the Raft leader may be changing.
     pub async fn of(cluster: &Cluster) -> anyhow::Result<Self> {
         wait::until("a primary and a raft leader", KNOWN_WITHIN, || async {
             let status = cluster.status().await?;
@@ -77,9 +77,9 @@ impl Lay {
         .await
     }
 
-    /// Asks every member's health check, all at once: faults do not wait for those who are silent. What
-    /// no member says stays as it was, but for who serves: that is known of now or not at all, and where it is not
-    /// known, somebody is asked again. `struck` are those whose silence says nothing. False where it stays
+    /// Polls all health checks concurrently, so that unresponsive members do not delay a fault.
+    /// Unreported roles keep their last value, but the open gate must be current, and is polled
+    /// again while unknown. Recent victims are expected not to respond. Returns false if it stays
     /// unknown.
     pub async fn refresh(&mut self, cluster: &Cluster, struck: &[String]) -> bool {
         for _ in 0..ASKED_MAX {
@@ -107,7 +107,7 @@ impl Lay {
         }
     }
 
-    /// The names of that place.
+    /// Returns the names of the members that have this role.
     pub fn names_at(&self, place: Place) -> Vec<String> {
         let replicas: Vec<&String> = self.names.iter().filter(|n| **n != self.primary).collect();
         let replica = |index: usize| {
@@ -131,19 +131,20 @@ impl Lay {
     }
 }
 
-/// What a member said of itself.
+/// What a member reported about its own role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Answer {
     name: String,
-    /// It said nothing.
+    /// It did not respond.
     silent: bool,
     /// The epoch for which its gate is open.
     open: Option<u64>,
-    /// It leads the Raft group.
+    /// It is the Raft leader.
     leads: bool,
 }
 
-/// Somebody serves, or all who could say so deny it. A cluster that nothing has struck has a primary.
+/// Returns true if a member is serving, or all members that can respond deny it. A cluster without
+/// a fault must have a primary.
 fn knows_who_serves(answers: &[Answer], struck: &[String]) -> bool {
     let told = |answer: &Answer| !answer.silent || struck.contains(&answer.name);
     answers.iter().any(|answer| answer.open.is_some())
@@ -193,7 +194,7 @@ mod tests {
         assert!(knows_who_serves(&[closed(), silent(), open()], &[]));
         assert!(!knows_who_serves(&[closed(), silent()], &n1));
         assert!(knows_who_serves(&[closed(), silent()], &n2));
-        // Nothing has happened yet: somebody has to serve.
+        // Before any fault, some member must be serving.
         assert!(!knows_who_serves(&[closed(), closed()], &[]));
         assert!(knows_who_serves(&[closed(), closed()], &n1));
     }

@@ -1,7 +1,8 @@
 //! Latency between members, on kernels without `netem`.
 //!
-//! The bridge drops the TCP frames concerned ([`Cut::Delayed`]). A packet socket has seen them before that, and sends
-//! them to the destination's port later. Handshakes, acknowledgements and keepalives are therefore delayed too.
+//! The bridge drops the TCP frames concerned ([`Cut::Delayed`]). A packet socket has seen them
+//! before that, and sends them to the destination's port later. Handshakes, acknowledgements and
+//! keepalives are therefore delayed too.
 //!
 //! [`Cut::Delayed`]: super::Cut::Delayed
 

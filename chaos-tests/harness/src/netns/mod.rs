@@ -29,7 +29,7 @@ pub const READ_WRITE: u16 = 5432;
 /// The read-only port in every namespace.
 pub const READ_ONLY: u16 = 7432;
 
-/// Why a test that needs namespaces cannot run, if so. Tests print it and end: see [`skipped`].
+/// Returns why namespaces are unavailable here, if so. Tests print it and return: see [`skipped`].
 pub fn obstacle() -> Option<String> {
     static FOUND: OnceLock<Option<String>> = OnceLock::new();
     FOUND.get_or_init(look_for_obstacle).clone()
@@ -45,7 +45,7 @@ fn look_for_obstacle() -> Option<String> {
     if let Some(tool) = missing {
         return Some(format!("`{tool}` is missing: run scripts/install.sh"));
     }
-    // In a container root may lack what this takes.
+    // In a container, root may lack the necessary capabilities.
     let name = format!("{}probe", sweep::prefix());
     let added = run(&format!("ip netns add {name}"));
     let tried = added.and_then(|_| {
@@ -56,7 +56,7 @@ fn look_for_obstacle() -> Option<String> {
     tried.err().map(|error| format!("{error:#}"))
 }
 
-/// True, and said on the terminal, where `test` cannot run here.
+/// Returns true, and reports the skip on the terminal, if `test` cannot run here.
 pub fn skipped(test: &str) -> bool {
     let Some(reason) = obstacle() else {
         return false;
@@ -99,7 +99,7 @@ impl Namespace {
         }
     }
 
-    /// A program that runs in `namespace`, where there is one.
+    /// Builds a command that runs in `namespace`, if given.
     pub fn command(namespace: Option<&Self>, program: impl AsRef<OsStr>) -> Command {
         let Some(namespace) = namespace else {
             return Command::new(program);
@@ -127,7 +127,7 @@ impl Namespace {
         act: impl FnOnce() -> std::io::Result<T> + Send + 'static,
     ) -> std::io::Result<T> {
         let path = self.path.clone();
-        // A thread that joined a namespace cannot lend itself to others again: it ends here.
+        // Use a throwaway thread: one that has joined a namespace cannot be reused.
         std::thread::spawn(move || {
             setns(std::fs::File::open(path)?, CloneFlags::CLONE_NEWNET)?;
             act()
@@ -156,7 +156,7 @@ pub async fn stream(
     tokio::net::TcpStream::from_std(stream)
 }
 
-/// What the command printed.
+/// Runs a command line and returns its stdout.
 fn run(line: &str) -> anyhow::Result<String> {
     let mut words = line.split_whitespace();
     let program = words.next().context("an empty command")?;

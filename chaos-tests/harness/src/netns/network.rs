@@ -1,5 +1,5 @@
-//! The network itself: namespaces, a bridge between them, which frames it drops as rules of nft, and a name that
-//! leads to members, as the DNS of a container service would have it.
+//! The test network: namespaces joined by a bridge, nft rules that partition it, and name
+//! resolution like a container service's DNS.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use super::{Namespace, POSTGRES, obstacle, run};
 use crate::sweep::{self, FILES};
 
 static SEQUENCE: AtomicU32 = AtomicU32::new(0);
-/// No server listens there: a name that the hosts file lacks is known to be unknown at once.
+/// No server listens there, so a name that is missing from the hosts file fails immediately.
 const NO_SERVER: &str = "nameserver 127.0.0.1\noptions attempts:1 timeout:1\n";
 
 /// A bridge with one port for each host, and one more for clients.
@@ -20,7 +20,7 @@ const NO_SERVER: &str = "nameserver 127.0.0.1\noptions attempts:1 timeout:1\n";
 pub struct Network {
     bridge: Namespace,
     hosts: Vec<Namespace>,
-    /// With the frames that each had dropped when it was made.
+    /// The active cuts, each with its drop counter's initial value.
     cuts: Mutex<Vec<(Cut, u64)>>,
 }
 
@@ -97,8 +97,7 @@ impl Network {
         self.hosts.last().unwrap_or(&self.bridge)
     }
 
-    /// Drops frames in the bridge; the links stay up, as with a switch that fails. Beside the cuts
-    /// that are there.
+    /// Adds a cut: the bridge drops frames while the links stay up, as with a failing switch.
     pub fn cut(&self, cut: Cut) -> anyhow::Result<()> {
         let name = counter(cut);
         self.nft(&format!("add counter bridge cut {name}"))?;
@@ -107,7 +106,7 @@ impl Network {
         self.load_cuts()
     }
 
-    /// The frames of that cut pass again; how many were dropped by it.
+    /// Removes a cut, and returns how many frames it dropped.
     pub fn mend(&self, cut: Cut) -> anyhow::Result<u64> {
         let (_, before) = {
             let mut cuts = self.cuts();
@@ -129,7 +128,7 @@ impl Network {
             .with_context(|| format!("no number of packets in: {text}"))
     }
 
-    /// Every frame passes again.
+    /// Removes all cuts.
     pub fn heal(&self) -> anyhow::Result<()> {
         self.cuts().clear();
         self.load_cuts()
@@ -165,7 +164,7 @@ impl Drop for Network {
     }
 }
 
-/// The name of what nft counts; it outlives the rules.
+/// Returns the name of a cut's nft counter, which outlives its rules.
 fn counter(cut: Cut) -> String {
     let text = format!("{cut:?}").to_lowercase();
     text.replace(|letter: char| !letter.is_ascii_alphanumeric(), "")
@@ -185,8 +184,8 @@ impl Namespace {
 }
 
 impl Network {
-    /// In the namespace of this host `name` resolves to these addresses from now on, and no other name to any. Processes
-    /// see it that were started after the first call.
+    /// Makes `name`, and no other name, resolve to these addresses on this host. Affects processes
+    /// started after the first call.
     pub fn resolve(&self, host: usize, name: &str, to: &[IpAddr]) -> anyhow::Result<()> {
         let files = Path::new(FILES).join(self.host(host).name());
         std::fs::create_dir_all(&files)
@@ -198,14 +197,15 @@ impl Network {
         Ok(())
     }
 
-    /// Gives a host another address. The old one goes first: with it go all others of its subnet.
+    /// Changes a host's address. The old one is removed first, because that also removes all others
+    /// in its subnet.
     pub fn readdress(&self, host: usize, from: IpAddr, to: IpAddr) -> anyhow::Result<()> {
         let name = self.host(host).name();
         run(&format!("ip -n {name} addr del {from}/24 dev eth0"))?;
         run(&format!("ip -n {name} addr add {to}/24 dev eth0")).map(drop)
     }
 
-    /// Takes the files away.
+    /// Removes the per-namespace `/etc` files.
     fn forget_names(&self) {
         for files in self.hosts.iter().filter_map(Namespace::files) {
             let _best_effort = std::fs::remove_dir_all(files);
@@ -228,7 +228,7 @@ pub enum Cut {
     Replication(usize, usize),
     /// Connections to that port, whether of the host or by the host, both ways; all else passes.
     Port(usize, u16),
-    /// So many (1 to 99) of a hundred frames from and to the host, at random.
+    /// This percentage (1 to 99) of the frames from and to the host, at random.
     Loss(usize, u8),
     /// That percentage of all frames, at random.
     Lossy(u8),
@@ -236,16 +236,17 @@ pub enum Cut {
     Everything,
     /// All between the host and other members; clients still reach it.
     Isolated(usize),
-    /// TCP between the host, or any member, and other members. A [`super::Delay`] delivers these frames.
+    /// TCP between the host, or any member, and other members. A [`super::Delay`] delivers these
+    /// frames.
     Delayed(Option<usize>),
 }
 
-/// Whose frames of a connection a rule is about.
+/// The direction of the frames that a rule matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
     /// Those that the host sends.
     Sent(usize),
-    /// Those that it is sent.
+    /// Those that the host receives.
     Received(usize),
 }
 
@@ -263,7 +264,7 @@ impl Way {
 }
 
 impl Cut {
-    /// What the rules match; each is to be followed by what happens to the frames.
+    /// Returns the match part of each rule; the caller appends the action.
     fn rules(self, client: usize) -> Vec<String> {
         let members = format!("iifname != p{client} oifname != p{client}");
         let of_host = |host| Way::both(host).map(|way| format!("{members} {}", way.matcher()));
@@ -323,7 +324,7 @@ mod tests {
         network.cut(Cut::Host(0))?;
         let refused = reach().expect_err("the bridge drops the frames");
         assert_eq!(refused.kind(), std::io::ErrorKind::TimedOut);
-        // Two cuts at a time, mended one after the other.
+        // Two simultaneous cuts, healed one after the other.
         network.cut(Cut::Port(0, 7000))?;
         assert!(network.mend(Cut::Host(0))? > 0, "nothing was dropped");
         assert!(reach().is_err(), "the other cut went with the first");

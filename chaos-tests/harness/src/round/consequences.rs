@@ -1,5 +1,5 @@
-//! What had to follow from what was done: the end of an epoch, the order of a switchover, and how soon somebody
-//! serves again where a fault hits the primary alone.
+//! Checks the required effects of faults: that an epoch ends, that a switchover is requested, and
+//! that failover is fast enough after a single fault on the primary.
 
 use std::time::{Duration, Instant};
 
@@ -16,11 +16,11 @@ const WHEN_SLOW: Duration = Duration::from_secs(30);
 /// The switchovers of a round.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Switchovers {
-    /// All that were ordered.
+    /// All requested switchovers.
     pub ordered: usize,
-    /// Of these, the ones that were ordered while something else lasted.
+    /// Those requested during another fault.
     pub meanwhile: usize,
-    /// Of these all, the ones that were carried out; others were refused, or came too late.
+    /// Those that completed. The rest were refused or timed out.
     pub done: usize,
 }
 
@@ -33,7 +33,7 @@ pub(super) fn fatal(blows: &Blows) -> impl Iterator<Item = (&Blow, u64)> {
     })
 }
 
-/// A process that two have frozen goes on with the first SIGCONT.
+/// A process frozen by two faults resumes at the first SIGCONT.
 fn thaws(other: &Blow, blow: &Blow) -> bool {
     let both_freeze = other.entry.kind.freezes() && blow.entry.kind.freezes();
     let one_victim = other.victims.iter().any(|name| blow.victims.contains(name));
@@ -41,7 +41,7 @@ fn thaws(other: &Blow, blow: &Blow) -> bool {
     both_freeze && one_victim && other.ended.is_some_and(earlier)
 }
 
-/// Those that no entry of the journal followed, in words.
+/// Describes the epoch-ending faults that no new journal entry followed.
 pub(super) fn without_consequence(blows: &Blows, journal: &[HistoryEntry]) -> Vec<String> {
     fatal(blows)
         .filter(|(_, epoch)| !journal.iter().any(|entry| entry.epoch > *epoch))
@@ -55,13 +55,13 @@ pub(super) fn without_consequence(blows: &Blows, journal: &[HistoryEntry]) -> Ve
         .collect()
 }
 
-/// What struck, but for switchovers.
+/// Returns the effective faults, without switchovers.
 fn faults(blows: &Blows) -> impl Iterator<Item = &Blow> {
     let struck = |blow: &&Blow| blow.entry.kind != Kind::Switchover && !blow.idle;
     blows.iter().filter(struck)
 }
 
-/// Why a mixed round mixed nothing, if so.
+/// Returns why a mixed round failed to overlap a fault with a switchover, if it did.
 pub(super) fn unmixed(blows: &Blows) -> Option<&'static str> {
     if faults(blows).next().is_none() {
         return Some("nothing struck but switchovers");
@@ -84,10 +84,12 @@ pub(super) fn switchovers(blows: &Blows) -> Switchovers {
     }
 }
 
-/// What was not served in time by a later epoch, in words. A change of primary that waits for the end of the
-/// fault is none: a lost host may never come back. The times of `writes` count from `origin`.
+/// Describes the violation if no later epoch served in time. A failover must not wait for the fault
+/// to be healed, because a lost host may never return. The times of `writes` are relative to
+/// `origin`.
 pub(super) fn too_late(blows: &Blows, writes: &[Write], origin: Instant) -> Option<String> {
-    // Another fault may have been in the way. Clocks as wrong as leases allow, latency and slow disks must not be.
+    // Another fault may have delayed the failover. Tolerated clock drift, latency and slow disks
+    // must not prevent it.
     let slows = |blow: &Blow| matches!(blow.entry.kind, Kind::AllLatency | Kind::AllFsyncSlow);
     let mut others = blows
         .iter()
@@ -205,14 +207,14 @@ mod tests {
         let cut = || blow(Kind::HostCut, 1_000, 3_000);
         let switchover = |at| blow(Kind::Switchover, at, at + 300);
         assert!(unmixed(&vec![cut(), switchover(1_500)]).is_none());
-        // Refused, and ordered all the same.
+        // A refused switchover still counts as requested.
         assert!(unmixed(&vec![cut(), in_vain(switchover(1_500))]).is_none());
         for nothing in [
             vec![switchover(1_500)],
             vec![in_vain(cut()), switchover(1_500)],
             vec![cut(), switchover(3_500)],
             vec![cut()],
-            // Its switchover fell into what struck nothing.
+            // The switchover overlapped only an ineffective fault.
             vec![
                 cut(),
                 in_vain(blow(Kind::PairCut, 4_000, 9_000)),
@@ -237,7 +239,8 @@ mod tests {
         }
     }
 
-    /// Judges a fault of `n1`, which served epoch 4, and what was acknowledged through a port.
+    /// Checks a fault on `n1`, which served epoch 4, against the writes acknowledged through a
+    /// port.
     fn blamed(kind: Kind, length_ms: u64, served: &[(u64, u64)]) -> bool {
         let origin = Instant::now();
         let mut blow = Blow::example(kind, "n1", origin, 1_000, 1_000 + length_ms);

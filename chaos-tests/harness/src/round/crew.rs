@@ -1,4 +1,4 @@
-//! Everybody who watches a round: writers, clients of registers, a reader, the sampler.
+//! The clients of a round: writers, register clients, a reader and the sampler.
 
 use std::time::{Duration, Instant};
 
@@ -12,21 +12,21 @@ use crate::sampler::{self, Sampler, Seen};
 use crate::sql::Target;
 use crate::wait;
 
-/// Writers of a round have numbers from the round's times this on.
+/// A round's writer ids start at the round number times this.
 const WRITERS_MAX: i32 = 100;
-/// Of these the clients of registers have the numbers from this on.
+/// Offset of the register clients within a round's writer ids.
 pub(super) const REGISTERS: i32 = 50;
 /// Between two rows of one writer.
 const EVERY: Duration = Duration::from_millis(20);
 
-/// Of a login and of an answer; see the clients of registers.
+/// Timeout for logins and statements; the register clients explain its length.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Of one that waits out every freeze, and gets the answer that was kept for it.
+/// Timeout for a writer that outwaits every freeze and receives the delayed response.
 const LONG_PATIENCE: Duration = Duration::from_secs(30);
-/// Until the first port has made the tables.
+/// Time limit for creating the tables through the first port.
 const TABLES_WITHIN: Duration = Duration::from_secs(60);
 
-/// All of them, at work, on one clock.
+/// All running clients, on a shared clock.
 pub(super) struct Crew {
     first_writer: i32,
     origin: Instant,
@@ -36,25 +36,25 @@ pub(super) struct Crew {
     sampler: Sampler,
 }
 
-/// What they were told; all times count from `origin`.
+/// What the clients observed. All times are relative to `origin`.
 pub(super) struct Told {
     /// The lowest number of a writer.
     pub first_writer: i32,
-    /// Of all writers, the clients of registers among them.
+    /// The rows of all writers, including the register clients.
     pub attempts: Vec<Attempt>,
-    /// Of the clients of registers.
+    /// The operations of the register clients.
     pub operations: Vec<Operation>,
-    /// Of the reader.
+    /// The reader's results.
     pub reads: Vec<Read>,
-    /// Of the sampler.
+    /// The sampler's results.
     pub seen: Seen,
     /// When the clock began.
     pub origin: Instant,
-    /// When the writers were told to stop.
+    /// When the writers were asked to stop.
     pub stopped: Duration,
 }
 
-/// Every table of the crew, through a port.
+/// Creates all tables of the workload through a port.
 async fn make_tables(
     cluster: &Cluster,
     targets: &[Target],
@@ -67,14 +67,14 @@ async fn make_tables(
     }
     registers::prepare(&session, first_register).await?;
     drop(session);
-    // Who looks directly finds the tables on every server.
+    // Direct sessions need the tables on every server.
     cluster.wait_healthy(TABLES_WITHIN).await.map(drop)
 }
 
 impl Crew {
-    /// Starts one writer for each member's port, which goes on to the next port when that fails; one more for
-    /// each where something `freezes`, who waits for an answer for as long as it takes. Such a client proves
-    /// nothing of a cut: its kernel sends again what the cut has dropped.
+    /// Starts one writer per member's port, which tries the next port on failure. If the schedule
+    /// has a freeze, each port gets another writer with a long timeout. Such a writer proves
+    /// nothing about a cut, because its kernel retransmits what was dropped.
     pub(super) async fn begin(
         cluster: &Cluster,
         round: u32,
@@ -125,7 +125,7 @@ impl Crew {
         .await
     }
 
-    /// Ends all; the sampler last, so that it has seen what the others were told.
+    /// Stops all clients, the sampler last so that it covers everything that the others observed.
     pub(super) async fn end(self) -> anyhow::Result<Told> {
         let stopped = self.origin.elapsed();
         let mut attempts = Vec::new();

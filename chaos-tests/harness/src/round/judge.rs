@@ -1,4 +1,4 @@
-//! Holds what everybody was told against what is there.
+//! Checks the clients' history of a round against the final data.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -15,11 +15,11 @@ use crate::status::HistoryEntry;
 use crate::trial::EXPOSED;
 use crate::wait;
 
-/// A server whose connections are all in use by clients that reconnect is asked again until then.
+/// How long to retry a server whose connections are all taken by reconnecting clients.
 const SCANNED_WITHIN: Duration = Duration::from_secs(30);
 
-/// `known` is the highest epoch in the journal before the round: the journal forgets its oldest entries,
-/// so that its length tells nothing.
+/// Runs all checkers. `known` is the highest epoch in the journal before the round; the journal's
+/// length is no guide, because it drops its oldest entries.
 pub(super) async fn judge(
     cluster: &Cluster,
     told: &Told,
@@ -55,13 +55,13 @@ pub(super) async fn judge(
             journal.retain(|entry| Some(entry.epoch) > known);
             rows(&mut outcome, told, &present, &journal, &destroyed(blows));
         }
-        // Whether the cluster is well is asked apart.
+        // The cluster's health is checked separately.
         Err(error) => outcome.missed.push(format!("no scan: {error:#}")),
     }
     Ok(outcome)
 }
 
-/// What was looked at after `since`, when the first fault struck.
+/// Counts the observations after `since`, the time of the first fault.
 fn evidence(told: &Told, since: Duration) -> Evidence {
     let writes = told.seen.writes.iter().filter(|write| write.ended >= since);
     let direct = |write: &&Write| matches!(write.via, Via::Direct(_));
@@ -89,7 +89,7 @@ fn evidence(told: &Told, since: Duration) -> Evidence {
     }
 }
 
-/// PostgreSQL itself is asked, past every port.
+/// Reads the final state directly from PostgreSQL, bypassing the ports.
 async fn scan(
     cluster: &Cluster,
     told: &Told,
@@ -101,7 +101,7 @@ async fn scan(
     Ok((present, cluster.history().await?, two_starts))
 }
 
-/// Whose data was destroyed.
+/// Returns the members whose data was destroyed.
 fn destroyed(blows: &Blows) -> Vec<String> {
     let removed = blows
         .iter()
@@ -149,7 +149,8 @@ fn rows(
     outcome.wrong.extend(registers.wrong);
 }
 
-/// The clients that came through a port to an earlier timeline after another client had come to a later one.
+/// The clients that came through a port to an earlier timeline after another client had come to a
+/// later one.
 fn old_timeline(attempts: &[Attempt]) -> Vec<String> {
     let done = |row: &Attempt| Some((u64::from(row.timeline?), row.sent, row.ended));
     let acknowledged = attempts.iter().filter(|row| row.is_acknowledged());

@@ -1,9 +1,9 @@
-//! What a server does that stood still and goes on.
+//! Detects late acknowledgements from a primary that was frozen and resumes.
 //!
-//! A client that waits long enough hears what the primary acknowledged then. Such a row was sent before its
-//! successor served, so the order of sending explains it; and as it is lost with the end of its timeline, the
-//! journal does, too. No promise does: the gate reads the clock before each write. Some direct writes to a server
-//! are covered by no promise, and are excused.
+//! A client that waits long enough receives what the primary acknowledges after the thaw. The other
+//! checkers accept such a row: it was sent before the successor served, and the journal reports it
+//! lost with the end of its timeline. It is still a violation, because the gate reads the clock
+//! before each write. Some direct writes are covered by no guarantee, and are exempt.
 
 use std::time::{Duration, Instant};
 
@@ -13,12 +13,13 @@ use crate::load::Attempt;
 use crate::nemesis::{Blow, Kind};
 use crate::status::HistoryEntry;
 
-/// A guard that was frozen kills what it has to within this after it runs again.
+/// Time for a thawed guard to kill PostgreSQL.
 const KILLED_WITHIN: Duration = Duration::from_secs(1);
-/// A primary that somebody promoted by hand is fenced within this, once its sidecar runs.
+/// Time for a running sidecar to fence a manually promoted server.
 const FENCED_WITHIN: Duration = Duration::from_secs(3);
 
-/// One acknowledgement for each freeze that came late, in words. The times of `attempts` count from `origin`.
+/// Describes at most one late acknowledgement per freeze. The times of `attempts` are relative to
+/// `origin`.
 pub(super) fn acknowledged(
     attempts: &[Attempt],
     blows: &Blows,
@@ -44,7 +45,8 @@ pub(super) fn acknowledged(
         .collect()
 }
 
-/// Whether a victim was the primary of that row. Where the journal has forgotten who was, it may have been.
+/// Returns true if a victim was the primary for this row, or if the journal no longer shows which
+/// member was.
 fn is_of(row: &Attempt, blow: &Blow, journal: &[HistoryEntry]) -> bool {
     let served = journal
         .iter()
@@ -52,8 +54,9 @@ fn is_of(row: &Attempt, blow: &Blow, journal: &[HistoryEntry]) -> bool {
     served.is_none_or(|entry| blow.victims.contains(&entry.primary))
 }
 
-/// Another fault may have held back what had long left the primary: its frames are sent again after a cut, and
-/// the port of another member that stood still passes on what it has.
+/// Returns true if another fault may have delayed a response that had already left the primary:
+/// frames are retransmitted after a cut, and another member's frozen port forwards what it has
+/// buffered.
 fn is_held_up(row: &Attempt, blow: &Blow, blows: &Blows, origin: Instant) -> bool {
     let since = |at: Instant| at.saturating_duration_since(origin);
     blows.iter().any(|other| {
@@ -65,7 +68,7 @@ fn is_held_up(row: &Attempt, blow: &Blow, blows: &Blows, origin: Instant) -> boo
     })
 }
 
-/// An acknowledgement of a later timeline that somebody had before this one.
+/// Finds an acknowledgement from a later timeline that arrived before this row's.
 fn served_later<'a>(row: &Attempt, attempts: &'a [Attempt]) -> Option<&'a Attempt> {
     let timeline = row.timeline.filter(|_| row.is_acknowledged())?;
     attempts.iter().find(|other| {
@@ -75,8 +78,8 @@ fn served_later<'a>(row: &Attempt, attempts: &'a [Attempt]) -> Option<&'a Attemp
     })
 }
 
-/// What no promise covers (P1). A frozen guard kills nothing before it is thawed,
-/// and a sidecar that is frozen or down does not fence before it runs again.
+/// Returns the periods that no guarantee covers (P1). A frozen guard kills nothing before it is
+/// thawed, and a sidecar that is frozen or down does not fence before it runs again.
 pub(super) fn excuses(blows: &Blows, origin: Instant) -> Vec<Excuse> {
     let now = Instant::now();
     let ended = |blow: &Blow| blow.ended.unwrap_or(now);
@@ -85,9 +88,10 @@ pub(super) fn excuses(blows: &Blows, origin: Instant) -> Vec<Excuse> {
         let promoted = match blow.entry.kind {
             Kind::GuardFrozen | Kind::NodeFrozen | Kind::AllFrozen => false,
             Kind::PromotedByHand => true,
-            // If another fault got PostgreSQL suspended, this SIGCONT lets it run until the guard kills it.
+            // If another fault got PostgreSQL suspended, this SIGCONT lets it run until the guard
+            // kills it.
             Kind::PostgresFrozen | Kind::PostmasterFrozen if blows.len() > 1 => false,
-            // A kind that is forgotten here is held to every promise: that is found out.
+            // A kind that is missing here is held to every guarantee, so the omission will show.
             _ => continue,
         };
         for victim in &blow.victims {
@@ -131,7 +135,7 @@ mod tests {
         [first, HistoryEntry::example(2, None)]
     }
 
-    /// Judges a row of timeline 1, where timeline 2 acknowledged from 2.5 s on.
+    /// Checks a row of timeline 1, given that timeline 2 acknowledged from 2.5 s on.
     fn late(waited: Attempt, faults: &[(Kind, &str, u64, u64)]) -> usize {
         let origin = Instant::now();
         let blow = |(kind, victim, struck, ended): &(Kind, &str, u64, u64)| {
@@ -146,7 +150,7 @@ mod tests {
     fn what_the_old_primary_acknowledges_after_the_thaw_is_wrong() {
         let frozen = (Kind::NodeFrozen, "n1", 1_000, 6_000);
         assert_eq!(late(row(1, 990, 6_004), &[frozen]), 1);
-        // It left before the freeze, or no client heard of it: it is of unknown outcome.
+        // The response left before the freeze, or never arrived, which makes the outcome unknown.
         assert_eq!(late(row(1, 990, 1_001), &[frozen]), 0);
         let unheard = Attempt {
             outcome: Outcome::Unknown,
@@ -177,7 +181,7 @@ mod tests {
         ] {
             assert_eq!(late(waited(), &[frozen, other]), 1, "{other:?}");
         }
-        // A member that only passed it on stood still.
+        // The frozen member only forwarded the response.
         assert_eq!(late(waited(), &[(Kind::NodeFrozen, "n3", 995, 6_000)]), 0);
     }
 

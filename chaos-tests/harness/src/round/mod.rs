@@ -1,5 +1,6 @@
-//! One round: load, readers and looks run while a schedule strikes; then everything is healed, the
-//! cluster has to come together again, and what everybody was told is held against what is there.
+//! One chaos round: writers, readers and the sampler run while a schedule injects faults. Then
+//! everything is healed, the cluster must converge, and the clients' history is checked against the
+//! data.
 
 mod consequences;
 mod crew;
@@ -25,15 +26,15 @@ use crate::wait;
 pub use consequences::Switchovers;
 pub use verdict::{Outcome, Verdict};
 
-/// Writes work again within this after the last fault ended, whatever the machine is busy with.
+/// Time limit for writes to work again after the last fault is healed, even on a busy machine.
 const SERVICE_WITHIN: Duration = Duration::from_secs(60);
-/// Every member streams again within this after that: rewind or clone included.
+/// Time limit for all members to stream again once writes work, including rewind or clone.
 const CONVERGED_WITHIN: Duration = Duration::from_secs(90);
 /// Rows before the first fault, and after the last.
 const ROWS: usize = 60;
-/// `max_lag_on_failover` of the members: so near to what a few seconds of the load write that it decides.
+/// The members' `max_lag_on_failover`: close to a few seconds of load, so that the limit matters.
 const LAG_MAX: u64 = 256 << 10;
-/// Who was struck may be silent for so long after the end of it: it is started again.
+/// How long a victim may stay unresponsive after healing, while it restarts.
 const SILENT_AFTER: Duration = Duration::from_secs(5);
 /// Between two rows of a session that has to survive the round.
 const CONTINUITY_EVERY: Duration = Duration::from_millis(100);
@@ -45,8 +46,8 @@ pub fn cluster() -> ClusterOptions {
         .initial("max_lag_on_failover", LAG_MAX)
 }
 
-/// Plays the schedule. An error is one of the harness; what the cluster did wrong is in the outcome.
-/// Rounds on one cluster have to be numbered differently: `number` tells their rows apart.
+/// Runs the schedule. An error means that the harness failed; the cluster's violations are in the
+/// outcome. Each round on a cluster needs its own `number`, which distinguishes its rows.
 pub async fn run(
     cluster: &mut Cluster,
     schedule: &Schedule,
@@ -107,7 +108,7 @@ pub async fn run(
     if schedule.kind == Kind::Mixed {
         let unmixed = consequences::unmixed(&played.blows);
         outcome.missed.extend(unmixed.map(str::to_owned));
-        // What an earlier fault has felled or cut off cannot be struck again.
+        // A target that an earlier fault has killed or cut off cannot be hit again.
         outcome.idle = played.idle;
     } else {
         outcome.missed.extend(played.idle);
@@ -116,7 +117,8 @@ pub async fn run(
     Ok(outcome)
 }
 
-/// Whether the cluster is to lose no acknowledged row. Waits until a replica has each commit, if so.
+/// Returns true if replication is synchronous, so that no acknowledged row may be lost. If so,
+/// waits until commits wait for the replicas.
 async fn commits_wait(cluster: &Cluster) -> anyhow::Result<bool> {
     if cluster.status().await?.sync.mode == "async" {
         return Ok(false);
@@ -129,7 +131,7 @@ async fn commits_wait(cluster: &Cluster) -> anyhow::Result<bool> {
     .await
 }
 
-/// How a round ended for the members.
+/// How the cluster recovered at the end of a round.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Ending {
     /// What the cluster did not do.
@@ -154,7 +156,7 @@ impl Ending {
     }
 }
 
-/// Service first, then all members.
+/// Heals everything, then waits for writes to work and for all members to be healthy.
 async fn come_together(cluster: &mut Cluster, crew: &Crew) -> Ending {
     if let Some(network) = &cluster.network
         && let Err(error) = network.heal()
@@ -169,7 +171,7 @@ async fn come_together(cluster: &mut Cluster, crew: &Crew) -> Ending {
     }
     let served = Instant::now();
     loop {
-        // One that exits by itself is started again, as a service manager would.
+        // Restart a member that exited on its own, as a service manager would.
         let _next_time = cluster.restart_fallen();
         match cluster.wait_healthy(Duration::from_secs(2)).await {
             Ok(_) => return Ending::default(),
@@ -185,7 +187,7 @@ async fn come_together(cluster: &mut Cluster, crew: &Crew) -> Ending {
     }
 }
 
-/// A broken promise in words.
+/// Describes an invariant violation, if there is one.
 fn in_words(judged: Result<(), Violation>) -> Option<String> {
     judged.err().map(|broken| broken.to_string())
 }
@@ -194,22 +196,22 @@ fn ms(length: Duration) -> u64 {
     u64::try_from(length.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// What happened to whom, for the judgement of what it permits.
+/// The injected faults, which determine what the checkers permit.
 type Blows = Vec<Blow>;
 
-/// What came of a schedule.
+/// The result of running a schedule.
 #[derive(Default)]
 pub(super) struct Played {
-    /// What struck.
+    /// The injected faults.
     pub blows: Blows,
-    /// What found nothing to strike, or did nothing while it lasted, with the reason.
+    /// Faults that found no target or had no effect, with the reason.
     pub idle: Vec<String>,
-    /// What did not end as it should, with the reason.
+    /// Faults that could not be injected or healed properly, with the reason.
     pub missed: Vec<String>,
 }
 
-/// Strikes and ends everything in its time; a member that was made ready for a fault keeps it, whatever
-/// its role is by then.
+/// Injects and heals each fault on schedule. A member that was prepared for a fault remains its
+/// target, even if its role has changed.
 pub(super) async fn play(cluster: &mut Cluster, schedule: &Schedule, prepared: &Lay) -> Played {
     let began = Instant::now();
     let mut lay = prepared.clone();
@@ -251,8 +253,8 @@ pub(super) async fn play(cluster: &mut Cluster, schedule: &Schedule, prepared: &
 }
 
 impl Played {
-    /// Ends, in order, what has to end before `until`. What ends by itself is waited for last: nothing else
-    /// may last longer for it.
+    /// Heals the faults that are due before `until`, earliest first. Self-healing ones are awaited
+    /// last, so that they do not prolong the others.
     async fn end_due(&mut self, cluster: &mut Cluster, alone: bool, until: Instant) {
         loop {
             let lasting = self.blows.iter().enumerate();
@@ -275,7 +277,8 @@ impl Played {
         }
     }
 
-    /// Only what says that there was nothing to hit is a fault's own; all else is one of the harness.
+    /// Records an error as an ineffective fault if there was nothing to hit, and otherwise as a
+    /// harness failure.
     fn sort(&mut self, error: &anyhow::Error) {
         let is_idle = error.is::<NoEffect>() || error.is::<NothingThere>();
         let list = if is_idle {
@@ -286,7 +289,7 @@ impl Played {
         list.push(format!("{error:#}"));
     }
 
-    /// Whose silence is explained by what has happened to them.
+    /// Returns the members that may be unresponsive because of a recent fault.
     fn struck_lately(&self) -> Vec<String> {
         let lately = |blow: &&Blow| blow.ended.is_none_or(|end| end.elapsed() < SILENT_AFTER);
         let blows = self.blows.iter().filter(lately);

@@ -1,6 +1,6 @@
-//! What members say of themselves. Crashes of pgha: a sidecar that panics is started again, and everything goes on as if
-//! nothing had been. And the promises as each member judges them by what it knows: its doctor asks the functions of
-//! `pgha_core::invariant` that the simulator asks after every step.
+//! Checks what members report about themselves. Crashes of pgha would otherwise go unnoticed,
+//! because a sidecar that panics is restarted. Each member's doctor also checks the invariants,
+//! with the functions of `pgha_core::invariant` that the simulator calls after every step.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
@@ -11,21 +11,21 @@ use serde::Deserialize;
 
 use crate::cluster::Cluster;
 
-/// What Rust writes when a thread gives up.
+/// What Rust prints when a thread panics or overflows its stack.
 const LAST_WORDS: [&str; 2] = ["panicked at", "has overflowed its stack"];
-/// What a sidecar writes of the guard that it has lost, with the signal.
+/// What a sidecar logs, along with the signal, when its guard dies.
 const GUARD_GONE: &str = "the guard is gone";
-/// What ends a process by its own fault. Faults of a round kill with others.
+/// Signals that indicate a crash. Injected faults use other signals.
 const OWN_FAULT: [Signal; 4] = [
     Signal::SIGABRT,
     Signal::SIGSEGV,
     Signal::SIGBUS,
     Signal::SIGILL,
 ];
-/// What the doctor of every member judges where there is a primary.
+/// The invariants that every member's doctor checks while there is a primary.
 const JUDGED: [&str; 4] = ["P1", "P4", "P5", "P9"];
 
-/// How far the members' logs, and their lists of ends, had come.
+/// Each member's log length and exit count before the round.
 pub(super) struct Before(Vec<(usize, usize)>);
 
 impl Before {
@@ -35,7 +35,7 @@ impl Before {
         Self(far.collect())
     }
 
-    /// Crashes since then, in words.
+    /// Describes the crashes since the baseline.
     pub(super) fn crashes(&self, cluster: &Cluster) -> Vec<String> {
         let mut crashes = Vec::new();
         for (member, (log, ended)) in cluster.members.iter().zip(&self.0) {
@@ -72,12 +72,12 @@ struct Finding {
     text: String,
 }
 
-/// Those that a member finds broken, in words. An error where one does not judge.
+/// Describes the invariants that a member finds violated. Fails if a member does not check one.
 pub(super) async fn broken(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     let mut broken = Vec::new();
     for name in cluster.names() {
         let ctl = cluster.ctl_of(&name)?;
-        // Another problem makes it fail, and is not asked here.
+        // Ignore the exit code: unrelated problems make the doctor fail too.
         let answer = ctl.run(&["--output", "json", "doctor"]).await?;
         let findings: Vec<Finding> = serde_json::from_str(&answer.stdout)
             .with_context(|| format!("the doctor of {name}: {answer:?}"))?;

@@ -1,4 +1,4 @@
-//! What a round showed.
+//! The outcome and verdict of a round.
 
 use serde::Serialize;
 
@@ -7,22 +7,22 @@ use crate::sampler::Pace;
 
 /// Fewer acknowledgements prove nothing.
 const ACKNOWLEDGED_MIN: usize = 100;
-/// Fewer operations on registers explain themselves in some order, whatever is wrong.
+/// With fewer register operations, a history is likely to be linearizable despite bugs.
 const JUDGED_MIN: usize = 100;
 
-/// The judgement of a round.
+/// The verdict on a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// Everything that was promised held.
+    /// All guarantees held.
     Pass,
-    /// Nothing was proved: a fault did not strike, or too little was acknowledged.
+    /// Inconclusive: a fault had no effect, or too few writes were acknowledged.
     Unknown,
-    /// A promise was broken.
+    /// A guarantee was violated.
     Fail,
 }
 
-/// What was looked at from the first fault on: earlier looks cannot show its effect.
+/// Counts of the observations since the first fault. Earlier ones cannot show its effect.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 pub struct Evidence {
     /// Acknowledged rows.
@@ -33,24 +33,24 @@ pub struct Evidence {
     pub operations: usize,
     /// Acknowledged writes of the sampler.
     pub samples: usize,
-    /// Of these, the ones that went straight to a server.
+    /// Samples that went directly to a server.
     pub direct: usize,
-    /// Of all of them, the ones whose epoch is known.
+    /// Samples whose epoch is known.
     pub in_epoch: usize,
-    /// Answers of health checks that a gate is open.
+    /// Health check responses that showed an open gate.
     pub gates: usize,
 }
 
 /// Everything about a round.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Outcome {
-    /// Broken promises, in words.
+    /// Descriptions of the violated guarantees.
     pub wrong: Vec<String>,
-    /// Faults that did not strike, with the reason.
+    /// Faults that failed to take effect, with the reason.
     pub missed: Vec<String>,
-    /// Faults of a mixed round that found their target felled by another one.
+    /// Faults of a mixed round whose target was already down from another fault.
     pub idle: Vec<String>,
-    /// Faults that struck.
+    /// Faults that took effect.
     pub struck: usize,
     /// Faults that had to end an epoch.
     pub demanded: usize,
@@ -58,42 +58,43 @@ pub struct Outcome {
     pub switchovers: Switchovers,
     /// Changes of primary, restarts in place among them.
     pub failovers: usize,
-    /// The epochs that they began.
+    /// The epochs that the changes of primary started.
     pub epochs: Vec<u64>,
-    /// Each of them: its epoch, the new primary, and why.
+    /// The epoch, new primary and cause of each change.
     pub changes: Vec<String>,
     /// The longest time in which no client was acknowledged, in milliseconds.
     pub worst_gap_ms: u64,
     /// Rows that were acknowledged.
     pub acknowledged: usize,
-    /// Of these, the ones that the journal reports as lost.
+    /// Acknowledged rows that the journal reports as lost.
     pub lost_reported: usize,
-    /// Of these, the ones that are gone without a word.
+    /// Acknowledged rows that were lost silently.
     pub lost_unreported: usize,
     /// Rows of unknown outcome that are there.
     pub unknown_present: usize,
-    /// What was looked at while it could show something.
+    /// The observations since the first fault.
     pub evidence: Evidence,
-    /// How steadily the sampler looked at each port and server, from the first fault on.
+    /// How regularly the sampler polled each port and server since the first fault.
     pub lanes: Vec<Pace>,
-    /// Operations on registers that were judged.
+    /// Register operations that were checked.
     pub operations: usize,
     /// Answers of registers that were left out: they may have seen what was rolled back.
     pub left_out: usize,
-    /// What could not be judged.
+    /// What could not be checked.
     pub unjudged: Vec<String>,
     /// Writes of the sampler that were acknowledged.
     pub samples: usize,
-    /// Of these, direct ones that no promise covers: the guard was frozen, or somebody promoted by hand.
+    /// Direct samples that no guarantee covers, because the guard was frozen or the server was
+    /// promoted manually.
     pub excused: usize,
-    /// What would be broken promises if these writes were covered by one, in words.
+    /// Descriptions of what would be violations if the exempt samples counted.
     pub uncovered: Vec<String>,
     /// From the end of the last fault to all members streaming, in milliseconds.
     pub converged_ms: u64,
 }
 
 impl Outcome {
-    /// A broken promise counts, whatever else did not work.
+    /// Returns the verdict. A violation fails the round even if it is otherwise inconclusive.
     pub fn verdict(&self) -> Verdict {
         if !self.wrong.is_empty() {
             return Verdict::Fail;
@@ -105,7 +106,7 @@ impl Outcome {
         }
     }
 
-    /// The harness failed, which says nothing about the cluster.
+    /// The outcome of a round in which the harness failed, which proves nothing about the cluster.
     pub fn of_a_broken_harness(error: &anyhow::Error) -> Self {
         Self {
             missed: vec![format!("the harness failed: {error:#}")],
@@ -113,7 +114,7 @@ impl Outcome {
         }
     }
 
-    /// Why it proves nothing, if so.
+    /// Returns the reasons why the round is inconclusive, if any.
     pub fn doubts(&self) -> Vec<String> {
         let mut doubts = [self.missed.as_slice(), &self.unjudged].concat();
         if self.struck == 0 {
@@ -138,7 +139,7 @@ impl Outcome {
                 self.operations, self.left_out
             ));
         }
-        // Each of them looks for another promise that may be broken.
+        // Each kind of sample checks a different guarantee.
         if [
             seen.samples.saturating_sub(seen.direct),
             seen.direct,

@@ -1,8 +1,9 @@
-//! Looks, past all of pgha, at who serves: writes through every port and straight to every server, and
-//! the health checks. Each of them has a lane of its own, which begins a look every 50 ms where the one
-//! before was answered; how long it really stood still is measured.
+//! Samples which servers accept writes, independently of pgha, to detect split brain. It writes
+//! through every port and directly to every server, and polls the health checks. Each target has
+//! its own lane, which polls every 50 ms if the previous poll was answered; the actual pauses are
+//! measured.
 //!
-//! Nothing is judged while it runs: each answer is kept with the interval in which it was given.
+//! Nothing is checked during the run: each response is recorded with its time interval.
 
 mod writes;
 
@@ -21,13 +22,13 @@ use crate::witnesses::{Notes, Witnesses, ticks};
 
 pub use writes::{Lane, Pace, TABLE, two_starts};
 
-/// Between two looks of one kind.
+/// Interval between two polls of one lane.
 const EVERY: Duration = Duration::from_millis(50);
-/// Longer than any look may take.
+/// Longer than any poll may take.
 const END_WITHIN: Duration = Duration::from_secs(20);
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// How a write went in.
+/// The route of a write.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Via {
     /// The read-write port of that member.
@@ -45,7 +46,7 @@ impl fmt::Display for Via {
     }
 }
 
-/// The process that took a write, by its own word.
+/// The server that accepted a write, as it identifies itself.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Server {
     /// Address and port on which it was reached.
@@ -59,16 +60,16 @@ pub struct Server {
 /// A write that was acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
-    /// How it went in.
+    /// Its route.
     pub via: Via,
-    /// Since the sampler began.
+    /// When it was sent, on the sampler's clock.
     pub sent: Duration,
-    /// Since the sampler began.
+    /// When it was acknowledged, on the sampler's clock.
     pub ended: Duration,
-    /// Who took it.
+    /// The server that accepted it.
     pub server: Server,
-    /// The epoch for which the gate of the member whose server took it was open before and after, where
-    /// that is one.
+    /// The epoch of the accepting member's gate, if it was open for the same epoch before and after
+    /// the write.
     pub epoch: Option<u64>,
 }
 
@@ -79,32 +80,32 @@ pub struct Open {
     pub member: String,
     /// For which epoch.
     pub epoch: u64,
-    /// Since the sampler began.
+    /// When the request was sent, on the sampler's clock.
     pub sent: Duration,
-    /// Since the sampler began.
+    /// When the response arrived, on the sampler's clock.
     pub ended: Duration,
 }
 
-/// Everything seen.
+/// Everything that the sampler recorded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seen {
     /// Acknowledged writes.
     pub writes: Vec<Write>,
-    /// Gates that said that they are open.
+    /// Health checks that reported an open gate.
     pub open: Vec<Open>,
-    /// When each port and server was looked at.
+    /// When each port and server was polled.
     pub lanes: BTreeMap<Via, Lane>,
-    /// When the looks ended, since the sampler began.
+    /// When sampling stopped, on the sampler's clock.
     pub ended: Duration,
 }
 
-/// The looks, under way.
+/// A running sampler.
 pub struct Sampler {
     looks: Witnesses<Seen>,
     members: Arc<BTreeMap<String, String>>,
 }
 
-/// What the newest look at a health check told.
+/// The latest result of a member's health check.
 #[derive(Debug, Clone, Copy)]
 struct Gate {
     /// For which epoch it is open.
@@ -113,11 +114,11 @@ struct Gate {
     sent: Duration,
 }
 
-/// What each look needs.
+/// State shared by all lanes.
 #[derive(Clone)]
 struct Desk {
     seen: Notes<Seen>,
-    /// By member.
+    /// The latest gate state of each member.
     gates: Arc<Mutex<BTreeMap<String, Gate>>>,
     /// Members by the address of their server.
     members: Arc<BTreeMap<String, String>>,
@@ -130,7 +131,7 @@ impl Desk {
 }
 
 impl Sampler {
-    /// Begins to look at every member; the table is there. `origin` is the instant that its times count from.
+    /// Starts sampling every member. The table must exist. Times are relative to `origin`.
     pub fn begin(cluster: &Cluster, origin: Instant) -> anyhow::Result<Self> {
         let mut looks = Witnesses::new(origin);
         let desk = Desk {
@@ -156,7 +157,7 @@ impl Sampler {
         })
     }
 
-    /// Ends the looks.
+    /// Stops sampling and returns the samples.
     pub async fn end(self) -> anyhow::Result<Seen> {
         let ended = self.looks.notes.now();
         let mut seen = self.looks.end("a look of the sampler", END_WITHIN).await?;
@@ -184,7 +185,7 @@ async fn look(desk: Desk, member: String, namespace: Option<Namespace>, address:
             Ok(Ok(answer)) if answer.status == 200 => open_epoch(&answer.body),
             Ok(_) | Err(_) => None,
         };
-        // What no member says is not known: a row is not given the epoch of long ago.
+        // Without a response the epoch is unknown: a row must not get a stale one.
         desk.gates().insert(member.clone(), Gate { epoch, sent });
         desk.seen.lock().open.extend(epoch.map(|epoch| Open {
             member: member.clone(),
@@ -203,11 +204,11 @@ pub(crate) fn open_epoch(body: &str) -> Option<u64> {
         .as_u64()
 }
 
-/// Takes from each write the epoch that its member's gate was not open for afterwards as well: in
-/// between another one may have begun.
+/// Clears a write's epoch unless its member's gate was still open for it afterwards, since another
+/// epoch may have started in between.
 ///
-/// Through the port of another member a write reaches the primary's gate, so the member that counts is
-/// the one whose server took it.
+/// Through the port of another member a write reaches the primary's gate, so the member that counts
+/// is the one whose server took it.
 fn confirm(seen: &mut Seen, members: &BTreeMap<String, String>) {
     let mut by_member: BTreeMap<&str, Vec<&Open>> = BTreeMap::new();
     for open in &seen.open {
@@ -221,7 +222,7 @@ fn confirm(seen: &mut Seen, members: &BTreeMap<String, String>) {
     }
 }
 
-/// What the first look from then on told; one member's looks follow each other.
+/// Returns the epoch of the first poll at or after `from`. One member's polls are sequential.
 fn next(looks: &[&Open], from: Duration) -> Option<u64> {
     let at = looks.partition_point(|open| open.sent < from);
     looks.get(at).map(|open| open.epoch)

@@ -1,4 +1,5 @@
-//! Who completes a write, and how steadily each port and each server was looked at.
+//! Samples which server completes a write, and measures how regularly each port and server was
+//! polled.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use super::{Desk, EVERY, Seen, Server, Via, Write};
 use crate::sql::{ConnectError, Session, Target};
 use crate::witnesses::ticks;
 
-/// The table of all looks; each row says who took it.
+/// The table of all samples. Each row records the server that accepted it.
 pub const TABLE: &str = "CREATE TABLE IF NOT EXISTS pgha_sample (\
      via text, \
      started timestamptz DEFAULT pg_postmaster_start_time(), \
@@ -22,34 +23,36 @@ pub const TABLE: &str = "CREATE TABLE IF NOT EXISTS pgha_sample (\
 const INSERT: &str = "INSERT INTO pgha_sample (via, epoch) VALUES ($1, $2) RETURNING \
      (extract(epoch FROM started) * 1000000)::bigint, host(address) || ':' || port, timeline";
 const ADDRESS: &str = "SELECT host(inet_server_addr()) || ':' || inet_server_port()";
-/// What is stored of one epoch on more than one server, or on one that was started again.
+/// Finds epochs with rows from more than one server, or from a server that restarted.
 const TWO_STARTS: &str = "SELECT format('epoch %s: %s', epoch, string_agg(DISTINCT \
      format('%s:%s started %s', host(address), port, started), ' and ')) FROM pgha_sample \
      WHERE epoch IS NOT NULL GROUP BY epoch HAVING count(DISTINCT (address, port, started)) > 1";
-/// A port holds clients while there is no primary, and a server that hangs lets none in: a lane that waits
-/// for them for long does not look.
+/// A port holds clients while there is no primary, and a hung server accepts none. A lane that
+/// waited long for them would not be sampling.
 const LOGIN_WITHIN: Duration = Duration::from_millis(500);
-/// One login of each lane waits this long. On a busy machine every login takes more than [`LOGIN_WITHIN`], and a
-/// lane that gave up each of them would keep the machine busy and never write.
+/// One login of each lane waits this long. On a busy machine every login takes more than
+/// [`LOGIN_WITHIN`], and a lane that gave up each of them would keep the machine busy and never
+/// write.
 const PATIENT_LOGIN_WITHIN: Duration = Duration::from_secs(3);
-/// Between two logins that somebody listens to: a machine whose clients all log in again and again does
-/// nothing else. One that takes longer goes on beside the next.
+/// Interval between logins to a target that is listening, because constant logins would saturate
+/// the machine. A slower login continues alongside the next.
 const LOGIN_EVERY: Duration = Duration::from_millis(200);
-/// A write that takes longer goes on by itself, and the lane goes on without it.
+/// A write that takes longer continues in the background, and the lane moves on.
 const HELD_UP: Duration = Duration::from_millis(300);
-/// Longer, an answer says little about when it happened.
+/// A later response reveals little about when the write happened.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// The longest pause between two looks of a lane; in a longer one it could miss a writer: a member that serves beside
-/// another one may do so for less than a lease. A look that is held up gives way to the next after 300 ms at most,
-/// which leaves twice as much to two cores that are busy with the members, their clients and other tests.
+/// The longest permitted pause between two polls of a lane. A longer one could miss a second
+/// writer, which may serve for less than a lease. A blocked poll delays the next by at most 300 ms,
+/// which leaves twice that as margin for two cores that are busy with members, clients and other
+/// tests.
 const STILL_MAX: Duration = Duration::from_millis(1_000);
 
-/// A session and who is behind it.
+/// A session and the member that it is connected to.
 struct Line {
     session: Session,
-    /// The member whose server it is, by the server's own word.
+    /// The member, identified by the address that the server reports.
     member: Option<String>,
-    /// On the sampler's clock.
+    /// When it was opened, on the sampler's clock.
     opened: Duration,
 }
 
@@ -57,7 +60,7 @@ struct Looker {
     desk: Desk,
     via: Via,
     target: Target,
-    /// Under way; the first that is through counts.
+    /// Logins in progress. The first to succeed is used.
     logins: JoinSet<Result<Line, NoLogin>>,
     /// The login among them that has [`PATIENT_LOGIN_WITHIN`].
     patient: Option<AbortHandle>,
@@ -69,7 +72,7 @@ struct Looker {
 enum NoLogin {
     /// The host itself refused the connection, which costs nothing.
     NobodyListens,
-    /// Somebody refused it, or did not answer in time.
+    /// The login was rejected or timed out.
     Failed,
 }
 
@@ -128,7 +131,8 @@ impl Looker {
         None
     }
 
-    /// The session, where it can be used at once: the write was acknowledged, or refused in recovery.
+    /// Writes a sample. Returns the session if it is reusable at once: the write was acknowledged,
+    /// or refused in recovery.
     async fn write(&mut self, line: Line) -> Option<Line> {
         self.begin();
         self.late.retain(|late| !late.is_finished());
@@ -171,7 +175,7 @@ async fn log_in(desk: Desk, via: Via, target: Target, within: Duration) -> Resul
     })
 }
 
-/// What a task returned; a panic goes on here.
+/// Returns a task's result, and propagates its panic.
 fn joined<T>(ended: Result<T, JoinError>) -> Option<T> {
     match ended.map_err(JoinError::try_into_panic) {
         Ok(returned) => Some(returned),
@@ -187,8 +191,8 @@ fn answered(desk: &Desk, via: &Via) {
     lane.answers.push(at);
 }
 
-/// The epoch for which the gate of the session's member is open. Asked before the session was there, it may
-/// be that of the server before this one.
+/// Returns the epoch for which the gate of the session's member is open. A poll from before the
+/// session is ignored, because it may describe the previous server.
 fn epoch(desk: &Desk, line: &Line) -> Option<u64> {
     let gate = *desk.gates().get(line.member.as_ref()?)?;
     gate.epoch.filter(|_| gate.sent >= line.opened)
@@ -233,8 +237,8 @@ fn server(row: &tokio_postgres::Row) -> Option<Server> {
     })
 }
 
-/// What the rows that are there tell of an epoch that had two starts, in words: also the rows whose
-/// acknowledgement no client heard. The gate was open for that epoch while the server of the row ran.
+/// Describes the epochs whose stored rows come from two server starts, including rows that were
+/// never acknowledged. The gate was open for that epoch while the row's server was running.
 pub async fn two_starts(primary: &Target) -> anyhow::Result<Vec<String>> {
     let session = primary.connect(ANSWER_WITHIN).await?;
     let rows = session.rows(TWO_STARTS).await?;
@@ -248,12 +252,12 @@ pub async fn two_starts(primary: &Target) -> anyhow::Result<Vec<String>> {
         .collect()
 }
 
-/// The looks at one port or server, on the sampler's clock.
+/// The polls of one port or server, on the sampler's clock.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Lane {
-    /// When each look began: a login, or a write over a session.
+    /// The start time of each poll, which is a login or a write.
     pub looks: Vec<Duration>,
-    /// When the server or its host had said something: yes or no.
+    /// When the server or its host responded, with success or refusal.
     pub answers: Vec<Duration>,
 }
 
@@ -262,16 +266,16 @@ pub struct Lane {
 pub struct Pace {
     /// Which port or server.
     pub lane: String,
-    /// Looks that were begun.
+    /// Polls started.
     pub looks: usize,
-    /// Answers to them.
+    /// Responses received.
     pub answers: usize,
-    /// The longest time in which no look was begun, in milliseconds.
+    /// The longest time without a new poll, in milliseconds.
     pub longest_pause_ms: u64,
 }
 
 impl Lane {
-    /// The longest time between two looks that reaches beyond `since`.
+    /// Returns the longest pause between two polls that extends past `since`.
     fn longest_pause(&self, since: Duration, ended: Duration) -> Duration {
         let mut last = Duration::ZERO;
         let mut longest = Duration::ZERO;
@@ -286,7 +290,7 @@ impl Lane {
 }
 
 impl Pace {
-    /// Of every lane, from `since` on.
+    /// Summarises every lane from `since` on.
     pub(crate) fn of(seen: &Seen, since: Duration) -> Vec<Self> {
         let pace = |(via, lane): (&Via, &Lane)| {
             let after = |times: &[Duration]| times.iter().filter(|at| **at >= since).count();
@@ -301,7 +305,7 @@ impl Pace {
         BTreeMap::iter(&seen.lanes).map(pace).collect()
     }
 
-    /// Why it proves nothing, if so.
+    /// Returns why the lane's samples are inconclusive, if they are.
     pub fn doubt(&self) -> Option<String> {
         if Duration::from_millis(self.longest_pause_ms) > STILL_MAX {
             let ms = self.longest_pause_ms;

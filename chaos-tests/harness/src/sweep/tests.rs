@@ -10,7 +10,7 @@ use crate::wait;
 
 const WITHIN: Duration = Duration::from_secs(10);
 
-/// The names that a process would have used that is gone.
+/// Returns the name prefix of a process that has exited.
 fn left_by_nobody() -> anyhow::Result<String> {
     let mut harness = Command::new("true").spawn()?;
     let pid = harness.id();
@@ -18,7 +18,8 @@ fn left_by_nobody() -> anyhow::Result<String> {
     Ok(format!("{PREFIX}{pid}x"))
 }
 
-/// One that stands still as a frozen member does, once it has the title: before, it is not where it will be.
+/// Spawns a process and freezes it like a member, once its title shows that it is in its final
+/// place.
 async fn frozen(command: &mut Command, title: &str) -> anyhow::Result<Owned> {
     let helper = Owned(command.stderr(Stdio::null()).spawn()?);
     let pid = i32::try_from(helper.0.id())?;
@@ -56,7 +57,7 @@ async fn what_a_killed_harness_left_is_taken_away_and_nothing_else() -> anyhow::
         .arg("60")
         .current_dir(directory.path());
     let mut member = frozen(&mut member, "postgres: writer").await?;
-    // Somebody who looks for a cause.
+    // Stands for a developer who is debugging in the directory.
     let mut reader = Command::new("sleep");
     let reader = reader.arg("60").current_dir(directory.path());
     let mut reader = Owned(reader.spawn()?);

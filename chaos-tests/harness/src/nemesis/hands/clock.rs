@@ -1,4 +1,4 @@
-//! Wall clocks that are wrong, for everything of a member: sidecar, guard, PostgreSQL.
+//! Wall clock skew for all processes of a member: sidecar, guard, PostgreSQL.
 //!
 //! Only the wall clock, which decides nothing; for the clock that leases go by see `rate`.
 
@@ -22,7 +22,7 @@ pub(in crate::nemesis) struct Wrong {
     since: Instant,
 }
 
-/// The multithreaded variant, where Debian and Ubuntu have it.
+/// Finds the multithreaded libfaketime at its Debian and Ubuntu location.
 fn library() -> anyhow::Result<PathBuf> {
     let found = std::fs::read_dir("/usr/lib")?.flatten().find_map(|entry| {
         let path = entry.path().join("faketime/libfaketimeMT.so.1");
@@ -44,11 +44,11 @@ fn write(cluster: &Cluster, name: &str, setting: &str) -> anyhow::Result<()> {
     let file = file(cluster, name);
     let next = file.with_extension("next");
     cluster.account.file(&next, setting.as_bytes(), 0o644)?;
-    // At once: no process may read half of it.
+    // Atomically, so that no process reads a partial file.
     std::fs::rename(&next, &file).with_context(|| file.display().to_string())
 }
 
-/// Starts a member anew with a clock that can be set.
+/// Restarts a member with a settable clock.
 pub(super) async fn prepare(cluster: &mut Cluster, name: &str) -> anyhow::Result<()> {
     let file = file(cluster, name);
     if file.exists() {
@@ -74,8 +74,8 @@ pub(super) async fn prepare(cluster: &mut Cluster, name: &str) -> anyhow::Result
     cluster.wait_healthy(WITHIN).await.map(drop)
 }
 
-/// The guard starts PostgreSQL with an environment of its own, so the server is behind a script that
-/// adds the clock to it; all other programs are as they are.
+/// The guard starts PostgreSQL with its own environment, so a wrapper script adds the clock
+/// variables. The other binaries are unchanged.
 fn wrap_postgres(directory: &Path, environment: &[(String, String)]) -> anyhow::Result<()> {
     use std::os::unix::fs::{PermissionsExt, symlink};
     std::fs::create_dir(directory)?;
@@ -96,7 +96,7 @@ fn wrap_postgres(directory: &Path, environment: &[(String, String)]) -> anyhow::
     Ok(())
 }
 
-/// Sets it.
+/// Skews a member's clock.
 pub(super) fn set(cluster: &Cluster, name: &str, dose: Dose) -> anyhow::Result<Held> {
     let setting = match dose {
         Dose::Seconds(seconds) => format!("{seconds:+}"),
@@ -113,14 +113,14 @@ pub(super) fn set(cluster: &Cluster, name: &str, dose: Dose) -> anyhow::Result<H
     }))
 }
 
-/// Sets it right; an error where it had not been wrong.
+/// Restores the clock. Fails if it was not skewed.
 pub(super) async fn reset(cluster: &Cluster, wrong: Wrong) -> anyhow::Result<()> {
     let seen = ahead(cluster, &wrong.name).await;
     write(cluster, &wrong.name, TRUE)?;
     let elapsed = wrong.since.elapsed().as_secs_f64();
     let seen = seen?;
     let plausible = match wrong.dose {
-        // The library looks at its file once a second.
+        // The library rereads its file once a second.
         Dose::Seconds(seconds) => (seen - seconds as f64).abs() < 5.0,
         // It counts the rate from the start of each process.
         Dose::RatePpm(rate) => {

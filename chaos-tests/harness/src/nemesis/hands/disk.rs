@@ -1,4 +1,4 @@
-//! Disks without room: members that were moved to small ones beforehand.
+//! Disk-full faults, on members that were moved to small disks beforehand.
 
 use std::path::Path;
 use std::process::Command;
@@ -25,11 +25,11 @@ pub(super) enum Volume {
 }
 
 const WITHIN: Duration = Duration::from_secs(60);
-/// What who has no room says.
+/// The ENOSPC message.
 const NO_SPACE: &str = "No space left on device";
-/// Room for whatever the tests write, before it is taken away; memory only as far as it is used.
+/// Enough for whatever the tests write before the disk is filled. Only the used part takes memory.
 const MEBIBYTES: u32 = 8_000;
-/// On a busy machine it takes a while until somebody needs room.
+/// On a busy machine it takes a while until a process needs more space.
 const MISSED_WITHIN: Duration = Duration::from_secs(30);
 
 impl Volume {
@@ -52,7 +52,7 @@ pub(super) async fn prepare(
     let mount = cluster.scratch.path().join(&label);
     let has_disk = cluster.disks.iter().any(|(known, _)| *known == label);
     let wal = cluster.member(name)?.postgres_directory().join("pg_wal");
-    // Data that was copied anew has its WAL within it again.
+    // After a re-clone the WAL is inside the data directory again.
     let is_there = volume != Volume::Wal || leads_into(&wal, &mount);
     if has_disk && is_there {
         return Ok(());
@@ -65,7 +65,8 @@ pub(super) async fn prepare(
         cluster.disks.push((label, disk));
     }
     let member = cluster.member_mut(name)?;
-    // Filling makes the disk smaller, which must not free a reserve. The store is to meet a disk that is really full.
+    // Filling shrinks the disk, which must not free a reserve. The store must face a disk that is
+    // really full.
     let reserve = if volume == Volume::Store {
         "0"
     } else {
@@ -75,7 +76,7 @@ pub(super) async fn prepare(
     let postgres = member.postgres_directory();
     match volume {
         Volume::Wal => {
-            // Data that was moved aside may still lead to the one before.
+            // A data directory that was moved aside may still link to the previous location.
             let mut places = (0..).map(|number| mount.join(format!("pg_wal.{number}")));
             let there = places.find(|place| !place.exists()).context("no name")?;
             relocate(&wal, &there)?;
@@ -117,7 +118,7 @@ fn relocate(from: &Path, to: &Path) -> anyhow::Result<()> {
     process::done(Command::new("mv").args([from, to])).map(drop)
 }
 
-/// A full disk, and somebody who needs room on it.
+/// A full disk, and a writer that needs space on it.
 pub(in crate::nemesis) struct Ballast {
     label: String,
     volume: Volume,
@@ -138,7 +139,7 @@ fn disk<'a>(cluster: &'a Cluster, label: &str) -> anyhow::Result<&'a SmallDisk> 
         .with_context(|| format!("no disk {label}"))
 }
 
-/// Takes all room away.
+/// Uses up all free space.
 pub(super) fn fill(cluster: &Cluster, name: &str, volume: Volume) -> anyhow::Result<Held> {
     let label = volume.disk(name);
     let logged = logs(cluster.member(name)?).map(|log| log.len());
@@ -169,7 +170,7 @@ async fn write_much(target: Target) -> anyhow::Result<()> {
 }
 
 impl Ballast {
-    /// Gives the room back once a process has missed it; an error where none did.
+    /// Frees the space once a process has run out of it. Fails if none did.
     pub(super) async fn end(self, cluster: &mut Cluster) -> anyhow::Result<()> {
         let missed = wait::until_true("somebody who misses the room", MISSED_WITHIN, || match self
             .volume
@@ -187,7 +188,7 @@ impl Ballast {
             Ok(Err(error)) => format!("{error:#}"),
             Ok(Ok(())) | Err(_) => "every write was taken".to_owned(),
         };
-        // A writer ends for other reasons, too.
+        // The writer can also fail for other reasons.
         anyhow::ensure!(
             missed.is_err() || complained || wrote.contains(NO_SPACE),
             "nobody says `{NO_SPACE}`; the writer: {wrote}"

@@ -10,7 +10,7 @@ async fn attach(cluster: &Cluster, name: &str, pids: &[i32], what: &str) -> anyh
     Ok(Held::Flushes(tracer, name.to_owned()))
 }
 
-/// All of PostgreSQL of a member, with what it forks from now on.
+/// Traces all PostgreSQL processes of a member, including future children.
 pub(super) async fn of_postgres(cluster: &Cluster, name: &str, what: &str) -> anyhow::Result<Held> {
     let processes = cluster.member(name)?.postgres_processes();
     let pids: Vec<i32> = processes.iter().map(|process| process.pid).collect();
@@ -18,7 +18,7 @@ pub(super) async fn of_postgres(cluster: &Cluster, name: &str, what: &str) -> an
     attach(cluster, name, &pids, what).await
 }
 
-/// The sidecar's, while there is something to write for it.
+/// Traces the sidecar, and makes it write to its Raft store.
 pub(super) async fn of_store(cluster: &Cluster, name: &str, what: &str) -> anyhow::Result<Held> {
     let pid = cluster.member(name)?.sidecar_pid()?;
     let held = attach(cluster, name, &[pid], what).await?;

@@ -1,5 +1,5 @@
-//! What the nemesis does with its hands: frames that the bridge drops, hiccups, and one file for each other sort of
-//! fault.
+//! Injects and heals faults. Dropped frames and hiccups are handled here; each other kind of fault
+//! has its own file.
 
 mod clock;
 mod disk;
@@ -24,7 +24,8 @@ pub(super) use processes::switch_to;
 /// Outlasts a [`Kind::ShortCut`] and the retransmissions after it.
 const PATIENT_FAILOVER: &str = "failover_delay_ms=20000";
 
-/// A fault that began and ended as it should, and met nothing: another one may have been in its way.
+/// A fault that was injected and healed normally but had no effect, possibly because of another
+/// fault.
 #[derive(Debug)]
 pub struct NoEffect(String);
 
@@ -36,7 +37,7 @@ impl std::fmt::Display for NoEffect {
 
 impl std::error::Error for NoEffect {}
 
-/// What has to be undone.
+/// The state of an active fault that healing must undo.
 pub(super) enum Held {
     /// Nothing.
     Nothing,
@@ -50,9 +51,9 @@ pub(super) enum Held {
     Hiccup(Active),
     /// Flushes that are traced, and whose they are.
     Flushes(Tracer, String),
-    /// A file that leaves no room, and who needs room.
+    /// A full disk, and a writer that needs space on it.
     Ballast(disk::Ballast),
-    /// A store that was damaged without power, to be found out.
+    /// A Raft store that was corrupted while the member was down, which it must detect.
     Damage(store::Damage),
     /// An old copy of a store, to be put in place.
     OldStore(store::OldStore),
@@ -63,7 +64,8 @@ pub(super) enum Held {
 }
 
 impl Kind {
-    /// Why it cannot be played here, if so. Namespaces are needed by all of them and looked for apart.
+    /// Returns why it cannot be injected here, if so. Namespaces, which all faults need, are
+    /// checked separately.
     pub fn obstacle(self) -> Option<String> {
         match self {
             Self::PostgresFsyncError
@@ -82,7 +84,7 @@ impl Kind {
     }
 }
 
-/// Makes ready what a fault needs: a disk of its own, a clock that can be set.
+/// Prepares what a fault needs, such as a separate disk or a settable clock.
 pub(super) async fn prepare(
     cluster: &mut Cluster,
     entry: Entry,
@@ -106,7 +108,7 @@ pub(super) async fn prepare(
     }
 }
 
-/// Strikes. An error where there was nothing to strike.
+/// Injects a fault. Fails if its target does not exist.
 pub(super) async fn begin(
     cluster: &mut Cluster,
     entry: Entry,
@@ -178,7 +180,7 @@ pub(super) async fn begin(
     }
 }
 
-/// Undoes it. An error where that failed, or where it had no effect while it lasted.
+/// Heals a fault. Fails if that is impossible, or if the fault had no effect.
 pub(super) async fn end(cluster: &mut Cluster, held: Held, alone: bool) -> anyhow::Result<()> {
     match held {
         Held::Nothing => Ok(()),
@@ -202,7 +204,7 @@ fn network(cluster: &Cluster) -> anyhow::Result<&Network> {
     cluster.network.as_ref().context("no namespaces to cut")
 }
 
-/// Begins to drop.
+/// Starts dropping frames.
 pub(super) fn cut(cluster: &Cluster, cuts: Vec<Cut>) -> anyhow::Result<Held> {
     for cut in &cuts {
         network(cluster)?.cut(*cut)?;
@@ -210,7 +212,7 @@ pub(super) fn cut(cluster: &Cluster, cuts: Vec<Cut>) -> anyhow::Result<Held> {
     Ok(Held::Cuts(cuts))
 }
 
-/// Ends it; a cut through which nothing would have passed anyway cut nothing.
+/// Heals the cuts. Fails with `NoEffect` if they dropped no frame.
 pub(super) fn mend(cluster: &Cluster, cuts: &[Cut]) -> anyhow::Result<()> {
     let mut dropped = 0;
     for cut in cuts {

@@ -1,4 +1,5 @@
-//! Killing, freezing and starting; what people do; copies and rewinds that are killed in the middle.
+//! Process faults: kills, freezes and restarts, operator actions, and interrupted clones and
+//! rewinds.
 
 use std::time::{Duration, Instant};
 
@@ -16,17 +17,17 @@ use crate::{trial, wait};
 const HEALTHY_WITHIN: Duration = Duration::from_secs(60);
 const PROMOTED_WITHIN: Duration = Duration::from_secs(20);
 const SEEN_WITHIN: Duration = Duration::from_secs(40);
-/// The kernel stops a process, or it has ended.
+/// Time for a process to stop or exit after SIGSTOP.
 const STOPPED_WITHIN: Duration = Duration::from_secs(10);
-/// Between two looks at how far the work is.
+/// Interval between progress checks.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
-/// Who has written this has begun, and has more before it.
+/// A process that has written this much has started its work but not finished it.
 const BEGUN_BYTES: u64 = 64 << 10;
 /// A tail that no replica receives.
 const TAIL_BYTES: i64 = 16 << 10;
 
-/// `kill -9`. Whole nodes are all stopped before the first of them is killed: they go at one moment, as
-/// by a power cut. What they had written and not flushed stays, in the kernel's page cache.
+/// Sends SIGKILL. Whole nodes are all frozen first, so that they die simultaneously as in a power
+/// failure. Unflushed writes survive in the kernel's page cache.
 pub(super) fn kill(cluster: &mut Cluster, names: &[String], part: Part) -> anyhow::Result<Held> {
     if part == Part::Node {
         stop_all(cluster, names, part)?;
@@ -37,7 +38,7 @@ pub(super) fn kill(cluster: &mut Cluster, names: &[String], part: Part) -> anyho
     Ok(Held::Down(names.to_vec()))
 }
 
-/// What a service manager would do, and a power button.
+/// Starts the members that are down, as a service manager or a reboot would.
 pub(super) fn start(cluster: &mut Cluster, names: &[String]) -> anyhow::Result<()> {
     for name in names {
         let member = cluster.member_mut(name)?;
@@ -56,7 +57,7 @@ pub(super) fn freeze(cluster: &Cluster, names: &[String], part: Part) -> anyhow:
     ))
 }
 
-/// All of them or none: only a [`Held`] thaws them.
+/// Freezes all or none, because only a [`Held`] thaws them.
 fn stop_all(cluster: &Cluster, names: &[String], part: Part) -> anyhow::Result<()> {
     let members = names.iter().map(|name| cluster.member(name));
     let members = members.collect::<anyhow::Result<Vec<_>>>()?;
@@ -88,7 +89,7 @@ pub(super) fn switchover(cluster: &Cluster) -> Held {
     }))
 }
 
-/// It may be refused or time out where something else happens at the same time: it must end.
+/// Waits for a switchover to finish. During another fault it may be refused or time out.
 pub(super) async fn outcome(
     task: JoinHandle<anyhow::Result<Answer>>,
     alone: bool,
@@ -101,8 +102,8 @@ pub(super) async fn outcome(
     }
 }
 
-/// `pg_ctl promote` behind everybody's back; it has struck once the server takes writes, or was ended
-/// for it.
+/// Runs `pg_ctl promote` without pgha's knowledge, and waits until the server accepts writes or has
+/// been fenced.
 pub(super) async fn promote(cluster: &Cluster, victim: &str) -> anyhow::Result<Held> {
     let postmaster = cluster.member(victim)?.part(Part::Postmaster)?;
     trial::pg_ctl(cluster, victim, &["promote"])?;
@@ -125,7 +126,7 @@ pub(super) fn stop(cluster: &Cluster, victim: &str) -> anyhow::Result<Held> {
     Ok(Held::Nothing)
 }
 
-/// `rm -rf`, and its processes with it, if their sidecar has not ended them yet.
+/// Removes the data directory, and kills its processes unless the sidecar has already done so.
 pub(super) fn remove_data(cluster: &Cluster, victim: &str) -> anyhow::Result<Held> {
     let member = cluster.member(victim)?;
     member.remove_postgres_directory()?;
@@ -144,7 +145,7 @@ pub(super) async fn stop_member(
     Ok(())
 }
 
-/// Has the member be primary, if it is not.
+/// Switches over to the member, unless it is already primary.
 pub(in crate::nemesis) async fn switch_to(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
     if cluster.primary().await? != name {
         cluster
@@ -156,21 +157,21 @@ pub(in crate::nemesis) async fn switch_to(cluster: &Cluster, name: &str) -> anyh
     Ok(())
 }
 
-/// Removes a replica's data, and kills the node while it copies another's.
+/// Removes a replica's data, and kills the node during the re-clone.
 pub(super) async fn interrupt_clone(cluster: &mut Cluster, name: &str) -> anyhow::Result<Held> {
-    // Before the removal: the copy may be done by the time that it returns.
+    // Start before the removal, because the clone may be done by the time that returns.
     let looking = Looking::begin(cluster, name, "pg_basebackup")?;
     remove_data(cluster, name)?;
     interrupt(cluster, name, looking).await
 }
 
-/// Has a primary write what no replica receives, fails over, and kills the node while it gives that up.
+/// Makes the primary write unreplicated WAL, fails over, and kills the node during its `pg_rewind`.
 pub(super) async fn interrupt_rewind(cluster: &mut Cluster, name: &str) -> anyhow::Result<Held> {
     let cut = vec![Cut::Port(cluster.index(name)?, POSTGRES)];
     super::cut(cluster, cut.clone())?;
     write_alone(cluster, name).await?;
     cluster.member_mut(name)?.kill(Part::Node)?;
-    // Not before: the kernel of the dead would still send what it holds.
+    // Heal only after the failover: the dead node's kernel would still send its buffered data.
     cluster.wait_primary_other_than(name, SEEN_WITHIN).await?;
     super::mend(cluster, &cut)?;
     let looking = Looking::begin(cluster, name, "pg_rewind")?;
@@ -178,7 +179,7 @@ pub(super) async fn interrupt_rewind(cluster: &mut Cluster, name: &str) -> anyho
     interrupt(cluster, name, looking).await
 }
 
-/// Waits until the clients have made it write a tail.
+/// Waits until the clients have made the primary write unreplicated WAL.
 async fn write_alone(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
     let direct = cluster.direct(name)?;
     let sql = "SELECT pg_wal_lsn_diff(pg_current_wal_flush_lsn(), '0/0')::bigint";
@@ -198,8 +199,8 @@ async fn interrupt(cluster: &mut Cluster, name: &str, looking: Looking) -> anyho
     Ok(Held::Down(vec![name.to_owned()]))
 }
 
-/// A thread of its own that waits for a program of a member and stops it: on a busy machine the whole work may
-/// be done before a task gets its turn.
+/// Waits for a member to run a given binary, and suspends it. It has its own thread, because on a
+/// busy machine the process could finish before a task is scheduled.
 struct Looking {
     program: &'static str,
     directory: String,
@@ -219,8 +220,8 @@ impl Looking {
         })
     }
 
-    /// Stops the program's processes once they have begun to write. They get on by short steps from the moment
-    /// they are seen.
+    /// Leaves the processes suspended once they have started to write. Until then they run in short
+    /// steps.
     async fn stop_in_the_middle(mut self) -> anyhow::Result<()> {
         let program = self.program;
         while Instant::now() < self.deadline {
@@ -236,14 +237,15 @@ impl Looking {
                 process::signal_all(&found, Signal::SIGCONT);
                 tokio::time::sleep(LOOK_EVERY).await;
             }
-            // It gave up before it had begun: there will be another one.
+            // It exited before it started writing, so there will be another attempt.
             self.found = look(program, self.directory.clone(), self.deadline);
         }
         anyhow::bail!("{program} was not seen at work within {SEEN_WITHIN:?}")
     }
 }
 
-/// The stopped processes of a program that works in `directory`; none past the deadline.
+/// Finds and suspends the processes of a binary that works in `directory`. Returns none after the
+/// deadline.
 fn look(program: &'static str, directory: String, deadline: Instant) -> JoinHandle<Vec<Process>> {
     tokio::task::spawn_blocking(move || {
         while Instant::now() < deadline {

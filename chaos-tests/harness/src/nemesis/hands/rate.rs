@@ -1,4 +1,4 @@
-//! The rate of `CLOCK_BOOTTIME`, by which leases, gates and guards go, of a whole member.
+//! Clock drift: changes a member's rate of `CLOCK_BOOTTIME`, which leases, gates and guards use.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -23,7 +23,7 @@ pub(super) fn obstacle() -> Option<String> {
         .map(|error| format!("no C compiler: {error}"))
 }
 
-/// Compiles what is preloaded, unless it is there.
+/// Compiles the preload library, unless it exists.
 fn library(directory: &Path) -> anyhow::Result<PathBuf> {
     let library = directory.join(LIBRARY);
     if library.is_file() {
@@ -36,7 +36,7 @@ fn library(directory: &Path) -> anyhow::Result<PathBuf> {
     Ok(library)
 }
 
-/// For each program of a member whose clock runs at that rate from now on.
+/// Returns the environment that makes a member's clock run at this rate from now on.
 fn environment(directory: &Path, rate_ppm: u32) -> anyhow::Result<Vec<(String, String)>> {
     let now = clock_gettime(ClockId::CLOCK_BOOTTIME)?;
     let origin_ns = i128::from(now.tv_sec()) * 1_000_000_000 + i128::from(now.tv_nsec());
@@ -50,8 +50,8 @@ fn environment(directory: &Path, rate_ppm: u32) -> anyhow::Result<Vec<(String, S
     ])
 }
 
-/// Starts members anew with a clock of that rate. A member gets one only once: with another one its clock
-/// would jump.
+/// Restarts members with a clock of the given rate. This works once per member: a second rate would
+/// make its clock jump.
 pub(super) async fn prepare(
     cluster: &mut Cluster,
     names: &[String],
@@ -72,7 +72,7 @@ pub(super) async fn prepare(
     Ok(())
 }
 
-/// The clock has been wrong since it was made ready; an error where a program has the true one.
+/// Fails if a process has the real clock. The drift has been active since `prepare`.
 pub(super) fn begin(cluster: &Cluster, names: &[String]) -> anyhow::Result<Held> {
     for name in names {
         let member = cluster.member(name)?;
@@ -103,7 +103,7 @@ mod tests {
         Ok(Duration::from(clock_gettime(ClockId::CLOCK_BOOTTIME)?))
     }
 
-    /// Started by the test below, and of no use without it: tells its clock, and waits for a deadline on it.
+    /// Helper process for the test below: prints its clock and waits for a deadline on it.
     #[test]
     #[ignore = "a part of programs_of_a_member_read_one_clock"]
     fn a_program_with_another_clock() -> anyhow::Result<()> {
@@ -148,7 +148,7 @@ mod tests {
             let text = String::from_utf8_lossy(&program.stdout);
             assert!(program.status.success(), "{text}");
             let clock = Duration::from_nanos(told(&text, "clock ")?);
-            // Whenever it was started: the second one begins later than the first.
+            // This holds regardless of the start time, which is later for the second process.
             assert!(clock >= slowed(before, earliest), "{clock:?}");
             assert!(clock <= slowed(after, latest), "{clock:?}");
             assert!(told(&text, "waited ")? >= 399, "{text}");

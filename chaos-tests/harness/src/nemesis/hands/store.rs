@@ -1,4 +1,4 @@
-//! Raft stores that are damaged, gone, or what they were long ago.
+//! Faults that corrupt a Raft store, delete it, or replace it with a stale copy.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,32 +15,32 @@ use crate::nemesis::Dose;
 use crate::sql::Target;
 use crate::{process, wait};
 
-/// A primary that was named, ends before a voter has heard of it, and loses its store as well, leaves no member that
-/// knows whether it served: then an operator is asked (decision 0009). Between two losses of power of one
-/// member there is time for a primary to serve; where other faults last, none may.
+/// If an elected primary dies before any voter has heard from it, and loses its store too, no
+/// member knows whether it served and an operator must decide (decision 0009). So allow time for a
+/// primary to serve between a member's two power failures. During other faults there may be none.
 const SERVED_WITHIN: Duration = Duration::from_secs(10);
-/// The others tell that they remember more, as soon as they reach it; damage is found at the start.
+/// A stale store is detected as soon as the other members reach it, and corruption at startup.
 const FOUND_OUT_WITHIN: Duration = Duration::from_secs(60);
-/// Tries to write one entry.
+/// Limit on the attempts to write one entry.
 const WRITES_MAX: u32 = 5;
-/// Damage strikes each of these.
+/// One byte is corrupted in each page of this size.
 const PAGE_BYTES: usize = 4096;
 
-/// What [`damage`] has hit.
+/// A store that [`damage`] has modified.
 pub(in crate::nemesis) struct Damage {
     name: String,
     quarantined: usize,
 }
 
-/// What [`copy`] has kept.
+/// The old store that [`copy`] has saved.
 pub(in crate::nemesis) struct OldStore {
     name: String,
     copy: PathBuf,
     written: tokio::task::JoinHandle<anyhow::Result<Answer>>,
 }
 
-/// Has all members write an entry, under any Raft leader; the setting means nothing here. One whose outcome was not
-/// known may have been written all the same, and then the next one is refused for its version.
+/// Makes all members write an entry, under any Raft leader; the setting is irrelevant. A write with
+/// an unknown outcome may have succeeded, and then the next is rejected for its version.
 pub(super) fn write_something(
     cluster: &Cluster,
 ) -> tokio::task::JoinHandle<anyhow::Result<Answer>> {
@@ -49,7 +49,7 @@ pub(super) fn write_something(
     tokio::spawn(async move {
         let mut last = Err(anyhow::anyhow!("nothing was asked"));
         for step in 0..WRITES_MAX {
-            // Not the same value twice: that would be no entry.
+            // An unchanged value would create no entry.
             let set = format!("proxy.hold_ms={}", value + step);
             last = ctl
                 .run(&["settings", "set", &set, "--yes", "--timeout", "15"])
@@ -62,16 +62,16 @@ pub(super) fn write_something(
     })
 }
 
-/// Has all members write entries and snapshots until it is aborted: a store has some room within its own files, and a few
-/// entries do not need more.
+/// Makes all members write entries and snapshots until aborted. A few entries would fit into the
+/// free space in the store's own files.
 pub(super) async fn write_much(member: Target) -> anyhow::Result<()> {
     loop {
         ctl::until_a_snapshot_is_due(&member, FOUND_OUT_WITHIN).await?;
     }
 }
 
-/// Of each page of the store that is in use one byte is another one; `dose` says which. A single byte may be
-/// one that no record needs any more.
+/// Flips one byte, chosen by the intensity, in each used page of the store. A single byte might
+/// belong to no live record.
 pub(super) fn damage(cluster: &mut Cluster, name: &str, dose: Dose) -> anyhow::Result<Held> {
     let Dose::Percent(percent) = dose else {
         anyhow::bail!("damage without a place");
@@ -89,7 +89,7 @@ pub(super) fn damage(cluster: &mut Cluster, name: &str, dose: Dose) -> anyhow::R
         }
     }
     anyhow::ensure!(damaged > 0, "an empty store");
-    // In place: the file stays the account's.
+    // In place, so that the file keeps its owner.
     std::fs::write(&file, bytes)?;
     Ok(Held::Damage(Damage {
         name: name.to_owned(),
@@ -98,7 +98,7 @@ pub(super) fn damage(cluster: &mut Cluster, name: &str, dose: Dose) -> anyhow::R
 }
 
 impl Damage {
-    /// Starts the member, which has to find it.
+    /// Starts the member and waits until it quarantines the store.
     pub(super) async fn found_out(self, cluster: &mut Cluster) -> anyhow::Result<()> {
         let member = cluster.member_mut(&self.name)?;
         member.start()?;
@@ -107,7 +107,7 @@ impl Damage {
     }
 }
 
-/// `rm -rf` of the store of a member without power.
+/// Kills a node and deletes its store.
 pub(super) fn delete(cluster: &mut Cluster, name: &str) -> anyhow::Result<Held> {
     let member = cluster.member_mut(name)?;
     member.kill(Part::Node)?;
@@ -115,7 +115,7 @@ pub(super) fn delete(cluster: &mut Cluster, name: &str) -> anyhow::Result<Held> 
     Ok(Held::Down(vec![name.to_owned()]))
 }
 
-/// Copies the store of a member without power, and starts it again.
+/// Kills a node, copies its store, and restarts it.
 pub(super) fn copy(cluster: &mut Cluster, name: &str) -> anyhow::Result<Held> {
     let copy = cluster.scratch.path().join(format!("{name}.old-store"));
     let member = cluster.member_mut(name)?;
@@ -130,7 +130,7 @@ pub(super) fn copy(cluster: &mut Cluster, name: &str) -> anyhow::Result<Held> {
 }
 
 impl OldStore {
-    /// Has the old copy be the store after another power cut.
+    /// Kills the node again and replaces its store with the old copy.
     pub(super) async fn put_back(self, cluster: &mut Cluster) -> anyhow::Result<()> {
         let answer = self.written.await??;
         let who = &*cluster;
@@ -149,7 +149,7 @@ impl OldStore {
     }
 }
 
-/// Waits for it; `before` were moved aside already.
+/// Waits until more than `before` stores have been quarantined.
 async fn is_moved_aside(what: &str, directory: &Path, before: usize) -> anyhow::Result<()> {
     let what = format!("{what} is moved aside");
     wait::until_true(&what, FOUND_OUT_WITHIN, || quarantined(directory) > before).await

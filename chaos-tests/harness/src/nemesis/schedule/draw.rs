@@ -1,4 +1,4 @@
-//! What a generator of numbers makes of a kind of fault.
+//! Draws the random parameters of each kind of fault.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use crate::nemesis::{Kind, Place};
 
 /// Faults of a mixed round.
 const MIXED: std::ops::RangeInclusive<usize> = 3..=5;
-/// A fault of a mixed round that lasts so long leaves time to order a switchover meanwhile.
+/// A fault of a mixed round that lasts this long leaves time to request a switchover during it.
 const LASTS_MIN: Duration = Duration::from_secs(1);
-/// Time in which the faults of a mixed round strike.
+/// The window in which the faults of a mixed round are injected.
 const MIXED_WITHIN_MS: u64 = 8_000;
-/// What each clock is wrong by; leases allow for 1000 (`rho`).
+/// The drift of each clock; leases tolerate 1000 (`rho`).
 const CLOCK_ERROR_PPM: u32 = 500;
 
 pub(super) fn entry(kind: Kind, rng: &mut StdRng) -> Entry {
@@ -49,15 +49,14 @@ fn place(kind: Kind, rng: &mut StdRng) -> Place {
         Kind::PairCut if rng.random_bool(0.7) => Place::PrimaryAndReplica(replica),
         Kind::PairCut => Place::Replicas,
         Kind::PromotedByHand | Kind::CloneInterrupted => Place::Replica(replica),
-        // Sessions are where the primary is, who writes needs room, and who is left behind by a
-        // failover rewinds.
+        // The primary has the sessions, needs space to write, and rewinds after a failover.
         _ => Place::Primary,
     }
 }
 
 fn length(kind: Kind, rng: &mut StdRng) -> Duration {
     match kind.rule().lasts {
-        // Nothing is drawn, or all that follows would be another schedule.
+        // Draw no number, or the rest of the schedule would change.
         Lasts::Between(_, 0) => Duration::ZERO,
         Lasts::Between(from, to) => ms(rng, from, to),
         Lasts::AroundLease if rng.random_bool(0.3) => ms(rng, 200, 1_500),
@@ -65,13 +64,14 @@ fn length(kind: Kind, rng: &mut StdRng) -> Duration {
     }
 }
 
-/// Of the first round, where chance must not leave out what the kind is about: a hung PostgreSQL is
-/// declared so after ten seconds (`primary_hang_ms`), and its epoch has ended some seconds later.
+/// Returns the length for the first round, which must not miss the fault's main effect by chance.
+/// PostgreSQL is declared hung after ten seconds (`primary_hang_ms`), and its epoch ends some
+/// seconds later.
 pub(super) fn first_length(kind: Kind, rng: &mut StdRng) -> Option<Duration> {
     match kind {
         Kind::PostmasterFrozen => Some(ms(rng, 12_000, 14_000)),
         Kind::PostgresFrozen => Some(ms(rng, 17_000, 18_000)),
-        // Somebody else has to serve while it lasts, not only once it is over.
+        // Another member must serve during the fault, not only after it.
         Kind::SidecarKilled
         | Kind::NodeKilled
         | Kind::SidecarFrozen
@@ -102,7 +102,7 @@ fn dose(kind: Kind, rng: &mut StdRng) -> Dose {
                 -seconds
             })
         }
-        // So far off that the fault can be told from the noise of a busy machine.
+        // Large enough to stand out from the noise of a busy machine.
         Kind::WallClockRate => {
             Dose::RatePpm(*[500_000, 2_000_000].choose(rng).unwrap_or(&2_000_000))
         }
@@ -110,8 +110,8 @@ fn dose(kind: Kind, rng: &mut StdRng) -> Dose {
     }
 }
 
-/// Clocks that differ by less than leases allow for, and a primary that is lost meanwhile. Mostly its own is
-/// the slow one: it believes in its lease for longest while the others' promises lapse soonest.
+/// Clock drift within the lease tolerance, while the primary is lost. Usually the primary has the
+/// slow clock: it then trusts its lease longest, while the voters' grants expire soonest.
 pub(super) fn clock_rates(rng: &mut StdRng) -> Vec<Entry> {
     let [slow, fast] = [1_000_000 - CLOCK_ERROR_PPM, 1_000_000 + CLOCK_ERROR_PPM];
     let (primary, replicas) = if rng.random_bool(0.8) {
@@ -147,7 +147,8 @@ pub(super) fn clock_rates(rng: &mut StdRng) -> Vec<Entry> {
     ]
 }
 
-/// The primary's host is lost during `condition`, and both outlast the time allowed for the failover.
+/// The primary's host is lost during `condition`, and both outlast the time allowed for the
+/// failover.
 pub(super) fn failover_during(condition: Kind, rng: &mut StdRng) -> Vec<Entry> {
     let mut condition = Entry {
         length: Duration::from_secs(47),
@@ -167,7 +168,7 @@ pub(super) fn failover_during(condition: Kind, rng: &mut StdRng) -> Vec<Entry> {
     vec![condition, lost]
 }
 
-/// Off and on at the pace of leases and elections.
+/// Cuts and heals the network at about the period of leases and elections.
 pub(super) fn flapping(rng: &mut StdRng) -> Vec<Entry> {
     let place = place(Kind::FlappingCut, rng);
     let mut at = ms(rng, 300, 1_000);
@@ -201,7 +202,7 @@ pub(super) fn mixed(rng: &mut StdRng) -> Vec<Entry> {
     let lasts = |entry: &&Entry| entry.length >= LASTS_MIN;
     let lasting: Vec<Entry> = entries.iter().filter(lasts).copied().collect();
     let during = lasting.choose(rng).copied().unwrap_or_else(|| {
-        // Whatever was drawn is over at once.
+        // None of the drawn faults lasts long enough.
         let cut = entry(Kind::HostCut, rng);
         entries.push(cut);
         cut

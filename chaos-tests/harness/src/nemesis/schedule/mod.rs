@@ -1,4 +1,4 @@
-//! From a seed to what happens when, to whom, for how long.
+//! Generates a fault schedule from a seed.
 
 mod draw;
 
@@ -11,19 +11,19 @@ use serde::Serialize;
 
 use super::{Kind, Place};
 
-/// How much of it, where a kind has a measure.
+/// The intensity of a fault, for kinds that have one.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Dose {
-    /// It has none.
+    /// The kind has no intensity.
     None,
-    /// So many of a hundred: of all frames, or where in the store.
+    /// A percentage: the share of frames, or the position in the store.
     Percent(u8),
     /// Each flush or round trip takes so much longer.
     Delay(Duration),
-    /// So many seconds ahead, or behind.
+    /// Clock offset in seconds.
     Seconds(i64),
-    /// So many millionths of the true rate.
+    /// Clock rate in parts per million of the real rate.
     RatePpm(u32),
 }
 
@@ -46,33 +46,34 @@ impl Dose {
 /// One fault.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Entry {
-    /// When it strikes, from the moment the load runs.
+    /// Injection time, relative to the start of the load.
     pub at: Duration,
-    /// What.
+    /// The kind of fault.
     pub kind: Kind,
-    /// To whom.
+    /// The members that it targets.
     pub place: Place,
-    /// How long it lasts; of a kill, how long until it is started again.
+    /// How long it lasts. For a kill, the time until the restart.
     pub length: Duration,
-    /// How much.
+    /// Its intensity.
     pub dose: Dose,
 }
 
 /// What happens in one round.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Schedule {
-    /// What it was drawn from, beside the kind.
+    /// The random seed.
     pub seed: u64,
-    /// What it is about.
+    /// The kind of fault under test.
     pub kind: Kind,
-    /// In the order of striking.
+    /// The faults, by injection time.
     pub entries: Vec<Entry>,
 }
 
 impl Schedule {
-    /// The schedule of that kind, seed and round; always the same one.
+    /// Generates the schedule for a kind, seed and round, deterministically.
     pub fn draw(kind: Kind, seed: u64, round: u64) -> Self {
-        // Each kind and round has numbers of its own: one more kind changes no other.
+        // Each kind and round has its own random stream, so adding a kind changes no other
+        // schedule.
         let name = kind
             .name()
             .bytes()
@@ -87,7 +88,7 @@ impl Schedule {
             _ => vec![draw::entry(kind, &mut rng)],
         };
         if round == 0 && kind.rule().is_anywhere {
-            // However few rounds there are, one of them hits whom it matters most.
+            // However few rounds there are, one of them hits the primary.
             for entry in &mut entries {
                 entry.place = Place::Primary;
                 entry.length = draw::first_length(kind, &mut rng).unwrap_or(entry.length);
