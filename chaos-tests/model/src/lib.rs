@@ -1,1 +1,2 @@
-//! The model check: the lease and the rule of synchronous sets in small worlds, in every order of events. It is in `tests/model`.
+//! Exhaustive model checking of the lease and of synchronous sets in small configurations. The
+//! models are in `tests/model`.

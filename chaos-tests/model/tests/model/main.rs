@@ -1,7 +1,7 @@
-//! Small worlds, checked in every order in which things can happen in them.
+//! Checks small models under every interleaving of events.
 //!
-//! Each line that begins with `MODEL` says of a world how many states it has, or of a naive rule what
-//! catches it and after how many.
+//! Each output line starting with `MODEL` gives a model's state count, or the invariant that
+//! catches a naive rule and after how many states.
 
 mod lease;
 mod rules;
@@ -22,7 +22,7 @@ use crate::sync::SyncModel;
 /// Each check uses every core: one at a time is as fast, and needs less memory.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
-/// To the terminal itself: of a test that passes the runner shows nothing that was printed.
+/// Prints directly to stderr, since the test runner hides the output of passing tests.
 fn tell(text: &str) {
     let _closed = writeln!(std::io::stderr(), "{text}");
 }
@@ -31,7 +31,7 @@ fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, Into::into)
 }
 
-/// Every state that there is. Returns which of the things happen that should happen somewhere.
+/// Explores every reachable state. Returns the "sometimes" properties that were satisfied.
 fn exhaust<M>(name: &str, model: M) -> BTreeSet<&'static str>
 where
     M: Model + Send + Sync + 'static,
@@ -59,7 +59,8 @@ where
     occurred
 }
 
-/// `expected` occurs in some of the states, or nothing was checked.
+/// Asserts the invariants, and that each `expected` fact occurs in some state, so the check is not
+/// vacuous.
 fn holds(model: &LeaseModel, expected: &[Fact]) {
     exhaust(model.name, model.clone());
     for fact in expected {
@@ -67,7 +68,7 @@ fn holds(model: &LeaseModel, expected: &[Fact]) {
     }
 }
 
-/// A naive rule breaks this promise, in a world in which ours never do.
+/// Asserts that a naive rule violates this invariant in a model where pgha's rules do not.
 fn is_caught<M>(rule: impl Debug, world: &str, model: M, promise: &'static str)
 where
     M: Model + Send + Sync + 'static,
@@ -104,7 +105,7 @@ fn three_epochs_and_two_restarts_of_three_voters() {
     holds(&model, &all);
 }
 
-/// What [`lease::reduce`] argues: late messages show nothing that prompt ones do not.
+/// Tests the claim of [`lease::reduce`] that late messages add no behaviour over prompt ones.
 #[test]
 #[ignore = "a minute on two cores: make proof"]
 fn prompt_messages_show_all_that_late_ones_do() {
@@ -181,7 +182,7 @@ fn a_voter_is_taken_in_late() {
     holds(&model, &facts);
 }
 
-/// A quorum of those who know of no promise that the only voter of before still keeps.
+/// The new voters form a quorum that is unaware of the former sole voter's outstanding grant.
 #[test]
 fn two_voters_are_taken_in_late() {
     let model = LeaseModel::two_taken_in_late("1 to 3 voters, 2 epochs, two voters taken in late");
@@ -206,8 +207,9 @@ fn two_voters_are_taken_in_late_and_one_starts_again() {
     holds(&model, &facts);
 }
 
-/// Who stored it early has waited, while the others granted by the one before: what it grants by it must
-/// not count in the one after it, which comes before those grants are over.
+/// A voter that stored the membership early has finished waiting while the others still granted
+/// under the previous one. Its grants must not count in the next membership, which arrives before
+/// those others expire.
 #[test]
 #[ignore = "two minutes on two cores: make proof"]
 fn some_store_a_membership_early() {
@@ -223,7 +225,7 @@ fn two_store_a_membership_early_and_one_is_named_again() {
     let model = LeaseModel::stored_early_and_named_again(
         "3 of 4 voters, 3 epochs, two stored the joint one early",
     );
-    // A later epoch than the first can be held only where a rule is broken: all others wait.
+    // Only a broken rule lets a later epoch be held; otherwise its holder waits.
     let facts = [Fact::Waited, Fact::VotersChanged];
     holds(&model, &facts);
 }
@@ -266,7 +268,7 @@ fn the_voters_change_and_one_starts_again() {
     holds(&model, &facts);
 }
 
-/// Two leaders, of whom one is cut off, have different voters store different joint memberships.
+/// Two leaders, one of them partitioned, make different voters store different joint memberships.
 #[test]
 #[ignore = "minutes on two cores: make proof"]
 fn two_leaders_change_the_voters() {

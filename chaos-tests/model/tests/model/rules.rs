@@ -3,14 +3,14 @@
 /// Which rules a model of the lease follows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Rules {
-    /// Those of `pgha-core`.
+    /// The rules of `pgha-core`.
     #[default]
     Ours,
     /// A quorum of reports that the holder is silent permits the next primary.
     SilenceProves,
-    /// A voter that starts promises at once.
+    /// A restarted voter grants immediately.
     NoStartWait,
-    /// The lease runs from the answer.
+    /// The lease is timed from the answer instead of the request.
     CountsFromAnswer,
     /// The adopted epoch is not on disk.
     EpochNotKept,
@@ -18,18 +18,17 @@ pub(crate) enum Rules {
     MembershipIdAlone,
     /// While the voters change, a majority of the new ones is enough.
     OnlyTheNewHalf,
-    /// Learners are asked by a holder that has no lease yet, and what they promise it outlasts a change
-    /// of the voters.
+    /// A holder without a lease also asks learners, and their grants outlast a change of voters.
     LearnersGrant,
-    /// A started voter waits as long as the settings say that it has read itself.
+    /// A restarted voter takes its wait only from the settings that it has applied itself.
     OwnSettingsCount,
     /// A started voter waits for `lease_ms`, and not for the longest that it ever was.
     CeilingForgotten,
-    /// The lease of the only voter has no end even when others vote.
+    /// A sole voter's lease never expires, even after other voters have joined.
     AloneForEver,
     /// The release is sent when the stop begins.
     ReleasedBeforeEmpty,
-    /// Whoever is named again has given its earlier epoch up, and releases it.
+    /// A member that is named primary again releases its earlier epoch at once.
     ReleasedWhenNamedAgain,
     /// PostgreSQL is promoted when its member is named, whether it has the lease yet or not.
     PromotedUnheld,
@@ -39,6 +38,6 @@ pub(crate) enum Rules {
     NotSuspended,
     /// A longer lease time applies to renewals that the voters have granted already.
     LongerLeaseBackdated,
-    /// A promotion takes the number after those that its data knows of.
+    /// A promotion uses the next timeline after those known to its own data.
     TimelineFound,
 }

@@ -1,4 +1,4 @@
-//! How large a world is, and by which rules it goes.
+//! The size and rules of each lease model.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -8,61 +8,65 @@ use crate::rules::Rules;
 use super::knows::Tables;
 use super::properties::Seen;
 
-/// Half a promise of the default lease: a promise lapses after exactly two, just after the right ended.
+/// Half a grant of the default lease: a grant expires after exactly two ticks, just after the
+/// lease.
 pub(crate) const HALF: Duration = Duration::from_micros(750_750);
 
-/// A whole promise: what was promised a tick ago has lapsed, and no right of then is left.
+/// A full grant: all grants and leases of the previous tick have expired.
 pub(crate) const WHOLE: Duration = Duration::from_micros(1_501_500);
 
 /// How messages travel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Delivery {
-    /// Each at any time, in any order, or never; a holder sends so many times in an epoch.
+    /// Each message arrives at any time or never; a holder sends a limited number of renewals per
+    /// epoch.
     Late {
-        /// How many times.
+        /// The number of renewals per epoch.
         sends: u8,
     },
-    /// At once or never, as far as nothing is lost by it (see [`super::reduce`]); a holder sends with
-    /// every tick.
+    /// Messages arrive at once or never, wherever that loses no behaviour (see [`super::reduce`]);
+    /// a holder sends at every tick.
     Prompt,
 }
 
-/// A world.
+/// A configuration of the lease model.
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseModel {
     pub(crate) name: &'static str,
     pub(crate) rules: Rules,
     pub(crate) delivery: Delivery,
     pub(crate) tick: Duration,
-    /// How many; without end where there is no number: then nobody can tell how late it is, and states
-    /// that differ only in that are one.
+    /// The number of ticks. `None` means unbounded: absolute time is then unobservable, and states
+    /// that differ only in it are merged.
     pub(crate) ticks: Option<u64>,
     pub(crate) nodes: usize,
-    /// Who may be named primary.
+    /// The nodes that may be named primary.
     pub(crate) may_lead: &'static [usize],
     pub(crate) epochs: u64,
-    /// Whether the end of an epoch, the naming of its successor, and the promotion are steps of their own.
+    /// Whether the end of an epoch, the naming of its successor, and the promotion are steps of
+    /// their own.
     pub(crate) apart: bool,
     pub(crate) restarts: u8,
     /// How many changes of the membership there may be: to the joint one, and to the one after it.
     pub(crate) changes: u64,
-    /// The voters before that, and after it.
+    /// The voters before and after the membership change.
     pub(crate) voters: [&'static [u64]; 2],
-    /// Who runs for long before it is taken in, so that its lease threads know of no membership. Its store
-    /// has what it needs to have at any moment, and they may find several at one look.
+    /// Nodes that run for long before they join, so their lease threads know no membership. Their
+    /// stores are always up to date, and one poll may find several memberships.
     pub(crate) taken_in_late: &'static [usize],
-    /// Which nodes may have stored the joint one long before the rest: a bit for each, in each of these.
+    /// Bitmasks of the nodes that stored the joint membership long before the rest, one per initial
+    /// state.
     pub(crate) stored_early: &'static [u64],
-    /// Whom a leader that is cut off has as the voters after its joint one.
+    /// The new voters in a partitioned leader's joint membership.
     pub(crate) rival: Option<&'static [u64]>,
-    /// Whether one that is not committed may be taken back.
+    /// Whether an uncommitted membership may be rolled back.
     pub(crate) takes_back: bool,
     /// Whether a holder may stop and release its epoch.
     pub(crate) stops: bool,
-    /// What `lease_ms` is at first, and what it is set to after that, in this order.
+    /// The successive values of `lease_ms`.
     pub(crate) lease_ms: &'static [u64],
-    /// How many of these changes were committed before the first primary was named; who starts again may
-    /// not have read them.
+    /// How many changes of `lease_ms` were committed before the first primary was named. A
+    /// restarted node may not have applied them.
     pub(crate) lease_changed: usize,
     /// What has happened in any of its states.
     pub(crate) seen: Arc<Seen>,
@@ -97,7 +101,7 @@ impl LeaseModel {
         }
     }
 
-    /// The same without the restart.
+    /// Two epochs of three voters, without a restart.
     pub(crate) fn without_restarts(name: &'static str) -> Self {
         Self {
             restarts: 0,
@@ -106,7 +110,7 @@ impl LeaseModel {
         }
     }
 
-    /// The same with messages that arrive late.
+    /// The small model with delayed messages.
     pub(crate) fn late(name: &'static str) -> Self {
         Self {
             delivery: Delivery::Late { sends: 1 },
@@ -114,7 +118,7 @@ impl LeaseModel {
         }
     }
 
-    /// And without the restart.
+    /// The small model with delayed messages and no restart.
     pub(crate) fn late_without_restarts(name: &'static str) -> Self {
         Self {
             restarts: 0,
@@ -134,7 +138,7 @@ impl LeaseModel {
         }
     }
 
-    /// 3 takes the place of 2, by a joint membership, faster than any promise lapses.
+    /// Voter 3 replaces voter 2 through a joint membership, before any grant expires.
     pub(crate) fn voters_change(name: &'static str) -> Self {
         Self {
             tick: WHOLE,
@@ -148,7 +152,7 @@ impl LeaseModel {
         }
     }
 
-    /// The same, and 3 is taken in between two looks of its lease threads.
+    /// Voter 3 replaces voter 2, joining between two polls of its lease threads.
     pub(crate) fn taken_in_late(name: &'static str) -> Self {
         Self {
             taken_in_late: &[3],
@@ -157,7 +161,7 @@ impl LeaseModel {
         }
     }
 
-    /// One voter becomes three, and those two are taken in between two looks of their lease threads.
+    /// One voter becomes three; the new ones join between two polls of their lease threads.
     pub(crate) fn two_taken_in_late(name: &'static str) -> Self {
         Self {
             nodes: 3,
@@ -167,7 +171,7 @@ impl LeaseModel {
         }
     }
 
-    /// The same while promises lapse, and one process is started anew.
+    /// Two voters join late while grants expire and one process restarts.
     pub(crate) fn two_taken_in_late_and_restart(name: &'static str) -> Self {
         Self {
             ticks: None,
@@ -177,7 +181,7 @@ impl LeaseModel {
         }
     }
 
-    /// One voter, whose lease has no end, becomes three while promises lapse.
+    /// One voter, whose lease never expires, becomes three while grants expire.
     pub(crate) fn only_voter(name: &'static str) -> Self {
         Self {
             ticks: None,
@@ -187,7 +191,8 @@ impl LeaseModel {
         }
     }
 
-    /// 3 takes the place of 2 as far as the joint membership, which may be taken back where it is not committed.
+    /// Voter 3 replaces voter 2 up to the joint membership, which may be rolled back while
+    /// uncommitted.
     pub(crate) fn voters_change_back(name: &'static str) -> Self {
         Self {
             may_lead: &[1],
@@ -197,8 +202,8 @@ impl LeaseModel {
         }
     }
 
-    /// As far as the joint membership, with one process started anew, while a leader that is cut off has others
-    /// store that 3 takes the place of 1, until the first one reaches them.
+    /// A change up to the joint membership, with one restart. Meanwhile a partitioned leader makes
+    /// other nodes store that 3 replaces 1, until the first leader reaches them.
     pub(crate) fn voters_compete(name: &'static str) -> Self {
         Self {
             rival: Some(&[0, 2, 3]),
@@ -209,7 +214,7 @@ impl LeaseModel {
         }
     }
 
-    /// As far as the joint membership, while promises lapse.
+    /// A change up to the joint membership, while grants expire.
     pub(crate) fn voters_change_slowly(name: &'static str) -> Self {
         Self {
             ticks: None,
@@ -220,7 +225,8 @@ impl LeaseModel {
         }
     }
 
-    /// Both steps, faster than any promise lapses, and whoever stored the joint one early waits no more.
+    /// Both steps of a change before any grant expires; nodes that stored the joint membership
+    /// early have finished waiting.
     pub(crate) fn stored_early(name: &'static str) -> Self {
         Self {
             stored_early: &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15],
@@ -230,7 +236,7 @@ impl LeaseModel {
         }
     }
 
-    /// The same with an epoch more: who is named in two of them is one process.
+    /// Like `stored_early`, with a third epoch, so that one process is named twice.
     pub(crate) fn stored_early_and_named_again(name: &'static str) -> Self {
         Self {
             epochs: 3,
@@ -239,7 +245,7 @@ impl LeaseModel {
         }
     }
 
-    /// Both steps, while promises lapse.
+    /// Both steps of a membership change, while grants expire.
     pub(crate) fn voters_change_in_both_steps(name: &'static str) -> Self {
         Self {
             changes: 2,
@@ -248,7 +254,7 @@ impl LeaseModel {
         }
     }
 
-    /// As far as the joint membership, while promises lapse and one process is started anew.
+    /// A change up to the joint membership, while grants expire and one process restarts.
     pub(crate) fn voters_change_and_restart(name: &'static str) -> Self {
         Self {
             restarts: 1,
@@ -284,7 +290,7 @@ impl LeaseModel {
         }
     }
 
-    /// With an epoch's end, the naming and the promotion in one step.
+    /// Merges revoke, naming and promotion into one step.
     pub(crate) fn in_one_step(self) -> Self {
         Self {
             apart: false,
@@ -292,7 +298,7 @@ impl LeaseModel {
         }
     }
 
-    /// With this one alone to be named.
+    /// Restricts which nodes may be named primary.
     pub(crate) fn naming(self, may_lead: &'static [usize]) -> Self {
         Self { may_lead, ..self }
     }
@@ -306,7 +312,7 @@ impl LeaseModel {
         }
     }
 
-    /// Keeps what can be seen of each state.
+    /// Records the observable part of each state.
     pub(crate) fn observed(self) -> Self {
         Self {
             seen: Arc::new(Seen::observing()),

@@ -1,4 +1,5 @@
-//! The guard of each node: it suspends and resumes PostgreSQL by the rule of `pgha-core`, and is never late.
+//! The guard of each node: it suspends and resumes PostgreSQL by the rule of `pgha-core`, and is
+//! never late.
 
 use pgha_core::Epoch;
 use pgha_core::lease::{TreeDeadlines, TreeVerdict};
@@ -35,8 +36,8 @@ impl LeaseModel {
         }
     }
 
-    /// Whether a PostgreSQL of an earlier epoch than `held` runs as primary. Direct sessions and its own processes pass
-    /// no gate.
+    /// Whether a PostgreSQL of an earlier epoch than `held` runs as primary. Direct sessions and
+    /// its own processes pass no gate.
     pub(super) fn runs_before(state: &State, held: Epoch) -> bool {
         state.nodes.iter().any(|node| {
             let is_earlier = node

@@ -1,4 +1,4 @@
-//! What a node knows: the settings and the voters, by as much of the log as it has.
+//! A node's view of the settings and the voters, from its part of the log.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,17 +11,18 @@ use crate::rules::Rules;
 use super::LeaseModel;
 use super::world::{Entry, State};
 
-/// Late enough for everything that counts to be later than zero.
+/// The start time, late enough that all relevant times are positive.
 pub(super) const BEGIN: Mono = Mono::from_millis(1_000_000);
 
-/// The joint membership that a leader has some store who is cut off, while the others agree on another. It is
-/// never committed.
+/// The joint membership of a partitioned leader, stored by some nodes while the rest agree on
+/// another. It is never committed.
 pub(super) const RIVAL: u64 = 3;
 
-/// What follows from so many changes of the voters, applied and effective, and of the settings.
+/// Precomputed quorums for each applied and effective membership, and timings for each settings
+/// version.
 #[derive(Clone, Debug)]
 pub(crate) struct Tables {
-    /// Of each membership alone.
+    /// The quorums of each single membership.
     electorates: [Quorums; 4],
     quorums: [[Quorums; 4]; 3],
     settings: Vec<(LeaseTiming, Duration)>,
@@ -46,7 +47,7 @@ impl LeaseModel {
         self.settings(state, node).0
     }
 
-    /// How long a started or changed node waits, as it believes.
+    /// How long a node believes that it must wait after a restart or membership change.
     pub(super) fn start_wait(&self, state: &State, node: usize) -> Duration {
         let (timing, wait) = self.settings(state, node);
         match self.rules {
@@ -56,14 +57,14 @@ impl LeaseModel {
         }
     }
 
-    /// The longest that anybody ever waits.
+    /// The longest start wait under any settings.
     pub(super) fn longest_wait(&self) -> Duration {
         let tables = self.tables.get_or_init(|| self.tabulate());
         let waits = tables.settings.iter().map(|(_, wait)| *wait);
         waits.max().unwrap_or_default()
     }
 
-    /// What a holder says of that in its renewals.
+    /// The start wait that a holder sends in its renewals.
     pub(super) fn told_wait(&self, state: &State, node: usize) -> Duration {
         match self.rules {
             Rules::OwnSettingsCount | Rules::MembershipIdAlone => Duration::ZERO,
@@ -87,13 +88,13 @@ impl LeaseModel {
         }
     }
 
-    /// Whom a membership asks where it alone counts.
+    /// The quorums of this membership alone.
     pub(super) fn electorate(&self, membership: u64) -> &Quorums {
         let table = self.tables.get_or_init(|| self.tabulate());
         &table.electorates[membership as usize]
     }
 
-    /// The membership that one has stored before this one.
+    /// The membership that precedes this one.
     pub(super) const fn before(membership: u64) -> u64 {
         match membership {
             RIVAL => 0,
@@ -101,20 +102,21 @@ impl LeaseModel {
         }
     }
 
-    /// Whether this is one of those that are committed in the end, and later than so many of them.
+    /// Whether this membership is eventually committed and comes after the first `committed`
+    /// changes.
     pub(super) const fn is_after(membership: u64, committed: u64) -> bool {
         membership != RIVAL && membership > committed
     }
 
-    /// Who is no voter yet.
+    /// The nodes that are not voters yet.
     pub(super) fn joining(&self) -> impl Iterator<Item = RaftId> {
         let [old, new] = self.voters;
         let joins = new.iter().filter(|id| !old.contains(id));
         joins.copied().map(RaftId)
     }
 
-    /// Every half of the memberships that a node knows to be committed, may be, and is effective: while
-    /// the effective one is not applied, the one before it counts too.
+    /// The voter sets that a node must ask: those of its applied and effective memberships and,
+    /// until the effective one is applied, of its predecessor.
     pub(super) fn quorums(&self, state: &State, node: usize) -> &Quorums {
         let node = &state.nodes[node];
         let applied = state.count(node.applied, |entry| *entry == Entry::Voters);
@@ -122,8 +124,8 @@ impl LeaseModel {
         &table.quorums[applied as usize][node.membership as usize]
     }
 
-    /// Every half of the memberships that are applied and effective; while these differ, of the one
-    /// before the effective one too.
+    /// The voter sets of the applied and effective memberships and, while these differ, of the
+    /// effective one's predecessor.
     fn quorums_of(&self, applied: u64, effective: u64) -> Quorums {
         if self.rules == Rules::OnlyTheNewHalf {
             return Quorums::new(self.sets(effective).pop());

@@ -1,4 +1,4 @@
-//! What a node reads in the log and has in its store.
+//! How a node applies the log and stores memberships.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use super::properties::Fact;
 use super::world::{Entry, Message, Node, Primary, State};
 
 impl LeaseModel {
-    /// The entries before `end` that this node has not applied yet. Its agent looks at what they come
-    /// to, so that the last primary of them is the one that counts, by the last settings.
+    /// Applies the node's entries before `end`. The agent sees only the result, so the last primary
+    /// and the last settings count.
     pub(super) fn apply(&self, state: &mut State, index: usize, end: usize) {
         let now = self.now(state);
-        // Its gate is not closed by an order to hold a later epoch, whatever else the process has heard.
+        // Acquiring a later epoch does not close the gate, whatever else the process has received.
         let runs = state.nodes[index].runs(now);
         let mut named = None;
         while state.nodes[index].applied < end {
@@ -45,8 +45,8 @@ impl LeaseModel {
         self.catch_up(state, index);
     }
 
-    /// The holder renews with the lease time that its node has applied, unless a Revoke of its epoch came first: the
-    /// next holder would not know of so long a promise.
+    /// The holder renews with its applied lease time, unless a Revoke of its epoch came first: the
+    /// next holder would not know of such a long grant.
     fn apply_timing(&self, state: &mut State, index: usize) {
         let (now, timing) = (self.now(state), self.timing(state, index));
         let is_backdated = self.rules == Rules::LongerLeaseBackdated;
@@ -83,7 +83,7 @@ impl LeaseModel {
         match entry {
             Entry::Revoke(epoch) => adopt(state.node(index), epoch, now),
             Entry::Primary(primary) => {
-                // Who passed over the Revoke, as it said nothing to it, has adopted its epoch too.
+                // A node that skipped the Revoke as irrelevant has adopted its epoch too.
                 adopt(state.node(index), primary.epoch, now);
                 if self.rules == Rules::SilenceProves {
                     state.node(index).grantor.know_epoch(primary.epoch, now);
@@ -127,8 +127,8 @@ impl LeaseModel {
         self.number_a_send(state, index);
     }
 
-    /// How far a node may read next: to an entry that allows it something, with all before that, and from
-    /// there to those that follow and change how it goes on.
+    /// The indexes up to which a node may apply next: each entry that enables it to act, and later
+    /// ones that change its behaviour.
     pub(super) fn readings(&self, state: &State, index: usize) -> impl Iterator<Item = usize> {
         let first = state.nodes[index].applied;
         let unread = state.log.iter().enumerate().skip(first);
@@ -145,8 +145,8 @@ impl LeaseModel {
         })
     }
 
-    /// The effective membership is this one now: the holder's and the grantor's threads read it in the
-    /// store, before anybody is told that it is there.
+    /// Makes this membership effective. The holder and grantor read it from the store before any
+    /// other node learns that it is stored.
     pub(super) fn store_membership(&self, state: &mut State, index: usize, membership: u64) {
         let now = self.now(state);
         let wait = match self.rules {
@@ -172,7 +172,7 @@ impl LeaseModel {
         }
     }
 
-    /// A change of the voters that a node has stored and that is committed.
+    /// Applies a committed membership change that the node has already stored.
     pub(super) fn settle(&self, state: &mut State, index: usize) {
         let node = &state.nodes[index];
         let entry = state.log.get(node.applied).copied();
@@ -188,22 +188,21 @@ impl LeaseModel {
         self.settle(state, index);
     }
 
-    /// Some leader tells that everything has been read: a current one, or one that is cut off together
-    /// with this node and has not heard of what the others have committed since. So it may come at any
-    /// moment, and comes at once: the grantor counts its wait from its start, whenever it is told, and
-    /// grants nothing before.
+    /// A leader, current or partitioned and stale, reports that the node has caught up. This can
+    /// happen at any time, so the model does it at once: the grantor counts its wait from its own
+    /// start regardless, and grants nothing before.
     fn catch_up(&self, state: &mut State, index: usize) {
         let wait = self.start_wait(state, index);
         state.node(index).grantor.set_caught_up(wait);
     }
 
-    /// Everything volatile is gone; the state machine is read again from its beginning.
+    /// Restarts a node: volatile state is lost, and the log is applied from the beginning.
     pub(super) fn restart(&self, state: &mut State, index: usize) {
         let now = self.now(state);
-        // Its guard empties the tree, and says so when and where it can.
+        // Its guard empties the tree and sends the release where it can.
         self.empty(state, index);
         let node = state.node(index);
-        // One that was never named is as good as new.
+        // A process that was never named needs no new nonce.
         node.nonce.0 += u64::from(std::mem::take(&mut node.named));
         node.believes = false;
         node.applied = 0;
@@ -217,7 +216,7 @@ impl LeaseModel {
         state.restarts_left -= 1;
     }
 
-    /// Nothing is left of what ran at `index`, and its guard says so.
+    /// Empties the tree at `index` and releases its epochs.
     pub(super) fn empty(&self, state: &mut State, index: usize) {
         let node = state.node(index);
         node.sends.clear();
@@ -242,7 +241,7 @@ impl LeaseModel {
     }
 }
 
-/// What has no end lasts for one lease time from now.
+/// Limits a grant without expiry to one lease time from now.
 fn end_promise(node: &mut Node, now: Mono) {
     if let Some(holder) = node.holder.as_ref().filter(|holder| holder.has_no_end()) {
         node.grantor.end_promise(now, holder.timing());

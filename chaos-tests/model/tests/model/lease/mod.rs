@@ -1,7 +1,7 @@
 //! Lease, suspension, revoke, promotion and release: every interleaving of a small number of each.
 //!
-//! Time goes by in ticks and is the same for all. The log is one, and anybody may be behind it for ever;
-//! messages are lost, and late where that makes a difference; holders and grantors are those of
+//! Time advances in global ticks. There is one log, and any node may lag behind it indefinitely.
+//! Messages can be lost, and delayed where that matters. Holders and grantors are those of
 //! `pgha-core`.
 
 mod config;
@@ -39,7 +39,7 @@ pub(crate) enum Action {
     Tick,
     /// An epoch ends.
     Revoke,
-    /// The primary of the next one is named.
+    /// The primary of the next epoch is named.
     Name(usize),
     /// The PostgreSQL of this node becomes a primary.
     Promote(usize),
@@ -48,11 +48,11 @@ pub(crate) enum Action {
     /// Some leader, perhaps one that is cut off and will never commit it, has this node store this
     /// membership.
     Store(usize, u64),
-    /// Another leader has it take that back, as it was not committed.
+    /// Another leader makes this node discard its uncommitted membership.
     TakeBack(usize),
-    /// Enough have stored the next membership.
+    /// A quorum has stored the next membership.
     CommitVoters,
-    /// It reads the next entry of the log.
+    /// This node applies the log up to this index.
     Apply(usize, usize),
     /// A holder's renewal reaches a grantor, whose answer is counted or lost.
     Renew {
@@ -61,12 +61,12 @@ pub(crate) enum Action {
         send: usize,
         counted: bool,
     },
-    /// A holder's renewals are under way to everybody.
+    /// A holder sends a renewal to all voters.
     Send(usize),
     Deliver(Message),
-    /// The process ends and starts; its guard's release arrives or is lost.
+    /// The process restarts; its guard's release arrives or is lost.
     Restart(usize),
-    /// The holder stops, its tree is empty, its guard says so.
+    /// The holder stops, and its guard reports the empty tree.
     Stop(usize),
     Report(usize),
 }
@@ -96,7 +96,8 @@ impl LeaseModel {
         }
     }
 
-    /// `early` are the nodes that have stored the joint membership, a bit for each.
+    /// Builds an initial state. `early` is a bitmask of the nodes that have stored the joint
+    /// membership.
     fn first_state(&self, early: u64) -> State {
         let changes = &self.lease_ms[1..=self.lease_changed];
         let mut log: Vec<_> = changes.iter().map(|ms| Entry::LeaseMs(*ms)).collect();
@@ -121,14 +122,14 @@ impl LeaseModel {
             highest_held: Epoch::NONE,
             wrong: None,
         };
-        // The first primary reads of itself.
+        // The first primary applies the entry that names it.
         state.node(0).applied -= 1;
         let end = state.log.len();
         self.apply(&mut state, 0, end);
         state
     }
 
-    /// Whether the lease threads of a node with this membership have not looked for one yet.
+    /// Whether this node's lease threads have not yet polled any membership.
     fn has_never_looked(&self, index: usize, membership: u64) -> bool {
         membership == 0 && self.taken_in_late.contains(&index)
     }

@@ -1,4 +1,4 @@
-//! What can happen next.
+//! The actions that are enabled in a state.
 
 use pgha_core::RaftId;
 
@@ -86,7 +86,7 @@ impl LeaseModel {
                     continue;
                 }
                 for counted in [true, false] {
-                    // Nothing is lost on the way to itself.
+                    // A node's messages to itself are never lost.
                     if counted || (self.voters_may_change() && to != index) {
                         actions.push(Action::Renew {
                             from: index,

@@ -1,4 +1,4 @@
-//! Who is named primary, on which timeline, and when its PostgreSQL becomes one.
+//! Naming a primary, assigning its timeline, and promoting it.
 
 use pgha_core::invariant::{self, StartView};
 use pgha_core::lineage::{Fork, Lineage};
@@ -10,15 +10,15 @@ use super::LeaseModel;
 use super::properties::{Fact, NAMES};
 use super::world::{Entry, Primary, State, Wrong};
 
-/// What `initdb` makes.
+/// The timeline that `initdb` creates.
 pub(super) const INITIAL: TimelineId = TimelineId(1);
 
 impl LeaseModel {
-    /// The running process of this node is to be the primary of the epoch that was begun.
+    /// Names this node's running process as the primary of the new epoch.
     pub(super) fn name(&self, state: &mut State, node: usize) {
         let before = lineage(state.primaries());
         let timeline = match self.rules {
-            // It was cut off while the others were primary, and has heard of no timeline but its own.
+            // It was partitioned while others were primary, and knows only its own timeline.
             Rules::TimelineFound => {
                 let mut own = state.primaries().filter(|primary| primary.node == node);
                 own.next_back().map_or(INITIAL, |own| own.timeline).next()
@@ -38,7 +38,7 @@ impl LeaseModel {
         state.named_one |= node == 1;
     }
 
-    /// Whether the sidecar lets its PostgreSQL become primary now: it looks at its lease at the last moment.
+    /// Whether the sidecar may promote PostgreSQL now. It checks its lease immediately before.
     pub(super) fn may_promote(&self, state: &State, index: usize) -> bool {
         !state.nodes[index].promoted
             && (self.rules == Rules::PromotedUnheld || self.is_held(state, index))
@@ -65,7 +65,7 @@ impl LeaseModel {
     }
 }
 
-/// What the replicated state says of timelines after these were named.
+/// The replicated lineage after these primaries were named.
 fn lineage<'a>(primaries: impl Iterator<Item = &'a Primary>) -> ClusterState {
     let mut state = ClusterState {
         lineage: Lineage::new(INITIAL),

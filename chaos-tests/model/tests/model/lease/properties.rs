@@ -1,6 +1,6 @@
-//! What is promised in every state, asked of the same functions that the simulator asks.
+//! The invariants of every state, checked by the same functions as in the simulator.
 //!
-//! What was seen in any state of a world, beside the states: part of them, it would only multiply them.
+//! Coverage is recorded outside the states, where it does not multiply them.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -52,8 +52,8 @@ impl LeaseModel {
         ]
     }
 
-    /// Whether each open gate is of an epoch that a quorum has on disk: by the membership of its holder, or
-    /// by one before, as what was granted by that is held on.
+    /// Whether each open gate's epoch is persisted by a quorum of its holder's membership, or of an
+    /// earlier one, whose grants remain valid.
     fn is_adopted(&self, state: &State) -> bool {
         state.gates.iter().all(|gate| {
             let adopted = |id: RaftId| state.nodes[id.0 as usize].adopted >= gate.epoch;
@@ -68,7 +68,7 @@ impl LeaseModel {
         })
     }
 
-    /// Who serves writes, in which epoch, and until when.
+    /// The open gates, with their epochs and deadlines.
     pub(super) fn gates(&self, state: &State) -> Vec<Gate> {
         let now = self.now(state);
         let nodes = state.nodes.iter().enumerate();
@@ -76,7 +76,7 @@ impl LeaseModel {
             let mut holder = node.holder.clone()?;
             let epoch = holder.epoch();
             let (epoch, hold_at, close_at) = match (holder.hold(now), node.earlier) {
-                // The gate holds traffic sooner, which no promise relies on.
+                // The real gate holds traffic sooner, but no invariant relies on that.
                 (Hold::Held(until), _) if node.promoted => (epoch, until.close, until.close),
                 _ if node.believes => (epoch, Mono::NEVER, Mono::NEVER),
                 (_, Some(earlier)) if now < earlier.close => {
@@ -107,7 +107,7 @@ impl LeaseModel {
         })
     }
 
-    /// Whose right to run a primary has not ended.
+    /// The epochs whose leases have not expired.
     fn rights(&self, state: &State) -> impl Iterator<Item = Epoch> {
         (0..self.nodes).filter_map(|index| self.right(state, index))
     }
@@ -139,19 +139,19 @@ impl LeaseModel {
     }
 }
 
-/// What whoever watches only the primaries can tell of a state: the tick, the newest epoch of the log, how
-/// many restarts there were, and of each node which epoch its gate is open for and which epoch's right it has.
+/// The observable part of a state: the tick, the newest epoch, the restarts left, and for each node
+/// the epochs of its open gate and of its lease.
 pub(crate) type Observation = (u64, Epoch, u8, Vec<(Option<Epoch>, Option<Epoch>)>);
 
-/// What should occur somewhere, or nothing was checked.
+/// Events that must occur in some state, or the check is vacuous.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fact {
     LastEpochHeld,
     Promoted,
     Released,
-    /// A started or changed voter refused somebody new.
+    /// A voter refused a new holder during its wait after a restart or membership change.
     Waited,
-    /// A voter refused for the sake of an earlier promise.
+    /// A voter refused because of an earlier grant.
     PromisedToAnother,
     VotersChanged,
     TakenBack,
@@ -165,7 +165,7 @@ const FACTS: usize = Fact::LeaseChanged as usize + 1;
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     facts: [AtomicBool; FACTS],
-    /// Every observation, where somebody asked for them.
+    /// Every observation, if recording is enabled.
     observations: Option<Mutex<BTreeSet<Observation>>>,
 }
 
@@ -179,7 +179,7 @@ impl Seen {
 
     pub(super) fn note(&self, fact: Fact) {
         let noted = &self.facts[fact as usize];
-        // Loaded first: so the threads can share it.
+        // Load first, so that threads can share the cache line.
         if !noted.load(Ordering::Relaxed) {
             noted.store(true, Ordering::Relaxed);
         }

@@ -1,37 +1,37 @@
-//! What keeps the worlds small, and why no broken promise is missed by it.
+//! State space reductions, and why they hide no invariant violation.
 //!
-//! One state *covers* another if the same gates are open and the same rights live in it, and everything
-//! that can follow in the other can follow in it, covered again. A covered state need not be looked at.
+//! One state *covers* another if it has the same open gates and valid leases, and every successor
+//! of the other is covered by one of its own. A covered state need not be explored.
 //!
-//! - **Renewals arrive at once or never** ([`Delivery::Prompt`](super::config::Delivery)). One that
-//!   arrives late gives its holder less than one sent and received at that later moment, and promises
-//!   the same; the holder may send at every moment. Where it may not, because it is over or its process
-//!   is gone, nobody counts the answer: all that such a renewal does is to keep others waiting and to
-//!   tell of an epoch. The exception is a renewal by a membership that its holder no longer counts with:
-//!   nothing that it could send now is the same. Those are kept, and may arrive late.
-//! - **Answers arrive at once.** A late one opens the gate later, until the same close. One that is lost
-//!   is as good as a renewal that was never received, except where it would have opened the gate of a
-//!   holder whom a change of the voters then closes for ever: there both are looked at (`opens`).
-//! - **Releases arrive at once at everybody.** A voter that was released grants all that it would grant
-//!   without. For the same reason a holder whose right has ended releases at once.
-//! - **An epoch ends when the next primary is named, and that is promoted when it has its lease**, except
-//!   where these steps are [`apart`](LeaseModel::apart). Nobody may do more between them than before the
-//!   first or after the last, and a gate that opens later is open for less.
-//! - **The log is read where it allows something**: a primary reads of itself, with everything before
-//!   that. Whoever only reads that an epoch has ended refuses more than before, and a voter adopts the
-//!   epoch anyway when it is first asked for it. What says nothing more to a node is as good as read.
-//! - **Any leader's word that the log is complete comes at once**: see `catch_up` in the log.
-//! - **Only those start again who have something to lose**: the others would only have to wait.
-//! - **Of nodes that nothing has distinguished, the first is named**: 1 and 2 begin alike, so a history in
-//!   which 2 is named before 1 is one of those in which 1 is, with the names exchanged. A process that
-//!   was never named and starts again is as good as the one before it.
-//! - **No clock goes on**, where the ticks are not counted: all times are set back to where they began
-//!   ([`Grantor::rebased`](pgha_core::lease::Grantor::rebased), which has a test of its own that no answer
-//!   changes). So two states that differ only in what has lapsed are one, and time is without end.
-//! - **Facts that should occur somewhere are noted beside the states** ([`Seen`](super::properties::Seen)).
+//! - **Renewals arrive at once or never** ([`Delivery::Prompt`](super::config::Delivery)). A late
+//!   renewal binds the voter equally but gives the holder less than one sent at the later time, and
+//!   the holder may send at any time. If it cannot, because its lease is over or its process is
+//!   gone, the answer is not counted: the renewal only delays others and announces an epoch. The
+//!   exception is a renewal under a membership that the holder no longer uses, which it could not
+//!   send again. Those are kept and may arrive late.
+//! - **Answers arrive at once.** A late answer opens the gate later, with the same deadline. A lost
+//!   answer equals a lost renewal, unless it would have opened a gate that a change of voters then
+//!   closes permanently; there both cases are explored (`opens`).
+//! - **Releases reach all voters at once.** A released voter grants everything that it would grant
+//!   otherwise. For the same reason, a holder releases as soon as its lease expires.
+//! - **An epoch ends when the next primary is named, which is promoted as soon as it has its
+//!   lease**, unless [`apart`](LeaseModel::apart) is set. No node can do more between these steps
+//!   than before or after them, and a gate that opens later is open for less time.
+//! - **The log is applied only where it enables something**: a primary applies up to the entry that
+//!   names it. Learning only that an epoch has ended makes a node refuse more, and a voter adopts
+//!   the epoch anyway at its first renewal. Entries that are irrelevant to a node count as applied.
+//! - **A leader reports at once that a node has caught up**: see `catch_up` in the log.
+//! - **Only nodes with state to lose restart**: the others would only have to wait.
+//! - **Of indistinguishable nodes, the first is named**: 1 and 2 start alike, so a history that
+//!   names 2 first is symmetric to one that names 1 first. A restarted process that was never named
+//!   equals its predecessor.
+//! - **Clocks are rebased** when ticks are unbounded: all times are shifted back to the start
+//!   ([`Grantor::rebased`](pgha_core::lease::Grantor::rebased), whose own test shows that no answer
+//!   changes). States that differ only in what has expired are thus merged.
+//! - **Coverage facts are recorded outside the states** ([`Seen`](super::properties::Seen)).
 //!
-//! Those about messages and reading are not only argued: in a small world everything that shows without
-//! them shows with them, and that is a test.
+//! The reductions of messages and log application are also tested: in a small model, everything
+//! observable without them is observable with them.
 
 use std::sync::Arc;
 
@@ -41,11 +41,11 @@ use pgha_core::{Epoch, Nonce, RaftId};
 use super::LeaseModel;
 use super::world::{Entry, Message, Primary, Sent, State};
 
-/// The process of an entry that nobody will read.
+/// The placeholder nonce of an entry that no process will act on.
 const NOBODY: Nonce = Nonce(0);
 
 impl LeaseModel {
-    /// Drops what can change nothing any more, or only make somebody wait longer.
+    /// Drops state that has no further effect, or that only makes a node wait longer.
     pub(super) fn reduce(&self, state: &mut State) {
         self.promote_at_once(state);
         self.end_holders(state);
@@ -63,8 +63,8 @@ impl LeaseModel {
         }
     }
 
-    /// A node that finds nothing for itself in the rest of the log may as well have read it, and an entry
-    /// that names nobody who could still read it says no more than that there was one.
+    /// Marks the log as applied on nodes for which the rest is irrelevant, and erases the nonce of
+    /// entries that no process can still act on.
     fn forget_what_was_read(&self, state: &mut State) {
         if self.is_late() {
             return;
@@ -89,7 +89,7 @@ impl LeaseModel {
         }
     }
 
-    /// Sets every clock back to the beginning, where nobody counts the ticks.
+    /// Rebases all clocks to the start time if ticks are unbounded.
     fn forget_the_time(&self, state: &mut State) {
         // A renewal by an older membership may be under way until the tick is over.
         let under_way = self.voters_may_change() && state.tick == 0;
@@ -116,8 +116,8 @@ impl LeaseModel {
         }
     }
 
-    /// Forgets a holder that knows of a later epoch, once its right has ended. One whose lease has only lapsed stays, and
-    /// renews for as long as it likes: that covers one that gives up after 30 seconds.
+    /// Drops a superseded holder once its lease has expired. A holder whose lease merely lapsed
+    /// keeps renewing indefinitely, which covers one that stops after 30 seconds.
     pub(super) fn end_holders(&self, state: &mut State) {
         let now = self.now(state);
         for index in 0..self.nodes {
@@ -132,7 +132,7 @@ impl LeaseModel {
                 let node = state.node(index);
                 node.sends.clear();
                 node.sends_left = 0;
-                // While anything runs nothing is released.
+                // Nothing is released while PostgreSQL may still run.
                 let runs = right || node.believes || node.earlier.is_some();
                 node.holder = runs.then_some(holder);
                 if node.holder.is_none() {
@@ -143,7 +143,8 @@ impl LeaseModel {
         }
     }
 
-    /// The PostgreSQL of the epoch before goes on under the lease of the new one, or its time is over.
+    /// Clears the previous epoch once its PostgreSQL continues under the new lease, or its own
+    /// lease expires.
     fn end_earlier(&self, state: &mut State, index: usize, hold: Hold) {
         let Some(earlier) = state.nodes[index].earlier else {
             return;
@@ -156,7 +157,8 @@ impl LeaseModel {
         }
     }
 
-    /// Whether the answer to this renewal opens the gate. Any other is better counted than lost.
+    /// Whether the answer to this renewal opens the gate. For any other answer, counting it covers
+    /// losing it.
     pub(super) fn opens(&self, state: &State, sent: &Sent) -> bool {
         let now = self.now(state);
         let Some(mut holder) = state.nodes[sent.from].holder.clone() else {
@@ -167,14 +169,14 @@ impl LeaseModel {
         !matches!(before, Hold::Held(_)) && holder.is_held(now)
     }
 
-    /// A start only makes those wait who have promised nothing and hold nothing.
+    /// Whether the node has a grant or a lease. Restarting any other node only makes it wait.
     pub(super) fn has_something_to_lose(&self, state: &State, index: usize) -> bool {
         let node = &state.nodes[index];
         let promised = |epoch: u64| node.grantor.promised(Epoch(epoch));
         node.holder.is_some() || (1..=self.epochs).any(promised)
     }
 
-    /// Whether `node` may be named without looking at histories twice.
+    /// Whether naming `node` avoids exploring a symmetric history twice.
     pub(super) fn is_first_of_its_kind(&self, state: &State, node: usize) -> bool {
         node != 2 || self.voters_may_change() || state.named_one
     }

@@ -1,4 +1,4 @@
-//! Rules of the lease that break a promise, each the one that it should.
+//! Each naive lease rule violates the invariant that it is expected to.
 
 use super::LeaseModel;
 use crate::is_caught;
@@ -53,7 +53,7 @@ fn every_naive_rule_is_caught() {
 #[test]
 #[ignore = "minutes on two cores: make proof"]
 fn naive_rules_for_a_replaced_voter_are_caught() {
-    // Neither needs a holder that stops, and states without that are far fewer.
+    // Neither needs a stopping holder, and omitting it saves many states.
     let voters = || LeaseModel {
         stops: false,
         ..LeaseModel::voters_change("one voter replaced").naming(&[1])

@@ -19,8 +19,8 @@ static HASHES: LazyLock<[ReleaseHash; 8]> =
     LazyLock::new(|| std::array::from_fn(|epoch| release_hash(&(epoch as u64).to_be_bytes())));
 
 impl LeaseModel {
-    /// The holder of this node numbers a renewal, if it may. Where messages are prompt it does so with
-    /// every tick and every change of the membership: a number that nobody receives changes nothing.
+    /// Allocates a renewal number for this node's holder, if it may send. With prompt delivery this
+    /// happens at every tick and membership change; an undelivered renewal has no effect.
     pub(super) fn number_a_send(&self, state: &mut State, index: usize) {
         if self.is_late() || (self.ticks.is_none() && !self.voters_may_change()) {
             return;
@@ -48,7 +48,8 @@ impl LeaseModel {
         });
     }
 
-    /// A renewal to everybody, who receive it when they do. That to itself arrives at once.
+    /// Sends a renewal to all voters with arbitrary delay. The holder's own voter receives it at
+    /// once.
     pub(super) fn send(&self, state: &mut State, index: usize) -> Option<()> {
         let now = self.now(state);
         let node = state.node(index);
@@ -73,7 +74,7 @@ impl LeaseModel {
         Some(())
     }
 
-    /// A numbered renewal, or one that is numbered now.
+    /// Returns a prepared renewal, or allocates one now.
     pub(super) fn take_send(&self, state: &mut State, index: usize, send: usize) -> Option<Send> {
         let now = self.now(state);
         if self.ticks.is_some() || self.voters_may_change() {
@@ -88,8 +89,8 @@ impl LeaseModel {
         })
     }
 
-    /// Whether a renewal that is under way went to this node. One that replaces another of the same
-    /// moment, as the lease is held now, asks everybody whom that one asked.
+    /// Whether an in-flight renewal was sent to this node. One that replaces another of the same
+    /// instant, because the lease is now held, goes to at least the same nodes.
     pub(super) fn was_sent_to(&self, node: &Node, send: usize, to: usize) -> bool {
         let learner = self.joining().any(|id| id.0 as usize == to)
             && node
@@ -110,7 +111,7 @@ impl LeaseModel {
         })
     }
 
-    /// A renewal arrives. Its answer is under way, or counted at once, or lost.
+    /// Delivers a renewal. Its answer is queued, counted at once, or lost.
     pub(super) fn receive(&self, state: &mut State, sent: &Sent, counted: bool) {
         let now = self.now(state);
         let asked = self.renewal(state, sent);
@@ -179,8 +180,8 @@ impl LeaseModel {
         }
     }
 
-    /// A renewal as the grantor reads it. A sender that has restarted says the same as before: where
-    /// messages are late, the settings do not change.
+    /// The renewal as the grantor receives it. A restart of the sender does not alter it, because
+    /// models with late delivery never change settings.
     fn renewal(&self, state: &State, sent: &Sent) -> Renewal<u64> {
         let timing = state.nodes[sent.from]
             .holder

@@ -1,4 +1,4 @@
-//! What there is: a log, voters, holders, and messages on their way.
+//! The model's state: the log, voters, holders, and messages in flight.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,12 +6,12 @@ use std::sync::Arc;
 use pgha_core::lease::{Deadlines, Grantor, Hold, LeaseHolder};
 use pgha_core::{Epoch, Mono, Nonce, TimelineId};
 
-/// An entry of the log, committed. Who is behind reads it later.
+/// A committed log entry. Lagging nodes apply it later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Entry {
     /// An epoch ends, this one begins.
     Revoke(Epoch),
-    /// Who is its primary.
+    /// Names the epoch's primary.
     Primary(Primary),
     /// The next membership.
     Voters,
@@ -19,30 +19,30 @@ pub(crate) enum Entry {
     LeaseMs(u64),
 }
 
-/// Whom the log names for an epoch.
+/// The primary that the log names for an epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Primary {
     pub(crate) epoch: Epoch,
     pub(crate) node: usize,
     /// The process that may hold the lease.
     pub(crate) nonce: Nonce,
-    /// What its PostgreSQL is promoted to.
+    /// The timeline that its PostgreSQL is promoted to.
     pub(crate) timeline: TimelineId,
 }
 
-/// What may still run after its process was named for a later epoch whose lease it does not have yet: the
-/// PostgreSQL of the epoch before.
+/// The previous epoch's PostgreSQL, which may still run after its process was named for a later
+/// epoch whose lease it does not hold yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Earlier {
     pub(crate) epoch: Epoch,
-    /// Its gate closes.
+    /// When its gate closes.
     pub(crate) close: Mono,
-    /// Its right ends.
+    /// When its lease expires.
     pub(crate) end: Mono,
 }
 
 impl Earlier {
-    /// The same, over at `ends` at the latest.
+    /// Caps the deadlines at `ends`.
     pub(crate) fn until(self, ends: Option<Deadlines>) -> Self {
         let no_later = |at: Mono, end: Option<Mono>| end.map_or(at, |end| at.min(end));
         Self {
@@ -52,7 +52,7 @@ impl Earlier {
         }
     }
 
-    /// The same at `now`, with a clock that shows `to` instead.
+    /// Shifts the deadlines so that `now` becomes `to`.
     pub(crate) fn rebased(&self, now: Mono, to: Mono) -> Self {
         let ahead = |at: Mono| {
             if at <= now {
@@ -88,7 +88,7 @@ pub(crate) struct Sent {
     pub(crate) send: Send,
 }
 
-/// What is the same of it for every grantor.
+/// The part of a renewal that is the same for every grantor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Send {
     pub(crate) number: u64,
@@ -118,8 +118,8 @@ pub(crate) struct Answer {
 }
 
 impl Node {
-    /// What runs at `now` under a lease that this process had: the epoch that it holds or held, or the one
-    /// before.
+    /// What runs at `now` under a lease that this process had: the epoch that it holds or held, or
+    /// the one before.
     pub(crate) fn runs(&self, now: Mono) -> Option<Earlier> {
         let own = self.holder.as_ref().and_then(|holder| {
             let over = matches!(holder.clone().hold(now), Hold::Superseded | Hold::Over);
@@ -152,15 +152,15 @@ pub(crate) struct Node {
     pub(crate) promoted: bool,
     /// Its guard keeps that PostgreSQL suspended.
     pub(crate) suspended: bool,
-    /// Renewals of its holder that may still come to something.
+    /// Its holder's renewals that may still have an effect.
     pub(crate) sends: Vec<Send>,
-    /// It serves without having asked anybody: what a broken rule allows.
+    /// It serves without a lease, as a broken rule allows.
     pub(crate) believes: bool,
     /// How many times its holder may still send, where that is limited.
     pub(crate) sends_left: u8,
 }
 
-/// Who serves writes, in which epoch, and until when.
+/// An open gate, with its epoch and deadlines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Gate {
     pub(crate) node: usize,
@@ -185,13 +185,13 @@ pub(crate) struct State {
     pub(crate) nodes: Vec<Arc<Node>>,
     pub(crate) wire: BTreeSet<Message>,
     pub(crate) restarts_left: u8,
-    /// Whether 1 was ever named.
+    /// Whether node 1 was ever named.
     pub(crate) named_one: bool,
-    /// Who once reported the holder of which epoch to be silent.
+    /// The nodes that reported a silent holder, with its epoch.
     pub(crate) silent: BTreeSet<(usize, Epoch)>,
-    /// The open ones.
+    /// The open gates.
     pub(crate) gates: Vec<Gate>,
-    /// The highest epoch that anybody ever held.
+    /// The highest epoch ever held.
     pub(crate) highest_held: Epoch,
     /// What was wrong with a promotion, if anything was.
     pub(crate) wrong: Option<Wrong>,
@@ -216,7 +216,7 @@ impl State {
         epochs.next().unwrap_or(Epoch::NONE)
     }
 
-    /// Everybody who was ever named, in that order.
+    /// All primaries ever named, oldest first.
     pub(crate) fn primaries(&self) -> impl DoubleEndedIterator<Item = &Primary> {
         self.log.iter().filter_map(|entry| match entry {
             Entry::Primary(primary) => Some(primary),
@@ -230,13 +230,13 @@ impl State {
         named.is_none_or(|primary| primary.epoch < self.newest())
     }
 
-    /// How many of the entries that a node has applied, or of all, are of this kind.
+    /// Counts the matching entries among the first `applied`.
     pub(crate) fn count(&self, applied: usize, wanted: impl Fn(&Entry) -> bool) -> u64 {
         let read = self.log[..applied].iter();
         read.filter(|entry| wanted(entry)).count() as u64
     }
 
-    /// How often the voters have changed for certain.
+    /// The number of committed membership changes.
     pub(crate) fn changes(&self) -> u64 {
         self.count(self.log.len(), |entry| *entry == Entry::Voters)
     }

@@ -1,4 +1,4 @@
-//! What can happen next, and what it does.
+//! The enabled actions and their effects.
 
 use std::sync::Arc;
 
@@ -12,14 +12,14 @@ pub(crate) enum Action {
     Commit(usize),
     Flush(usize),
     Begin(Set),
-    /// Of this primary, the walsender of this standby reads the newest set.
+    /// This primary's walsender for this standby reloads the newest set.
     Reload(usize, usize),
     ReloadCheckpointer(usize),
-    /// Of this primary, the walsender of this standby ends.
+    /// This primary's walsender for this standby exits.
     Disconnect(usize, usize),
-    /// It receives from the primary of the newest epoch, by a walsender that has read this set.
+    /// This member connects to the newest primary, through a walsender that has loaded this set.
     Connect(usize, Set),
-    /// It is fenced or receives nothing any more, and reports.
+    /// This member is fenced or stops receiving, and reports its position.
     Report(usize),
     Promote(usize, Set),
 }
@@ -87,7 +87,7 @@ impl SyncModel {
         }
         let primary = &state.members[state.primary];
         let is_member = !self.has_receiver || index != usize::from(RECEIVER);
-        // Who has left the line has nothing to say.
+        // A member that has diverged does not report.
         if is_member && member.wal.is_within(&primary.wal) {
             actions.push(Action::Report(index));
         }
@@ -96,7 +96,8 @@ impl SyncModel {
             && member.follows != Some(state.primary)
         {
             actions.push(Action::Connect(index, serving.told));
-            // The postmaster hears of a set before the checkpointer does, and walsenders are its children.
+            // The postmaster loads a set before the checkpointer does, and new walsenders inherit
+            // it.
             if serving.backends != serving.told {
                 actions.push(Action::Connect(index, serving.backends));
             }

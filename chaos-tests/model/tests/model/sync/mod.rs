@@ -1,6 +1,6 @@
-//! Synchronous sets that change under load, and primaries that are lost meanwhile: every mixture of
-//! walsenders that have read the change and that have not, of commits, confirmations, lost connections,
-//! reports, promotions by them, and primaries of the past that nobody has fenced yet.
+//! Synchronous sets that change under load while primaries fail. Covers every interleaving of
+//! walsender reloads, commits, confirmations, lost connections, reports, promotions, and former
+//! primaries that are not yet fenced.
 
 mod acts;
 mod properties;
@@ -24,24 +24,24 @@ pub(crate) struct SyncModel {
     rules: Rules,
     /// Whether a set is followed only by one that is a single step away.
     single_steps: bool,
-    /// Whether connections are lost. By quorum that shows nothing: a standby that is not connected is
-    /// like one that is, and flushes nothing more. By priority the next on the list is chosen.
+    /// Whether connections can be lost. Irrelevant for quorum sets, where a disconnected standby
+    /// equals one that stops flushing. With priority sets, the next standby on the list takes over.
     loses_connections: bool,
-    /// Whether the last member is none: it receives WAL, confirms it, and never reports.
+    /// Whether the last node is an external receiver, which confirms WAL but never reports.
     has_receiver: bool,
-    /// Whether a set may list the primary that goes by it, which never confirms anything.
+    /// Whether a set may list its own primary, which never confirms anything.
     lists_primary: bool,
     sets: Vec<Set>,
     members: usize,
     counts: Vec<usize>,
     changes: u8,
     commits: u8,
-    /// So many are carried out; of one more it is only judged who may be promoted.
+    /// The number of promotions executed; for one more, only the eligible candidates are checked.
     promotions: u8,
 }
 
 impl SyncModel {
-    /// A primary and these standbys, by quorum with each of these counts, one set after the other in
+    /// A primary and `standbys` standbys, with quorum sets of the given counts that change in
     /// single steps.
     pub(crate) fn new(
         name: &'static str,
@@ -67,7 +67,7 @@ impl SyncModel {
         model.by_methods(&[Method::Quorum])
     }
 
-    /// The sets of these methods, each of them in every order that means something.
+    /// Uses all sets of these methods, in every distinct permutation.
     fn by_methods(self, methods: &[Method]) -> Self {
         let fits = |set: &Set| {
             let receives = set.receiver().is_some();
@@ -116,7 +116,7 @@ impl SyncModel {
         }
     }
 
-    /// Whether a primary may go by this set.
+    /// Whether this primary may use the set.
     fn suits(&self, set: Set, primary: usize) -> bool {
         self.lists_primary || !set.lists(&(primary as u8))
     }

@@ -1,6 +1,7 @@
-//! What is promised, and what has to occur or nothing was checked.
+//! The invariant, and the events that must occur for the check not to be vacuous.
 //!
-//! Every synchronous set of four members, and of two with a receiver, each known by its number: a state holds many of them.
+//! Also enumerates every synchronous set of four members, and of two with a receiver. States hold
+//! many sets, so they refer to them by index.
 
 use std::fmt::{Debug, Formatter, Result};
 use std::ops::Deref;
@@ -13,8 +14,7 @@ use super::SyncModel;
 use super::acts::Action;
 use super::state::{Change, State};
 
-/// Nobody who was told of a write misses it in a primary that has opened, or would in one of those who
-/// may be promoted now.
+/// No acknowledged write is missing on an open primary or on any member eligible for promotion.
 fn none_lost(model: &SyncModel, state: &State) -> bool {
     let serving = &state.members[state.primary].serving;
     let opened = serving.as_ref().is_some_and(|primary| primary.opened);
@@ -53,7 +53,7 @@ fn last_epoch_opened(model: &SyncModel, state: &State) -> bool {
     opened && state.epoch == 1 + model.promotions
 }
 
-/// Too few others have reported, and its report stands for them.
+/// Whether the fenced primary's report makes up for too few other reports.
 fn fenced_primary_counts(model: &SyncModel, state: &State) -> bool {
     let may = model.electable(state);
     let mut without = state.clone();
@@ -92,10 +92,10 @@ impl SyncModel {
 
 pub(super) const MOST_MEMBERS: usize = 4;
 
-/// Receives WAL in the worlds that have a receiver, and is no member there.
+/// The index of the external receiver, in models that have one.
 pub(super) const RECEIVER: u8 = 2;
 
-/// What the walsenders of the core refer to.
+/// The standby names that the core's walsenders borrow.
 pub(super) const NAMES: [u8; MOST_MEMBERS] = [0, 1, 2, 3];
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]

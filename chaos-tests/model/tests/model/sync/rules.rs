@@ -11,13 +11,13 @@ use super::state::{Change, Serving, State};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rules {
-    /// Those of `pgha-core`.
+    /// The rules of `pgha-core`.
     Ours,
     /// Enough reports of each of the two sets.
     EnoughOfBothSets,
     /// Enough reports of the new set.
     NewSetOnly,
-    /// A change is done when PostgreSQL was told.
+    /// A change is done as soon as it is sent to PostgreSQL.
     DoneWhenTold,
     /// A change is done when every walsender acts on it, whatever the standbys have.
     DoneWithoutFlush,
@@ -27,16 +27,16 @@ pub(crate) enum Rules {
     NewPrimaryAlone,
     /// At a change of primary only the newest of the sets before is kept.
     UnfinishedStepForgotten,
-    /// A new primary opens before anybody has its promotion point.
+    /// A new primary opens before any standby has its promotion point.
     OpensAtOnce,
-    /// Where the fenced primary has reported, anybody who has may be promoted.
+    /// Once the fenced primary has reported, any member that has reported may be promoted.
     FencedPrimaryIsEnough,
-    /// Whoever was a primary once counts as the fenced one.
+    /// Any former primary counts as the fenced one.
     EveryFormerPrimary,
 }
 
 impl SyncModel {
-    /// Whom the reports that there are allow to be promoted.
+    /// The members that the current reports make eligible for promotion.
     pub(super) fn electable(&self, state: &State) -> Vec<usize> {
         if !state.members.iter().any(|member| member.reported) {
             return Vec::new();

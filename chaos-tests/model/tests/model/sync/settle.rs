@@ -1,8 +1,8 @@
-//! What happens at once, because later could only hide a loss.
+//! Steps that are taken immediately, because delaying them could only hide a loss.
 //!
-//! Clients are told as early as they can be: nothing else waits for that, and whoever is told later misses
-//! no more. So it is with the opening of a primary. A change is over as early as it can be: whoever may be
-//! promoted before that may be promoted after it too.
+//! Commits are acknowledged and primaries open as early as possible: nothing else waits for that,
+//! and a later acknowledgement cannot lose more. A change also finishes as early as possible: a
+//! member that is eligible before then is eligible afterwards too.
 
 use std::sync::Arc;
 
@@ -37,8 +37,8 @@ impl SyncModel {
         if !primary.opened && self.may_open(&primary) {
             primary.opened = true;
             state.members[index].serving = Some(primary);
-            // Commits that waited when the one before ended are seen by everybody from now on. The record
-            // of the promotion itself is nobody's.
+            // Commits that were waiting when the previous primary stopped become visible now. The
+            // promotion record itself is no client's write.
             state.acknowledge(wal.up_to(primary.begun_at.saturating_sub(1)));
         }
         if !primary.opened {

@@ -1,4 +1,4 @@
-//! What members have and do.
+//! The state of the synchronous replication model.
 
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use super::properties::{MOST_MEMBERS, NAMES, Set};
 const LONGEST: usize = 6;
 const MOST_EPOCHS: usize = 4;
 
-/// Of each record the epoch whose primary wrote it, and zero behind the end. An epoch has one primary, so
-/// two logs that say the same of a place are equal up to there.
+/// A WAL as the epoch that wrote each record, padded with zeros. An epoch has one primary, so two
+/// logs that agree at a position are equal up to there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Wal([u8; LONGEST]);
 
@@ -30,7 +30,7 @@ impl Wal {
         kept
     }
 
-    /// Up to where both are the same.
+    /// The length of the common prefix.
     pub(super) fn fork(&self, other: &Self) -> usize {
         let pairs = self.0.iter().zip(&other.0);
         pairs.take_while(|(a, b)| a == b && **a > 0).count()
@@ -41,15 +41,16 @@ impl Wal {
     }
 }
 
-/// One walsender of a primary. It may outlive its connection; then it hears no more of its standby.
+/// One walsender of a primary. It may outlive its connection, and then receives no more
+/// confirmations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Sender {
-    /// What it has read.
+    /// The set that it has loaded.
     pub(super) set: Set,
     pub(super) flushed: usize,
 }
 
-/// A PostgreSQL that runs as primary, perhaps as one of the past that nobody has fenced yet.
+/// A PostgreSQL running as primary, possibly a former primary that is not yet fenced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Serving {
     pub(super) epoch: u8,
@@ -58,7 +59,7 @@ pub(super) struct Serving {
     pub(super) opened: bool,
     /// The newest set of its epoch.
     pub(super) told: Set,
-    /// Whether backends wait goes by this: the checkpointer has read it.
+    /// The set that the checkpointer has loaded, which determines whether backends wait.
     pub(super) backends: Set,
     pub(super) senders: [Option<Sender>; MOST_MEMBERS],
 }
@@ -89,11 +90,11 @@ pub(super) struct Member {
     /// What it has on disk.
     pub(super) wal: Wal,
     pub(super) serving: Option<Serving>,
-    /// From whom it receives.
+    /// Its upstream.
     pub(super) follows: Option<usize>,
     /// It has adopted the next epoch, serves no more and receives nothing more.
     pub(super) reported: bool,
-    /// Only for a naive rule, as it would double the states.
+    /// Tracked only for one naive rule, as it would double the number of states.
     pub(super) was_primary: bool,
 }
 
@@ -109,17 +110,17 @@ pub(super) enum Change {
 pub(crate) struct State {
     pub(super) members: [Member; MOST_MEMBERS],
     pub(super) epoch: u8,
-    /// Of this epoch, whether it still runs or not.
+    /// The primary of this epoch, whether or not it still runs.
     pub(super) primary: usize,
     pub(super) in_force: Arc<InForce<u8>>,
     pub(super) change: Change,
-    /// For the naive rules: the last change was from this set
+    /// The set before the last change, for the naive rules.
     pub(super) from: Set,
-    /// to this one.
+    /// The set after the last change.
     pub(super) newest: Set,
     pub(super) changes_left: u8,
     pub(super) commits_left: u8,
-    /// The lines of which clients were told, without those that others contain.
+    /// The histories acknowledged to clients, omitting prefixes of others.
     acknowledged: [Wal; MOST_EPOCHS],
 }
 
@@ -158,7 +159,7 @@ impl State {
         });
     }
 
-    /// It gives up what is not on the primary's line, and receives from there.
+    /// Rewinds a standby to the primary's history and starts streaming.
     pub(super) fn connect(&mut self, standby: usize, set: Set) {
         self.stop(standby);
         let line = self.members[self.primary].wal;
@@ -171,7 +172,7 @@ impl State {
         primary.senders[standby] = Some(Sender { set, flushed });
     }
 
-    /// Its process tree is empty.
+    /// Stops the member's primary, if it runs one.
     pub(super) fn stop(&mut self, index: usize) {
         if self.members[index].serving.take().is_some() {
             let left = self.members.iter_mut();
@@ -202,7 +203,7 @@ impl State {
         self.acknowledged.iter().any(|told| told.end() > 0)
     }
 
-    /// Whether this member has all that any client was told of.
+    /// Whether this member has every acknowledged write.
     pub(super) fn is_complete(&self, index: usize) -> bool {
         let wal = &self.members[index].wal;
         self.acknowledged.iter().all(|told| told.is_within(wal))

@@ -23,7 +23,7 @@ fn with_async(name: &'static str) -> SyncModel {
     SyncModel::new(name, 2, &[0, 1, 2], 2, 1)
 }
 
-/// All of it holds, and all that should happen somewhere does.
+/// Asserts the invariant, and that every "sometimes" property occurs.
 fn none_is_lost(world: SyncModel) {
     let properties = world.properties().into_iter();
     let expected: BTreeSet<_> = properties
