@@ -1,5 +1,5 @@
-//! What every step of a rollout is held to: changes of primary are those that it orders and no others, no member
-//! logs an error, and each member knows the same settings and its PostgreSQL runs with them.
+//! The checks after every rollout step: the primary changes only as expected, no member logs an
+//! error, and all members have the same settings, applied to PostgreSQL.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,25 +10,25 @@ use pgha_harness::cluster::Cluster;
 use pgha_harness::member::Member;
 use pgha_harness::status::HistoryEntry;
 
-/// How the level is written in a line.
+/// The error level as it appears in a log line.
 const ERROR: &str = " ERROR ";
 const PARAMETER: &str = "postgres.parameters.";
 
-/// What a step does to the primary.
+/// The change of primary that a step is expected to cause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Ordered {
-    /// Nothing: a change here is what a lost lease looks like.
+    /// No change. Any change would indicate a lost lease.
     Nothing,
-    /// It hands over without a loss, to the named member where one is named.
+    /// A handover without data loss, to the named member if there is one.
     Handover {
-        /// Who was primary.
+        /// The old primary.
         from: String,
-        /// Who has to be it next.
+        /// The required new primary.
         to: Option<String>,
     },
-    /// Its whole node is killed.
+    /// The primary's whole node is killed.
     Death {
-        /// Who was primary.
+        /// The old primary.
         of: String,
     },
     /// Two of three members stop: without a quorum there is no primary, and any may be the next.
@@ -36,12 +36,12 @@ pub(super) enum Ordered {
 }
 
 impl Ordered {
-    /// Whether a step may lose what its clients were told is safe.
+    /// Returns true if the step may lose acknowledged commits.
     pub(super) const fn may_lose(&self) -> bool {
         matches!(self, Self::Death { .. } | Self::NoQuorum)
     }
 
-    /// Fails unless the changes of a step are those that it ordered.
+    /// Fails unless the changes of primary are the expected ones.
     pub(super) fn judge(&self, changes: &[HistoryEntry]) -> anyhow::Result<()> {
         let as_ordered = match (self, changes) {
             (Self::NoQuorum, _) | (Self::Nothing, []) => true,
@@ -85,7 +85,7 @@ fn told(changes: &[HistoryEntry]) -> String {
 pub(super) struct Logs(BTreeMap<String, usize>);
 
 impl Logs {
-    /// The errors since the last look, each behind the name of its member.
+    /// Returns the errors logged since the last call, each prefixed with its member's name.
     pub(super) fn new_errors(&mut self, cluster: &Cluster) -> Vec<String> {
         let errors_of = |member: &Member| {
             let text = member.log_text();
@@ -102,16 +102,17 @@ fn errors(text: &str) -> impl Iterator<Item = &str> {
     text.lines().filter(|line| line.contains(ERROR))
 }
 
-/// What `pgha-ctl settings show --output json` says of them.
+/// The output of `pgha-ctl settings show --output json`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(super) struct Settings {
     /// Rises with each change.
     pub(super) version: u64,
-    /// All of them, by key.
+    /// All settings, by key.
     pub(super) values: BTreeMap<String, String>,
 }
 
-/// The settings, where each of these members knows the same and its PostgreSQL runs with them.
+/// Returns the settings. Fails unless all these members agree on them and have applied them to
+/// PostgreSQL.
 pub(super) async fn the_same(
     cluster: &Cluster,
     names: &BTreeSet<String>,
@@ -129,7 +130,8 @@ pub(super) async fn the_same(
     Ok(first.context("there is no member")?.1)
 }
 
-/// Only for parameters that PostgreSQL takes over at once, and whose values it writes as they were given.
+/// Checks that PostgreSQL uses the parameters. Works only for those that need no restart and are
+/// shown as they were set.
 async fn in_force(cluster: &Cluster, name: &str, settings: &Settings) -> anyhow::Result<()> {
     let server = cluster.direct(name)?;
     for (key, expected) in &settings.values {

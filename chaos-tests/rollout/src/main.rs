@@ -1,7 +1,8 @@
-//! Rolls a new version out over a cluster that runs an old one, member by member and under a writing load.
+//! Rolls a new version out over a cluster that runs an old one, member by member and under a
+//! writing load.
 //!
-//! Each play has a cluster of its own, because a cluster whose members all run the new version may have no way
-//! back. A play is a row of steps, and each step is judged by itself.
+//! Each scenario has its own cluster, because a fully upgraded cluster may not be able to roll
+//! back. A scenario is a sequence of steps, each checked separately.
 
 mod judge;
 mod plays;
@@ -22,7 +23,7 @@ use plays::{
 };
 use rollout::{Rollout, Seen};
 
-/// Every event that a step waits for comes within this, whatever the machine is busy with.
+/// Timeout for anything that a step waits for, even on a busy machine.
 const WITHIN: Duration = Duration::from_secs(90);
 
 /// What can be played.
@@ -68,7 +69,7 @@ struct Plan {
     pub plays: Vec<Play>,
 }
 
-/// What came of it.
+/// The results of all scenarios.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     seen: Seen,
@@ -78,7 +79,7 @@ pub(crate) struct Report {
 }
 
 impl Play {
-    /// As the command line has it.
+    /// The scenario's name on the command line.
     fn name(self) -> String {
         let value = self.to_possible_value();
         value.map_or_else(String::new, |value| value.get_name().to_owned())
@@ -106,7 +107,7 @@ async fn main() -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(u8::from(!report.all_passed())))
 }
 
-/// Plays everything, also after a failure: each play has a cluster of its own.
+/// Runs all scenarios, even after a failure, as each has its own cluster.
 pub(crate) async fn run(plan: &Plan) -> anyhow::Result<Report> {
     let started = Instant::now();
     let old = Binaries::within(&plan.from)?;
@@ -138,12 +139,12 @@ impl Report {
         played.map_err(|error| error.context(format!("the logs are {}/n?.log", logs.display())))
     }
 
-    /// True where every play passed.
+    /// Returns true if every scenario passed.
     pub(crate) fn all_passed(&self) -> bool {
         self.failures.is_empty()
     }
 
-    /// The closing words.
+    /// Formats the final summary.
     pub(crate) fn summary(&self) -> String {
         let Seen {
             steps,

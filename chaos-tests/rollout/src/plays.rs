@@ -1,6 +1,6 @@
-//! What is played on a cluster whose members run different versions: the orders in which three members can get the
-//! new program, and what an operator and faults do meanwhile. Once all members know a feature level they use it of
-//! each other, and from then on the old program refuses a member's store.
+//! Scenarios for a mixed-version cluster: every sequence in which three members can be upgraded,
+//! with operations and faults in between. Once all members support a feature level the cluster uses
+//! it, and the old binary then refuses a member's store.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -23,9 +23,9 @@ use pgha_harness::{ctl, refusal, wait};
 use InitialRole::{OneReplica, OtherReplica, Primary};
 use Version::{New, Old};
 
-/// The level that a cluster reaches by itself once all members run this checkout's version.
+/// The level that a cluster reaches automatically once all members run this checkout's version.
 const EXPECTED: u64 = Level::KNOWN.0 as u64;
-/// Of a version whose status does not tell it.
+/// The level of a version whose status reports none.
 const FIRST: u64 = 1;
 pub(super) const REPLICAS_FIRST: Order = [OneReplica, OtherReplica, Primary];
 pub(super) const PRIMARY_LAST: Order = [OtherReplica, OneReplica, Primary];
@@ -35,7 +35,7 @@ pub(super) const PRIMARY_SECOND: Order = [OneReplica, Primary, OtherReplica];
 pub(super) const PRIMARY_SECOND_REVERSED: Order = [OtherReplica, Primary, OneReplica];
 
 impl Rollout {
-    /// One member has the new program, everything happens to it and to the others, and it goes back.
+    /// Upgrades one member, runs settings changes, switchovers and failovers, then downgrades it.
     pub(super) async fn one_ahead(&mut self) -> anyhow::Result<()> {
         let [first, ahead, other] = self.by_role().await?;
         self.replace_step(&ahead, New).await?;
@@ -57,7 +57,8 @@ impl Rollout {
         self.settings_step(&[&ahead]).await
     }
 
-    /// A member is stopped while all run the old program, and comes back to two that run the new one.
+    /// Stops a member while all run the old binary, and restarts it after the other two are
+    /// upgraded.
     pub(super) async fn one_late(&mut self) -> anyhow::Result<()> {
         let [primary, other, late] = self.by_role().await?;
         let what = format!("{late} stops while all run the old program");
@@ -73,8 +74,9 @@ impl Rollout {
             .await?;
         }
         self.level_is(self.old_level).await?;
-        // With one member away the primary needs the vote of the one that has just started, which waits at first: the
-        // primary may change once more. Each member answers for itself: the other may have its report of the process before.
+        // With one member down, the primary needs the grant of the one that has just started, which
+        // waits at first, so the primary may change again. Query each member directly: the other
+        // may still have a report from its previous process.
         let both = [primary.clone(), other.clone()];
         wait::until("two members that support the primary", WITHIN, || async {
             for name in &both {
@@ -101,12 +103,13 @@ impl Rollout {
         self.level_is(self.old_level).await?;
         self.replace_step(&late, New).await?;
         self.level_rises().await?;
-        // The entry that raised the level goes as well: then only the snapshot tells it to the old program.
+        // Compact away the entry that raised the level, so that the old binary learns it only from
+        // the snapshot.
         self.snapshot_step(to).await?;
         self.old_program_refuses().await
     }
 
-    /// So many changes of settings that the Raft log is replaced by a snapshot.
+    /// Changes the settings until a snapshot replaces the Raft log.
     async fn snapshot_step(&mut self, through: &str) -> anyhow::Result<()> {
         let member = self.cluster.orders(through)?;
         let what = "the settings change so often that a snapshot replaces the Raft log";
@@ -116,7 +119,7 @@ impl Rollout {
         .await
     }
 
-    /// Settings change through each of these members, with both versions' `pgha-ctl`.
+    /// Changes the settings through each of these members, with both versions of `pgha-ctl`.
     async fn settings_step(&mut self, through: &[&str]) -> anyhow::Result<()> {
         let what = format!(
             "the settings change through {}, by the old and the new pgha-ctl",
@@ -133,7 +136,7 @@ impl Rollout {
         .await
     }
 
-    /// One setting of pgha and one of PostgreSQL, to values that they did not have.
+    /// Sets one pgha setting and one PostgreSQL parameter to new values.
     async fn change_settings(&mut self, version: Version, through: &str) -> anyhow::Result<()> {
         self.changes += 1;
         let wanted = [
@@ -148,7 +151,7 @@ impl Rollout {
             .map(|(key, value)| format!("{key}={value}"));
         let ctl = self.ctl(version, through)?;
         let change = ["settings", "set", &set[0], &set[1], "--yes"];
-        // Release 0.1.0 changes nothing and says so when the Raft lead moves, and its user repeats the command.
+        // Release 0.1.0 refuses the change when Raft leadership moves, and its user would retry.
         loop {
             let answer = ctl.run(&change).await?;
             if version == New || !answer.stderr.contains("does not lead") {
@@ -168,7 +171,7 @@ impl Rollout {
         .await
     }
 
-    /// The primary's whole node is killed, another one takes over, and it comes back.
+    /// Kills the primary's whole node, waits for the failover, and restarts the node.
     async fn death_step(&mut self, primary: &str) -> anyhow::Result<()> {
         let version = self.versions.of(primary);
         let version = version.context("a member without a program")?;
@@ -193,12 +196,12 @@ pub(super) enum InitialRole {
     OtherReplica,
 }
 
-/// Whose turn it is, one after the other.
+/// The sequence in which the members are upgraded.
 type Order = [InitialRole; 3];
 
 impl Rollout {
-    /// Gives every member the new program. With `handover` an operator moves the primary away before its
-    /// member's turn; without, it hands over by itself when it is stopped.
+    /// Upgrades every member. With `handover` an operator switches over before the primary's turn;
+    /// otherwise it hands over automatically when it is stopped.
     pub(super) async fn in_order(&mut self, order: Order, handover: bool) -> anyhow::Result<()> {
         let [primary, one, other] = self.by_role().await?;
         for (turn, part) in order.into_iter().enumerate() {
@@ -226,7 +229,7 @@ impl Rollout {
 }
 
 impl Rollout {
-    /// Each member gets the secret with the new program. The cluster asks for it once all have it.
+    /// Gives each member the secret along with the new binary, then makes the cluster require it.
     pub(super) async fn closed(&mut self) -> anyhow::Result<()> {
         let pgha = &self.versions.programs(New).pgha;
         let drawn = Command::new(pgha).args(["secret", "new"]).output()?;
@@ -234,7 +237,7 @@ impl Rollout {
         let secret = self.cluster.scratch.path().join("secret");
         self.cluster.account.file(&secret, &drawn.stdout, 0o600)?;
         for member in &mut self.cluster.members {
-            // The old program would refuse a flag that it does not know.
+            // Use a variable, because the old binary would reject an unknown flag.
             let file = ("PGHA_SECRET_FILE".to_owned(), secret.display().to_string());
             member.environment.push(file);
         }
@@ -259,8 +262,8 @@ struct Advice {
 }
 
 impl Rollout {
-    /// Waits until the advice names a member that still runs the old program, and the primary only where no other
-    /// one is left. Programs that call themselves by one version number leave nothing to advise.
+    /// Waits until `upgrade --check` names a member with the old binary, and the primary only if no
+    /// other is left. Skipped if both binaries have the same version number.
     async fn advice_fits(&self) -> anyhow::Result<()> {
         if !self.versions.differ {
             return Ok(());
@@ -289,7 +292,8 @@ impl Rollout {
 }
 
 impl Rollout {
-    /// The level as each running member tells it. Members of the old program do not know more than their own.
+    /// Waits until every running member reports this level. Members with the old binary know no
+    /// level above their own.
     pub(super) async fn level_is(&self, expected: u64) -> anyhow::Result<()> {
         for name in self.present() {
             let ctl = self.ctl(New, &name)?;
@@ -304,13 +308,15 @@ impl Rollout {
         Ok(())
     }
 
-    /// All members run the new program: the level rises, and where it did the old program refuses.
+    /// Checks that the level rises once all members are upgraded, and that the old binary then
+    /// refuses to start.
     pub(super) async fn level_rises(&mut self) -> anyhow::Result<()> {
         self.level_is(EXPECTED).await?;
         self.old_program_refuses().await
     }
 
-    /// The step in which the old program is started on a replica's directory, where the level has risen.
+    /// If the level has risen, starts the old binary on a replica's directory and checks that it
+    /// refuses.
     pub(super) async fn old_program_refuses(&mut self) -> anyhow::Result<()> {
         if EXPECTED <= self.old_level {
             return Ok(());
@@ -338,7 +344,8 @@ impl Rollout {
             rollout.start(&name)
         })
         .await?;
-        // A store or data that the new program could not use would have been moved aside and made anew.
+        // A store or data directory that the new binary could not use would have been moved aside
+        // and recreated.
         for (place, first) in places.iter().zip(first) {
             let same = first?.ino() == fs::metadata(place)?.ino();
             anyhow::ensure!(same, "{} was made anew", place.display());
@@ -347,11 +354,11 @@ impl Rollout {
     }
 }
 
-/// All files of a member but those that the old program may write before it refuses.
+/// Returns a member's files, except those that the old binary may write before it refuses.
 fn files(directories: &[PathBuf]) -> anyhow::Result<Footprint> {
     Footprint::of_some(directories, |path, metadata| {
-        // One names the process that looks into the store. The other is the store's database, which writes its
-        // own files anew whenever it is opened: whether it still holds what it held, the new program's start tells.
+        // The lock names the process that has the store open. The store's database rewrites its
+        // files whenever it is opened; starting the new binary shows whether its contents survived.
         let is_written = path.ends_with("lock")
             || path
                 .ancestors()

@@ -1,4 +1,4 @@
-//! A cluster between two versions: steps under a writing load, and what is judged after each of them.
+//! A cluster during a rollout: runs steps under a write load, and checks the cluster after each.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -18,14 +18,14 @@ use pgha_harness::{trial, wait};
 
 /// Members of every rollout.
 const MEMBERS: usize = 3;
-/// Rows before a step's deed and after it, each: enough for a judgement.
+/// Rows to write both before and after a step's action, enough for the checks.
 const ROWS: usize = 30;
 
-/// The cluster, and what was seen of it so far.
+/// The cluster under test, and the results so far.
 pub(super) struct Rollout {
     /// All of its members.
     pub(super) cluster: Cluster,
-    /// Which programs they have.
+    /// The binaries that the members run.
     pub(super) versions: Versions,
     away: BTreeSet<String>,
     epoch: u64,
@@ -34,27 +34,28 @@ pub(super) struct Rollout {
     writer: i32,
     /// Changes of settings so far.
     pub(super) changes: usize,
-    /// The feature level of a cluster in which all run the old program.
+    /// The feature level of a cluster in which all members run the old binary.
     pub(super) old_level: u64,
-    /// What the steps came to.
+    /// The totals of all steps.
     pub(super) seen: Seen,
 }
 
 /// Sums of all steps.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Seen {
-    /// Steps that were played and judged.
+    /// Steps that were run and checked.
     pub(super) steps: usize,
-    /// Rows that clients were told are safe.
+    /// Rows acknowledged to clients.
     pub(super) acknowledged: usize,
-    /// Of these, the ones that a primary took with it which was killed or had no quorum, as the journal tells.
+    /// Acknowledged rows that were lost, as recorded in the journal, when a primary was killed or
+    /// had no quorum.
     pub(super) lost: usize,
-    /// The longest time without an acknowledgement in any other step.
+    /// The longest write gap in the steps that may not lose rows.
     pub(super) gap: Duration,
 }
 
 impl Seen {
-    /// Adds those of another cluster.
+    /// Adds the totals of another cluster.
     pub(super) fn add(&mut self, other: Self) {
         self.steps += other.steps;
         self.acknowledged += other.acknowledged;
@@ -64,7 +65,7 @@ impl Seen {
 }
 
 impl Rollout {
-    /// Three members that run the old programs, healthy.
+    /// Starts a healthy cluster of three members with the old binaries.
     pub(super) async fn begin(old: &Binaries) -> anyhow::Result<Self> {
         let started = Instant::now();
         let options = ClusterOptions::with_usual_sizes(MEMBERS)
@@ -103,7 +104,7 @@ impl Rollout {
         Ok(rollout)
     }
 
-    /// Plays one step under a writing load, and judges it.
+    /// Runs one step under a write load, and checks the result.
     pub(super) async fn step(
         &mut self,
         what: &str,
@@ -155,7 +156,8 @@ impl Rollout {
         })
         .await?;
         let errors = self.logs.new_errors(&self.cluster).join("\n");
-        // A lease that lapses may be told as an error. It is shown, so that a new one is noticed.
+        // A lapsed lease may be logged as an error. Print the errors, so that a new kind is
+        // noticed.
         if *ordered == Ordered::NoQuorum && !errors.is_empty() {
             println!("           logged without a quorum: {errors}");
         } else {
@@ -171,7 +173,7 @@ impl Rollout {
         Ok(gap)
     }
 
-    /// The ports of all members that run, each step beginning at another one.
+    /// Returns the running members' ports, rotated so that each step starts at a different one.
     fn ports(&self) -> anyhow::Result<Vec<pgha_harness::sql::Target>> {
         let away: Vec<&str> = self.away.iter().map(String::as_str).collect();
         let mut ports = self.cluster.read_write_except(&away)?;
@@ -197,7 +199,7 @@ impl Rollout {
         names.filter(|name| !self.away.contains(name)).collect()
     }
 
-    /// Waits until all that run are well.
+    /// Waits until all running members are healthy.
     pub(super) async fn wait_healthy(&self) -> anyhow::Result<()> {
         if self.away.is_empty() {
             self.cluster.wait_healthy(WITHIN).await?;
@@ -211,7 +213,7 @@ impl Rollout {
         .await
     }
 
-    /// What a step ended with was on every member: no later one may miss a row of it.
+    /// Checks that no row of an earlier step is missing. Those had reached every member.
     async fn rows_stay(&mut self, primary: &str) -> anyhow::Result<()> {
         let rows = checker::read_rows(&self.cluster.direct(primary)?).await?;
         let gone = self.rows.difference(&rows).count();
@@ -242,7 +244,7 @@ impl Rollout {
         })
     }
 
-    /// Ends a member's sidecar as a service manager does.
+    /// Stops a member's sidecar as a service manager does.
     pub(super) async fn stop(&mut self, name: &str) -> anyhow::Result<()> {
         let ended = self.cluster.member_mut(name)?.stop(WITHIN).await?;
         anyhow::ensure!(ended.success(), "{name} ended with {ended}");
@@ -256,14 +258,14 @@ impl Rollout {
         self.cluster.member_mut(name)?.start()
     }
 
-    /// Gives a member another program, and starts it with that.
+    /// Installs another version on a member, and restarts it.
     pub(super) async fn replace(&mut self, name: &str, version: Version) -> anyhow::Result<()> {
         self.versions.install(name, version)?;
         self.stop(name).await?;
         self.start(name)
     }
 
-    /// The step in which a member's program is replaced. A primary hands over by itself.
+    /// The step that replaces a member's binary. A primary hands over automatically.
     pub(super) async fn replace_step(
         &mut self,
         name: &str,

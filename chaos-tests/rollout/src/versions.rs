@@ -1,4 +1,4 @@
-//! The programs of two versions, and which of them each member has.
+//! The binaries of two versions, and which one each member has.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,13 +19,13 @@ pub(super) enum Version {
     New,
 }
 
-/// Both versions' programs beside the members' directories, and one `pgha` for each member, which is
-/// replaced as a package does it: a running sidecar keeps a file that no longer has a name.
+/// Both versions' binaries, stored beside the members' directories, and one `pgha` per member. That
+/// one is replaced as a package manager does it, so a running sidecar keeps the unlinked file.
 #[derive(Debug)]
 pub(super) struct Versions {
     old: Binaries,
     new: Binaries,
-    /// Whether they call themselves by different version numbers.
+    /// Whether the two binaries report different version numbers.
     pub(super) differ: bool,
     installed: PathBuf,
     of: BTreeMap<String, Version>,
@@ -41,7 +41,7 @@ impl fmt::Display for Version {
 }
 
 impl Versions {
-    /// Gives every member of a cluster that was not started yet the old program.
+    /// Installs the old binary on every member of a cluster that has not started yet.
     pub(super) fn install_old(cluster: &mut Cluster, old: &Binaries) -> anyhow::Result<Self> {
         let scratch = cluster.scratch.path().to_owned();
         let account = &cluster.account;
@@ -72,7 +72,7 @@ impl Versions {
         Ok(versions)
     }
 
-    /// The programs of a version.
+    /// The binaries of a version.
     pub(super) const fn programs(&self, version: Version) -> &Binaries {
         match version {
             Version::Old => &self.old,
@@ -85,10 +85,10 @@ impl Versions {
         self.of.get(member).copied()
     }
 
-    /// Replaces the program of a member for its next start; where it is.
+    /// Replaces a member's binary for its next start, and returns its path.
     pub(super) fn install(&mut self, member: &str, version: Version) -> anyhow::Result<PathBuf> {
         let program = self.installed.join(format!("pgha-of-{member}"));
-        // Two names of one file cannot replace each other.
+        // Renaming one hard link over another to the same file has no effect.
         if self.of(member) != Some(version) {
             replace(&self.programs(version).pgha, &program)?;
             self.of.insert(member.to_owned(), version);
