@@ -1,4 +1,4 @@
-//! What a run was about, in words that do not change with every random delay.
+//! The transcript of a run: its main events, as text that does not depend on random delays.
 
 use pgha_core::command::SyncStep;
 use pgha_core::decide::Why;
@@ -10,7 +10,7 @@ use pgha_core::{Command, MemberName};
 use crate::model::World;
 
 impl World {
-    /// Notes what happened on a node.
+    /// Appends an event on a node to the transcript.
     pub(crate) fn chronicle(&mut self, node: usize, text: impl FnOnce() -> String) {
         let name = self.nodes[node].name.to_string();
         if let Some(chronicle) = &mut self.chronicle {
@@ -24,7 +24,8 @@ impl World {
         };
         let text = match command {
             Command::Create(_) => return,
-            // The member has a new Raft id: no process speaks with the votes and promises of the old one again.
+            // The member has a new Raft id, so the votes and grants of the old id are never used
+            // again.
             Command::PutMember {
                 name,
                 replaces: Some(old),
@@ -106,7 +107,7 @@ impl World {
         });
     }
 
-    /// Notes the member's statement about itself and the cluster, if it is new.
+    /// Appends the member's own status and its view of the cluster's, if they changed.
     pub(crate) fn chronicle_why(&mut self, node: usize, before: &Why) {
         let Some(sidecar) = &self.nodes[node].sidecar else {
             return;

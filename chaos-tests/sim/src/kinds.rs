@@ -13,11 +13,11 @@ pub(crate) trait Kind {
     /// The names of all variants.
     const KINDS: &'static [&'static str];
 
-    /// The name of this one.
+    /// The name of this variant.
     fn kind(&self) -> &'static str;
 }
 
-/// A variant that is missing here does not compile.
+/// Implements `Kind`. Omitting a variant is a compile error.
 macro_rules! kinds {
     ($($of:ident { $($variant:ident)+ })+) => {
         $(impl Kind for $of {

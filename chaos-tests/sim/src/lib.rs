@@ -1,5 +1,5 @@
-//! A deterministic simulator: real deciders over a model of everything else. One number determines
-//! a run.
+//! A deterministic simulator that runs the real decision logic against a model of everything else.
+//! A seed determines a run.
 
 pub mod chronicle;
 pub mod faults;

@@ -1,4 +1,4 @@
-//! `pgha-sim`: one seed with its trace, or many with a table.
+//! `pgha-sim`: runs one seed with a trace, or many seeds with a coverage table.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,17 +1,17 @@
-//! Rules broken on purpose: a simulator that does not notice these proves nothing.
+//! Mutation testing: deliberate bugs that the simulator must detect.
 
 use crate::faults::fault::{Fault, Trouble};
 use crate::faults::profile::Profile;
 use crate::time::SECOND;
 
-/// One broken rule.
+/// A deliberately injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
     /// A gate that was opened stays open.
     GateNeverCloses,
-    /// The guard does not look at its clock.
+    /// The guard never checks its clock.
     GuardSleeps,
-    /// A started grantor does not wait for promises that it has forgotten.
+    /// A restarted grantor does not wait for the grants that it has forgotten to expire.
     GrantorForgets,
     /// A member reports its end of WAL while its receiver still runs.
     ReceiverRuns,
@@ -19,27 +19,29 @@ pub enum Mutant {
     MarkerUnseen,
     /// What an old primary lost is not journaled.
     LossForgotten,
-    /// What was settled before a promotion by hand still counts afterwards.
+    /// A history check from before a manual promotion still counts afterwards.
     HandPromotionUnseen,
     /// The sidecar believes that it holds whatever lease it asked for.
     LeaseBelieved,
-    /// Clocks run wrong by far more than is allowed for.
+    /// Clocks drift far more than the lease allows for.
     ClocksRunAway,
     /// Every timeline carries the fork id that is committed for it, whichever member wrote it.
     ForkIdsBelieved,
-    /// A member that left the line reports that its WAL ends where it left.
+    /// A member that diverged from the timeline history reports the point of divergence as its end
+    /// of WAL.
     TailHidden,
-    /// The holder needs nobody's grant but its own.
+    /// The holder needs only its own grant.
     QuorumOfOne,
-    /// The lease is released when PostgreSQL is ordered to stop, not when nothing of it is left.
+    /// The lease is released when the stop command is sent, not when all PostgreSQL processes have
+    /// exited.
     ReleasedEarly,
     /// Bytes that waited in a frozen proxy leave without another check of the gate.
     GateUncheckedAfterResume,
-    /// The guard kills the postmaster and takes the tree for empty.
+    /// The guard kills only the postmaster and assumes that the tree is empty.
     PostmasterOnly,
     /// The number of a timeline that never opened is assigned again.
     TimelineReused,
-    /// A promotion takes the timeline that PostgreSQL would take by itself.
+    /// A promotion uses the timeline that PostgreSQL picks instead of the assigned one.
     TimelineUnassigned,
     /// A member that lost its Raft store votes under its old id.
     OldIdVotes,
@@ -47,9 +49,10 @@ pub enum Mutant {
     AppendNotFlushed,
     /// A replica is promoted however far it is behind.
     LagUnchecked,
-    /// A voter stores none of the positions that it received, and takes what it has after a restart for everything.
+    /// A voter does not persist the WAL positions that it received, and treats its state after a
+    /// restart as complete.
     ToldForgotten,
-    /// Rewound data answers before it has replayed the WAL up to what its pages hold.
+    /// A rewound member reports its position before replay has reached a consistent state.
     RewoundAnswersEarly,
     /// No member checks the generation of a call, nor asks for it before it votes.
     OldGenerationVotes,
@@ -57,50 +60,53 @@ pub enum Mutant {
     BestPassedOver,
     /// A grantor also grants to a holder of an earlier epoch than it has adopted.
     OldEpochGranted,
-    /// A standby attaches to the primary before their lines are compared.
+    /// A standby attaches to the primary before their timeline histories are compared.
     AttachedUncompared,
-    /// A wait that counts from the beginning of a phase has always just begun.
+    /// Timeouts that count from the start of a phase never expire.
     WaitsForEver,
     /// A commit is released as soon as any standby has it.
     LetGoByOne,
-    /// A Raft leader takes a voter that is slow to report for one that hears nothing of the primary.
+    /// A Raft leader mistakes a voter that is slow to report for one that has lost contact with the
+    /// primary.
     SlowForSilent,
-    /// The guard obeys an order whatever epoch it comes from.
+    /// The guard accepts commands of any epoch.
     OldOrderObeyed,
     /// The guard releases at once an epoch whose secret a frozen sidecar has not taken over.
     ReleasedUnanswered,
     /// A sidecar whose guard is dead leaves PostgreSQL as it is.
     GuardUnburied,
-    /// An order to follow that waits for its turn is carried out although a job or a start has overtaken it.
+    /// A queued action to follow a primary still runs after a job or a start has superseded it.
     FollowNotCalledOff,
-    /// What a standby shows counts as all that it has, whether it has replayed everything or not.
+    /// A standby's visible state is treated as complete even if replay has not finished.
     UnreplayedJudged,
     /// While PostgreSQL does not answer its sidecar, the renewals repeat the last known position.
     FigureStands,
-    /// No member remembers which members became primary and did not come to serve.
+    /// Members that were named primary but never served are not remembered.
     FailuresForgotten,
-    /// A Raft leader whose agent hangs keeps the lead.
+    /// A Raft leader whose agent hangs does not step down.
     StalledLeaderStays,
-    /// A raft leader raises the feature level while older programs take part.
+    /// A Raft leader raises the feature level while members still run older binaries.
     LevelRaisedEarly,
-    /// A sidecar cuts no receiver that it has not pointed to a member itself: that of an adopted standby runs on.
+    /// A sidecar stops only WAL receivers that it configured itself, so that of an adopted standby
+    /// keeps running.
     AdoptedBelieved,
-    /// Every replica that runs may be read, whatever its data is.
+    /// Every running replica serves reads, even if it has diverged.
     ReadUncompared,
-    /// Load balancers are led to every replica whose data is the cluster's, however old it is.
+    /// Load balancers are sent to every replica with the cluster's data, however stale it is.
     OldTakenForNew,
-    /// The copy of a slot is moved to where the primary is, and not to where its consumer is.
+    /// A replica's copy of a slot is advanced to the primary's position instead of the consumer's.
     CopyMovedAhead,
-    /// Gate and guard of a member that was the only voter have no deadline after others came.
+    /// The gate and guard of a former sole voter still have no deadline after other voters have
+    /// joined.
     AloneForEver,
     /// The guard kills PostgreSQL when the lease lapses.
     KilledAtTheLapse,
-    /// Silence counts although the voters did not hear each other either.
+    /// The holder's silence counts even while the voters could not reach each other.
     SilenceCountedOn,
 }
 
 impl Mutant {
-    /// All of them.
+    /// All mutants.
     pub const ALL: [Self; 45] = [
         Self::GateNeverCloses,
         Self::GuardSleeps,
@@ -149,7 +155,7 @@ impl Mutant {
         Self::SilenceCountedOn,
     ];
 
-    /// The profile of runs that can expose it; `None` if any run can.
+    /// The profile of runs that can expose this mutant; `None` if any run can.
     pub fn seen_where(self) -> Option<Profile> {
         let only = |kinds: &[Fault]| Some(Profile::calm_but(kinds.to_vec()));
         let beside = |trouble: Trouble| {
@@ -159,31 +165,37 @@ impl Mutant {
             })
         };
         match self {
-            // The reports of most voters are lost at the same time, while the primary renews its lease.
+            // The reports of most voters are lost at the same time, while the primary renews its
+            // lease.
             Self::SlowForSilent => Some(Profile {
                 drop_percent: 30,
                 ..Profile::calm_but(Fault::SPARE_PRIMARIES.to_vec())
             }),
-            // A primary that wrote on alone comes back, in a cluster whose commits wait for every replica.
+            // A primary that kept writing in isolation returns to a cluster whose commits wait for
+            // every replica.
             Self::RewoundAnswersEarly => Some(Profile {
                 synchronous: true,
                 pause_ms: 3000,
                 ..Profile::calm_but(vec![Fault::NodeCut, Fault::NodeDies])
             }),
-            // One of two replicas that a commit waits for hears nothing, and then the primary and the other one die.
+            // One of two synchronous standbys receives nothing, and then the primary and the other
+            // standby crash.
             Self::LetGoByOne => Some(Profile {
                 synchronous: true,
                 ..Profile::calm_but(vec![Fault::PairCut, Fault::NodeDies, Fault::NodeCut])
             }),
-            // PostgreSQL ends and is started again while a handover waits for sessions.
+            // PostgreSQL exits and restarts while a handover is draining sessions.
             Self::OldOrderObeyed => only(&[Fault::Switchover, Fault::PostgresDies]),
-            // A primary still writes when the replicas that have just turned to it report.
+            // A primary is still writing when replicas that have just begun to follow it report
+            // their positions.
             Self::FollowNotCalledOff => only(&[Fault::OperatorFailover]),
-            // An operator promotes a replica by hand, to the timeline number that the next primary gets.
+            // An operator manually promotes a replica to the timeline number that the next primary
+            // gets.
             Self::AttachedUncompared => only(&[Fault::HandPromotionMeanwhile, Fault::SidecarDies]),
-            // PostgreSQL ends while its gate is open and its sidecar stands still.
+            // PostgreSQL exits while its gate is open and its sidecar is frozen.
             Self::ReleasedUnanswered => only(&[Fault::SidecarFreezes, Fault::PostgresDies]),
-            // A primary still writes while a replica reports whose sidecar has just restarted.
+            // A primary is still writing when a replica with a freshly restarted sidecar reports
+            // its position.
             Self::AdoptedBelieved => only(&[Fault::SidecarDies, Fault::OperatorFailover]),
             Self::KilledAtTheLapse | Self::SilenceCountedOn => {
                 Some(Profile::with_hiccups(&Fault::SHARED_OUTAGES, false))
@@ -197,12 +209,12 @@ impl Mutant {
                 chaos: 60 * SECOND,
                 ..Profile::calm_but(vec![Fault::NodeDies])
             }),
-            // The first primary stands still after others got their votes.
+            // The first primary freezes after the others have become voters.
             Self::AloneForEver => Some(Profile {
                 begins_alone: true,
                 ..Profile::calm_but(vec![Fault::SidecarFreezes])
             }),
-            // Two failovers while a reader is there.
+            // Two failovers while a query blocks replay.
             Self::UnreplayedJudged => only(&[Fault::ReplayHeld, Fault::NodeDies]),
             // One replica is cut off, and then the only other one.
             Self::FigureStands => Some(Profile {
@@ -214,7 +226,8 @@ impl Mutant {
                 ..profile
             }),
             Self::StalledLeaderStays => beside(Trouble::Agent),
-            // The members that are left are behind, and every voter that received a later position was restarted.
+            // The members that are left are behind, and every voter that received a later position
+            // was restarted.
             Self::ToldForgotten => Some(Profile {
                 max_lag: 0,
                 ..Profile::calm_but(vec![Fault::OthersDie, Fault::PairCut])
@@ -223,9 +236,8 @@ impl Mutant {
         }
     }
 
-    /// The text of the failure that exposes it: the beginning or a part of
-    /// [`Failure`](crate::judges::failure::Failure)'s text. Another failure in such a run does
-    /// not prove that the simulator checks for this rule.
+    /// Substrings of the [`Failure`](crate::judges::failure::Failure) messages that expose this
+    /// mutant. Any other failure does not prove that the simulator checks the broken rule.
     pub fn seen_as(self) -> &'static [&'static str] {
         match self {
             Self::LagUnchecked | Self::ToldForgotten | Self::FigureStands => &["P3 bound"],
@@ -250,7 +262,7 @@ impl Mutant {
             Self::TimelineReused => &["P6 epochs and timelines"],
             Self::OldOrderObeyed => &["P6 order"],
             Self::HandPromotionUnseen | Self::ForkIdsBelieved => &["P7 "],
-            // Applications may read the wrong line there before it attaches.
+            // Applications may read diverged data on the standby before it attaches.
             Self::AttachedUncompared => &["P7 ", "P12 "],
             Self::MarkerUnseen => &["P8 "],
             Self::ReadUncompared | Self::OldTakenForNew => &["P12 "],
@@ -264,7 +276,8 @@ impl Mutant {
             Self::LetGoByOne => &["that standbys had confirmed"],
             Self::RewoundAnswersEarly => &["that every data member had flushed"],
             Self::FailuresForgotten => &["beside one member that is broken"],
-            // The members refuse a timeline that was not assigned, and wait for a tail that no member reports.
+            // The members refuse a timeline that was not assigned, and wait for a tail that no
+            // member reports.
             Self::TimelineUnassigned
             | Self::LossForgotten
             | Self::WaitsForEver

@@ -22,11 +22,11 @@ pub struct Outcome {
     pub failure: Option<(Failure, f64)>,
     /// How often each outcome occurred.
     pub counts: BTreeMap<String, u64>,
-    /// What was planned to break.
+    /// The planned faults.
     pub plan: Vec<Planned>,
 }
 
-/// The shape that a seed stands for: three members mostly, five, two with a witness, and one.
+/// The cluster shape for a seed: usually three members, otherwise five, two with a witness, or one.
 pub fn shape_of(seed: u64) -> Shape {
     let (data, witnesses) = match seed % 10 {
         6 => (5, 0),
@@ -47,7 +47,7 @@ pub fn run(seed: u64, mutant: Option<Mutant>, tracing: bool) -> Outcome {
     run_with(seed, &options)
 }
 
-/// Runs one seed as `options` say.
+/// Runs one seed with the given options.
 pub fn run_with(seed: u64, options: &Options) -> Outcome {
     let mut trial = Trial::new(seed, shape_of(seed), options);
     while trial.step() {}
@@ -63,7 +63,7 @@ pub fn run_with(seed: u64, options: &Options) -> Outcome {
     }
 }
 
-/// Runs `count` seeds on `threads` threads; ends early after `failures_max` failures.
+/// Runs `count` seeds on `threads` threads; stops early after `failures_max` failures.
 pub fn run_many(
     from: u64,
     count: u64,
@@ -96,7 +96,7 @@ pub fn run_many(
 }
 
 impl Summary {
-    /// One more run.
+    /// Adds the outcome of a run.
     pub fn add(&mut self, outcome: Outcome) {
         self.runs += 1;
         for (what, count) in outcome.counts {

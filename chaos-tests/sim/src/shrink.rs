@@ -1,4 +1,4 @@
-//! Makes a failing run smaller: as few of its faults as still break the same rule.
+//! Shrinks a failing run to the fewest faults that still break the same rule.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,19 +10,19 @@ use crate::mutant::Mutant;
 use crate::run::{run, run_with};
 use crate::time::{MS, Nanos};
 
-/// The most runs for one seed.
+/// The maximum number of runs spent on shrinking one seed.
 const RUNS_MAX: u32 = 400;
 
-/// A failing seed with the faults that it takes.
+/// A failing seed and the faults needed to reproduce its failure.
 #[derive(Clone, Debug)]
 pub struct Shrunk {
     /// The seed.
     pub seed: u64,
-    /// Their numbers in the plan, what they are, and when they strike.
+    /// The remaining faults: index in the plan, kind, and injection time.
     pub faults: Vec<(usize, Fault, Nanos)>,
-    /// How many the plan has.
+    /// The number of faults in the original plan.
     pub planned: usize,
-    /// What goes wrong with them, and after how many seconds.
+    /// The failure, and its time in seconds.
     pub failure: (Failure, f64),
     /// How many runs the search took.
     pub runs: u32,
@@ -30,7 +30,7 @@ pub struct Shrunk {
     pub mutant: Option<Mutant>,
 }
 
-/// What it takes, and how to run it again.
+/// Prints the remaining faults and the command that reproduces the failure.
 impl fmt::Display for Shrunk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (kept, seed) = (self.faults.len(), self.seed);
@@ -55,7 +55,7 @@ impl fmt::Display for Shrunk {
     }
 }
 
-/// Takes faults away while the run still fails in the same way. `None` where the seed passes.
+/// Removes faults as long as the run fails in the same way. Returns `None` if the seed passes.
 pub fn shrink(seed: u64, mutant: Option<Mutant>) -> Option<Shrunk> {
     let whole = run(seed, mutant, false);
     let mut failure = whole.failure?;

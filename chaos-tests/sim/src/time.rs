@@ -10,8 +10,8 @@ pub const MS: Nanos = 1_000_000;
 /// One second.
 pub const SECOND: Nanos = 1000 * MS;
 
-/// A node's `CLOCK_BOOTTIME`: an offset of its own and a rate within the error that the lease allows
-/// for.
+/// A node's `CLOCK_BOOTTIME`: an offset of its own and a rate within the error that the lease
+/// allows for.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     offset: i128,
@@ -29,13 +29,13 @@ impl Clock {
         clock
     }
 
-    /// Its reading at `now`.
+    /// The clock's reading at `now`.
     pub fn read(&self, now: Nanos) -> Mono {
         let nanos = self.offset + self.elapsed(now);
         Mono::from_nanos(u64::try_from(nanos).unwrap_or(0))
     }
 
-    /// The first moment at which it reads `reading` or more.
+    /// The earliest real time at which the clock shows at least `reading`.
     pub fn when(&self, reading: Mono) -> Nanos {
         if reading == Mono::NEVER {
             return Nanos::MAX;
@@ -50,7 +50,7 @@ impl Clock {
     }
 
     fn elapsed(&self, now: Nanos) -> i128 {
-        // Clocks are read all the time, and a division of 128 bits is slow: one of a million times as much is avoided.
+        // This is a hot path, so split the value to avoid a slow 128-bit division.
         let (millions, rest) = (now / 1_000_000, now % 1_000_000);
         let rate = i128::from(self.rate_ppm);
         let drift =

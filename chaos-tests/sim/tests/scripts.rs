@@ -1,6 +1,7 @@
-//! Every script gives the text that was reviewed, and says which outage it stands for.
+//! Every script produces its reviewed output and describes the outage that it models.
 //!
-//! `UPDATE_SCRIPTS=1 cargo test -p pgha-sim --test scripts` writes what happens now; read the difference.
+//! `UPDATE_SCRIPTS=1 cargo test -p pgha-sim --test scripts` rewrites the expected output; review
+//! the diff.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use pgha_sim::script::play;
 
-/// What no script may come to, reviewed or not.
+/// Output that no script may contain, even if reviewed.
 const NEVER: [&str; 3] = ["BROKEN", "NOT IN TIME", "NOTHING was acknowledged"];
 
 fn directory() -> PathBuf {
@@ -27,7 +28,7 @@ fn scripts() -> BTreeMap<String, String> {
     scripts.map(read).collect()
 }
 
-/// What a script says of itself before its first order.
+/// A script's leading comment lines.
 fn remarks(text: &str) -> impl Iterator<Item = &str> {
     text.lines().map_while(|line| line.strip_prefix("# "))
 }
@@ -37,7 +38,7 @@ fn rows(table: usize) -> Vec<Vec<String>> {
     let text = fs::read_to_string(directory().join("README.md")).expect("text");
     let part = text.split("\n## ").nth(table).expect("two tables");
     let lines = part.lines().filter(|line| line.starts_with("| "));
-    // The first one is the head.
+    // Skip the header row.
     let cells = lines
         .skip(1)
         .map(|line| line.trim_matches(['|', ' ']).split(" | "));

@@ -1,4 +1,4 @@
-//! Many seeds, what they have to have met, and rules broken on purpose.
+//! Runs many seeds, checks their coverage, and checks that mutants are detected.
 
 use std::io::Write;
 use std::num::NonZeroUsize;
@@ -11,19 +11,19 @@ use pgha_sim::mutant::Mutant;
 use pgha_sim::run::{Summary, run, run_many, run_with};
 use pgha_sim::shrink::shrink;
 
-/// A minute on two cores; `make proof` plays more. Of ten seeds six have three members, one five, two a witness and
-/// one is alone.
+/// Takes a minute on two cores; `make proof` runs more. Of ten seeds, six have three members, one
+/// has five, two have a witness and one has a single member.
 const SEEDS: u64 = 2000;
-/// So many that follow this one meet all that they have to.
+/// The first seed of a range that reaches full coverage.
 const FIRST: u64 = 2000;
-/// Of them.
+/// The minimum number of eventful runs.
 const EVENTFUL_MIN: u64 = 450;
-/// Of the runs in which nothing breaks that may cost a lease, one of thirty, so many are looked at closely.
+/// How many of the runs whose faults are harmless to the primary (one in 30) are checked in detail.
 const CALM_RUNS: usize = 10;
-/// A broken rule has to be seen within so many seeds.
+/// Each mutant must be detected within this many seeds.
 const MUTANT_SEEDS_MAX: u64 = 1200;
-/// Few seeds see these rules, and the search for them takes minutes. An entry that a change has outdated costs only that
-/// time: the test prints the seed to put here.
+/// Known seeds for mutants that take minutes to find. An outdated entry costs only that time: the
+/// test prints the seed to put here.
 const SEEN_BY: &[(Mutant, u64)] = &[
     (Mutant::BestPassedOver, 86),
     (Mutant::ClocksRunAway, 211),
@@ -41,12 +41,12 @@ fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, NonZeroUsize::get)
 }
 
-/// To the terminal itself: of a test that passes the runner shows nothing that was printed.
+/// Prints directly to stderr, since the test runner hides the output of passing tests.
 fn tell(text: &str) {
     let _closed = writeln!(std::io::stderr(), "{text}");
 }
 
-/// Every failed seed, and the first one made small.
+/// Lists every failed seed, and shrinks the first.
 fn failures(summary: &Summary) -> String {
     let line = |(seed, (failure, _)): (&u64, &(Failure, f64))| format!("seed {seed}: {failure}\n");
     let mut text: String = summary.failures.iter().map(line).collect();
@@ -73,7 +73,7 @@ fn every_promise_is_kept_and_every_cluster_recovers() {
     assert!(shortcomings.is_empty(), "{shortcomings:#?}");
 }
 
-/// P11: neither the raft leader's end nor a slow log nor a stalled disk costs anybody his lease.
+/// P11: no lease is lost through a failed Raft leader, a slow log or a stalled disk.
 #[test]
 fn what_is_not_the_primarys_fate_changes_no_primary() {
     let spared = (0..).filter(|seed| Profile::of(*seed).spares_primary());
@@ -106,7 +106,7 @@ fn a_failing_seed_is_made_smaller_and_fails_again() {
 
 #[test]
 fn a_seed_determines_everything() {
-    // Of ten seeds in a row some have each shape of a cluster.
+    // Ten consecutive seeds cover every cluster shape.
     for seed in 0..10 {
         let (first, second) = (run(seed, None, false), run(seed, None, false));
         assert_eq!(first.counts, second.counts, "seed {seed}");
@@ -125,7 +125,7 @@ fn a_rule_broken_on_purpose_is_seen() {
     assert!(unseen.is_empty(), "not seen: {unseen:?}");
 }
 
-/// A seed that sees it as what it is.
+/// Finds a seed that exposes the mutant with its expected failure.
 fn seen_by(mutant: Mutant) -> Option<(u64, Failure)> {
     let is_it = |failure: &Failure| {
         let text = failure.to_string();

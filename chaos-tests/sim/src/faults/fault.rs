@@ -1,13 +1,14 @@
-//! What can break, and how each fault ends.
+//! The faults that can be injected, and how each one heals.
 
 use pgha_core::Command;
 use pgha_core::journal::Cause;
 use pgha_core::order::Change;
 
-/// Tells the orders of operators from those that the Raft leader gives when their time has come.
+/// Distinguishes operations requested by operators from those that the Raft leader issues when they
+/// are due.
 pub(crate) const OPERATOR: &str = "an operator";
 
-/// A kind of fault. The simulator draws its target when it strikes.
+/// A kind of fault. Its target is chosen at random when it is injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The sidecar dies and comes back.
@@ -18,13 +19,13 @@ pub enum Fault {
     NodeDiesDeciding,
     /// The node loses power and comes back.
     NodeDies,
-    /// The sidecar stands still.
+    /// The sidecar freezes.
     SidecarFreezes,
-    /// Everything on the node stands still.
+    /// The whole node freezes.
     NodeFreezes,
     /// PostgreSQL's tree dies.
     PostgresDies,
-    /// PostgreSQL answers nothing and cannot be stopped in an orderly way.
+    /// PostgreSQL is unresponsive and cannot be shut down cleanly.
     PostgresHangs,
     /// The guard dies; its sidecar empties the tree.
     GuardDies,
@@ -40,19 +41,21 @@ pub enum Fault {
     ApplySlow,
     /// A data directory is gone.
     DataWiped,
-    /// An operator promotes a replica by hand.
+    /// An operator manually promotes a replica.
     HandPromotion,
-    /// An operator promotes a replica by hand, to the same timeline number that another one is being promoted to.
+    /// An operator manually promotes a replica to the timeline number that another one is being
+    /// promoted to.
     HandPromotionMeanwhile,
     /// An operator asks for a switchover.
     Switchover,
-    /// An operator orders a failover.
+    /// An operator requests a failover.
     OperatorFailover,
     /// An operator changes settings.
     Settings,
     /// The sidecar is asked to stop and started again.
     Restart,
-    /// Every sidecar but the primary's dies at once; the primary is cut off, and an operator acts quickly.
+    /// Every sidecar but the primary's dies at once; the primary is cut off, and an operator acts
+    /// quickly.
     OthersDie,
     /// The guard alone hangs.
     GuardFreezes,
@@ -60,37 +63,41 @@ pub enum Fault {
     DiskStalls,
     /// A node loses power, and its Raft store with it.
     StoreWiped,
-    /// Most members are lost, and an operator goes on with one that is left.
+    /// Most members are lost, and an operator recovers the cluster from a survivor.
     QuorumLost,
-    /// The Raft leader dies if it is not the primary and the primary still reaches all other members.
+    /// The Raft leader dies if it is not the primary and the primary still reaches all other
+    /// members.
     LeaderDies,
     /// Nothing reaches the disk of PostgreSQL's data.
     DataDiskStalls,
-    /// The primary's PostgreSQL dies, and its disk stands still for longer than crash recovery may take.
+    /// The primary's PostgreSQL crashes, and its disk stalls for longer than crash recovery may
+    /// take.
     RecoveryStalls,
     /// The primary's data disk stalls for longer than `primary_hang_ms`.
     DataDiskHangs,
-    /// A reader holds up the replay of a standby, which receives on.
+    /// A query blocks replay on a standby, which keeps receiving WAL.
     ReplayHeld,
     /// The primary's PostgreSQL serves clients, and does not answer its own sidecar.
     ProberDeaf,
     /// A replica is cut off from all others for most of a minute.
     ReplicaLost,
-    /// An operator stops members, pauses the cluster, plans a switchover, or works on one member.
+    /// An operator stops members, pauses the cluster, schedules a switchover, or runs maintenance
+    /// on a member.
     Order,
     /// No message arrives anywhere, for up to 20 seconds.
     NetworkDown,
     /// All nodes are paused, for up to 20 seconds.
     AllFreeze,
-    /// A Revoke that a Raft leader decided long ago is committed, although the primary renews its lease.
+    /// A Revoke that a Raft leader decided long ago is committed, although the primary renews its
+    /// lease.
     RevokeLate,
-    /// An operator orders another major version of PostgreSQL, cancels that, goes back, or accepts it.
+    /// An operator starts, cancels, rolls back or accepts a major upgrade.
     Upgrade,
 }
 
 impl Fault {
-    /// Faults that take the role from no primary: neither the Raft leader's end nor a slow log
-    /// nor a stalled disk does, nor another lease time.
+    /// Faults that must not demote a primary: loss of the Raft leader, a slow log, a stalled disk,
+    /// or a change of the lease time.
     pub const SPARE_PRIMARIES: [Self; 6] = [
         Self::LeaderChanges,
         Self::LeaderDies,
@@ -99,11 +106,11 @@ impl Fault {
         Self::DataDiskStalls,
         Self::Settings,
     ];
-    /// Outages that all members share. They begin no epoch.
+    /// Outages that affect all members alike. They must not start a new epoch.
     pub const SHARED_OUTAGES: [Self; 2] = [Self::NetworkDown, Self::AllFreeze];
-    /// Faults that end no session (P15).
+    /// Faults that must not terminate any session (P15).
     pub const HICCUPS: [Self; 3] = [Self::NetworkDown, Self::AllFreeze, Self::RevokeLate];
-    /// Faults of few runs, which are planned separately.
+    /// Faults that occur in few runs and are planned separately.
     pub const RARE: [Self; 6] = [
         Self::DataDiskHangs,
         Self::QuorumLost,
@@ -113,7 +120,7 @@ impl Fault {
         Self::Upgrade,
     ];
 
-    /// All of them.
+    /// All faults.
     pub const ALL: [Self; 38] = [
         Self::SidecarDies,
         Self::SidecarDiesDeciding,
@@ -155,7 +162,7 @@ impl Fault {
         Self::RevokeLate,
     ];
 
-    /// Whether the plan only prepares the fault: it strikes at the next decision or promotion,
+    /// Whether the plan only arms the fault, which takes effect at the next decision or promotion,
     /// or once its command is committed.
     pub(crate) fn strikes_later(self) -> bool {
         matches!(
@@ -197,20 +204,20 @@ impl Fault {
     }
 }
 
-/// The end of a fault.
+/// The event that heals a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mend {
     /// The link carries messages again.
     Link(usize, usize),
-    /// The sidecar goes on.
+    /// The sidecar resumes.
     Sidecar(usize),
-    /// The node goes on.
+    /// The node resumes.
     Node(usize),
-    /// PostgreSQL answers again, if it is still the same start.
+    /// PostgreSQL responds again, unless it was restarted meanwhile.
     Postgres(usize, u64),
-    /// The reader is gone, if it is still the same start of PostgreSQL.
+    /// The query that blocks replay finishes, unless PostgreSQL was restarted meanwhile.
     Reader(usize, u64),
-    /// PostgreSQL answers its sidecar again, if it is still the same start.
+    /// PostgreSQL responds to its sidecar again, unless it was restarted meanwhile.
     Prober(usize, u64),
     /// The state machine is quick again.
     Apply(usize),
@@ -218,20 +225,20 @@ pub enum Mend {
     Disk(usize),
     /// The disk of PostgreSQL's data accepts writes again.
     DataDisk(usize),
-    /// The guard goes on, if it is still the same one.
+    /// The guard resumes, unless it was replaced meanwhile.
     Guard(usize, u64),
     /// The node has power again.
     Boot(usize),
 }
 
-/// What stays broken at one member after everything else is mended.
+/// A fault that remains on one member after all others have healed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
     /// Its file system is broken: neither a promotion nor a start as primary succeeds.
     Promotions,
     /// PostgreSQL does not start at all.
     Starts,
-    /// No data of another member can replace its own.
+    /// The member can be neither cloned nor rewound.
     Copies,
     /// Its agent hangs, while its other threads vote, grant and answer.
     Agent,
@@ -240,7 +247,7 @@ pub enum Trouble {
 }
 
 impl Trouble {
-    /// All of them.
+    /// All permanent faults.
     pub const ALL: [Self; 5] = [
         Self::Promotions,
         Self::Starts,

@@ -1,4 +1,4 @@
-//! What can break in a run, and what is planned to break in it.
+//! The kinds of fault, and the fault plan of a run.
 
 pub mod fault;
 pub mod profile;

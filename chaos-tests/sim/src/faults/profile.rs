@@ -1,5 +1,5 @@
-//! What can break in a run and how often, and the faults that are drawn from that before it begins. Each fault has its own number
-//! and random source, so that a run without some of them is otherwise the same.
+//! The fault profile of a run, and the fault plan drawn from it in advance. Each fault has its own
+//! index and random seed, so removing some faults leaves the rest of the run unchanged.
 
 use pgha_core::Settings;
 use rand::rngs::StdRng;
@@ -8,27 +8,27 @@ use rand::{Rng, SeedableRng};
 use crate::faults::fault::{Fault, Trouble};
 use crate::time::{MS, Nanos, SECOND};
 
-/// Up to two fifths too fast, or too slow.
+/// Makes clocks run up to 40% too fast or too slow.
 const WILD_TIMES: i64 = 400;
 
 /// The profile of a run, drawn once.
 #[derive(Clone, Debug)]
 pub struct Profile {
-    /// How long things break.
+    /// How long faults are injected.
     pub chaos: Nanos,
     /// Milliseconds between two faults, on average.
     pub pause_ms: u64,
-    /// Messages that are lost, of a hundred.
+    /// The percentage of messages that are lost.
     pub drop_percent: u32,
-    /// Messages that arrive twice.
+    /// The percentage of messages that are duplicated.
     pub duplicate_percent: u32,
-    /// Messages that are late.
+    /// The percentage of messages that are delayed.
     pub slow_percent: u32,
-    /// The longest such delay.
+    /// The maximum delay of a delayed message.
     pub slow_ms: u64,
-    /// Jobs that fail.
+    /// The percentage of jobs that fail.
     pub job_fails_percent: u32,
-    /// Starts of PostgreSQL that fail.
+    /// The percentage of PostgreSQL starts that fail.
     pub start_fails_percent: u32,
     /// Checkpoints remove WAL that no slot keeps.
     pub removes_wal: bool,
@@ -36,35 +36,35 @@ pub struct Profile {
     pub synchronous: bool,
     /// `max_lag_on_failover` of the cluster's first settings.
     pub max_lag: u64,
-    /// A fault that strikes once, and when.
+    /// A fault that is injected once, and its time.
     pub once: Option<(Fault, Nanos)>,
     /// The kinds of fault that occur.
     pub kinds: Vec<Fault>,
-    /// Clocks run wrong by far more than the lease allows for. The judges then skip what
-    /// depends on clocks, and check everything else.
+    /// Clocks drift far more than the lease allows for. Only the checks that depend on clocks are
+    /// skipped.
     pub wild_clocks: bool,
     /// Most changes of settings by operators switch between short leases and long ones.
     pub long_leases: bool,
-    /// The trouble that stays at one member once everything else is mended.
+    /// The fault that remains on one member after all others have healed.
     pub trouble: Option<Trouble>,
     /// Operators stop and start members, pause the cluster, and plan switchovers.
     pub orders: bool,
-    /// One member votes at first, and the others get their votes from it.
+    /// The cluster starts with one voter, which then makes the others voters.
     pub begins_alone: bool,
-    /// Some standbys take no other settings until they are started anew.
+    /// Some standbys ignore new settings until they are restarted.
     pub clings: bool,
-    /// Users consume changes through a slot, load much data at once, and connect through poolers.
+    /// Users consume changes through a slot, run bulk loads, and connect through poolers.
     pub users: bool,
-    /// Disks fill, and get room again.
+    /// Disks fill up and are freed again.
     pub full_disks: bool,
-    /// Hosts sort differently for a while, and pages are damaged.
+    /// Hosts have temporary collation mismatches, and pages become corrupt.
     pub flaws: bool,
     /// Operators change the major version of PostgreSQL.
     pub upgrades: bool,
 }
 
 impl Profile {
-    /// Nothing breaks by itself.
+    /// A profile without random faults.
     pub fn calm() -> Self {
         Self {
             chaos: 0,
@@ -93,7 +93,7 @@ impl Profile {
         }
     }
 
-    /// Nothing breaks but these kinds, often.
+    /// A profile with frequent faults of only these kinds.
     pub fn calm_but(kinds: Vec<Fault>) -> Self {
         Self {
             chaos: 20 * SECOND,
@@ -103,17 +103,17 @@ impl Profile {
         }
     }
 
-    /// Whether no fault of this run may take its role from a primary (P11).
+    /// Whether the primary must keep its role through every fault of this run (P11).
     pub fn spares_primary(&self) -> bool {
         self.has_only(&Fault::SPARE_PRIMARIES) || self.has_only(&Fault::SHARED_OUTAGES)
     }
 
-    /// Whether no fault of this run may end a session (P15).
+    /// Whether sessions must survive every fault of this run (P15).
     pub fn keeps_sessions(&self) -> bool {
         self.has_only(&Fault::HICCUPS)
     }
 
-    /// Whether nothing goes wrong in this run but faults of these kinds.
+    /// Whether this run has faults of only these kinds.
     fn has_only(&self, kinds: &[Fault]) -> bool {
         let percents = [
             self.drop_percent,
@@ -137,9 +137,9 @@ impl Profile {
         if self.wild_clocks { WILD_TIMES } else { 1 }
     }
 
-    /// The profile of a seed. In one of thirty runs nothing may cost a primary its role; in one of a hundred
-    /// a crash recovery does not end in time; in one of a hundred there are failovers beside readers; in one of a hundred
-    /// a replica is cut off for long; in one of twenty-five there are only hiccups.
+    /// The profile for a seed. One run in 30 has only faults that are harmless to the primary, and
+    /// 4% have only hiccups. 1% each have a crash recovery that times out, failovers with blocked
+    /// replay, or a replica that is cut off for long.
     pub fn of(seed: u64) -> Self {
         let rng = &mut StdRng::seed_from_u64(seed ^ 0x000F_1E1D);
         match rng.random_range(0..300) {
@@ -154,7 +154,8 @@ impl Profile {
             25..31 => Self::with_hiccups(&Fault::HICCUPS, rng.random()),
             _ => {
                 let drawn = Self::draw(rng);
-                // Not drawn at random, so that the rest of the seed stays the same. These users allow any loss.
+                // Not drawn at random, so that the rest of the seed stays the same. These users
+                // allow any loss.
                 let usual = Settings::default().max_lag_on_failover;
                 let users = seed % 4 == 3 && !drawn.synchronous && drawn.max_lag == usual;
                 let flaws = seed % 8 == 6;
@@ -162,7 +163,7 @@ impl Profile {
                     users,
                     full_disks: seed % 8 == 5,
                     flaws,
-                    // The model of a twin has neither slots of users nor pages.
+                    // The model of a shadow instance has neither user slots nor pages.
                     upgrades: seed % 7 == 3 && !users && !flaws,
                     ..drawn
                 }
@@ -203,7 +204,7 @@ impl Profile {
         }
     }
 
-    /// Some kinds of fault at some rate.
+    /// Draws random fault kinds and rates.
     fn draw(rng: &mut StdRng) -> Self {
         let kinds: Vec<Fault> = Fault::ALL
             .into_iter()
@@ -255,11 +256,11 @@ impl Profile {
 /// One fault of the plan.
 #[derive(Clone, Debug)]
 pub struct Planned {
-    /// When it strikes.
+    /// The injection time.
     pub at: Nanos,
-    /// What it is.
+    /// The kind of fault.
     pub fault: Fault,
-    /// Decides where it strikes, and for how long.
+    /// The random seed that determines the fault's target and duration.
     pub luck: u64,
 }
 
@@ -289,8 +290,8 @@ pub fn draw(seed: u64, profile: &Profile) -> Vec<Planned> {
     plan
 }
 
-/// What operators order meanwhile. It has a random source of its own, so that the other faults of the seed stay the
-/// same.
+/// Plans the operator's operations. Uses its own random source, so that the other faults of the
+/// seed stay the same.
 fn orders(seed: u64, fault: Fault, chaos: Nanos) -> Vec<Planned> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut at = rng.random_range(1000..6000) * MS;

@@ -1,5 +1,5 @@
-//! Checks the log: each Raft leader has everything that is committed, every member knows what it is sent, and each entry leaves a
-//! sound state.
+//! Checks the Raft log: each leader has all committed entries, every member understands the entries
+//! that it receives, and each entry leaves a valid state.
 
 use pgha_core::command::Primary;
 use pgha_core::journal::JournalEntry;
@@ -12,7 +12,7 @@ use crate::model::World;
 use crate::model::raft::Entry;
 
 impl Judges {
-    /// The entry with this number is in the log for good, and changed the state from `before` to what it is now.
+    /// Checks the newly committed entry at `index`. `before` is the state before it was applied.
     pub(super) fn check_commit(&mut self, world: &World, index: usize, before: &ClusterState) {
         let command = match &world.raft.log[index - 1] {
             Entry::Command(command) => command,
@@ -61,7 +61,7 @@ impl Judges {
         }
     }
 
-    /// The member `node` leads, and proposes this primary.
+    /// Checks a primary proposed by the Raft leader `node`.
     pub(super) fn check_proposal(&mut self, world: &World, node: usize, primary: &Primary) {
         if let Some(fork_id) = &primary.fork_id {
             self.told.note_election(world, node, fork_id, primary);
@@ -70,14 +70,14 @@ impl Judges {
     }
 }
 
-/// What the journal says of this epoch.
+/// The journal entry of this epoch.
 pub(super) fn entry_of(world: &World, epoch: Epoch) -> Option<&JournalEntry> {
     let mut entries = world.truth.journal.iter().rev();
     entries.find(|entry| entry.epoch == epoch)
 }
 
 impl Judges {
-    /// `node` has won an election.
+    /// Checks `node` after it has won a Raft election.
     pub(super) fn check_leader(&mut self, world: &World, node: usize) {
         self.count("raft leader elected");
         if world.profile.spares_primary() {
@@ -99,7 +99,8 @@ impl Judges {
         }
     }
 
-    /// The program of `node` does not know the entry that it is to apply, although no older one was installed there.
+    /// Fails the run because the binary of `node` does not understand an entry, although it was not
+    /// downgraded.
     pub(super) fn fail_unknown(&mut self, world: &World, node: usize, level: Level) {
         let n = &world.nodes[node];
         let unknown = Failure::UnknownCommand {

@@ -1,4 +1,4 @@
-//! What many runs must have met together: a run in which nothing happened proves nothing.
+//! Coverage: the outcomes that a batch of runs must reach, since an uneventful run proves nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,21 +13,22 @@ use crate::faults::fault::{Fault, Trouble};
 use crate::judges::failure::Failure;
 use crate::kinds::Kind;
 
-/// Fewer runs than this need not have met everything.
+/// Coverage is enforced only for at least this many runs.
 pub const RUNS_MIN: u64 = 2000;
-/// In one of this many runs the primary changed [`CHANGES_MIN`] times or more.
+/// At least one in this many runs must have [`CHANGES_MIN`] or more changes of primary.
 const EVENTFUL_OF: u64 = 5;
-/// Changes of the primary that make a run eventful: each time another member opens than before.
+/// The number of changes of primary that makes a run eventful. Only an opening on a different
+/// member counts.
 pub const CHANGES_MIN: u64 = 3;
 
-/// A death has to follow each number of actions of a decision up to this.
+/// A crash must occur after each number of a decision's actions, up to this one.
 const ACTIONS_MAX: usize = 4;
 
 /// The name under which a run with [`CHANGES_MIN`] changes is counted.
 pub const EVENTFUL: &str = "run with three changes of primary";
 
-/// What no run of the model can meet, and why; each item has tests of its own beside the code.
-/// Every table lists them, and a run that meets one fails the check.
+/// Outcomes that the model cannot reach, with the reason; each has its own tests next to the code.
+/// Every table lists them, and reaching one fails the check.
 const NEVER: [(&str, &str); 14] = [
     ("order Rehearsal", "it is a report, and decides nothing"),
     ("order RestoreIdentity", "callers prove nothing here"),
@@ -51,19 +52,19 @@ const NEVER: [(&str, &str); 14] = [
     ("revoke VersionChanged", "that is an order"),
 ];
 
-/// An operator had to accept a loss before the cluster became whole.
+/// An operator had to accept a loss before the cluster became healthy.
 pub(crate) const HELPED: &str = "operator accepts loss";
-/// The same, although neither data nor a store was destroyed and the limit left room: no quorum
-/// remembers how far the primary's WAL went.
+/// An operator had to accept a loss although no data or store was destroyed and the lag limit was
+/// generous: no quorum remembers the primary's WAL position.
 pub(crate) const HELPED_UNEXCUSED: &str = "operator accepts loss where nothing was destroyed";
-/// An operator promoted a member by hand whose data was the last that was left.
+/// An operator manually promoted the member with the last remaining data.
 pub(crate) const HOPELESS: &str = "only data left that was promoted by hand";
 
-/// Outcomes with the number of runs in a thousand that may meet them at most, plus one. A
-/// cluster that waits for an operator recovers in every run, but not by itself.
+/// Outcomes that must be rare, with the maximum runs per thousand (one extra run is allowed).
+/// Otherwise a cluster that always waits for an operator would pass as recovering.
 const RARELY: [(&str, u64); 3] = [(HELPED, 30), (HELPED_UNEXCUSED, 5), (HOPELESS, 0)];
 
-/// Outcomes, besides what the enums of pgha name.
+/// Required outcomes in addition to the variants of pgha's enums.
 const MET: [&str; 81] = [
     "PostgreSQL resumed",
     "PostgreSQL suspended",
@@ -151,17 +152,17 @@ const MET: [&str; 81] = [
 /// The results of many seeds.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
-    /// How many ran.
+    /// The number of runs.
     pub runs: u64,
     /// How often each outcome occurred.
     pub counts: BTreeMap<String, u64>,
-    /// The number of runs in which it occurred.
+    /// The number of runs in which each outcome occurred.
     pub runs_with: BTreeMap<String, u64>,
-    /// The ones that failed, lowest seed first.
+    /// The failed runs, by seed.
     pub failures: BTreeMap<u64, (Failure, f64)>,
 }
 
-/// Everything that an enum names.
+/// The outcome names for all variants of an enum.
 fn kinds<T: Kind>(what: &str) -> impl Iterator<Item = String> {
     T::KINDS.iter().map(move |kind| format!("{what} {kind}"))
 }
@@ -190,7 +191,7 @@ fn wanted() -> impl Iterator<Item = String> {
     met.chain(named).chain(faults).chain(troubles).chain(deaths)
 }
 
-/// The outcomes that no run met although some should have, and those that too many runs met.
+/// Lists required outcomes that no run reached, and outcomes that too many runs reached.
 pub fn shortcomings(summary: &Summary) -> Vec<String> {
     let mut missing: Vec<String> = wanted()
         .filter(|what| !summary.counts.contains_key(what))
@@ -220,7 +221,7 @@ fn too_often(summary: &Summary, what: &str, of_a_thousand: u64) -> Option<String
     (runs > most).then(|| format!("{what}: in {runs} runs, and in {most} at the most"))
 }
 
-/// How often each outcome was met, and in how many runs. Includes those that were not met.
+/// Formats how often each outcome occurred, and in how many runs. Includes those that never did.
 pub fn table(summary: &Summary) -> String {
     let met = summary.counts.keys().cloned();
     let all: BTreeSet<String> = wanted().chain(met).collect();

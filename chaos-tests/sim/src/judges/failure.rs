@@ -8,13 +8,13 @@ use pgha_core::{Epoch, Generation, Level};
 /// What went wrong.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// A promise was broken.
+    /// An invariant was violated.
     #[error("{0}")]
     Promise(#[from] Violation),
-    /// The cluster was whole, and is not any more, although no fault strikes.
+    /// A healthy cluster became unhealthy without any fault.
     #[error("not whole any more {seconds} s after everything was mended: {what}")]
     NotWhole {
-        /// When.
+        /// Seconds since all faults healed.
         seconds: u64,
         /// What is missing.
         what: String,
@@ -22,34 +22,34 @@ pub enum Failure {
     /// A Raft leader lacks committed entries.
     #[error("{member} leads and has {has} of {committed} committed entries")]
     LogLost {
-        /// Who.
+        /// The Raft leader.
         member: String,
         /// The number of entries that it has.
         has: usize,
         /// The number of committed entries.
         committed: usize,
     },
-    /// A command reaches a member whose program does not know it.
+    /// A command reaches a member whose binary does not support it.
     #[error(
         "{member} is sent an entry of feature level {level}, and its program knows level {knows}"
     )]
     UnknownCommand {
-        /// Who.
+        /// The receiving member.
         member: String,
-        /// What its program knows.
+        /// The feature level that the binary supports.
         knows: Level,
-        /// What the entry needs.
+        /// The feature level that the entry requires.
         level: Level,
     },
-    /// A member leads a quorum of a generation that is over (P9).
+    /// A member leads a quorum of a superseded generation (P9).
     #[error("{member} leads generation {generation}, which is over")]
     OldGenerationLeads {
-        /// Who.
+        /// The Raft leader.
         member: String,
         /// The generation.
         generation: Generation,
     },
-    /// A commit that a primary lacked counts after all.
+    /// A commit that an earlier primary lacked has reappeared.
     #[error("epoch {epoch} has a commit that was rolled back for the clients of epoch {lost_in}")]
     CommitReturned {
         /// The first epoch without it.
@@ -60,7 +60,7 @@ pub enum Failure {
     /// A write was acknowledged although the next primary had opened already.
     #[error("{member} acknowledged a write of epoch {epoch} when epoch {opened} was open")]
     LateAcknowledgement {
-        /// Who.
+        /// The member that acknowledged the write.
         member: String,
         /// The epoch of the session.
         epoch: Epoch,
@@ -70,39 +70,39 @@ pub enum Failure {
     /// The same events repeat without any time passing.
     #[error("spins at one moment: {event}")]
     Spins {
-        /// What happens over and over.
+        /// The repeating event.
         event: String,
     },
     /// The cost of a member that stays broken grows without limit.
     #[error("{times} {what} within {seconds} s beside one member that is broken")]
     Grows {
-        /// What there is ever more of.
+        /// The quantity that grows.
         what: &'static str,
-        /// How much.
+        /// The count reached.
         times: u64,
-        /// Since the rest was mended.
+        /// Seconds since the other faults healed.
         seconds: u64,
     },
-    /// An operator's order is not obeyed.
+    /// A member acts against an operation that an operator requested.
     #[error("{member} {does} against an operator's order")]
     Disobeys {
-        /// Who.
+        /// The offending member.
         member: String,
         /// What it does.
         does: &'static str,
     },
-    /// A consumer of changes goes on after some that it never got, without a word.
+    /// A logical slot silently skips changes that its consumer never received.
     #[error("the slot on {member} skips changes that its consumer has not read")]
     ChangesSkipped {
-        /// Who.
+        /// The member with the slot.
         member: String,
     },
-    /// Something is done over and over.
+    /// A member of a healthy cluster keeps acting.
     #[error("not quiet although whole: {member} does {action}")]
     NotQuiet {
-        /// Who.
+        /// The offending member.
         member: String,
-        /// What.
+        /// The repeated action.
         action: String,
     },
 }

@@ -1,4 +1,5 @@
-//! Data with a known flaw serves no client and replaces no other data (P13).
+//! Checks that data with a known corruption or collation mismatch neither serves clients nor
+//! replaces other data (P13).
 
 use pgha_core::decide::Action;
 use pgha_core::invariant::flaw_heeded;

@@ -1,5 +1,5 @@
-//! How far a primary's WAL goes by the renewals that a quorum of voters received, whether or not these
-//! voters still remember it. The bound of a loss is measured by this (P3).
+//! Tracks the primary's flush position as a quorum of voters received it in renewals, whether or
+//! not they still remember it. The loss bound is measured against it (P3).
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use crate::time::Nanos;
 #[derive(Default)]
 struct Holding {
     timing: Option<LeaseTiming>,
-    /// For each renewal that a voter may still grant: the end of the WAL in it, and when the holder had read that.
+    /// For each renewal that a voter may still grant: the end of the WAL in it, and when the holder
+    /// had read that.
     sends: BTreeMap<u64, (Nanos, Lsn)>,
     /// For each position, when the newest renewal with it was read.
     sent: BTreeMap<Lsn, Nanos>,
@@ -34,11 +35,11 @@ pub(super) struct QuorumTold {
 /// What was known when a promotion was proposed.
 pub(super) struct Election {
     pub(super) max_lag: u64,
-    /// The end of the chosen member's WAL, which is where it leaves the line.
+    /// The end of the chosen member's WAL, where its timeline forks.
     pub(super) lsn: Lsn,
     /// What a quorum had received for each epoch.
     pub(super) quorum: BTreeMap<Epoch, QuorumTold>,
-    /// What a quorum still knew of it.
+    /// What a quorum still remembered for each epoch.
     pub(super) known: BTreeMap<Epoch, QuorumTold>,
 }
 
@@ -54,7 +55,7 @@ pub(super) struct HeardPositions {
 }
 
 impl HeardPositions {
-    /// A holder is about to send this renewal, with a position that it read at `read_at`.
+    /// Records a renewal about to be sent, whose position was read at `read_at`.
     pub(super) fn note_renewal(&mut self, send: u64, read_at: Nanos, renewal: &Renewal<u64>) {
         let holding = self.holdings.entry(renewal.epoch).or_default();
         holding.timing = holding.timing.max(Some(renewal.timing));
@@ -62,7 +63,7 @@ impl HeardPositions {
         holding.sent.insert(renewal.flush_lsn, read_at);
     }
 
-    /// A voter has granted the renewal with this number. `quorums` are those that the holder needs.
+    /// Records a voter's grant of renewal number `send`. `quorums` are those that the holder needs.
     pub(super) fn note_grant(&mut self, quorums: &Quorums, by: RaftId, epoch: Epoch, send: u64) {
         let Some(holding) = self.holdings.get_mut(&epoch) else {
             return;
@@ -87,12 +88,13 @@ impl HeardPositions {
         holding.quorum = holding.quorum.max(told);
     }
 
-    /// A voter needs so long to write a received position to disk.
+    /// Records how long a voter takes to persist a received position.
     pub(super) fn note_write(&mut self, takes: Nanos) {
         self.slowest_write = self.slowest_write.max(takes);
     }
 
-    /// The member `node` leads and proposes this promotion, by the settings that it has applied.
+    /// Records a promotion proposed by the Raft leader `node`, with the settings that it has
+    /// applied.
     pub(super) fn note_election(
         &mut self,
         world: &World,
@@ -119,12 +121,13 @@ impl HeardPositions {
         told.collect()
     }
 
-    /// What a quorum of the voters that this node counts with still knows of each epoch.
+    /// The position that a quorum of this node's voters still remembers for each epoch.
     fn quorum_knows(&self, world: &World, node: usize) -> BTreeMap<Epoch, QuorumTold> {
         let quorums = world.electorate(node);
         let of = |id: RaftId| world.nodes.iter().position(|n| n.disk.raft_id == Some(id));
         let known = |(epoch, holding): (&Epoch, &Holding)| {
-            // No quorum can have a voter whose store is gone, so what that one knew makes no difference.
+            // No quorum can have a voter whose store is gone, so what that one knew makes no
+            // difference.
             let lsn = |id: RaftId| match of(id) {
                 Some(node) => world.knows_told(node, *epoch),
                 None => Some(Lsn(u64::MAX)),
@@ -154,7 +157,7 @@ impl HeardPositions {
         self.elections.get(fork_id)
     }
 
-    /// This promotion is committed.
+    /// Records a committed promotion.
     pub(super) fn note_promotion(&mut self, primary: &Primary) {
         if let Some(fork_id) = &primary.fork_id {
             self.promoted.insert(primary.epoch, fork_id.clone());

@@ -1,5 +1,5 @@
-//! Checks after every step that one gate is open and one promise counts (P1, P5), and that no primary loses its role only
-//! because other members are slow (P11).
+//! Split brain checks after every step: at most one gate is open and one lease is valid (P1, P5).
+//! Also checks that no primary is demoted only because other members are slow (P11).
 
 use pgha_core::Epoch;
 use pgha_core::decide::Action;
@@ -16,7 +16,7 @@ use crate::time::{MS, Nanos};
 /// After a node has thawed, its guard needs up to this long to empty the process tree.
 const KILL_GRACE: Nanos = 100 * MS;
 
-/// Every gate that was opened and not closed for good, with its own clock.
+/// Every gate that was opened and is not permanently closed, with its node's clock.
 pub(super) fn gates(world: &World) -> impl Iterator<Item = GateView<'_>> {
     world.nodes.iter().filter_map(|node| {
         let sidecar = node.sidecar.as_ref()?;
@@ -29,8 +29,8 @@ pub(super) fn gates(world: &World) -> impl Iterator<Item = GateView<'_>> {
     })
 }
 
-/// The epoch whose lease `node` has, if that lease has not ended by its clock: after the gate has closed, a
-/// promotion under way may still complete.
+/// The epoch whose lease `node` holds, unless it has expired by the node's clock. A running
+/// promotion may still complete after the gate has closed.
 pub(super) fn held_epoch(world: &World, node: usize) -> Option<Epoch> {
     let n = &world.nodes[node];
     let holder = n.sidecar.as_ref()?.holder.as_ref()?;
@@ -42,7 +42,7 @@ pub(super) fn held_epoch(world: &World, node: usize) -> Option<Epoch> {
 pub(super) fn deadlines(world: &World, node: usize, epoch: Epoch) -> Option<Deadlines> {
     let n = &world.nodes[node];
     let holder = n.sidecar.as_ref()?.holder.as_ref()?;
-    // Asking a holder may end its lease, so a copy is asked.
+    // Querying a holder may expire its lease, so query a clone.
     let mut holder = Some(holder).filter(|h| h.epoch() == epoch)?.clone();
     match holder.hold(n.now(world.now)) {
         Hold::Held(deadlines) => Some(deadlines),
@@ -50,13 +50,13 @@ pub(super) fn deadlines(world: &World, node: usize, epoch: Epoch) -> Option<Dead
     }
 }
 
-/// Whether a process had the time to empty the process tree of this node once its lease was
-/// over: the guard at its deadline, or the sidecar once it takes the guard for dead.
+/// Whether there was time to empty this node's process tree after its lease expired: for the guard
+/// at its deadline, or for the sidecar once it considers the guard dead.
 fn is_watched(world: &World, node: usize) -> bool {
     let n = &world.nodes[node];
     let since = match &n.sidecar {
         _ if n.guard_runs() => n.thawed,
-        // A sidecar that ends the remains of an earlier one is patient with a guard that does not answer.
+        // A sidecar that cleans up after its predecessor waits longer for an unresponsive guard.
         Some(sidecar) if n.sidecar_runs() && n.claim.is_none() => {
             n.thawed.max(sidecar.started).max(n.guard.missed_at)
         }
@@ -82,7 +82,7 @@ fn epochs_left(n: &Node) -> impl Iterator<Item = Epoch> {
 }
 
 impl Judges {
-    /// After every step.
+    /// Checks gates, leases and process trees. Runs after every step.
     pub(super) fn check_leases(&mut self, world: &World) {
         if world.profile.wild_clocks {
             let held = (0..world.nodes.len()).filter(|node| held_epoch(world, *node).is_some());
@@ -94,7 +94,7 @@ impl Judges {
         self.check(world, invariant::one_gate(gates(world)));
         let earliest = world.nodes.iter().flat_map(epochs_left).min();
         for node in 0..world.nodes.len() {
-            // Most of the time nothing is left of any earlier epoch, and no lease has to be looked at.
+            // Fast path: usually nothing remains of an earlier epoch.
             if lease_epoch(&world.nodes[node]) <= earliest {
                 continue;
             }
@@ -131,8 +131,8 @@ impl Judges {
         );
     }
 
-    /// While any node holds a lease, no process tree of an earlier epoch runs, unless the
-    /// process that should end it was frozen with it.
+    /// Checks that no process tree of an earlier epoch runs while a lease is held, unless the
+    /// process that should stop it was frozen too.
     fn check_trees(&mut self, world: &World, holder: usize, held: Epoch) {
         let runs = |node: &usize| {
             let n = &world.nodes[*node];
@@ -167,8 +167,9 @@ impl Judges {
 }
 
 impl Judges {
-    /// An epoch begins: this must not happen in a run whose faults spare primaries. A member whose gate never opened
-    /// for the epoch before was no primary: the disk of its Raft store was stalled, or it waited for a long lease.
+    /// Checks that no epoch starts in a run whose faults are harmless to the primary. A member that
+    /// never opened its gate in the previous epoch does not count as primary: its Raft disk was
+    /// stalled, or it waited for a long lease.
     pub(super) fn check_role_kept(&mut self, world: &World) {
         let ended = Epoch(world.truth.epoch.0.saturating_sub(1));
         if world.profile.spares_primary() && world.line.has_opened(ended) {
@@ -197,8 +198,8 @@ impl Judges {
         }
     }
 
-    /// A Raft leader is to end the epoch of `record` because the voters did not hear its holder. That is wrong if the node
-    /// has held its lease all that time, and a quorum has just renewed it.
+    /// Checks a proposal to revoke the epoch of `record` as expired. It is wrong if the node has
+    /// held its lease throughout and a quorum has just renewed it.
     fn check_expired(&mut self, world: &World, record: &PrimaryRecord) {
         let Some(node) = world.index_of(&record.node) else {
             return;

@@ -1,5 +1,5 @@
-//! Checks that a failover loses no more acknowledged writes than the settings allow (P3), and that no operator has to end
-//! a wait that nothing excuses.
+//! Checks that a failover loses no more acknowledged writes than the settings allow (P3), and that
+//! no operator has to intervene without cause.
 
 use std::time::Duration;
 
@@ -15,8 +15,9 @@ use crate::model::node::Node;
 use crate::time::Nanos;
 
 impl Judges {
-    /// Checks P3 at an opening: a failover that no operator ordered has lost no more than it may. If voters
-    /// have forgotten the last position that they received, the loss is measured against what they still know.
+    /// Checks P3 when an epoch opens: an automatic failover has lost no more than allowed. If
+    /// voters have forgotten their last received position, the loss is measured against the one
+    /// that they remember.
     pub(super) fn check_bound(&mut self, world: &World, missing: &[(MissingWrite, Nanos)]) {
         if world.profile.wild_clocks {
             return;
@@ -36,14 +37,15 @@ impl Judges {
         }
     }
 
-    /// Whether an operator gave up this write with the members that had it.
+    /// Whether an operator accepted the loss of this write along with the members that had it.
     pub(super) fn is_accepted(&self, world: &World, write: &MissingWrite) -> bool {
         let after = entries_after(world, write);
         (0..after.len()).any(|at| accepts(&after, at))
     }
 
-    /// The bound by the positions that a quorum received and, if a quorum knows less by now, by what
-    /// it still knows. `None` if an operator accepted the loss, or if a restart in place caused it.
+    /// The bound by the positions that a quorum received and, if a quorum knows less by now, by
+    /// what it still knows. `None` if an operator accepted the loss, or if a restart in place
+    /// caused it.
     fn bounds_of(
         &self,
         world: &World,
@@ -55,7 +57,7 @@ impl Judges {
             return None;
         }
         let promotes = |e: &&JournalEntry| e.kind == Some(StartKind::Promotion);
-        // For a primary that never opened, the journal lacks the position where it left the line.
+        // The journal has no fork position for a primary that never opened.
         let left_at = |e: &JournalEntry| {
             e.fork_lsn
                 .or_else(|| Some(self.told.election_of(e.epoch)?.lsn))
@@ -83,7 +85,8 @@ impl Judges {
             .unwrap_or_default();
         let known = election.known.get(&told_in).copied().unwrap_or_default();
         let forgotten = known.flush_lsn < told.flush_lsn;
-        // The holder renewed again within two thirds of its lease, so two positions were being written.
+        // The holder renewed again within two thirds of its lease, so two positions were being
+        // written.
         let late = timing.close_after() + 2 * Duration::from_nanos(self.told.slowest_write);
         Some((by(told, Duration::ZERO), forgotten.then(|| by(known, late))))
     }
@@ -95,8 +98,8 @@ fn entries_after<'a>(world: &'a World, write: &MissingWrite) -> Vec<&'a JournalE
     world.truth.journal.iter().filter(after).collect()
 }
 
-/// Whether an operator accepted a loss for the member that this entry named. If members are lost for ever, he gives up the
-/// writes that only they had, whichever epoch opens first.
+/// Whether an operator accepted a loss for the member named in this entry. Quorum recovery accepts
+/// the loss of writes that only the lost members had, whichever epoch opens first.
 fn accepts(after: &[&JournalEntry], at: usize) -> bool {
     let named = match after[at].cause {
         Cause::QuorumRecovered { .. } => after[at..].iter().find_map(|e| e.primary.as_ref()),
@@ -105,10 +108,10 @@ fn accepts(after: &[&JournalEntry], at: usize) -> bool {
     named.is_some() && after[at].cause.accepts_loss_for() == named
 }
 
-/// The newest of these epochs by whose positions a lost write that all of them have is
-/// measured, and where its line began. A start in place continues the line, and its holder
-/// reports at least as much. A promotion that opened is a line of its own, whose failover may
-/// again lose up to the limit. A promotion that never opened does not renew the limit.
+/// Returns the newest epoch whose reported positions bound a lost write that all of `kept_by`
+/// contain, and where its timeline began. A restart in place continues the timeline and reports at
+/// least as much. A promotion that opened starts a new timeline, whose failover may again lose up
+/// to the limit; one that never opened does not renew the limit.
 fn last_told(
     kept_by: &[&JournalEntry],
     write: &MissingWrite,
@@ -137,9 +140,9 @@ impl Judges {
         }
     }
 
-    /// Whether something happened in this run that only an operator can resolve: lost data or
-    /// stores, a member that stays broken, a history that the cluster did not assign, or, if he
-    /// is asked about lag, a limit for it that leaves no room.
+    /// Whether this run had a problem that only an operator can resolve: lost data or stores, a
+    /// permanently broken member, a timeline that the cluster did not assign, or, if the reason is
+    /// lag, a tight lag limit.
     fn may_need_operator(&self, world: &World, reason: Reason) -> bool {
         let damaged = |n: &Node| n.destroyed_at.is_some() || n.promoted_by_hand;
         let destroyed = world.nodes.iter().any(damaged) || world.minority.is_some();

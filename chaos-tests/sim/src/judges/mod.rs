@@ -1,7 +1,8 @@
-//! What is checked: each promise, and that the runs met enough to prove something.
+//! Checkers for each invariant, and for the coverage of the runs.
 //!
-//! The judges see the world by a shared reference, and learn from [`Observation`]s what happens in it. What they
-//! remember is private to this module: neither the model nor the faults can know or change it.
+//! The checkers have read-only access to the world and receive its events as [`Observation`]s.
+//! Their state is private to this module, so neither the model nor the faults can read or change
+//! it.
 
 mod commits;
 pub mod coverage;
@@ -34,14 +35,14 @@ use crate::model::World;
 use crate::model::observation::{Observation, Observer};
 use promotions::Openings;
 
-/// The judges of one run, and what they remember of it.
+/// The checkers of one run and their state.
 #[derive(Default)]
 struct Judges {
-    /// What went wrong first.
+    /// The first failure.
     failure: Option<Failure>,
     /// How often each outcome occurred.
     counts: BTreeMap<String, u64>,
-    /// How many events came at this moment, after its first one.
+    /// The number of further events at the current instant.
     at_once: u32,
     writes: Vec<Acknowledged>,
     openings: Openings,
@@ -49,7 +50,7 @@ struct Judges {
     reads: Reads,
     recovery: Recovery,
     orders: Orders,
-    /// How many copies the member that stays broken has begun.
+    /// The number of clones and rewinds that the permanently broken member has started.
     copies: u64,
     twins: versions::TwinEnds,
 }
@@ -132,7 +133,7 @@ impl Judges {
         }
     }
 
-    /// Ends the run where a promise is broken.
+    /// Fails the run if an invariant is violated.
     fn check(&mut self, world: &World, result: Result<(), Violation>) {
         if let Err(violation) = result {
             self.fail(world, violation);

@@ -1,4 +1,5 @@
-//! Checks what members do: they obey what operators order of the whole cluster, and repeat no action without limit (P10).
+//! Checks that members comply with cluster-wide operations and repeat no action without limit
+//! (P10).
 
 use std::collections::BTreeMap;
 
@@ -12,12 +13,13 @@ use crate::kinds::Kind;
 use crate::model::World;
 use crate::time::{Nanos, SECOND};
 
-/// An election that was under way when the pause was ordered may come to its end.
+/// How long an election that was running when the cluster was paused may take to finish.
 const PAUSE_TAKES: Nanos = 3 * SECOND;
-/// A replica waits five seconds for the last WAL of a primary that was cut off. Then a fast stop, an immediate one, a kill.
+/// Covers a replica's five-second wait for the last WAL of an unreachable primary, then a fast
+/// shutdown, an immediate one and a kill.
 const STOP_TAKES: Nanos = 15 * SECOND;
 
-/// What the judges know of the orders.
+/// The state for checking pause and stop operations.
 #[derive(Default)]
 pub(super) struct Orders {
     paused_since: Option<Nanos>,
@@ -33,7 +35,7 @@ impl Orders {
 }
 
 impl Judges {
-    /// While the cluster is paused, no other member becomes primary unless an operator orders it.
+    /// Checks that a paused cluster changes its primary only on an operator's request.
     pub(super) fn check_pause(&mut self, world: &World, primary: &Primary, before: &ClusterState) {
         let since = self.orders.paused_since;
         let (Some(since), Phase::Revoked(revoked)) = (since, &before.phase) else {
@@ -66,8 +68,8 @@ impl Judges {
     }
 }
 
-/// Whether `node` runs a PostgreSQL that it was ordered to stop, and nothing keeps it from that. A replica that stops
-/// with its primary stops after it.
+/// Whether `node` runs a PostgreSQL that it was asked to stop and is able to. A replica that is
+/// stopped together with its primary waits for the primary.
 fn may_stop(world: &World, node: usize) -> bool {
     let n = &world.nodes[node];
     let is_stopped = |state: &ClusterState| {
@@ -82,13 +84,13 @@ fn may_stop(world: &World, node: usize) -> bool {
     n.postgres.is_some() && knows && able && !waits && world.healed.is_none()
 }
 
-/// How often anything may happen at once.
+/// The initial allowance of epochs or clones while a member stays broken.
 const GROWTH_MAX: u64 = 12;
-/// And how often per minute from then on.
+/// The additional allowance of epochs or clones per minute.
 const GROWTH_PER_MINUTE: u64 = 6;
 
 impl Judges {
-    /// A member carries out an action that it has decided on.
+    /// Checks an action that a member executes.
     pub(super) fn check_action(&mut self, world: &World, node: usize, action: &Action) {
         let name = match action {
             Action::Begin(kind) => format!("Begin {}", kind.kind()),
@@ -107,8 +109,8 @@ impl Judges {
         self.copies += u64::from(broken && copies);
     }
 
-    /// Checks that nothing grows without limit beside a member that stays broken: each epoch is an entry for ever,
-    /// each copy a load on the others.
+    /// Checks that nothing grows without limit while a member stays broken: each epoch adds a
+    /// permanent entry, and each clone loads the other members.
     pub(super) fn check_growth(&mut self, world: &World) {
         let Some(minority) = &world.minority else {
             return;

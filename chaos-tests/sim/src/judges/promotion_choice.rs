@@ -1,4 +1,4 @@
-//! Checks that the right member is promoted (P4), by the data that each member truly has: the
+//! Checks that the right member is promoted (P4). Uses each member's actual data, because the
 //! evidence in the journal comes from the decision itself.
 
 use pgha_core::command::Primary;
@@ -15,8 +15,8 @@ use crate::model::World;
 use crate::model::reader::HELD;
 
 impl Judges {
-    /// A Raft leader proposes a promotion: no member on the line whose answer the leader has may have more WAL, or
-    /// as much and be readier.
+    /// Checks a proposed promotion: no member within the timeline history that has reported to the
+    /// leader may have more WAL, or the same WAL and better readiness.
     pub(super) fn check_choice(&mut self, world: &World, leader: usize, primary: &Primary) {
         self.check_room(world, leader, primary);
         if primary.kind != StartKind::Promotion {
@@ -59,7 +59,8 @@ impl Judges {
             let further = data.timeline() == primary.parent
                 && (data.end() > primary.lsn || is_level && is_readier);
             let on_line = world.is_on_line(other);
-            // That member has had its turn, its disk is full, its data is flawed, or an operator keeps it from leading.
+            // Exempt a member that keeps failing, has a full disk or an integrity problem, or was
+            // excluded by an operator.
             let member = world.truth.members.get(&heard.report.name)?;
             let fails = world.truth.keeps_failing(&heard.report.name)
                 || !heard.report.is_sound()
@@ -80,7 +81,7 @@ impl Judges {
         self.fail(world, passed_over);
     }
 
-    /// No epoch goes to a member that has said that it cannot write WAL.
+    /// Checks that no epoch goes to a member that reported having no space for WAL.
     fn check_room(&mut self, world: &World, leader: usize, primary: &Primary) {
         let Some(sidecar) = &world.nodes[leader].sidecar else {
             return;
@@ -100,8 +101,8 @@ impl Judges {
 }
 
 impl Judges {
-    /// A member that has answered receives nothing more. If a reader held up replay, the answer
-    /// must match the data after its replay.
+    /// Checks that a member receives no WAL after reporting its position. If a query blocked
+    /// replay, the report must match the fully replayed data.
     pub(super) fn check_answer(&mut self, world: &World, node: usize, report: &MemberReport) {
         let answer = report.standing.as_ref().filter(|s| !s.former_primary);
         let (Some(answer), Some(data)) = (answer, &world.nodes[node].disk.data) else {
@@ -118,7 +119,7 @@ impl Judges {
                 },
             );
         }
-        // A member that was promoted by hand since its last look notices it at the next one.
+        // A member that was manually promoted since its last probe notices that at the next one.
         if !self.counts.contains_key(HELD) || !world.nodes[node].reads_standby() {
             return;
         }

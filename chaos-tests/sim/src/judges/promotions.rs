@@ -1,4 +1,5 @@
-//! Checks starts, promotions and openings of PostgreSQL by what its data truly is at that moment (P4, P6, P8).
+//! Checks starts, promotions and openings of PostgreSQL against its actual data at that time (P4,
+//! P6, P8).
 
 use pgha_core::invariant::{StartView, Violation};
 use pgha_core::journal::JournalEntry;
@@ -10,7 +11,7 @@ use crate::model::World;
 use crate::time::MS;
 
 impl Judges {
-    /// PostgreSQL is about to start on the data of `node`.
+    /// Checks the data of `node` before PostgreSQL starts on it.
     pub(super) fn check_launch(&mut self, world: &World, node: usize, primary: bool) {
         let n = &world.nodes[node];
         self.check(world, invariant::started_whole(&n.name, n.disk.marker));
@@ -19,7 +20,7 @@ impl Judges {
         }
     }
 
-    /// A sidecar orders its guard to run PostgreSQL as the primary of `epoch`.
+    /// Checks a sidecar's command to its guard to run PostgreSQL as the primary of `epoch`.
     pub(super) fn check_start(&mut self, world: &World, node: usize, epoch: Epoch) {
         let n = &world.nodes[node];
         let view = StartView {
@@ -31,7 +32,7 @@ impl Judges {
         self.check(world, invariant::start(&view));
     }
 
-    /// A guard obeys an order of `epoch` to stop PostgreSQL.
+    /// Checks a stop command of `epoch` that a guard accepted.
     pub(super) fn check_stop(&mut self, world: &World, node: usize, epoch: Epoch) {
         let n = &world.nodes[node];
         if let Some(postgres) = &n.postgres {
@@ -39,8 +40,8 @@ impl Judges {
         }
     }
 
-    /// A standby whose WAL ended at `end` has left recovery. `history_ahead`: a history file from beyond that end was
-    /// there, and PostgreSQL was not kept from reading it.
+    /// Checks a standby that left recovery with its WAL ending at `end`. `history_ahead` means that
+    /// PostgreSQL could read a history file from beyond that end.
     pub(super) fn check_promotion(
         &mut self,
         world: &World,
@@ -56,8 +57,8 @@ impl Judges {
             member: &n.name,
             epoch,
             lease_held: may_complete(world, node, epoch),
-            // The order was checked against the epoch that was adopted then. A later adoption
-            // does not cancel the promotion, which then finds the gate closed.
+            // The command was checked against the epoch adopted at the time. A later adoption does
+            // not cancel the promotion, which then finds the gate closed.
             adopted: epoch,
         };
         self.check(world, invariant::start(&view));
@@ -79,16 +80,16 @@ impl Judges {
     }
 }
 
-/// Whether a promotion that is under way may complete: the lease lasts, or the process that should stop PostgreSQL
-/// has not had the time to.
+/// Whether a promotion that is under way may complete: the lease lasts, or the process that should
+/// stop PostgreSQL has not had the time to.
 fn may_complete(world: &World, node: usize, epoch: Epoch) -> bool {
     let n = &world.nodes[node];
     // If the node was frozen meanwhile, its PostgreSQL may continue before its guard does.
     let thawing = world.now < n.thawed + 100 * MS;
     // The same holds for a node whose sidecar has just died.
     let orphaned = n.sidecar.is_none() || n.claim.is_some();
-    // It also holds for a PostgreSQL that is being stopped because its epoch ends: the
-    // promise of its grantors continues.
+    // And for a PostgreSQL that is being stopped at the end of its epoch, since its grants are
+    // still valid.
     let kill_at = n.postgres.as_ref().and_then(|p| Some(p.deadlines?.kill));
     let promised = kill_at.is_some_and(|kill| n.now(world.now) < kill);
     // And for one whose guard is frozen or dead, until its sidecar notices that.
@@ -97,22 +98,22 @@ fn may_complete(world: &World, node: usize, epoch: Epoch) -> bool {
     held_epoch(world, node) == Some(epoch) || promised || thawing || orphaned || unguarded
 }
 
-/// What is true of the cluster's line beside its records.
+/// The primaries that opened, and the histories that operators forced.
 #[derive(Default)]
 pub(super) struct Openings {
-    /// The histories that operators chose against that line, until a primary opened.
+    /// Histories that operators chose over the cluster's own; kept until a primary opens.
     ordered: Vec<Vec<u64>>,
     /// The nodes that opened, each with its timeline, in order.
     served: Vec<(usize, TimelineId)>,
 }
 
 impl Openings {
-    /// An opening is committed: the line is what this primary writes.
+    /// Records a committed opening: that primary now defines the cluster's history.
     pub(super) fn are_committed(&mut self) {
         self.ordered.clear();
     }
 
-    /// How often another member has opened than before, or the same one on another timeline.
+    /// Counts the openings whose member or timeline differs from the previous one.
     pub(super) fn changes_of_primary(&self) -> u64 {
         let pairs = self.served.iter().zip(self.served.iter().skip(1));
         pairs.filter(|(before, after)| before != after).count() as u64
@@ -120,7 +121,7 @@ impl Openings {
 }
 
 impl Judges {
-    /// An operator who accepts a loss may choose another line.
+    /// Records the history that an operator chose by accepting a loss.
     pub(super) fn note_ordered_line(&mut self, world: &World, entry: &JournalEntry) {
         let Some(target) = entry.cause.accepts_loss_for() else {
             return;
@@ -133,7 +134,7 @@ impl Judges {
         }
     }
 
-    /// A gate opens for the first time in its epoch.
+    /// Checks a gate that opens for the first time in its epoch.
     pub(super) fn check_opening(&mut self, world: &World, node: usize, epoch: Epoch) {
         self.count("opened");
         if let Some(data) = &world.nodes[node].disk.data {

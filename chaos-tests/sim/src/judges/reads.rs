@@ -1,4 +1,4 @@
-//! Applications that read on replicas (P12).
+//! Checks that replicas serve neither diverged nor stale data (P12).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,23 +13,25 @@ use crate::model::World;
 use crate::model::wal::Record;
 use crate::time::{MS, Nanos};
 
-/// A sidecar that notices it closes its port within this time; so does a frozen sidecar once it goes on.
+/// How long a sidecar may take to close its read-only port after detecting divergence, or after it
+/// thaws.
 const SHUTS_WITHIN: Nanos = 20 * MS;
-/// A sidecar knows within this time that its replica gets nothing any more, or that another member became primary.
+/// How long a sidecar may take to detect that its replica receives no WAL, or that the primary
+/// changed.
 const NOTICES_WITHIN: Duration = Duration::from_secs(10);
 
-/// What readers must not find, and who has had the time to notice it.
+/// The records that readers must not see, and when each member could have detected them.
 #[derive(Default)]
 pub(super) struct Reads {
-    /// The first records that promotions by hand wrote.
+    /// The first record after each manual promotion.
     forked: Vec<Forked>,
     /// Since when each sidecar has known what its data holds.
     settled_since: BTreeMap<Nonce, Nanos>,
-    /// When each node last got what the primary writes, or no gate was open.
+    /// The last time that each node was receiving WAL, or that no gate was open.
     arrived_at: BTreeMap<usize, Nanos>,
 }
 
-/// A record that belongs to no line of the cluster, because an operator promoted a standby by hand.
+/// A record outside the cluster's history, written by a manually promoted standby.
 struct Forked {
     by: usize,
     index: usize,
@@ -45,7 +47,7 @@ impl Forked {
 }
 
 impl Judges {
-    /// The newest record of this node is the first one after a promotion by hand.
+    /// Marks this node's newest record as the first one after a manual promotion.
     pub(super) fn note_fork(&mut self, world: &World, node: usize) {
         let wal = world.nodes[node].disk.data.as_ref().map(|data| &data.wal);
         if let Some((last, before)) = wal.and_then(|wal| wal.split_last()) {
@@ -58,8 +60,8 @@ impl Judges {
         }
     }
 
-    /// The cluster made this data its primary's: it looked like the data of an interrupted
-    /// promotion, or an operator accepted it. From now on its content is the line.
+    /// Records that this data became the primary's and now defines the history, because it looked
+    /// like an interrupted promotion or an operator accepted it.
     pub(super) fn note_chosen(&mut self, world: &World, node: usize) {
         if let Some(data) = &world.nodes[node].disk.data {
             self.reads.forked.retain(|forked| !forked.is_in(&data.wal));
@@ -78,7 +80,7 @@ impl Judges {
 
     fn note_arrivals(&mut self, world: &World) {
         let mut open = gates(world).filter(|gate| {
-            // That of an epoch that was revoked closes soon, and its writes are no news to the cluster.
+            // The gate of a revoked epoch closes soon, and replicas need not receive its writes.
             gate.setting.epoch == world.truth.epoch && gate.is_open()
         });
         let is_written = open.next().is_some();
@@ -93,10 +95,10 @@ impl Judges {
         }
     }
 
-    /// A load balancer goes by the health check of each replica.
+    /// Checks that no stale replica passes the health check of load balancers.
     fn check_welcome(&mut self, world: &World) {
         self.note_arrivals(world);
-        // The limit is one of clocks.
+        // The limit depends on accurate clocks.
         let replicas = world.nodes.iter().enumerate();
         let replicas = replicas.filter(|(_, n)| !world.profile.wild_clocks && n.sidecar_runs());
         for (node, n) in replicas {
@@ -114,7 +116,7 @@ impl Judges {
         }
     }
 
-    /// Every replica is read through its port.
+    /// Checks what each replica exposes through its read-only port.
     pub(super) fn check_reads(&mut self, world: &World) {
         self.check_welcome(world);
         self.note_settled(world);
@@ -128,7 +130,8 @@ impl Judges {
             if !sidecar.serves_readers || !answers {
                 continue;
             }
-            // A member that still follows that one finds out at the next look at its data.
+            // A member that still follows the promoted standby detects the fork when it next
+            // inspects its data.
             let settled_since = self.reads.settled_since.get(&sidecar.me.nonce);
             let looked = settled_since.is_some_and(|at| world.now > at + SHUTS_WITHIN);
             let shown = &data.wal[..postgres.replayed.unwrap_or(data.wal.len())];

@@ -1,4 +1,5 @@
-//! After everything is mended: the cluster becomes whole in time, and then no member acts any more.
+//! Liveness: once all faults have healed, the cluster becomes healthy in time and then stays
+//! quiescent.
 
 use std::time::Duration;
 
@@ -16,44 +17,44 @@ use crate::model::World;
 use crate::model::node::Node;
 use crate::time::{MS, Nanos, SECOND};
 
-/// After everything is mended the cluster has this long to become whole.
-/// A promotion that hangs (30 s) and a replica that finds its WAL gone (30 s) are within it.
+/// How long the cluster may take to become healthy after all faults have healed. Covers a hung
+/// promotion (30 s) and a replica that finds its WAL removed (30 s).
 const RECOVERY_MAX: Nanos = 90 * SECOND;
-/// This holds for leases up to this length.
+/// The longest lease that `RECOVERY_MAX` covers.
 const USUAL_LEASE: Duration = Duration::from_secs(4);
-/// After that, the time until the cluster is quiet.
+/// How long a healthy cluster may take to become quiescent.
 const SETTLING: Nanos = 8 * SECOND;
-/// Then nothing may move for this long.
+/// How long the cluster must stay quiescent.
 const QUIET: Nanos = 10 * SECOND;
 
-/// What the judges know of it.
+/// The state of the liveness check.
 #[derive(Default)]
 pub(super) struct Recovery {
-    /// The cluster has been whole since.
+    /// When the cluster became healthy.
     whole_since: Option<Nanos>,
     /// No data is left that can be proven to be the cluster's, and pgha did not cause that.
     hopeless: bool,
 }
 
-/// What may follow from a look at the cluster.
+/// What the simulation does after a recovery check.
 pub(super) enum Next {
     /// Time passes.
     Nothing,
     /// The cluster has shown that it works without the member that is still broken.
     LastMend,
-    /// An operator may look what the cluster waits for.
+    /// An operator may step in if the cluster is waiting for one.
     Operator,
 }
 
 impl Judges {
-    /// Once the cluster is whole and settled, no member may act.
+    /// Checks that no member acts once the cluster is healthy and has settled.
     pub(super) fn check_quiet(&mut self, world: &World, node: usize, action: &Action) {
         if let Some(since) = self.recovery.whole_since
             && world.now > since + settling(world)
             && !may_be_restless(world, node)
             && !was_cut_off(world, action)
             && !answers_broken(world, action)
-            // The copies of a slot follow its consumer for as long as that reads.
+            // Copies of a slot keep advancing as long as its consumer reads.
             && !matches!(action, Action::CompareCopies { .. })
         {
             let member = world.nodes[node].name.to_string();
@@ -62,7 +63,8 @@ impl Judges {
         }
     }
 
-    /// After the mending: is the cluster whole, and if not, how long may it take?
+    /// Checks, after the faults have healed, that the cluster is healthy or still has time to
+    /// recover.
     pub(super) fn watch_recovery(&mut self, world: &World) -> Next {
         let Some(healed) = world.recovers_since() else {
             return Next::Nothing;
@@ -116,7 +118,7 @@ impl Judges {
         }
     }
 
-    /// Whether the run has come to its end.
+    /// Whether the run is finished.
     pub(super) fn is_over(&self, world: &World) -> bool {
         (self.is_quiet(world) && world.minority.is_none()) || self.recovery.hopeless
     }
@@ -127,14 +129,14 @@ impl Judges {
     }
 }
 
-/// The next holder, and each voter after its start, waits for the end of a long lease.
+/// The recovery timeout, extended because the next holder and each restarted voter wait for a long
+/// lease to expire.
 fn recovery_max(world: &World) -> Nanos {
     RECOVERY_MAX.saturating_add(long_lease(world).saturating_mul(4))
 }
 
-/// Voters that have just started do not support the primary before their earlier promises
-/// are over. So the primary may still lose a long lease after the cluster looks whole.
-/// Whether the primary notes whose turn it is to copy. A member that stays broken asks for it again and again.
+/// Whether the primary assigns a turn to clone while a member is permanently broken. That member
+/// keeps asking for one.
 fn answers_broken(world: &World, action: &Action) -> bool {
     world.minority.is_some() && matches!(action, Action::GiveTurn(_))
 }
@@ -152,8 +154,8 @@ fn long_lease(world: &World) -> Nanos {
     u64::try_from(promised.as_nanos()).unwrap_or(Nanos::MAX)
 }
 
-/// Whether no data is left that can prove its origin: it was promoted by hand, followed such data, or ends right after a promotion.
-/// An operator has to look at it.
+/// Whether no remaining data can prove its origin: it was manually promoted, followed such data, or
+/// ends right after a promotion. An operator has to inspect it.
 fn only_unproven(world: &World) -> bool {
     let data = |n: &Node| n.disk.data.clone().filter(|_| !n.disk.marker);
     let left = world.nodes.iter().filter_map(|n| Some((n, data(n)?)));
@@ -169,7 +171,7 @@ fn only_unproven(world: &World) -> bool {
         let row = fork.and_then(|fork| fork.fork_row_lsn);
         row.is_some_and(|row| position.end < row)
     };
-    // If the data was copied since from a member that could prove its line, it is fit.
+    // Data that was since cloned from a member with a proven history is fit.
     let is_unfit = |n: &Node, position: &Position| {
         let fitness = world.truth.fitness(&n.name, position);
         matches!(fitness, Fitness::Unfit { .. })

@@ -1,4 +1,4 @@
-//! A run in progress: a world, and the judges that watch it.
+//! A run in progress: a world and its checkers.
 
 use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
@@ -14,10 +14,10 @@ use crate::model::event::Event;
 use crate::model::{Options, Shape, World};
 use crate::time::Nanos;
 
-/// More events than this at one moment mean that some part never sleeps.
+/// More events than this at one instant indicate a livelock.
 const EVENTS_AT_ONCE_MAX: u32 = 10_000;
 
-/// A world in which time passes, and its judges.
+/// A simulated world and its checkers.
 pub struct Trial {
     /// The world.
     pub world: World,
@@ -25,21 +25,21 @@ pub struct Trial {
 }
 
 impl Trial {
-    /// A run in which everything follows from `seed`.
+    /// Creates a run that is fully determined by `seed`.
     pub fn new(seed: u64, shape: Shape, options: &Options) -> Self {
         let judges = Rc::<RefCell<Judges>>::default();
         let world = World::new(seed, shape, options, judges.clone());
         Self { world, judges }
     }
 
-    /// A run in which only the faults occur that a script orders.
+    /// Creates a run whose only faults come from a script.
     pub fn scripted(seed: u64, shape: Shape, tracing: bool) -> Self {
         let judges = Rc::<RefCell<Judges>>::default();
         let world = World::scripted(seed, shape, tracing, judges.clone());
         Self { world, judges }
     }
 
-    /// Lets the next event happen. False when the run is over.
+    /// Processes the next event. Returns false when the run is over.
     pub fn step(&mut self) -> bool {
         let before = self.world.now;
         let Some(event) = self.world.next_event() else {
@@ -87,12 +87,12 @@ impl Trial {
         self.judges().failure.is_some()
     }
 
-    /// What went wrong. The run may go on after it.
+    /// Takes the recorded failure, if any. The run can continue afterwards.
     pub fn take_failure(&mut self) -> Option<Failure> {
         self.judges().failure.take()
     }
 
-    /// Judges what was lost so far, and returns how many writes were acknowledged and how many of them are lost.
+    /// Checks the losses so far, and returns the numbers of acknowledged and of lost writes.
     pub fn count_writes(&mut self) -> (usize, usize) {
         let mut judges = self.judges();
         judges.check_losses(&self.world);
@@ -100,7 +100,7 @@ impl Trial {
         (judges.writes.len(), lost.count())
     }
 
-    /// Judges the whole run, and returns what went wrong and how often each outcome occurred.
+    /// Runs the final checks, and returns the failure, if any, and the outcome counts.
     pub fn end(self) -> (Option<Failure>, BTreeMap<String, u64>) {
         let mut judges = self.judges();
         if judges.failure.is_none() {

@@ -1,4 +1,4 @@
-//! Checks changes of PostgreSQL's major version (P14), by what the directories truly hold.
+//! Checks major upgrades (P14) against the actual contents of the data directories.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,8 @@ use crate::judges::Judges;
 use crate::model::World;
 use crate::model::wal::{DataDirectory, Record};
 
-/// Where the twin of each member ended when it last reported. A disk may be lost between that report and the exchange.
+/// The end of WAL of each member's shadow instance at its last report. A disk may be lost between
+/// that report and the cutover.
 pub(super) type TwinEnds = BTreeMap<(SystemIdentifier, usize), Lsn>;
 
 impl Judges {
@@ -21,7 +22,8 @@ impl Judges {
         }
     }
 
-    /// The twins have become the cluster's data. From now on the other judges look for each write where the new data has it.
+    /// Checks a cutover to the shadow instances, and remaps each write to its position in the new
+    /// data for the other checkers.
     pub(super) fn check_exchange(&mut self, world: &World, before: &ClusterState) {
         let Some(upgrade) = &before.upgrade else {
             return;
@@ -42,7 +44,8 @@ impl Judges {
             it.differs && Some(it.data.system_identifier) == world.truth.system_identifier
         });
         self.check(world, invariant::versions_equal(before, differed));
-        // A Raft leader decides by its own twin before it reports that, and may end in between.
+        // A Raft leader uses the state of its own shadow instance before reporting it, and may
+        // crash in between.
         for node in 0..world.nodes.len() {
             self.note_twin(world, node);
         }
@@ -59,7 +62,8 @@ impl Judges {
         }
     }
 
-    /// A gate opens on `data`. It has the commits of the former data, whatever a failover may lose of later ones.
+    /// Checks that `data` has all commits from before the cutover when a gate opens on it. A
+    /// failover may lose only later ones.
     pub(super) fn check_moved(&mut self, world: &World, data: &DataDirectory, epoch: Epoch) {
         let due = self.writes.iter().filter(|write| {
             write.has_moved
@@ -73,7 +77,7 @@ impl Judges {
         }
     }
 
-    /// What a member offers by its report is not the former data.
+    /// Checks that a member's report does not offer the data from before the cutover.
     pub(super) fn check_offered(&mut self, world: &World, node: usize, report: &MemberReport) {
         let n = &world.nodes[node];
         let Some(data) = &n.disk.data else { return };
@@ -89,7 +93,7 @@ impl Judges {
         }
     }
 
-    /// `node` is about to delete its twin, or runs it as the lead.
+    /// Checks that `node` may delete its shadow instance, or run it as the subscriber.
     pub(super) fn check_twin(&mut self, world: &World, node: usize, does: &'static str) {
         let n = &world.nodes[node];
         let Some(twin) = &n.disk.twin else { return };

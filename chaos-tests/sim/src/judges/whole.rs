@@ -1,5 +1,5 @@
-//! Whether the cluster is whole: it has a primary that serves, and every other member follows it. Less is expected of a
-//! member that stays broken, or does not hear a member that it needs.
+//! Whether the cluster is healthy: a primary serves, and every other member follows it. A member
+//! that is permanently broken, or cannot reach a member that it needs, is exempt.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::faults::fault::Trouble;
 use crate::model::World;
 use crate::model::node::Node;
 
-/// What is missing until the cluster is whole.
+/// Why the cluster is not healthy, or `None` if it is.
 pub(super) fn missing(world: &World) -> Option<String> {
     let Some(record) = world.truth.primary() else {
         return Some(format!(
@@ -44,7 +44,7 @@ pub(super) fn missing(world: &World) -> Option<String> {
     if let Some(missing) = votes_missing(world).or_else(|| level_missing(world)) {
         return Some(missing);
     }
-    // An agent that hangs ends no pause of its pooler, as it changes no route of its ports.
+    // A hung agent does not resume its pooler, just as it does not update its routes.
     let acts = (0..world.nodes.len()).filter(|node| !world.has(*node, Trouble::Agent));
     let runs = acts.filter_map(|node| world.nodes[node].sidecar.as_ref());
     let mut pools = runs.flat_map(|sidecar| &sidecar.local.pools);
@@ -96,7 +96,7 @@ fn states(world: &World) -> String {
     world.nodes.iter().map(of).collect::<Vec<_>>().join("; ")
 }
 
-/// What is missing until every member votes, under the Raft id in the cluster's state.
+/// Describes the mismatch, unless every member votes under its Raft id from the cluster state.
 fn votes_missing(world: &World) -> Option<String> {
     let newest = world.raft.newest_membership()?;
     let wanted: BTreeSet<RaftId> = world.truth.members.values().map(|m| m.raft_id).collect();
@@ -114,7 +114,8 @@ fn votes_missing(world: &World) -> Option<String> {
     })
 }
 
-/// What is missing until a change of version is over and has left no twin. In a script the way back may stay open.
+/// Describes an unfinished major upgrade or a leftover shadow instance. In a script, rollback may
+/// stay available.
 fn version_missing(world: &World) -> Option<String> {
     if let Some(upgrade) = &world.truth.upgrade {
         let rests = world.chronicle.is_some() && upgrade.stage == Stage::Switched;
@@ -126,7 +127,8 @@ fn version_missing(world: &World) -> Option<String> {
     Some(format!("{} keeps its twin: {}", n.name, states(world)))
 }
 
-/// What is missing until the feature level is that of the oldest program: it rises once every member takes part.
+/// Describes a feature level below that of the oldest binary. The level rises once all members are
+/// present.
 fn level_missing(world: &World) -> Option<String> {
     let lowest = world.nodes.iter().map(|node| node.knows).min()?;
     let level = world.truth.level;
@@ -134,7 +136,8 @@ fn level_missing(world: &World) -> Option<String> {
     stays.then(|| format!("the feature level is {level} and every program knows {lowest}"))
 }
 
-/// Whether nothing may be expected of `node`: it is broken, or does not hear a member that it needs.
+/// Whether `node` is exempt from the check because it is broken or cannot reach a member that it
+/// needs.
 pub(super) fn is_excused(world: &World, node: usize) -> bool {
     let Some(minority) = &world.minority else {
         return false;
@@ -150,13 +153,13 @@ pub(super) fn is_excused(world: &World, node: usize) -> bool {
     ends.contains(&node) && ends.into_iter().any(|end| end != node && needs(end))
 }
 
-/// Whether `node` may go on trying: each end of a cut link asks the other end again and again.
+/// Whether `node` may keep retrying, as both endpoints of a cut link do.
 pub(super) fn may_be_restless(world: &World, node: usize) -> bool {
     is_excused(world, node) || is_end(world, node)
 }
 
-/// Whether this action proposes the report of an end of the link: another Raft leader may
-/// be the first to receive it.
+/// Whether this action proposes a loss report from an endpoint of the cut link. A new Raft leader
+/// may be the first to receive it.
 pub(super) fn was_cut_off(world: &World, action: &Action) -> bool {
     let Action::Propose(command) = action else {
         return false;

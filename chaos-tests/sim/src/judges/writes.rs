@@ -1,5 +1,5 @@
-//! Acknowledged writes: which of them each primary lacks, whether the journal says so (P3), and that none is lost that standbys had
-//! confirmed (P2).
+//! Tracks acknowledged writes. Checks that the journal reports each lost write (P3), and that no
+//! write confirmed by synchronous standbys is lost (P2).
 
 use pgha_core::invariant::MissingWrite;
 use pgha_core::lineage::Lineage;
@@ -17,17 +17,17 @@ use crate::time::Nanos;
 
 /// A write that was acknowledged to a client.
 pub(super) struct Acknowledged {
-    /// Its place in the WAL.
+    /// The index of its record in the WAL.
     pub(super) index: usize,
-    /// Stands for it and all before it.
+    /// A hash of the record and all before it.
     pub(super) chain: u64,
-    /// Names it under every major version.
+    /// Identifies the write across major versions.
     pub(super) origin: u64,
-    /// A change of version has brought it to other data.
+    /// A major upgrade migrated the write to the new data.
     pub(super) has_moved: bool,
-    /// It was lost before the last change of version, and that loss is judged.
+    /// The write was lost before the last cutover, and that loss has been checked.
     is_judged: bool,
-    /// Its end.
+    /// The end of its record.
     end: Lsn,
     /// The timeline that it was written on.
     timeline: TimelineId,
@@ -35,21 +35,22 @@ pub(super) struct Acknowledged {
     epoch: Epoch,
     /// The node that acknowledged it.
     node: usize,
-    /// When.
+    /// When it was acknowledged.
     at: Nanos,
-    /// What was known to have it then.
+    /// Which standbys were known to have it at that time.
     pub(super) confirmed: Confirmed,
     /// The first epoch that lacks it.
     pub(super) lost_in: Option<Epoch>,
 }
 
 impl Acknowledged {
-    /// After a change of version it is this record of the new data, as if the primary of `epoch` had written it there.
+    /// Points the write at its record in the new data after a cutover, as if the primary of `epoch`
+    /// had written it there.
     pub(super) fn moves(&mut self, index: usize, record: &Record, epoch: Epoch) {
         (self.index, self.chain, self.epoch) = (index, record.chain, epoch);
         (self.end, self.timeline) = (record.end, record.timeline);
         self.has_moved = true;
-        // The twin of a member that was away lacks it.
+        // The shadow instance of an absent member lacks it.
         self.confirmed.everywhere = false;
     }
 
@@ -65,7 +66,7 @@ impl Acknowledged {
 }
 
 impl Judges {
-    /// The gate of this session has let the answer to its commit pass.
+    /// Records a write whose commit acknowledgement has passed the gate.
     pub(super) fn note_acknowledged(&mut self, world: &World, session: &Session) {
         let (n, epoch) = (&world.nodes[session.node], session.epoch);
         let opened = world.line.newest_opened();
@@ -136,7 +137,8 @@ impl Judges {
         self.check_bound(world, &times);
         if let Some(entry) = entry_of(world, epoch) {
             if entry.kind != Some(StartKind::Promotion) {
-                // What the data has lacked since its promotion was lost by that one, whose primary may never have served.
+                // Writes missing since the data's promotion were lost by that promotion, whose
+                // primary may never have served.
                 let fork = entry
                     .timeline
                     .and_then(|timeline| world.truth.lineage.forks.get(&timeline));
@@ -149,8 +151,8 @@ impl Judges {
         }
     }
 
-    /// `epoch` has a commit that the primary of `lost_in` lacked. Once its opening was committed, that primary told clients that the
-    /// commit was rolled back.
+    /// Checks a commit that `epoch` has and the primary of `lost_in` lacked. Once its opening was
+    /// committed, that primary reported the commit to clients as rolled back.
     fn check_fate(&mut self, world: &World, lost_in: Epoch, epoch: Epoch) {
         let journal = world.truth.journal.iter();
         let mut since = journal.filter(|entry| entry.epoch > lost_in);
@@ -163,7 +165,7 @@ impl Judges {
         }
     }
 
-    /// P3, at the end: every lost write is in a range that the journal gives.
+    /// Checks P3 at the end of a run: every lost write is in a range recorded in the journal.
     pub(super) fn check_losses(&mut self, world: &World) {
         let lost: Vec<_> = self
             .writes
@@ -190,7 +192,8 @@ impl Judges {
         }
     }
 
-    /// P3, at a change of version. A former primary that is away reports no loss after it, as if its data were destroyed.
+    /// Checks P3 at a cutover. An absent former primary reports no loss afterwards, as if its data
+    /// were destroyed.
     pub(super) fn check_former_losses(&mut self, world: &World, lineage: &Lineage) {
         let mut lost = Vec::new();
         for write in self.writes.iter_mut().filter(|write| !write.is_judged) {
@@ -206,8 +209,9 @@ impl Judges {
     }
 }
 
-/// Whether the epoch that lost the write left the write's timeline earlier, as after two orders that accepted a loss. What
-/// another member then reports is the tail of the other timeline, and says nothing of a write whose data is destroyed.
+/// Whether the epoch that lost the write had forked from the write's timeline earlier, as after two
+/// failovers that accepted a loss. Other members then report the tail of the other timeline, which
+/// does not cover a write whose data is destroyed.
 fn was_on_a_line_of_its_own(world: &World, lineage: &Lineage, missing: &MissingWrite) -> bool {
     let entry = entry_of(world, missing.epoch);
     let timeline = entry.and_then(|entry| entry.timeline);
@@ -218,7 +222,7 @@ fn was_on_a_line_of_its_own(world: &World, lineage: &Lineage, missing: &MissingW
 /// How a write was acknowledged.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Confirmed {
-    /// Elections go by the standbys that confirm.
+    /// The synchronous guarantee was in force, so elections consider the confirming standbys.
     pub(super) promised: bool,
     /// Every other data member had it.
     pub(super) everywhere: bool,
@@ -229,7 +233,7 @@ impl Confirmed {
         let Some(in_force) = world.truth.promised() else {
             return Self::default();
         };
-        // A member that was taken out and comes back has less.
+        // A member that was removed and rejoins has less WAL.
         let has_data = |node: &&Node| node.kind == MemberKind::Data;
         let others = world.nodes.iter().filter(has_data).count() - 1;
         let all = in_force.newest().count() == others && !in_force.is_changing();
@@ -241,18 +245,19 @@ impl Confirmed {
 }
 
 impl Judges {
-    /// A primary opens without these writes, which its predecessors had acknowledged.
+    /// Checks P2 for acknowledged synchronous writes that a newly opened primary lacks.
     pub(super) fn check_promise(&mut self, world: &World, missing: &[MissingWrite]) {
         let Some(last) = missing.first() else {
             return;
         };
-        // An operator gives up what only members had that are lost for ever.
+        // An operator may accept losing writes that only permanently lost members had.
         let accepted = |write: &&MissingWrite| !self.is_accepted(world, write);
         let lost = missing.iter().filter(accepted).count();
         self.check(world, invariant::synchronous_kept(last.epoch, lost));
     }
 
-    /// When a PostgreSQL accepts connections: whether a restart, a clone or a rewind cost it anything.
+    /// Checks, when PostgreSQL accepts connections, that no restart, clone or rewind lost a write
+    /// that every member had.
     pub(super) fn check_synchronous(&mut self, world: &World, node: usize) {
         let n = &world.nodes[node];
         let Some(data) = &n.disk.data else {

@@ -1,4 +1,4 @@
-//! The agent of one member: gather, decide, carry out, sleep until the decision's wake time or an
+//! A member's agent loop: gather, decide, execute, and sleep until the decision's wake time or an
 //! event.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use crate::mutant::Mutant;
 use crate::time::{MS, SECOND};
 
 impl World {
-    /// Something that decisions see has changed.
+    /// Schedules a decision because its input has changed.
     pub fn dirty(&mut self, node: usize) {
         let delay = self.rng.random_range(0..=2 * MS);
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
@@ -30,7 +30,7 @@ impl World {
         }
     }
 
-    /// Gathers, decides, carries out.
+    /// Gathers the input, decides, and executes the actions.
     pub fn decide_now(&mut self, node: usize) {
         if self.nodes[node].claim.is_some() {
             if let Some(sidecar) = &mut self.nodes[node].sidecar {
@@ -178,7 +178,7 @@ impl World {
         }
     }
 
-    /// Asks PostgreSQL, and comes back.
+    /// Probes PostgreSQL and schedules the next probe.
     pub fn probe(&mut self, node: usize) {
         if let Some(nonce) = self.nonce(node) {
             let pause = self.span(300, 700);
@@ -207,8 +207,8 @@ pub(crate) fn without_best(peers: &BTreeMap<MemberName, Heard>) -> BTreeMap<Memb
     others
 }
 
-/// The reports as they were received, but each member that was not heard a moment ago counts as
-/// one that hears nothing of the primary.
+/// The received reports, with each member whose report is late marked as having lost contact with
+/// the primary.
 pub(crate) fn slow_for_silent(
     peers: &BTreeMap<MemberName, Heard>,
     now: Mono,
@@ -220,7 +220,7 @@ pub(crate) fn slow_for_silent(
     others
 }
 
-/// The reports as they were received, but with every program counted as the newest one.
+/// The received reports, with every binary marked as the newest version.
 pub(crate) fn taken_for_newest(peers: &BTreeMap<MemberName, Heard>) -> BTreeMap<MemberName, Heard> {
     let mut others = peers.clone();
     for heard in others.values_mut() {

@@ -1,4 +1,4 @@
-//! How a world begins: its nodes, its first entries, data from before, what is to break.
+//! Sets up a world: its nodes, first log entries, pre-existing data and fault plan.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -26,14 +26,14 @@ use crate::model::{synchronous, users, versions};
 use crate::mutant::Mutant;
 use crate::time::{Clock, MS, SECOND};
 
-/// A server that was promoted twice before it moved in.
+/// The timeline of a server that was promoted twice before it was adopted.
 const TIMELINE: TimelineId = TimelineId(3);
 const RECORDS: u64 = 5;
 
 impl World {
-    /// A world of `shape` in which everything follows from `seed`.
+    /// Creates a world of `shape` that is fully determined by `seed`.
     ///
-    /// Of its faults only those with the numbers in `only` strike, where it is given.
+    /// If `only` is given, only the faults with those indexes are injected.
     pub fn new(
         seed: u64,
         shape: Shape,
@@ -118,7 +118,7 @@ impl World {
         }
     }
 
-    /// A world in which only the faults occur that a script orders.
+    /// Creates a world whose only faults come from a script.
     pub fn scripted(
         seed: u64,
         shape: Shape,
@@ -148,8 +148,8 @@ impl World {
         self.queue.push(50 * MS, Event::Clients);
     }
 
-    /// Gives one member data, and another one a standby's part of it, where the program of every member can begin with
-    /// that. Not the first member by name: that one would make new data.
+    /// Gives one member pre-existing data and another a standby of it, if all binaries support
+    /// adoption. Avoids the first member by name, which would run initdb.
     fn moves_in(&mut self) -> Option<Adopted> {
         if !self.all_know(Level::SECOND) || self.chronicle.is_some() || !self.seed.is_multiple_of(2)
         {

@@ -1,5 +1,6 @@
-//! A started sidecar adopts the standby that an earlier one left, or ends the earlier processes before its agent
-//! runs. It votes and grants meanwhile. Without a place in the cluster it only accepts connections, and answers none.
+//! Processes left by an earlier sidecar. A new sidecar adopts a running standby, or stops the
+//! processes before its agent runs, and votes and grants meanwhile. If it is not a member yet, it
+//! accepts connections but does not answer.
 
 use std::time::Duration;
 
@@ -14,15 +15,15 @@ use crate::time::MS;
 
 /// The leftover PostgreSQL has this long for an orderly stop.
 const FAST: Duration = Duration::from_secs(10);
-/// After that it has this long for an immediate stop, and is then killed.
+/// How long an immediate shutdown may take before the leftover PostgreSQL is killed.
 const IMMEDIATE: Duration = Duration::from_secs(3);
-/// A guard that does not leave is killed this much later.
+/// The additional time after which a guard that has not exited is killed.
 const GUARD_LEAVES: Duration = Duration::from_secs(7);
 
-/// A Raft leader without an agent hands over the lead after this time.
+/// A Raft leader without an agent transfers leadership after this time.
 const LEADS_MAX: Duration = Duration::from_secs(1);
 
-/// A sidecar that waits for the end of leftover processes.
+/// A sidecar's wait for leftover processes to exit.
 #[derive(Clone, Copy, Debug)]
 pub struct Claim {
     id: u64,
@@ -31,7 +32,7 @@ pub struct Claim {
 }
 
 impl World {
-    /// A new sidecar process.
+    /// Starts a new sidecar process.
     pub fn sidecar_starts(&mut self, node: usize) {
         let n = &self.nodes[node];
         if n.sidecar.is_some() || n.claim.is_some() {
@@ -55,7 +56,7 @@ impl World {
         self.claims(node, id);
     }
 
-    /// Whether a standby runs there that a new sidecar need not stop. In any doubt the sidecar stops it.
+    /// Whether a new sidecar can adopt the running standby. If in doubt, it stops it.
     pub(crate) fn may_adopt(&self, node: usize) -> bool {
         let n = &self.nodes[node];
         let is_whole = |data: &DataDirectory| data.rewound.is_none() && !n.disk.marker;
@@ -86,7 +87,7 @@ impl World {
         self.probe_soon(node);
     }
 
-    /// Checks whether anything is left over, and grows less patient with it as time goes by.
+    /// Polls for leftover processes, escalating the stop mode over time.
     pub(crate) fn claims(&mut self, node: usize, id: u64) {
         let n = &mut self.nodes[node];
         let Some(claim) = n.claim.filter(|claim| claim.id == id) else {

@@ -1,4 +1,4 @@
-//! Clients: single writes through any gate that admits them, and the records that PostgreSQL writes by itself.
+//! Client writes through any open gate, and PostgreSQL's background WAL records.
 
 use pgha_core::{Epoch, MemberKind};
 use rand::Rng;
@@ -12,7 +12,7 @@ use crate::mutant::Mutant;
 use crate::time::MS;
 
 impl World {
-    /// The clients of every node try once.
+    /// Runs one round of client activity on every node.
     pub fn clients(&mut self) {
         let pause = self.rng.random_range(10 * MS..60 * MS);
         self.queue.push(self.now + pause, Event::Clients);
@@ -74,7 +74,7 @@ impl World {
         self.written(node);
     }
 
-    /// A commit's answer arrives at the gate.
+    /// Handles a commit acknowledgement that arrives at the gate.
     pub fn acknowledge(&mut self, session: Session) {
         let Session {
             node,

@@ -1,17 +1,17 @@
-//! What happens next, and to whom.
+//! Dispatches events to their handlers.
 
 use super::World;
 use crate::model::event::{Event, Layer, NodeEvent};
 
 impl World {
-    /// Takes the next event, and lets time pass until it is due.
+    /// Takes the next event and advances time to it.
     pub(crate) fn next_event(&mut self) -> Option<Event> {
         let (at, event) = self.queue.pop()?;
         self.now = at;
         Some(event)
     }
 
-    /// Lets it happen.
+    /// Handles an event.
     pub(crate) fn dispatch(&mut self, event: Event) {
         match event {
             Event::Node { node, layer, what } => self.on_node(node, layer, what),
@@ -113,7 +113,7 @@ impl World {
             NodeEvent::Refused(nonce, by) if nonce == me => self.refused(node, by),
             NodeEvent::Removed(nonce) if nonce == me => self.may_leave_cluster(node),
             NodeEvent::Leaves(nonce, tries) if nonce == me => self.leaves(node, tries),
-            // The event belongs to an earlier process of this node, or was overtaken.
+            // The event belongs to an earlier process of this node, or was superseded.
             _ => {}
         }
     }

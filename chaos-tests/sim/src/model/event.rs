@@ -1,4 +1,4 @@
-//! What can happen, and the queue of it.
+//! Events, messages and the event queue.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,10 @@ use pgha_core::{Command, Epoch, Generation, Lsn, MemberName, Mono, Nonce, RaftId
 use crate::faults::fault::{Fault, Mend};
 use crate::time::Nanos;
 
-/// What the lease's secret is; the simulator needs no strength.
+/// The secret that releases a lease. It need not be strong in the simulator.
 pub type ReleaseSecret = [u8; 16];
 
-/// Something that happens at one moment.
+/// An event of the simulation.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A process of a node does something.
@@ -23,7 +23,7 @@ pub enum Event {
         node: usize,
         /// Which of its processes: the event waits while that process is frozen.
         layer: Layer,
-        /// What.
+        /// The event.
         what: NodeEvent,
     },
     /// The Raft group checks its leadership.
@@ -36,17 +36,17 @@ pub enum Event {
     Acknowledge(Session),
     /// Something breaks.
     Fault(Fault),
-    /// The next planned fault strikes.
+    /// Injects the planned fault with this index.
     Planned(usize),
-    /// A fault ends.
+    /// A fault heals.
     Mend(Mend),
-    /// Everything is mended.
+    /// All faults heal.
     Heal,
-    /// Operators take back what they ordered.
+    /// Operators revert their operations.
     OrdersEnd,
-    /// The primary's PostgreSQL dies once more, beside a member that stays broken.
+    /// The primary's PostgreSQL crashes once more while a member is permanently broken.
     LastBlow,
-    /// An operator continues with this member alone; the number counts his attempts.
+    /// An operator recovers the cluster from this member alone; includes the attempt count.
     Recover(usize, u32),
 }
 
@@ -57,13 +57,13 @@ pub struct Session {
     pub node: usize,
     /// The sidecar process.
     pub nonce: Nonce,
-    /// The start of PostgreSQL.
+    /// The id of the PostgreSQL process.
     pub postgres: u64,
     /// The epoch of the session.
     pub epoch: Epoch,
-    /// Its record.
+    /// The WAL index of the commit record.
     pub index: usize,
-    /// Its chain.
+    /// The chain hash of the commit record.
     pub chain: u64,
 }
 
@@ -81,7 +81,7 @@ pub enum Layer {
 pub enum NodeEvent {
     /// The sidecar starts.
     SidecarStarts,
-    /// The sidecar that started looks again for what an earlier one left.
+    /// A starting sidecar polls for its predecessor's leftover processes.
     Claims(u64),
     /// Leftovers of an earlier sidecar are gone.
     LeftoversGone(Nonce),
@@ -97,9 +97,10 @@ pub enum NodeEvent {
     Kept(Nonce, (Epoch, Lsn)),
     /// A report is due.
     Tell(Nonce),
-    /// PostgreSQL is probed, again and again.
+    /// The periodic probe of PostgreSQL is due.
     Probe(Nonce),
-    /// Copies of slots are compared with those of the primary: these copies, and those that the next start is to bring.
+    /// Compares slot copies with the primary's slots: the existing copies, and those to load at the
+    /// next start.
     Compares(Nonce, Upstream, Vec<String>, Vec<String>),
     /// PostgreSQL is probed because something happened.
     ProbeOnce(Nonce),
@@ -107,11 +108,11 @@ pub enum NodeEvent {
     Apply(Nonce),
     /// A step of a job.
     Job(Nonce, u64, u8),
-    /// The order with this number to point the receiver has its turn.
+    /// The queued request with this number to change the WAL receiver's upstream is due.
     Point(Nonce, u64, Upstream),
     /// A message arrives, with the generation of its sender.
     Receive(usize, Generation, Box<Message>),
-    /// A call was refused for this later generation.
+    /// A call was refused because the peer has this newer generation.
     GenerationTold(Nonce, Generation),
     /// The data directory was read.
     Examined(Nonce),
@@ -123,7 +124,7 @@ pub enum NodeEvent {
     Proposed(Nonce, u64),
     /// The guard reports that the start has begun.
     Started(Nonce),
-    /// The sidecar sends an order to this guard.
+    /// The sidecar sends a command to this guard.
     Orders(Nonce, u64, Order),
     /// The guard refused to start PostgreSQL.
     StartRefused(Nonce),
@@ -137,11 +138,11 @@ pub enum NodeEvent {
     GuardGone(Nonce, u64),
     /// The address of a member refused a connection.
     Refused(Nonce, usize),
-    /// The postmaster of this start has read which standbys to wait for, and perhaps the checkpointer.
+    /// This postmaster, and perhaps the checkpointer, has reloaded the synchronous standby set.
     Synchronized(Nonce, u64, SyncSet<MemberName>, bool),
-    /// So has the walsender of this standby.
+    /// The walsender of this standby reloads the synchronous standby set.
     SenderReads(u64, usize),
-    /// So has the checkpointer.
+    /// The checkpointer reloads the synchronous standby set.
     CheckpointerReads(u64),
     /// PostgreSQL accepts connections.
     PostgresReady(u64),
@@ -149,58 +150,59 @@ pub enum NodeEvent {
     PostgresEnds(u64, StopMode, String),
     /// PostgreSQL leaves recovery.
     PostgresPromotes(u64, u64),
-    /// The receiver looks for more.
+    /// The WAL receiver polls for more WAL.
     Stream(u64),
-    /// An operator promotes the standby by hand.
+    /// An operator manually promotes the standby.
     PromotedByHand,
     /// The guard's deadline.
     GuardWakes(u64),
-    /// An order reaches the guard.
+    /// A command reaches the guard.
     Ordered(Order),
-    /// The guard finds that no process of this epoch's tree is left, and until when the epoch had its lease.
+    /// The guard finds this epoch's tree empty; includes the deadline of the epoch's lease.
     TreeEnded(Option<Epoch>, Option<Mono>, String),
     /// The sidecar has not taken over the secret of this epoch.
     AckMissed(Epoch),
-    /// The sidecar has not heard from the guard for too long.
+    /// The guard has not responded to the sidecar in time.
     GuardMissed(u64),
-    /// The member was taken out of the cluster, and its PostgreSQL had the time to stop.
+    /// The member was removed from the cluster, and its PostgreSQL has had time to stop.
     Removed(Nonce),
-    /// An orderly end of the sidecar: it leaves once nothing runs, or when its patience is over.
+    /// Graceful shutdown: the sidecar exits once nothing runs, or after a timeout.
     Leaves(Nonce, u32),
 }
 
-/// An order to a guard.
+/// A command to a guard.
 #[derive(Clone, Debug)]
 pub struct Order {
     /// The epoch that the sidecar acts for.
     pub epoch: Epoch,
-    /// What it wants.
+    /// What the guard is asked to do.
     pub wish: Wish,
 }
 
-/// What a sidecar wants of its guard.
+/// What a sidecar asks its guard to do.
 #[derive(Clone, Debug)]
 pub enum Wish {
     /// Leave the release of this epoch to the sidecar, which has the secret.
     Ack,
     /// Hold the running tree as the primary's of this epoch, with its deadline and its secret.
     Assume(ReleaseSecret),
-    /// Start PostgreSQL as this, a primary with its secret, and let it follow this upstream.
+    /// Start PostgreSQL in this role, with the release secret for a primary or an upstream for a
+    /// standby.
     Start(Tree, Option<ReleaseSecret>, Option<Upstream>),
     /// Stop PostgreSQL.
     Stop(StopMode),
 }
 
-/// The end of a process tree, as its sidecar learns it.
+/// The exit of a process tree, as reported to its sidecar.
 #[derive(Clone, Debug)]
 pub struct Ended {
     /// The guard that reports it; `None` if the sidecar found out by itself.
     pub by: Option<u64>,
     /// The epoch for which the guard held the tree as a primary's.
     pub epoch: Option<Epoch>,
-    /// The secret that proves it. A dead guard has taken it along.
+    /// The release secret; `None` if it was lost with a dead guard.
     pub secret: Option<ReleaseSecret>,
-    /// What made it end.
+    /// The cause of the exit.
     pub why: String,
 }
 
@@ -211,20 +213,20 @@ pub enum Message {
     Renewal {
         /// The voter that it asks.
         to: RaftId,
-        /// Its number.
+        /// The renewal's sequence number.
         send: u64,
-        /// What it says.
+        /// The renewal.
         renewal: Renewal<u64>,
     },
     /// A grantor's answer.
     Answer {
         /// The voter that answers.
         by: RaftId,
-        /// For which process.
+        /// The holder's process.
         nonce: Nonce,
         /// For which epoch.
         epoch: Epoch,
-        /// For which send.
+        /// The sequence number of the answered renewal.
         send: u64,
         /// Granted or not.
         granted: bool,
@@ -233,13 +235,13 @@ pub enum Message {
     },
     /// A member's report, and when it was sent.
     Report(Nanos, Box<MemberReport>),
-    /// A holder's proof.
+    /// A holder releases its lease.
     Release {
         /// The epoch.
         epoch: Epoch,
         /// Its secret.
         secret: ReleaseSecret,
-        /// What came with it.
+        /// Details of the release.
         note: ReleaseNote,
     },
     /// A heartbeat of the Raft leader.
@@ -265,19 +267,19 @@ pub enum Message {
 pub struct Proposal {
     /// The member that proposed it.
     pub by: usize,
-    /// In which process.
+    /// The proposing process.
     pub nonce: Nonce,
-    /// Its number there.
+    /// The proposal's number within that process.
     pub number: u64,
     /// In which term.
     pub term: u64,
-    /// What.
+    /// The proposed command.
     pub command: Command,
     /// How often it has been tried.
     pub tries: u32,
 }
 
-/// Events in order of time, then of their making.
+/// Events sorted by time, then by insertion.
 #[derive(Debug, Default)]
 pub struct Queue {
     events: BTreeMap<(Nanos, u64), Event>,
@@ -291,7 +293,7 @@ impl Queue {
         self.next += 1;
     }
 
-    /// Takes the next one.
+    /// Takes the earliest event.
     pub fn pop(&mut self) -> Option<(Nanos, Event)> {
         let ((at, _), event) = self.events.pop_first()?;
         Some((at, event))

@@ -1,5 +1,5 @@
-//! Carries out decisions as the daemon's executor does: this code defines what each action and
-//! each field of `Local` means.
+//! Executes decisions as the daemon's executor does. This code defines what each action and each
+//! field of `Local` means.
 
 use pgha_core::Epoch;
 use pgha_core::decide::{Action, StopMode, Tree, Upstream};
@@ -15,7 +15,7 @@ use crate::model::observation::Observation;
 use crate::mutant::Mutant;
 
 impl World {
-    /// Carries out a decision's actions in order; a crash may come after any number of them.
+    /// Executes a decision's actions in sequence; a crash may come after any number of them.
     pub fn carry_out(&mut self, node: usize, mut actions: Vec<Action>) {
         let dies = self.dies_in_decision.filter(|dies| dies.node == node);
         let dies = dies.filter(|dies| actions.len() >= dies.actions_min);
@@ -40,7 +40,7 @@ impl World {
 
     fn carry_out_one(&mut self, node: usize, action: Action) {
         match action {
-            // What was decided beside it does not wait, and a crash may come before it.
+            // Asynchronous: the other actions do not wait for it, and a crash may come first.
             Action::Adopt(epoch) => self.adopts(node, epoch),
             Action::HoldLease(epoch) => self.hold_lease(node, epoch),
             Action::DropLease => self.drop_lease(node),
@@ -116,7 +116,8 @@ impl World {
         }
     }
 
-    /// Opens the gate until the lease's deadlines. Does nothing if the node does not hold the lease.
+    /// Opens the gate until the lease's deadlines. Does nothing if the node does not hold the
+    /// lease.
     fn open_gate(&mut self, node: usize, epoch: Epoch) {
         let stuck = self.is(Mutant::GateNeverCloses);
         let now = self.nodes[node].now(self.now);
@@ -163,7 +164,7 @@ impl World {
         self.dirty(node);
     }
 
-    /// Starts a primary. Checks the lease once more at the last moment, as time has passed since the decision.
+    /// Starts a primary. Rechecks the lease first, because time has passed since the decision.
     fn start_primary(&mut self, node: usize, epoch: Epoch) {
         if self.nodes[node].postgres.is_some() {
             return;
@@ -177,7 +178,7 @@ impl World {
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
         };
-        // If a guard has the secret already, the order is on its way.
+        // If a guard already has the secret, the command is in flight.
         let Some(secret) = sidecar.secrets.remove(&epoch) else {
             return;
         };
@@ -188,8 +189,7 @@ impl World {
         self.dirty(node);
     }
 
-    /// The sidecar's view of a tree that was just started: PostgreSQL has answered nothing yet,
-    /// and follows no member.
+    /// Starts PostgreSQL through the guard and resets the sidecar's view of it.
     fn start(&mut self, node: usize, tree: Tree, upstream: Option<Upstream>) {
         let n = &mut self.nodes[node];
         let Some(sidecar) = n.sidecar.as_mut().filter(|_| n.postgres.is_none()) else {
@@ -226,7 +226,7 @@ impl World {
         self.dirty(node);
     }
 
-    /// Orders a stop. Repeating the same order changes nothing; the time of a harder one counts from now.
+    /// Sends a stop command. Repeating it has no effect; a more forceful mode restarts the timer.
     fn stop(&mut self, node: usize, mode: StopMode) {
         self.refuse_late_start(node);
         let now = self.nodes[node].now(self.now);
@@ -242,7 +242,7 @@ impl World {
         let (nonce, guard) = (sidecar.me.nonce, sidecar.guard.unwrap_or_default());
         let wish = Wish::Stop(mode);
         let order = Order { epoch, wish };
-        // The handover waits for sessions that are to end by themselves, and longer for those that log in meanwhile.
+        // The handover waits for sessions to drain, and longer for those that log in meanwhile.
         if drains && self.fault_chance(50) {
             let longest_ms = if self.chance(50) { 100 } else { 2100 };
             let drained = self.span(1, longest_ms);
@@ -266,7 +266,7 @@ impl World {
             return;
         };
         let Some(secret) = sidecar.secrets.remove(&epoch) else {
-            // The secret was lost with a guard, so the epoch ends by time.
+            // The secret was lost with a guard, so the lease has to expire.
             sidecar.local.releasable = None;
             return;
         };

@@ -1,4 +1,4 @@
-//! Hosts that sort differently, and damaged pages.
+//! Models collation mismatches and corrupt pages.
 
 use pgha_core::flaws::Damage;
 use pgha_core::profile::Readiness;
@@ -8,15 +8,15 @@ use rand::{Rng, SeedableRng};
 use crate::model::World;
 use crate::time::{Nanos, SECOND};
 
-/// Long enough for a proof, a handover and a copy.
+/// Long enough for a scrub, a handover and a re-clone.
 const SPELL: Nanos = 23 * SECOND;
 
-/// The flaws that a script has given to a node.
+/// The integrity problems that a script has injected on a node.
 #[derive(Clone, Debug, Default)]
 pub struct TrueFlaws {
-    /// Its host sorts differently.
+    /// The host has a collation mismatch.
     pub sorts_differently: bool,
-    /// Its damaged pages.
+    /// The node's corrupt pages.
     pub damage: Option<Damage>,
     /// The PostgreSQL, by its id, whose binaries were replaced. It starts no WAL receiver.
     pub replaced: Option<u64>,
@@ -30,8 +30,8 @@ impl TrueFlaws {
 }
 
 impl World {
-    /// Whether `node` sorts differently, and its damage. In a drawn run both follow from the seed and the time alone, so that
-    /// the rest of the run stays the same.
+    /// Whether `node` has a collation mismatch, and its corruption. In a random run both depend
+    /// only on the seed and the time, so the rest of the run stays the same.
     fn flaws(&self, node: usize) -> (bool, Option<Damage>) {
         let own = &self.nodes[node].flaws;
         let spell = self.now / SPELL;
@@ -46,7 +46,8 @@ impl World {
         }
     }
 
-    /// It lasts through the healing: no readiness may keep a cluster from becoming whole.
+    /// The node's failover readiness. It never heals, because no readiness may keep a cluster from
+    /// becoming healthy.
     fn readiness(&self, node: usize) -> Readiness {
         match (self.seed >> (3 + 2 * node)) % 4 {
             0 if self.profile.flaws => Readiness::Doubtful,
@@ -55,7 +56,8 @@ impl World {
         }
     }
 
-    /// A sidecar finds flaws, and proves its data clean, while its PostgreSQL answers.
+    /// Lets the sidecar detect integrity problems, or verify its data as clean, while PostgreSQL
+    /// responds.
     pub(super) fn find_flaws(&mut self, node: usize) {
         let (sorts_differently, damage) = self.flaws(node);
         let readiness = self.readiness(node);
@@ -66,7 +68,7 @@ impl World {
             return;
         };
         let local = &mut sidecar.local;
-        // The order of a primary that serves is that of the data.
+        // A serving primary defines the collation of the data.
         local.flaws.sorts_differently = sorts_differently && local.gate_open.is_none();
         local.flaws.damage = damage;
         local.readiness = readiness;

@@ -1,4 +1,4 @@
-//! The voter of a sidecar: it grants leases, or refuses them, and keeps the position to which a holder has flushed.
+//! A sidecar's voter: grants or refuses leases, and persists the holder's flush position.
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use crate::mutant::Mutant;
 use crate::time::{MS, Nanos};
 
 impl World {
-    /// How long a started member waits before it grants, by the settings that this node has applied.
+    /// How long a started member waits before it grants, by the settings that this node has
+    /// applied.
     pub fn start_wait(&self, node: usize) -> Duration {
         if self.is(Mutant::GrantorForgets) {
             return Duration::ZERO;
@@ -73,7 +74,7 @@ impl World {
         }
     }
 
-    /// The epoch is on its way to the disk.
+    /// Starts persisting the adopted epoch.
     pub fn adopts(&mut self, node: usize, epoch: Epoch) {
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
@@ -91,7 +92,8 @@ impl World {
         self.sidecar_in(node, delay, NodeEvent::Adopted(me, epoch));
     }
 
-    /// The adopted epoch is on disk: the grantor may answer for it, and an older holder on this node stops.
+    /// The adopted epoch is on disk: the grantor may answer for it, and an older holder on this
+    /// node stops.
     pub fn adopted(&mut self, node: usize, epoch: Epoch) {
         let n = &mut self.nodes[node];
         n.disk.adopted = n.disk.adopted.max(epoch);
@@ -122,7 +124,7 @@ impl World {
 
 /// How long a write takes.
 const WRITE: Nanos = 10 * MS;
-/// On a disk that stalls.
+/// How long a write takes on a stalled disk.
 const STALLED_WRITE: Nanos = 2000 * MS;
 
 impl World {
@@ -144,7 +146,7 @@ impl World {
         self.sidecar_in(node, takes, NodeEvent::Kept(nonce, newest));
     }
 
-    /// It is on disk.
+    /// Completes the write of a received position.
     pub(crate) fn kept(&mut self, node: usize, told: (Epoch, Lsn)) {
         let n = &mut self.nodes[node];
         n.disk.told = Some(told);
@@ -154,7 +156,8 @@ impl World {
         self.keep_told(node);
     }
 
-    /// How far this node's voter knows the WAL of the holder of `epoch` to go, or would know after a restart.
+    /// The flush position of the holder of `epoch` that this node's voter knows, or would know
+    /// after a restart.
     pub(crate) fn knows_told(&self, node: usize, epoch: Epoch) -> Option<Lsn> {
         let n = &self.nodes[node];
         match &n.sidecar {
@@ -168,7 +171,8 @@ impl World {
 }
 
 impl World {
-    /// There are too many connections, or a catalog is locked: PostgreSQL still serves its clients.
+    /// Blocks the sidecar's probes, as too many connections or a catalog lock would. PostgreSQL
+    /// still serves its clients.
     pub(crate) fn deafen_prober(&mut self) {
         let serves = |node: &usize| {
             let n = &self.nodes[*node];

@@ -10,18 +10,19 @@ use crate::time::Nanos;
 /// Faults that only the health rules deal with.
 #[derive(Clone, Debug, Default)]
 pub struct HealthFaults {
-    /// Since when the sidecar's test write is pending. It may not see a stall: one file can hang alone.
+    /// Since when the sidecar's test write has been pending. It can miss a stall that affects only
+    /// another file.
     pub test_pending_since: Option<Nanos>,
     /// How long a promotion here replays WAL first.
     pub backlog: Nanos,
-    /// Until when the present promotion does that.
+    /// When the current promotion finishes replaying.
     pub replays_until: Nanos,
     /// Its WAL senders send history files, and no WAL.
     pub sends_no_wal: bool,
 }
 
 impl World {
-    /// Passes the measurements to the shipped rules.
+    /// Feeds the measurements to the production health rules.
     pub(crate) fn tick_health(&mut self, node: usize) {
         let n = &mut self.nodes[node];
         let now = n.now(self.now);
@@ -54,7 +55,8 @@ impl World {
         n.health.test_pending_since.get_or_insert(self.now);
     }
 
-    /// Returns true if the standby targets a timeline that `from` does not have. It keeps that target until it is restarted.
+    /// Returns true if the standby targets a timeline that `from` does not have. It keeps that
+    /// target until it is restarted.
     pub(crate) fn targets_dead_timeline(&self, node: usize, from: usize) -> bool {
         let n = &self.nodes[node];
         let (Some(postgres), Some(own), Some(other)) =

@@ -1,4 +1,4 @@
-//! Jobs: work beside the loop of a member, one at a time, in steps between which anything may fail.
+//! Background jobs of a member. One runs at a time, in steps between which anything may fail.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ const SLOT_BYTES_MAX: u64 = 16 << 10;
 pub(crate) const CANCELLED: u8 = 9;
 
 impl World {
-    /// What a job does before it takes time: the marker of P8 is on disk first.
+    /// Prepares a job by first writing the marker that P8 requires.
     pub fn prepare_job(&mut self, node: usize, kind: &JobKind) {
         match kind {
             JobKind::Initialize => self.mark(node),
@@ -36,7 +36,8 @@ impl World {
         }
     }
 
-    /// The sidecar does not read the directory while the job runs: all it knows of the data comes from the job.
+    /// Marks the data as being modified. While the job runs, the sidecar learns about the data only
+    /// from the job.
     fn mark(&mut self, node: usize) {
         self.nodes[node].disk.marker = true;
     }
@@ -47,7 +48,7 @@ impl World {
         self.job_done(node, done);
     }
 
-    /// The copy failed, and its sidecar is alive to report it.
+    /// Handles a failed clone whose sidecar is still alive.
     pub(crate) fn copy_fails(&mut self, node: usize) {
         let disk = &mut self.nodes[node].disk;
         if std::mem::take(&mut disk.copying) {
@@ -124,7 +125,7 @@ impl World {
         self.nodes[node].health.replays_until = self.now + backlog;
         let after = backlog + self.span(40, 450);
         self.tree_in(node, after, NodeEvent::PostgresPromotes(id, job));
-        // The job waits for `pg_promote`, but not for ever.
+        // The wait for `pg_promote` has a timeout.
         self.again(node, job, 8, backlog + 30 * SECOND);
     }
 
@@ -181,7 +182,7 @@ impl World {
         data.control_timeline = timeline;
         data.redo = data.end();
         if self.profile.removes_wal {
-            // What slots keep, unless that is more than a slot may.
+            // Retain what the slots need, up to the limit.
             let declared = data.declared.values().map(|slot| slot.from);
             let least = data.slots.values().copied().chain(declared).min();
             let most = Lsn(data.end().0.saturating_sub(SLOT_BYTES_MAX));
@@ -224,7 +225,7 @@ impl World {
             JobKind::Initialize => self.span(200, 1500),
             JobKind::DetachAndReadEnd if self.fault_chance(10) => self.span(100, 2500),
             JobKind::DetachAndReadEnd => self.span(2, 25),
-            // The twin may take its time to stop.
+            // The shadow instance may be slow to stop.
             JobKind::Exchange if self.seed.is_multiple_of(3) => self.span(1, 1500),
             JobKind::Promote { .. } | JobKind::Exchange => self.span(1, 5),
             JobKind::Clone { .. } => self.span(300, 3000),
@@ -243,7 +244,7 @@ impl World {
         let nonce = sidecar.me.nonce;
         let replacing = sidecar.local.replacing().is_some();
         match sidecar.job.as_ref().map(|job| job.id).filter(|_| replacing) {
-            // The job waits for the killed program to end.
+            // The job waits for the killed process to exit.
             Some(id) => {
                 let ends = self.span(1, 300);
                 self.sidecar_in(node, ends, NodeEvent::Job(nonce, id, CANCELLED));

@@ -1,4 +1,4 @@
-//! The lease threads of a sidecar: renewals out, grants in, no decision in between.
+//! A sidecar's lease threads, which send renewals and receive grants without involving the agent.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::mutant::Mutant;
 pub(crate) const HANG: Duration = Duration::from_secs(10);
 
 impl World {
-    /// Begins to collect the lease of `epoch`, and gives up every earlier one.
+    /// Starts acquiring the lease of `epoch`, and drops any earlier one.
     pub fn hold_lease(&mut self, node: usize, epoch: Epoch) {
         let secret: ReleaseSecret = self.rng.random();
         let Some(membership) = self.effective(node).map(|membership| membership.id) else {
@@ -52,7 +52,8 @@ impl World {
         self.sidecar_in(node, 0, NodeEvent::Renew(nonce, epoch));
     }
 
-    /// Renews with the lease time that this node has applied, while its log still names the holder's epoch.
+    /// Renews with the lease time that this node has applied, while its log still names the
+    /// holder's epoch.
     pub(super) fn apply_timing(&mut self, node: usize) {
         let now = self.nodes[node].now(self.now);
         let n = &mut self.nodes[node];
@@ -73,7 +74,7 @@ impl World {
         self.sidecar_in(node, 0, renew);
     }
 
-    /// Lets deadlines without an end pass one lease time from now: the lease that they belong to is given up.
+    /// Limits infinite deadlines to one lease time from now, because their lease is being dropped.
     pub(super) fn end_deadlines(&mut self, node: usize) {
         let now = self.nodes[node].now(self.now);
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
@@ -91,7 +92,7 @@ impl World {
         self.guard_deadline(node, epoch, deadlines.into());
     }
 
-    /// Moves the deadlines of gate and guard to those of the lease that is held. Returns whether one is.
+    /// Sets the gate's and guard's deadlines from the held lease. Returns whether a lease is held.
     pub(super) fn move_deadlines(&mut self, node: usize) -> bool {
         let now = self.nodes[node].now(self.now);
         let (stuck, alone) = (
@@ -179,7 +180,7 @@ impl World {
             NodeEvent::Renew(nonce, epoch),
         );
         if hung && no_end {
-            // It would not end by itself.
+            // This lease would never expire.
             return self.drop_lease(node);
         }
         if hung || stalls {

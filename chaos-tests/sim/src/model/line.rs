@@ -1,5 +1,5 @@
-//! The cluster's line: the history that its primaries write. Faults compare data with it, because they spare the last
-//! copy, and so do judges.
+//! The WAL history that the cluster's primaries write. Checkers compare data with it, as does fault
+//! injection, which spares the last good copy.
 
 use std::collections::BTreeMap;
 
@@ -9,19 +9,19 @@ use crate::model::World;
 use crate::model::observation::Observation;
 use crate::model::wal::DataDirectory;
 
-/// The line as it truly is, whichever member knows it. Only this file changes it.
+/// The cluster's true history, regardless of what members know. Only this file changes it.
 #[derive(Debug, Default)]
 pub struct Line {
-    /// Its records, by chain.
+    /// The chain hash of each record.
     records: Vec<u64>,
     /// The node that writes it, and in which epoch.
     owner: Option<(usize, Epoch)>,
-    /// Epochs that opened, each with the records that its primary had then, by chain.
+    /// For each epoch that opened, the chain hashes of its primary's records at that time.
     openings: BTreeMap<Epoch, Vec<u64>>,
 }
 
 impl Line {
-    /// Its records, by chain.
+    /// The chain hash of each record.
     pub fn records(&self) -> &[u64] {
         &self.records
     }
@@ -41,14 +41,14 @@ impl Line {
         self.openings.keys().last().copied().unwrap_or_default()
     }
 
-    /// Whether this node writes it.
+    /// Whether this node writes the history.
     pub fn is_written_by(&self, node: usize) -> bool {
         self.owner.is_some_and(|(owner, _)| owner == node)
     }
 }
 
 impl World {
-    /// The PostgreSQL of `node` has written: if it is the primary's, the line goes on.
+    /// Extends the history after `node` has written WAL, if it is the primary.
     pub fn written(&mut self, node: usize) {
         let Some((owner, epoch)) = self.line.owner else {
             return;
@@ -65,19 +65,20 @@ impl World {
         }
     }
 
-    /// The first primary has to go on with this data.
+    /// Starts the history from pre-existing data, which the first primary must continue.
     pub(crate) fn line_begins_with(&mut self, data: &DataDirectory) {
         self.line.records = data.chains();
     }
 
-    /// The directory that the last change of version made the cluster's data, until its lead has put it in place.
+    /// The subscriber's shadow directory that the last cutover made the cluster's data, until it is
+    /// swapped into place.
     pub(crate) fn sealed_twin(&self) -> Option<&DataDirectory> {
         let lead = self.index_of(&self.truth.upgrade.as_ref()?.primary)?;
         let twin = &self.nodes[lead].disk.twin.as_ref()?.data;
         (Some(twin.system_identifier) == self.truth.system_identifier).then_some(twin)
     }
 
-    /// The twins have become the cluster's data, and the line is theirs.
+    /// Replaces the history with that of the shadow instances at a cutover.
     pub(crate) fn line_changes_version(&mut self) {
         let records = self.sealed_twin().map(DataDirectory::chains);
         self.line.records = records.unwrap_or_default();
@@ -95,8 +96,8 @@ impl World {
         self.observe(Observation::Opened(node, epoch));
     }
 
-    /// An opening is committed: the history of its primary becomes the cluster's line. The node's data may
-    /// be gone by then, or be a copy of another member's, so the line is what the primary opened with.
+    /// Makes the primary's history the cluster's once its opening is committed. Uses the WAL that
+    /// it opened with, since its data may have been lost or re-cloned by now.
     pub fn line_moves(&mut self) {
         let Some(record) = self.truth.primary() else {
             return;
@@ -112,19 +113,19 @@ impl World {
         self.line.records = match self.line.openings.get(&epoch) {
             Some(opening) if !now.starts_with(opening) => opening.clone(),
             Some(_) => now,
-            // Its gate stays closed until its standbys have what it has.
+            // Its gate stays closed until its standbys have caught up.
             None if is_its_own => now,
             None => return,
         };
     }
 
-    /// Whether another member has data of the cluster's line.
+    /// Whether another member has data within the cluster's history.
     pub(crate) fn others_keep_line(&self, node: usize) -> bool {
         (0..self.nodes.len()).any(|other| other != node && self.is_on_line(other))
     }
 
-    /// Whether the data of `node` is on the cluster's line. Data that was promoted by hand since is
-    /// not; rewound data is worth nothing without its source; and a running job replaces the data.
+    /// Whether the data of `node` is within the cluster's history. Excludes manually promoted data,
+    /// rewound data (useless without its source), and data that a running job may replace.
     pub(crate) fn is_on_line(&self, node: usize) -> bool {
         let n = &self.nodes[node];
         if n.sidecar.as_ref().is_some_and(|s| s.job.is_some()) {

@@ -1,5 +1,5 @@
-//! The simulated world: what pgha runs on, as a model (clocks, network, disks, PostgreSQL, guard and Raft), the sidecars
-//! between them, and how all that breaks.
+//! The simulated world: models of clocks, network, disks, PostgreSQL, guard, Raft and sidecars, and
+//! fault injection for all of them.
 
 pub mod agent;
 mod begin;
@@ -55,47 +55,47 @@ use crate::model::strike::broken_member::Minority;
 use crate::mutant::Mutant;
 use crate::time::{MS, Nanos, SECOND};
 
-/// What a run consists of.
+/// The number of members of each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shape {
     /// Members with a PostgreSQL.
     pub data: usize,
-    /// Members without one.
+    /// Members without a PostgreSQL.
     pub witnesses: usize,
 }
 
-/// What a run is besides its seed.
+/// The options of a run, apart from its seed.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// The rule that is broken in it.
+    /// The deliberately injected bug.
     pub mutant: Option<Mutant>,
     /// Print what happens.
     pub tracing: bool,
-    /// The faults that strike, by their numbers in the plan; all unless given.
+    /// The faults to inject, by index in the plan; `None` means all.
     pub only: Option<BTreeSet<usize>>,
 }
 
 /// A run in progress.
 pub struct World {
-    /// What determines everything.
+    /// The seed that determines the run.
     pub seed: u64,
-    /// The only source of luck.
+    /// The only source of randomness.
     pub rng: StdRng,
     /// Real time.
     pub now: Nanos,
-    /// What is to come.
+    /// Pending events.
     pub queue: Queue,
     /// The nodes.
     pub nodes: Vec<Node>,
     /// `cut[a][b]`: nothing goes from a to b.
     pub cut: Vec<Vec<bool>>,
-    /// How much longer messages of a link take, first the sender.
+    /// The extra delay of each link, by sender and recipient.
     pub slowed: BTreeMap<(usize, usize), Nanos>,
-    /// When each fault that is under way ends, by how it ends.
+    /// When each active fault heals.
     pub mends: BTreeMap<Mend, Nanos>,
-    /// How the network and the faults of this run are.
+    /// The fault profile of this run.
     pub profile: Profile,
-    /// What is to break, by its number.
+    /// The planned faults.
     pub plan: Vec<Planned>,
     /// The replicated log.
     pub raft: Raft,
@@ -103,21 +103,21 @@ pub struct World {
     pub truth: ClusterState,
     /// The history that the cluster's primaries write.
     pub line: Line,
-    /// No more faults.
+    /// When fault injection stopped.
     pub healed: Option<Nanos>,
-    /// The member that stays broken after the mending.
+    /// The member that stays broken after the other faults have healed.
     pub minority: Option<Minority>,
     /// The node that dies in the middle of the next decision that has actions.
     pub dies_in_decision: Option<DiesDeciding>,
-    /// An operator waits for the next promotion, to promote another replica by hand meanwhile.
+    /// At the next promotion, an operator manually promotes another replica concurrently.
     pub by_hand_meanwhile: bool,
-    /// How often an operator has ended a wait that only he can end.
+    /// How often an operator had to unblock the cluster.
     pub operator_helped: u32,
     /// The slot that its consumer read last, and how far.
     pub consumed: Option<(u64, Lsn)>,
-    /// The same for each node that it has read from.
+    /// The slot and position that the consumer last read on each node.
     pub consumed_at: BTreeMap<usize, (u64, Lsn)>,
-    /// The events for the reader of a script, in order; `None` if the faults are random.
+    /// The transcript of a scripted run; `None` if the faults are random.
     pub chronicle: Option<Vec<String>>,
     mutant: Option<Mutant>,
     next_id: u64,
@@ -137,52 +137,52 @@ pub struct DiesDeciding {
 }
 
 impl World {
-    /// Whether this rule is broken in this run.
+    /// Whether this mutant is active.
     pub fn is(&self, mutant: Mutant) -> bool {
         self.mutant == Some(mutant)
     }
 
-    /// A number that was never given before.
+    /// Returns a new unique id.
     pub fn fresh_id(&mut self) -> u64 {
         self.next_id += 1;
         self.next_id
     }
 
-    /// Between so many and so many milliseconds.
+    /// A random duration between `from_ms` and `to_ms`.
     pub fn span(&mut self, from_ms: u64, to_ms: u64) -> Nanos {
         self.rng.random_range(from_ms * MS..=to_ms * MS)
     }
 
-    /// True so many times in a hundred; never once everything is mended.
+    /// Returns true with the given probability, but never after all faults have healed.
     pub fn fault_chance(&mut self, percent: u32) -> bool {
         self.healed.is_none() && self.chronicle.is_none() && self.rng.random_range(0..100) < percent
     }
 
-    /// True so many times in a hundred.
+    /// Returns true with the given probability.
     pub fn chance(&mut self, percent: u32) -> bool {
         self.rng.random_range(0..100) < percent
     }
 
-    /// Lets the sidecar of `node` do something later.
+    /// Schedules an event for the sidecar of `node`.
     pub fn sidecar_in(&mut self, node: usize, after: Nanos, what: NodeEvent) {
         let layer = Layer::Sidecar;
         let at = self.now.saturating_add(after);
         self.queue.push(at, Event::Node { node, layer, what });
     }
 
-    /// Lets the guard or PostgreSQL of `node` do something later.
+    /// Schedules an event for the guard or PostgreSQL of `node`.
     pub fn tree_in(&mut self, node: usize, after: Nanos, what: NodeEvent) {
         let layer = Layer::Tree;
         let at = self.now.saturating_add(after);
         self.queue.push(at, Event::Node { node, layer, what });
     }
 
-    /// Tells the judges what has just happened. They see the world by a shared reference, and so cannot answer.
+    /// Reports an observation to the checkers, which cannot change the world.
     pub(crate) fn observe(&mut self, what: Observation<'_>) {
         self.observer.borrow_mut().observe(self, what);
     }
 
-    /// Counts something.
+    /// Counts an outcome for coverage.
     pub fn count(&mut self, what: &str) {
         self.observe(Observation::Met(what));
     }
@@ -202,7 +202,7 @@ impl World {
         Some(self.nodes[node].sidecar.as_ref()?.me.nonce)
     }
 
-    /// Whether `a` and `b` hear each other.
+    /// Whether `a` and `b` can reach each other.
     pub fn linked(&self, a: usize, b: usize) -> bool {
         a == b || (!self.cut[a][b] && !self.cut[b][a])
     }

@@ -82,7 +82,8 @@ impl World {
         }
     }
 
-    /// A member accepts a call only from a member of the same generation, and both learn of the later generation.
+    /// A member accepts a call only from a member of the same generation, and both learn of the
+    /// later generation.
     pub fn called(&mut self, node: usize, from: usize, generation: Generation, message: Message) {
         let mine = self.nodes[node].disk.generation;
         if generation == mine || self.is(Mutant::OldGenerationVotes) {
@@ -132,7 +133,7 @@ impl World {
         }
     }
 
-    /// Reports come over one stream at a time, in their order.
+    /// Handles a peer's report. Reports use one stream at a time, so they are never reordered.
     fn heard(&mut self, node: usize, sent: Nanos, report: MemberReport) {
         let now = self.nodes[node].now(self.now);
         let Some(sidecar) = &mut self.nodes[node].sidecar else {

@@ -22,19 +22,19 @@ pub struct Node {
     pub name: MemberName,
     /// Data or witness.
     pub kind: MemberKind,
-    /// The highest feature level that its program understands.
+    /// The highest feature level that its binary supports.
     pub knows: Level,
-    /// An older program was installed here at some time.
+    /// Whether its binary was ever downgraded.
     pub stepped_back: bool,
     /// Its clock.
     pub clock: Clock,
     /// Whether it has power.
     pub up: bool,
-    /// Whether everything on it stands still.
+    /// Whether the whole node is frozen.
     pub frozen: bool,
-    /// Whether its sidecar alone stands still.
+    /// Whether only its sidecar is frozen.
     pub sidecar_frozen: bool,
-    /// What happens when it thaws.
+    /// Events deferred until it thaws.
     pub deferred: Vec<Event>,
     /// What survives a crash.
     pub disk: Disk,
@@ -46,17 +46,17 @@ pub struct Node {
     pub guard_released: Epoch,
     /// The sidecar.
     pub sidecar: Option<Sidecar>,
-    /// A sidecar that was started and does not take part in anything yet.
+    /// Set while a new sidecar waits for leftover processes to exit.
     pub claim: Option<Claim>,
-    /// A backend that no process killed works on, for this epoch and until this time.
+    /// A backend that escaped being killed: its epoch, and until when it runs.
     pub straggler: Option<(Epoch, Nanos)>,
-    /// It was ever wiped.
+    /// Whether it was ever wiped.
     pub wiped: bool,
     /// When its data was last removed. What that data held is unknown since, unless `end_held`.
     pub destroyed_at: Option<Nanos>,
     /// An operator ran `pg_ctl promote` on it.
     pub promoted_by_hand: bool,
-    /// Its data is removed as soon as its PostgreSQL has ended.
+    /// Its data will be removed once PostgreSQL has exited.
     pub removal: bool,
     /// The sidecar that held the newest WAL open when the data was removed still runs.
     pub end_held: bool,
@@ -68,15 +68,15 @@ pub struct Node {
     pub disk_stalls: bool,
     /// Nothing reaches the disk of its PostgreSQL's data.
     pub data_disk_stalls: bool,
-    /// What its sidecar's health checks meet.
+    /// Faults that its sidecar's health checks can detect.
     pub health: super::health::HealthFaults,
-    /// The room that a script has left on that disk.
+    /// The free space on the data disk, as set by a script.
     pub room: Room,
-    /// What is wrong with its data.
+    /// Injected integrity problems.
     pub flaws: super::flaws::TrueFlaws,
-    /// Events that wait until that disk accepts writes again.
+    /// Events that wait until the data disk accepts writes again.
     pub waiting_for_disk: Vec<Event>,
-    /// It stays without power until an operator has gone on without it.
+    /// It stays powered off until an operator has recovered the cluster without it.
     pub lost: bool,
 }
 
@@ -85,7 +85,7 @@ pub struct Node {
 pub struct Disk {
     /// The generation of the cluster to which its store belongs.
     pub generation: Generation,
-    /// Its id in the Raft group; `None` while it has no place there.
+    /// Its id in the Raft group; `None` until it has joined.
     pub raft_id: Option<RaftId>,
     /// The id of its store: a new one after the store was lost.
     pub store: String,
@@ -109,13 +109,13 @@ pub struct Disk {
     pub epoch_before_membership: Epoch,
     /// PostgreSQL's directory.
     pub data: Option<DataDirectory>,
-    /// `synchronous_standby_names` in it.
+    /// The configured `synchronous_standby_names`.
     pub told_names: Told,
-    /// The same rows under another major version.
+    /// The shadow instance of a major upgrade.
     pub twin: Option<Twin>,
     /// A step that changes the data was begun and not completed.
     pub marker: bool,
-    /// That step makes a copy beside complete data, which stays complete if the copy fails.
+    /// The marked step is a clone next to complete data, which survives if the clone fails.
     pub copying: bool,
     /// pgha's own `initdb` made the data and it holds nothing yet: if the cluster forms
     /// elsewhere, this data may be replaced.

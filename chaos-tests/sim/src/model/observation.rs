@@ -1,4 +1,4 @@
-//! What a run tells its judges. The model and the faults report what happens, and get no answer.
+//! One-way observations from the model and the faults to the checkers.
 
 use pgha_core::command::Primary;
 use pgha_core::decide::Action;
@@ -12,27 +12,27 @@ use crate::time::Nanos;
 
 /// Something that has just happened.
 pub enum Observation<'a> {
-    /// An outcome under whose name runs are counted.
+    /// A named outcome, counted for coverage.
     Met(&'a str),
     /// This node has decided on this action, and carries it out.
     Acted(usize, &'a Action),
-    /// The sidecar of this node orders its guard to run PostgreSQL as the primary of this epoch.
+    /// This node's sidecar commands its guard to run PostgreSQL as the primary of this epoch.
     StartOrdered(usize, Epoch),
-    /// The guard of this node obeys an order of this epoch to stop PostgreSQL.
+    /// This node's guard accepts a stop command of this epoch.
     StopObeyed(usize, Epoch),
     /// This node has won an election of the Raft leader.
     Elected(usize),
-    /// This node is sent an entry of this feature level, which its program does not know.
+    /// This node receives an entry of a feature level that its binary does not support.
     UnknownSent(usize, Level),
     /// A member continues from the data of another one, or replaces its own by it.
     HistoryShared {
         /// The member.
         node: usize,
-        /// The other one.
+        /// The source member.
         upstream: usize,
-        /// How far both histories are the same, as the programs find it.
+        /// The end of the common history, as PostgreSQL's tools determine it.
         believed: Lsn,
-        /// How far they are, by where each record was first written.
+        /// The actual end of the common history, by the origin of each record.
         truly: Lsn,
     },
     /// This node sends this report to the other members.
@@ -46,7 +46,7 @@ pub enum Observation<'a> {
         /// Whether it starts as a primary.
         primary: bool,
     },
-    /// PostgreSQL has left recovery, as pgha ordered.
+    /// PostgreSQL has left recovery at pgha's request.
     Promoted {
         /// Which node.
         node: usize,
@@ -55,9 +55,9 @@ pub enum Observation<'a> {
         /// Whether it read a history file from beyond that end.
         history_ahead: bool,
     },
-    /// An operator promoted the standby of this node by hand, and it has written its first record.
+    /// An operator manually promoted this node's standby, which has written its first record.
     PromotedByHand(usize),
-    /// This node is about to do this to its twin.
+    /// This node is about to perform the described action on its shadow instance.
     TwinChanged(usize, &'static str),
     /// Applications read on every replica that admits them.
     ReplicasRead,
@@ -72,13 +72,13 @@ pub enum Observation<'a> {
     },
     /// PostgreSQL of this node accepts connections.
     Ready(usize),
-    /// A gate has let the answer to the commit of this session pass.
+    /// The commit acknowledgement of this session has passed the gate.
     Acknowledged(&'a Session),
     /// The gate of this node opens, as the first one of this epoch.
     Opened(usize, Epoch),
-    /// This node leads, and proposes this primary.
+    /// This node, as Raft leader, proposes this primary.
     Proposed(usize, &'a Primary),
-    /// The log has this many entries for good. Before the last of them, the cluster's state was this.
+    /// An entry was committed: the new length of the log, and the state before the entry.
     Committed(usize, &'a ClusterState),
     /// A holder sends a renewal.
     Renewed {
@@ -86,7 +86,7 @@ pub enum Observation<'a> {
         send: u64,
         /// When the holder read the position in it.
         read_at: Nanos,
-        /// What it says.
+        /// The renewal.
         renewal: &'a Renewal<u64>,
     },
     /// A voter has granted a renewal.
@@ -100,12 +100,12 @@ pub enum Observation<'a> {
         /// The number of the renewal.
         send: u64,
     },
-    /// A voter writes a received position to disk, which takes so long.
+    /// A voter persists a received position, taking this long.
     PositionWritten(Nanos),
 }
 
-/// Sees everything, and changes nothing that a run consists of.
+/// Observes a run without affecting it.
 pub trait Observer {
-    /// Called while it happens: `world` is as it is at that moment.
+    /// Called synchronously, with `world` in its state at that instant.
     fn observe(&mut self, world: &World, what: Observation<'_>);
 }

@@ -1,4 +1,5 @@
-//! A sidecar's view of its PostgreSQL (the end of the tree, the files, the answers), and its report of that to the others.
+//! A sidecar's view of its PostgreSQL (process exits, files, probes), and its reports to the other
+//! members.
 
 use pgha_core::decide::{
     Data, DataCluster, Fresh, Input, JobKind, Probe, Releasable, Tree, arrives, report,
@@ -16,7 +17,7 @@ use crate::mutant::Mutant;
 use crate::time::{MS, SECOND};
 
 impl World {
-    /// The sidecar's view after its guard has reported that no process is left.
+    /// Updates the sidecar's view after its guard has reported that no process is left.
     pub fn tree_empty(&mut self, node: usize, ended: Ended) {
         let Ended {
             by,
@@ -32,14 +33,14 @@ impl World {
             return;
         };
         if by.is_some() && by != sidecar.guard {
-            // The sidecar has buried that guard since: its report must not count as one of the next guard.
+            // That guard has since been replaced; its report must not be attributed to the new one.
             return;
         }
         if sidecar.local.tree == Tree::Unknown {
-            // The processes of an earlier sidecar end before this sidecar looks at anything else.
+            // A new sidecar first waits for its predecessor's processes to exit.
             return;
         }
-        // Reading the files requires programs, and takes time.
+        // Reading the files runs external binaries and takes time.
         let nonce = sidecar.me.nonce;
         sidecar.reads_end = reads_end && epoch.is_some();
         sidecar.examining = true;
@@ -88,7 +89,7 @@ impl World {
         self.dirty(node);
     }
 
-    /// The directory of the running PostgreSQL is gone, if it has not ended meanwhile.
+    /// Handles the removal of the data directory under a PostgreSQL that may still be running.
     pub fn data_removed(&mut self, node: usize) {
         if let Some(sidecar) = &mut self.nodes[node].sidecar {
             sidecar.local.finds_removed();
@@ -114,7 +115,7 @@ impl World {
         let end_of = |data: &DataDirectory| (data.timeline(), data.end());
         let mut end = n.disk.data.as_ref().filter(|_| reads_end).map(end_of);
         if n.postgres.is_none() && n.removal {
-            // The member may have given up the last copy meanwhile, and that cannot be undone.
+            // This may have become the last good copy meanwhile, and a wipe cannot be undone.
             n.removal = false;
             if kept {
                 n.disk.data = None;
@@ -154,7 +155,7 @@ impl World {
         }
     }
 
-    /// Plans a probe, because something has changed.
+    /// Schedules a probe because something has changed.
     pub fn probe_soon(&mut self, node: usize) {
         if let Some(nonce) = self.nonce(node) {
             let delay = self.span(1, 6);
@@ -162,7 +163,7 @@ impl World {
         }
     }
 
-    /// One answer of PostgreSQL, if it answers.
+    /// Probes PostgreSQL once.
     pub fn probe_now(&mut self, node: usize) {
         let unseen = self.is(Mutant::HandPromotionUnseen);
         let now = self.nodes[node].now(self.now);
@@ -195,7 +196,7 @@ impl World {
         if matches!(sidecar.local.tree, Tree::Empty | Tree::Unknown) {
             return;
         }
-        // A receiver that the primary turned away has ended by the next look.
+        // A WAL receiver that the primary rejected has exited by the next probe.
         let receiver = postgres.receiver.as_mut().and_then(|r| match r.attached {
             Some(_) => r.process,
             None => r.process.take(),

@@ -1,5 +1,5 @@
-//! The model PostgreSQL: a process tree over a data directory. On a stalled disk it answers queries, and all that has to reach the
-//! disk waits.
+//! The model PostgreSQL: a process tree over a data directory. On a stalled disk it answers
+//! queries, and all that has to reach the disk waits.
 
 use std::collections::BTreeMap;
 
@@ -201,7 +201,7 @@ impl World {
         let end = data.end();
         postgres.writable = true;
         postgres.receiver = None;
-        // The promotion ends the readers.
+        // Promotion terminates the queries that block replay.
         postgres.replayed = None;
         postgres.holds_next = false;
         data.was_primary = true;
@@ -225,7 +225,8 @@ impl World {
     pub(crate) fn waits_for_disk(&self, node: usize, what: &NodeEvent) -> bool {
         self.nodes[node].data_disk_stalls
             && match what {
-                // Recovery ends with a checkpoint, a promotion with a record, an orderly stop with both.
+                // Recovery ends with a checkpoint, a promotion with a record, an orderly stop with
+                // both.
                 NodeEvent::PostgresReady(_)
                 | NodeEvent::PostgresPromotes(..)
                 | NodeEvent::PostgresEnds(_, StopMode::Fast, _)
@@ -245,13 +246,14 @@ impl World {
             | JobKind::Clone { .. }
             | JobKind::Rewind { .. }
             | JobKind::Checkpoint { .. } => true,
-            // Only the row that names the new timeline waits: the wait for the promotion has its own end.
+            // Only the fork id row waits for the disk; the wait for the promotion has its own
+            // timeout.
             JobKind::Promote { .. } => step == 2,
             JobKind::DetachAndReadEnd => false,
         })
     }
 
-    /// What waited for the disk happens now.
+    /// Ends the stall and requeues the events that waited for the disk.
     pub(crate) fn data_disk_goes_on(&mut self, node: usize) {
         let n = &mut self.nodes[node];
         n.data_disk_stalls = false;
@@ -266,7 +268,7 @@ impl World {
         self.mend_in(from_ms, to_ms, Mend::DataDisk(node));
     }
 
-    /// The primary's disk stalls for longer than it may.
+    /// Stalls the primary's disk for longer than is tolerated.
     pub(crate) fn data_disk_hangs(&mut self) {
         let primary = self.truth.primary().map(|record| record.node.clone());
         if let Some(primary) = primary.and_then(|name| self.index_of(&name)) {
@@ -274,7 +276,8 @@ impl World {
         }
     }
 
-    /// A primary that is started in place replays its WAL, and hangs in I/O that the sidecar's test does not meet.
+    /// Crashes the primary and hangs its crash recovery in I/O that the sidecar's test write does
+    /// not detect.
     pub(crate) fn recovery_stalls(&mut self) {
         let primary = self.truth.primary().map(|record| record.node.clone());
         if let Some(primary) = primary.and_then(|name| self.index_of(&name)) {

@@ -1,5 +1,5 @@
-//! Applications that read on standbys: the port that admits them, and a reader that holds up replay, so that PostgreSQL does
-//! not show what the standby received since.
+//! Reads on standbys: admission at the read-only port, and recovery conflicts, in which a query
+//! blocks replay and hides the WAL received since.
 
 use pgha_core::decide::Arrives;
 use pgha_core::report::Reading;
@@ -12,25 +12,25 @@ use crate::model::wal::{Record, RecordKind};
 use crate::mutant::Mutant;
 use crate::time::{MS, Nanos};
 
-/// Counts looks at the data that did not see all of it.
+/// The outcome name for inspecting data before all WAL was replayed.
 pub(crate) const HELD: &str = "settled before all was replayed";
 /// How long the sidecar waits for the replay of what was received.
 const CATCH_UP: Nanos = 150 * MS;
 
 impl Node {
-    /// Whether applications find a standby there.
+    /// Whether PostgreSQL runs here as a standby.
     pub(crate) fn reads_standby(&self) -> bool {
         self.postgres_runs() && self.postgres.as_ref().is_some_and(|p| !p.writable)
     }
 
-    /// Whether nobody holds up replay.
+    /// Whether no query blocks replay.
     pub(crate) fn replay_is_free(&self) -> bool {
         self.postgres.as_ref().is_none_or(|p| p.replayed.is_none())
     }
 }
 
 impl World {
-    /// On this node or the next that has a standby.
+    /// Blocks replay on this node, or on the next one that has a standby.
     pub(crate) fn hold_replay(&mut self, node: usize) {
         let count = self.nodes.len();
         let mut all = (0..count).map(|further| (node + further) % count);
@@ -61,7 +61,7 @@ impl World {
         }
     }
 
-    /// A standby has received more, from its record of this number on.
+    /// Blocks replay if a newly received record, from index `from` on, conflicts with a query.
     pub(crate) fn reader_meets(&mut self, node: usize, from: usize) {
         let before_row = self.now.is_multiple_of(2);
         let n = &mut self.nodes[node];
@@ -79,7 +79,7 @@ impl World {
         }
     }
 
-    /// How long a look at the data waits for replay.
+    /// How long an inspection of the data waits for replay.
     pub(crate) fn catches_up(&self, node: usize) -> Option<Nanos> {
         let postgres = self.nodes[node].postgres.as_ref()?;
         postgres.replayed?;
@@ -90,11 +90,11 @@ impl World {
     }
 }
 
-/// From the end of recovery until the sidecar knows of it, through an event of the file system.
+/// The delay until a file system event informs the sidecar of the end of recovery.
 const NOTICE: Nanos = 2 * MS;
 
 impl World {
-    /// The standby was promoted by hand.
+    /// Schedules the sidecar's detection of a manual promotion.
     pub(crate) fn notices_end_of_recovery(&mut self, node: usize) {
         if let Some(nonce) = self.nonce(node) {
             self.sidecar_in(node, NOTICE, NodeEvent::LeftRecovery(nonce));
@@ -111,7 +111,7 @@ impl World {
         self.dirty(node);
     }
 
-    /// The port of this member admits readers, or does not, and so does its health check.
+    /// Updates whether this member's read-only port and health check admit readers.
     pub(crate) fn admits_readers(
         &mut self,
         node: usize,

@@ -1,5 +1,5 @@
-//! The receiver of a standby: attaches to a slot as PostgreSQL would, and is judged by what is true. There is room for few slots,
-//! and old ones keep WAL until they are dropped.
+//! A standby's WAL receiver, which attaches to a slot as PostgreSQL would and is checked against
+//! the true history. Slots are limited in number, and old ones retain WAL until they are dropped.
 
 use pgha_core::decide::{Upstream, slot_name};
 use rand::Rng;
@@ -13,7 +13,8 @@ use crate::mutant::Mutant;
 use crate::time::MS;
 
 impl World {
-    /// Orders the receiver to follow `upstream`. The order waits for its turn at PostgreSQL like everything else.
+    /// Requests that the WAL receiver follow `upstream`. The request is queued like all other work
+    /// for PostgreSQL.
     pub(crate) fn follow(&mut self, node: usize, upstream: Upstream) {
         let now = self.nodes[node].now(self.now);
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
@@ -34,8 +35,8 @@ impl World {
         }
     }
 
-    /// The turn of such an order has come. If a job or a start has overtaken it, it must not
-    /// take effect: the standby would receive more than it has reported.
+    /// Executes a queued request to follow, unless a job or a start superseded it: the standby
+    /// would then receive more WAL than it has reported.
     pub(crate) fn point_ordered(&mut self, node: usize, number: u64, upstream: Upstream) {
         let obeys = self.is(Mutant::FollowNotCalledOff);
         let runs = self.nodes[node].postgres_runs();
@@ -53,13 +54,13 @@ impl World {
         self.dirty(node);
     }
 
-    /// The receiver of what runs has this upstream from now on.
+    /// Points the running PostgreSQL's WAL receiver at `upstream`.
     pub(crate) fn point(&mut self, node: usize, upstream: Upstream) {
         let from = self.index_of(&upstream.node);
         let (Some(postgres), Some(from)) = (&mut self.nodes[node].postgres, from) else {
             return;
         };
-        // The standby was promoted by hand since the last look, and no receiver starts there any more.
+        // No WAL receiver starts on a standby that was manually promoted since the last probe.
         if !postgres.writable {
             postgres.receiver = Some(Receiver {
                 from,
@@ -74,7 +75,7 @@ impl World {
         self.dirty(node);
     }
 
-    /// One look of a receiver for more WAL.
+    /// Polls the upstream once for more WAL.
     pub fn stream(&mut self, node: usize, id: u64) {
         let Some(postgres) = self.nodes[node].postgres.as_ref().filter(|p| p.id == id) else {
             return;
@@ -118,7 +119,7 @@ impl World {
         }
     }
 
-    /// Attaches it to the primary, whatever either of them holds.
+    /// Mutant only: attaches the standby to the primary without comparing their histories.
     pub(crate) fn follows_whoever(&mut self, node: usize) {
         if !self.is(Mutant::AttachedUncompared) {
             return;
@@ -281,7 +282,8 @@ impl World {
 const SLOTS_MAX: usize = 10;
 
 impl DataDirectory {
-    /// Makes the missing slots, from the last checkpoint on. False if there is no room for all.
+    /// Creates the missing slots at the last checkpoint. Returns false if the slot limit is
+    /// reached.
     fn make_slots(&mut self, names: &[String]) -> bool {
         let kept = self.redo.max(self.kept_from);
         for name in names {
@@ -297,7 +299,8 @@ impl DataDirectory {
         self.slots.retain(|name, _| names.contains(name));
     }
 
-    /// Makes the missing slots, and drops others only if there is no room. False if there is still none.
+    /// Creates the missing slots, dropping others only if the limit is reached. Returns false if
+    /// they still do not fit.
     fn make_slots_in_place(&mut self, names: &[String]) -> bool {
         if self.make_slots(names) {
             return true;

@@ -1,4 +1,4 @@
-//! Replaces a member's own data by that of another one: by a clone, or as `pg_rewind` does it.
+//! Replaces a member's data with another's, by base backup or as `pg_rewind` does.
 
 use pgha_core::decide::JobDone;
 use pgha_core::journal::LostRange;
@@ -41,7 +41,7 @@ impl World {
         (!known).then_some(settled.timeline)
     }
 
-    /// The data of `from`, if it can be copied right now and the copy has begun.
+    /// The data of `from`, if the job has begun and the source can be read now.
     fn source(&mut self, node: usize, from: &MemberName) -> Option<DataDirectory> {
         let source = self.index_of(from)?;
         let good = self.answers(node, from)
@@ -68,7 +68,8 @@ impl World {
         }
     }
 
-    /// What a member had beyond the point where it left the line of `copy`, if anything.
+    /// Counts, for coverage, whether the member discards WAL that diverged from the history of
+    /// `copy`.
     fn count_fork(&mut self, node: usize, copy: &DataDirectory) {
         let own = self.nodes[node].disk.data.as_ref();
         let Some(own) = own.filter(|own| own.system_identifier == copy.system_identifier) else {
@@ -83,7 +84,7 @@ impl World {
         }
     }
 
-    /// What this node has beyond the line of the primary, and how many commits are in it.
+    /// This node's WAL that diverged from the primary's history, and the number of commits in it.
     fn gives_up(&self, node: usize) -> Option<((Epoch, LostRange), u64)> {
         let n = &self.nodes[node];
         let state = &n.disk.state;
@@ -130,10 +131,12 @@ impl World {
         }
         self.count_fork(node, &copy);
         let lost = self.gives_up(node);
-        // The pages are as new as the source; the WAL between its checkpoint and them is copied or not.
+        // The pages are as new as the source; the WAL between its checkpoint and them is copied or
+        // not.
         let mut redo = copy.redo;
         if self.is(Mutant::RewoundAnswersEarly) {
-            // Replay begins at the last checkpoint before the fork, and the data answers from there on.
+            // Replay begins at the last checkpoint before the fork, and the data answers from there
+            // on.
             redo = own_redo.min(believed);
         } else {
             copy.consistent_at = copy.end();

@@ -1,4 +1,4 @@
-//! A member finds out what its data holds, once nothing more is received.
+//! The job that stops a member's WAL receiver and reads its final WAL position.
 
 use pgha_core::decide::JobDone;
 
@@ -9,7 +9,7 @@ use crate::mutant::Mutant;
 /// How long a job tries to open a session.
 const CONNECT_MAX: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// The name under which the runs are counted in which a standby did not leave its primary.
+/// The outcome name for a standby that did not detach from its primary.
 pub(crate) const CLINGS: &str = "a standby clings to its primary";
 
 impl World {

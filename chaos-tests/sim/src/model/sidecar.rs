@@ -1,4 +1,4 @@
-//! The memory of a sidecar process.
+//! The in-memory state of a sidecar process.
 
 use std::collections::BTreeMap;
 
@@ -17,15 +17,16 @@ use crate::time::Nanos;
 /// A job and its number.
 #[derive(Clone, Debug)]
 pub struct RunningJob {
-    /// Its number. A late end of an earlier job carries another one.
+    /// The job's id, which distinguishes it from an earlier job that finishes late.
     pub id: u64,
-    /// What.
+    /// The kind of job.
     pub kind: JobKind,
-    /// The timeline of the data, if the member knew of no assignment by the cluster when the job began.
+    /// The timeline of the data, if the member knew of no assignment by the cluster when the job
+    /// began.
     pub unassigned: Option<TimelineId>,
 }
 
-/// The sidecar's memory.
+/// A sidecar's in-memory state.
 #[derive(Debug)]
 pub struct Sidecar {
     /// Its identity.
@@ -40,7 +41,7 @@ pub struct Sidecar {
     pub renews_at: Nanos,
     /// What the secret of the epoch that it collects or holds hashes to.
     pub release_hash: ReleaseHash,
-    /// Secrets that no guard has: not yet, or not any more.
+    /// Release secrets that no guard currently holds.
     pub secrets: BTreeMap<Epoch, ReleaseSecret>,
     /// The guard that it started.
     pub guard: Option<u64>,
@@ -56,7 +57,7 @@ pub struct Sidecar {
     pub session_epoch: Epoch,
     /// The reports that it received from other members.
     pub peers: BTreeMap<MemberName, Heard>,
-    /// When these members sent them.
+    /// When each member sent its latest report.
     pub reported: BTreeMap<MemberName, Nanos>,
     /// When it noticed certain events.
     pub noticed: Noticed,
@@ -64,21 +65,22 @@ pub struct Sidecar {
     pub raft: RaftMemory,
     /// A decision is due.
     pub decision_due: bool,
-    /// Only the newest wake counts.
+    /// The number of the latest wake timer; older timers are ignored.
     pub wake: u64,
     /// The last report that it sent, and when.
     pub told: Option<(MemberReport, Mono)>,
-    /// PostgreSQL is being told which standbys to wait for.
+    /// A change of the synchronous standby set is being applied to PostgreSQL.
     pub synchronizing: bool,
     /// Copies of slots are being compared with the primary's.
     pub comparing: bool,
-    /// Copies of slots that the next start of PostgreSQL brings.
+    /// Slot copies to install at the next start of PostgreSQL.
     pub loaded: BTreeMap<String, DeclaredAt>,
     /// The job that runs.
     pub job: Option<RunningJob>,
-    /// What it does with its twin.
+    /// The current work on its shadow instance.
     pub twin: Option<TwinWork>,
-    /// The number of the newest order to follow a member. A job and a start raise it, which cancels that order.
+    /// The number of the latest request to follow a member. A job or a start increments it, which
+    /// cancels the request.
     pub following: u64,
     /// The adoption that is being written, for a grant.
     pub adopting: Option<Epoch>,
@@ -88,17 +90,17 @@ pub struct Sidecar {
     pub silent_since: Option<Mono>,
     /// The applications that may read here.
     pub readers: Readers,
-    /// Whether its port admits them.
+    /// Whether its read-only port admits clients.
     pub serves_readers: bool,
-    /// Until when load balancers may lead readers here.
+    /// Until when its health check lets load balancers send reads here.
     pub welcomes_until: Option<Mono>,
     /// The reasons for its present state.
     pub why: Why,
     /// The data directory is being read after the tree ended.
     pub examining: bool,
-    /// A primary ended last, and the end of its WAL can be read.
+    /// The last PostgreSQL to exit was a primary, and its end of WAL can be read.
     pub reads_end: bool,
-    /// Sessions are being ended for a handover.
+    /// Sessions are being drained for a handover.
     pub draining: bool,
 }
 
@@ -107,11 +109,11 @@ pub struct Sidecar {
 pub struct RaftMemory {
     /// The Raft leader, if known, and when this member last heard from it.
     pub leader: Option<(usize, Mono)>,
-    /// Of a leader: when each follower last answered.
+    /// Leader only: when each follower last responded.
     pub answers: BTreeMap<RaftId, Mono>,
     /// What the Raft leader reported as committed.
     pub committed: usize,
-    /// A current Raft leader has reported it since this process started.
+    /// Whether a current Raft leader has reported the commit index since this process started.
     pub told: bool,
     /// When leadership was last offered.
     pub transfer_tried: Option<Mono>,
@@ -119,7 +121,7 @@ pub struct RaftMemory {
     pub proposal: Option<(u64, Mono)>,
     /// The view that decisions get.
     pub view: RaftView,
-    /// What that view was made from.
+    /// The inputs from which `view` was computed.
     pub seen: Option<Facts>,
 }
 

@@ -1,4 +1,4 @@
-//! A sidecar process starts.
+//! Startup of a sidecar process.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::mutant::Mutant;
 use crate::time::MS;
 
 impl World {
-    /// A new sidecar process has its node to itself: no earlier one runs any more. It was started at `since`.
+    /// Initializes a sidecar that was started at `since`, once no earlier one runs on the node.
     pub(crate) fn takes_part(&mut self, node: usize, since: Mono) {
         if self.nodes[node].disk.raft_id.is_none() {
             return self.asks_for_place(node);
@@ -94,7 +94,7 @@ impl World {
         self.dirty(node);
     }
 
-    /// Nothing that an earlier sidecar left runs any more.
+    /// Continues startup once all leftover processes have exited.
     pub fn leftovers_gone(&mut self, node: usize) {
         if self.nodes[node].postgres.is_some() {
             let nonce = self.nonce(node).unwrap_or_default();

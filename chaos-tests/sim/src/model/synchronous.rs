@@ -1,6 +1,6 @@
-//! Commits wait for standbys, and for a receiver outside of the cluster, by `synchronous_standby_names`, which the postmaster, each
-//! walsender and the checkpointer read when they get to it. What a confirmation then releases is PostgreSQL's rule, as
-//! [`pgha_core::sync`] has it.
+//! Synchronous replication to standbys and to an external receiver. The postmaster, each walsender
+//! and the checkpointer reload `synchronous_standby_names` independently. Commits are released by
+//! PostgreSQL's rule, as implemented in [`pgha_core::sync`].
 
 use std::sync::LazyLock;
 
@@ -14,7 +14,7 @@ use crate::model::event::NodeEvent;
 use crate::mutant::Mutant;
 use crate::time::Nanos;
 
-/// What the file says.
+/// A value of `synchronous_standby_names`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Told {
     /// The standbys.
@@ -50,7 +50,7 @@ impl Told {
 pub struct WalSender {
     /// The receiver that it sends to.
     process: u64,
-    /// What it has read.
+    /// The setting that it has loaded.
     told: Told,
     /// When it began.
     since: Nanos,
@@ -61,7 +61,8 @@ fn micros(now: Nanos) -> i64 {
     i64::try_from(now / 1000).unwrap_or(i64::MAX)
 }
 
-/// The first settings of a cluster whose commits wait. Not drawn at random, so that the rest of the seed stays the same.
+/// The first settings of a cluster whose commits wait. Not drawn at random, so that the rest of the
+/// seed stays the same.
 pub(crate) fn drawn(seed: u64, data: usize, may_block: bool, settings: Settings) -> Settings {
     let others = data.saturating_sub(1);
     let some = (seed / 2).checked_rem(others.saturating_sub(1) as u64);
@@ -88,7 +89,7 @@ pub(crate) fn drawn(seed: u64, data: usize, may_block: bool, settings: Settings)
 }
 
 impl World {
-    /// The configuration that PostgreSQL is about to be started with.
+    /// Writes the setting with which PostgreSQL is about to start.
     pub(crate) fn configure_start(&mut self, node: usize, tree: &Tree) {
         let n = &mut self.nodes[node];
         let told = Told::at_start(&n.disk.state, tree);
@@ -99,7 +100,7 @@ impl World {
         n.disk.told_names = told;
     }
 
-    /// Writes the file, and has PostgreSQL read it.
+    /// Writes the setting and makes PostgreSQL reload it.
     pub(crate) fn synchronize(&mut self, node: usize, set: SyncSet<MemberName>, barrier: bool) {
         let n = &self.nodes[node];
         let id = n.postgres.as_ref().map(|postgres| postgres.id);
@@ -162,7 +163,7 @@ impl World {
         self.dirty(node);
     }
 
-    /// How long a process takes to read the file again.
+    /// How long a process takes to reload its configuration.
     fn reads_in(&mut self) -> Nanos {
         match self.fault_chance(10) {
             true => self.span(20, 1500),
@@ -201,7 +202,7 @@ impl World {
         }
     }
 
-    /// Ends the walsenders of these standbys, whose receivers try again.
+    /// Terminates the walsenders of these standbys, whose receivers then reconnect.
     pub(crate) fn reconnect(&mut self, node: usize, standbys: &[MemberName]) {
         let now = self.nodes[node].now(self.now);
         if let Some(sidecar) = &mut self.nodes[node].sidecar {
@@ -226,7 +227,8 @@ impl World {
         }
     }
 
-    /// The walsenders of `node`: standby, what each has read, and how far its standby has confirmed.
+    /// The walsenders of `node`: standby, what each has read, and how far its standby has
+    /// confirmed.
     fn senders(&self, node: usize) -> Vec<(&MemberName, &SyncSet<MemberName>, Lsn, Nanos)> {
         let Some(postgres) = &self.nodes[node].postgres else {
             return Vec::new();
@@ -247,7 +249,7 @@ impl World {
         sending.collect()
     }
 
-    /// What PostgreSQL shows of them.
+    /// The walsenders of `node`, as `pg_stat_replication` shows them.
     pub(crate) fn senders_shown(&self, node: usize) -> Vec<Sender> {
         let senders = self.senders(node).into_iter();
         let shown = senders.map(|(standby, set, flushed, since)| Sender {
@@ -259,11 +261,11 @@ impl World {
         shown.collect()
     }
 
-    /// Whether this PostgreSQL lets a client go whose commit ends at `end`.
+    /// Whether PostgreSQL releases a client whose commit ends at `end`.
     pub(crate) fn is_let_go(&self, node: usize, end: Lsn) -> bool {
         let n = &self.nodes[node];
         let Some(postgres) = &n.postgres else {
-            // A backend that waits when PostgreSQL ends tells its client nothing.
+            // A backend that is still waiting when PostgreSQL exits sends no acknowledgement.
             return !n.disk.told_names.waits();
         };
         if !postgres.waits {
@@ -286,14 +288,15 @@ impl World {
     }
 }
 
-/// Its walsender, among those of the nodes.
+/// The key of the external receiver's walsender, in place of a node index.
 pub(crate) const OUTSIDE: usize = usize::MAX;
 
-/// It calls itself by the name of its slot.
+/// The external receiver's name, which is also its slot's.
 pub(crate) static NAME: LazyLock<MemberName> = LazyLock::new(|| MemberName::from("outside"));
 
 impl World {
-    /// It connects through the gate of this node, receives, stands still, or goes away.
+    /// Runs one step of the external receiver: connect through this node's gate, receive, stall or
+    /// disconnect.
     pub(crate) fn receive_outside(&mut self, node: usize) {
         if self.truth.receiver().is_none() {
             return;

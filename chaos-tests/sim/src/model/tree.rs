@@ -13,31 +13,31 @@ use crate::time::Nanos;
 /// PostgreSQL's process tree.
 #[derive(Clone, Debug)]
 pub struct Postgres {
-    /// Tells one start from the next.
+    /// Distinguishes one start from the next.
     pub id: u64,
     /// The epoch that the guard holds it for as a primary.
     pub epoch: Option<Epoch>,
     /// Kept on its timeline.
     pub pinned: bool,
-    /// The timeline that its recovery heads for.
+    /// The recovery target timeline.
     pub target: TimelineId,
     /// It accepts connections.
     pub ready: bool,
     /// It replays, and is not consistent yet.
     pub recovering: bool,
-    /// It is no standby.
+    /// It is not in recovery.
     pub writable: bool,
-    /// It was ordered to stop.
+    /// The requested stop mode, if any.
     pub stopping: Option<StopMode>,
-    /// It answers no query, and ends only when killed.
+    /// It answers no query, and exits only when killed.
     pub hung: bool,
-    /// Replay waits for a reader after so many records.
+    /// The number of records after which a query blocks replay.
     pub replayed: Option<usize>,
     /// Replay will wait for a reader where the next timeline begins.
     pub holds_next: bool,
     /// It serves clients, and does not answer its sidecar.
     pub deaf: bool,
-    /// It takes no other settings, and does not leave the primary that it follows.
+    /// It ignores configuration reloads, and so stays attached to its primary.
     pub clings: bool,
     /// The flush position that its sidecar read last, and when.
     pub figure: Option<(Nanos, Lsn)>,
@@ -45,32 +45,33 @@ pub struct Postgres {
     pub headless: bool,
     /// Its WAL receiver, if it has one.
     pub receiver: Option<Receiver>,
-    /// Which standbys its postmaster has read to wait for.
+    /// The `synchronous_standby_names` that its postmaster has loaded.
     pub told: Told,
-    /// Whether its backends wait for any.
+    /// Whether its backends wait for standbys.
     pub waits: bool,
     /// Its walsenders, by the node that each sends to.
     pub senders: BTreeMap<usize, WalSender>,
     /// How far the receiver outside of the cluster has confirmed.
     pub outside: Lsn,
-    /// The epoch of the order that started it, or made it a primary's.
+    /// The epoch of the command that started it or made it a primary's tree.
     pub ordered: Epoch,
-    /// When the guard suspends and empties the tree, by its node's clock: the last deadlines for its epoch that it received.
+    /// When the guard suspends and empties the tree, by its node's clock: the last deadlines for
+    /// its epoch that it received.
     pub deadlines: Option<TreeDeadlines>,
-    /// When the guard looks at these next.
+    /// When the guard next checks the deadlines.
     pub judged_at: Nanos,
-    /// Set while the guard keeps it suspended: what it does once it is resumed.
+    /// While the guard keeps it suspended: the events deferred until it resumes.
     pub suspended: Option<Vec<NodeEvent>>,
 }
 
-/// A receiver.
+/// A WAL receiver.
 #[derive(Clone, Debug)]
 pub struct Receiver {
-    /// From which node.
+    /// The upstream node.
     pub from: usize,
-    /// The slot there.
+    /// The slot on the upstream.
     pub slot: String,
-    /// The start of PostgreSQL there; none while it is not connected.
+    /// The id of the upstream's PostgreSQL; `None` while disconnected.
     pub attached: Option<u64>,
     /// Its process, while there is one.
     pub process: Option<u64>,
@@ -79,11 +80,11 @@ pub struct Receiver {
 /// The guard of a node.
 #[derive(Clone, Debug, Default)]
 pub struct Guard {
-    /// Tells it from the one before.
+    /// Distinguishes this guard from its predecessor.
     pub id: u64,
     /// Whether the process lives.
     pub alive: bool,
-    /// Whether it alone stands still.
+    /// Whether only the guard is frozen.
     pub frozen: bool,
     /// Events that reached it while it was frozen, in this order.
     pub waiting: Vec<NodeEvent>,
@@ -93,21 +94,21 @@ pub struct Guard {
     pub board: Option<(Epoch, TreeDeadlines)>,
     /// The last epoch whose tree it has seen end.
     pub ended: Epoch,
-    /// The highest epoch that any order carried.
+    /// The highest epoch of any command received.
     pub seen: Epoch,
     /// The epoch that it can release once the tree is empty.
     pub secret: Option<(Epoch, ReleaseSecret)>,
-    /// The end of a tree that its sidecar has not acknowledged.
+    /// A tree exit that its sidecar has not acknowledged.
     pub unanswered: Option<Unanswered>,
 }
 
 /// An epoch whose tree is empty and which has not been released yet.
 #[derive(Clone, Debug)]
 pub struct Unanswered {
-    /// Which.
+    /// The epoch.
     pub epoch: Epoch,
     /// Its secret.
     pub secret: ReleaseSecret,
-    /// What made the tree end.
+    /// Why the tree exited.
     pub why: String,
 }

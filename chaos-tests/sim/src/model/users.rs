@@ -1,5 +1,4 @@
-//! What users have beside their tables: slots that they declared, the consumer of one of them, loads of much data, and
-//! poolers.
+//! User workloads: declared replication slots, a logical consumer, bulk loads, and poolers.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -25,7 +24,7 @@ const COMPARING: Nanos = 3 * SECOND;
 const LOAD_BYTES: u64 = 20 << 20;
 
 impl DataDirectory {
-    /// What PostgreSQL shows of them.
+    /// The declared slots, as PostgreSQL reports them.
     pub(crate) fn user_slots(&self) -> Vec<UserSlot> {
         let slots = self.declared.iter().map(|(name, slot)| UserSlot {
             name: name.clone(),
@@ -39,13 +38,14 @@ impl DataDirectory {
         slots.collect()
     }
 
-    /// Before a promotion: a consumer that went on with one of these copies would miss changes.
+    /// Drops, before a promotion, the slot copies on which a consumer would miss changes.
     pub(crate) fn drop_unsafe_copies(&mut self, copies: &Copies) {
         self.declared
             .retain(|name, slot| !slot.logical || copies.serves(name));
     }
 
-    /// PostgreSQL starts with copies that were read from the primary. Until then a physical slot has kept the WAL.
+    /// Installs the slot copies read from the primary when PostgreSQL starts. Until then a physical
+    /// slot has retained the WAL.
     pub(crate) fn take_copies(&mut self, loaded: BTreeMap<String, DeclaredAt>) {
         for (name, copy) in loaded {
             let place = self.declared.get_mut(&name);
@@ -56,7 +56,8 @@ impl DataDirectory {
     }
 }
 
-/// The first settings of a cluster with such users. Loss is allowed: each load is more than the usual limit.
+/// The initial settings for a run with user workloads. Any loss is allowed, since each bulk load
+/// exceeds the default limit.
 pub(crate) fn declares(seed: u64, settings: Settings) -> Settings {
     let feed = DeclaredSlot::Logical {
         database: "app".to_owned(),
@@ -71,7 +72,7 @@ pub(crate) fn declares(seed: u64, settings: Settings) -> Settings {
 }
 
 impl World {
-    /// Moves the slots of members that do not read here.
+    /// Advances the slots of members that do not stream from this node.
     pub(crate) fn advance_slots(&mut self, node: usize, slots: &[(String, Lsn)]) {
         let n = &mut self.nodes[node];
         if !n.postgres_runs() {
@@ -111,7 +112,7 @@ impl World {
             let logical = from.is_none() && declared.is_some_and(|slot| !slot.is_physical());
             let place = from.map_or(data.end(), |from| from.max(data.redo).max(data.kept_from));
             if let Some(slot) = data.declared.get_mut(name) {
-                // The same order again changes nothing, and the consumer alone moves a logical slot.
+                // The action is idempotent, and only its consumer advances a logical slot.
                 if from.is_some() && !slot.logical {
                     slot.from = slot.from.max(place);
                 }
@@ -152,7 +153,8 @@ impl World {
         }
     }
 
-    /// Moves the copies to where the consumers are, and reads those that the next start is to bring.
+    /// Advances slot copies to their consumers' positions, and loads those to install at the next
+    /// start.
     pub(crate) fn compares(
         &mut self,
         node: usize,
@@ -204,7 +206,7 @@ impl World {
         self.dirty(node);
     }
 
-    /// A consumer reads what is new, and another client loads much at once.
+    /// Lets the consumer read new changes, or another client run a bulk load.
     pub(crate) fn users_work(&mut self, node: usize) {
         if !self.profile.users || !self.admits(node) || self.chance(80) {
             return;
@@ -229,9 +231,10 @@ impl World {
         feed.from = from.max(end);
         self.consumed = Some((feed.made, feed.from));
         let here = self.consumed_at.insert(node, (feed.made, feed.from));
-        // An operator may go back to a former primary, whose slot stands where the consumer left it, on another timeline.
+        // An operator may go back to a former primary, whose slot stands where the consumer left
+        // it, on another timeline.
         let before = here.filter(|here| *here == (feed.made, from)).or(before);
-        // A new slot begins without what was before, and the journal says so.
+        // A recreated slot lacks earlier changes, and the journal records that.
         let read = before.filter(|(made, _)| *made == feed.made);
         let read = read.map(|(_, read)| read);
         self.observe(Observation::Consumed { node, from, read });
@@ -245,7 +248,7 @@ impl World {
         n.sidecar_runs() && n.writable() && gate.is_some_and(|gate| gate.may_pass(n.now(self.now)))
     }
 
-    /// The pooler of this node holds its clients for as long as a primary that hands over wants that.
+    /// Pauses this node's pooler for as long as a primary requests that for a handover.
     pub(crate) fn pools(&mut self, node: usize) {
         if !self.profile.users {
             return;

@@ -1,5 +1,5 @@
-//! Members of several versions in one cluster: each node runs a program that knows commands up to some feature level,
-//! and gets another program at some of its starts.
+//! Rollouts of pgha in a mixed-version cluster. Each node's binary supports commands up to some
+//! feature level, and may be replaced at a restart.
 
 use pgha_core::{Command, Level};
 
@@ -11,7 +11,7 @@ use crate::time::SECOND;
 
 /// The level of the next version of pgha: its members raise the cluster's level beyond today's.
 pub(crate) const NEWEST: Level = Level(Level::KNOWN.0 + 1);
-/// Those of the releases, and of the next one.
+/// The feature levels of all releases, and of the next one.
 const RELEASED: [Level; 5] = [
     Level::FIRST,
     Level::SECOND,
@@ -20,7 +20,8 @@ const RELEASED: [Level; 5] = [
     NEWEST,
 ];
 
-/// The program of each node at first. Not drawn at random, so that the rest of the seed stays the same.
+/// The initial feature level of each node. Not drawn at random, so that the rest of the seed stays
+/// the same.
 pub(crate) fn drawn(seed: u64, count: usize) -> Vec<Level> {
     let mixed = |node: usize, releases| RELEASED[(node + (seed / 12) as usize) % releases];
     let knows = |node: usize| match seed / 3 % 4 {
@@ -32,7 +33,7 @@ pub(crate) fn drawn(seed: u64, count: usize) -> Vec<Level> {
     (0..count).map(knows).collect()
 }
 
-/// The lowest level at which a program understands an entry, and what it makes of the state.
+/// The lowest level at which a binary understands an entry and the resulting state.
 fn needs(entry: &Entry) -> Level {
     match entry {
         Entry::Command(Command::RaiseLevel { level, .. }) => *level,
@@ -42,8 +43,8 @@ fn needs(entry: &Entry) -> Level {
 }
 
 impl World {
-    /// A start may be that of another program. Operators go back one version while the level
-    /// allows it, and install the newest one in the end.
+    /// May replace the binary before a start. Operators downgrade by one version while the level
+    /// allows it, and eventually install the newest.
     pub(crate) fn another_program(&mut self, node: usize) {
         if self.chronicle.is_some() || self.now < SECOND {
             return;
@@ -70,8 +71,8 @@ impl World {
         }
     }
 
-    /// Whether the store of `node` is of a cluster that its program does not know: then it refuses to start, and an
-    /// operator installs a newer one.
+    /// Whether the store of `node` is too new for its binary. The node then refuses to start, and
+    /// an operator installs a newer binary.
     pub(crate) fn is_outdated_at_start(&mut self, node: usize) -> bool {
         let disk = &self.nodes[node].disk;
         let stored = self.raft.log.iter().take(disk.stored).skip(disk.applied);
@@ -79,7 +80,7 @@ impl World {
         level > self.nodes[node].knows && self.refuses_to_start(node)
     }
 
-    /// The program is older than the cluster's level.
+    /// Fails the start of a binary that is older than the cluster's level.
     pub(crate) fn refuses_to_start(&mut self, node: usize) -> bool {
         self.count("program too old for the level");
         self.install(node, NEWEST);
@@ -88,9 +89,8 @@ impl World {
         true
     }
 
-    /// Whether the program of `node` knows the entry that it is to apply next. If an operator
-    /// installed an older program while the level rose, that program does not know it, and
-    /// ends. No other member may ever be sent such an entry.
+    /// Whether the binary of `node` supports its next entry. A binary that was downgraded while the
+    /// level rose does not, and exits. No other member may ever receive such an entry.
     pub(crate) fn knows_next_entry(&mut self, node: usize) -> bool {
         let n = &self.nodes[node];
         let level = needs(&self.raft.log[n.disk.applied]);

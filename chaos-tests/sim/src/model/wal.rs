@@ -1,5 +1,5 @@
-//! A data directory as a list of WAL records. Each record knows where it was first written, so a comparison of two directories shows
-//! forks and losses that PostgreSQL and `pg_rewind` cannot see.
+//! A data directory as a list of WAL records. Each record knows where it was first written, so a
+//! comparison of two directories shows forks and losses that PostgreSQL and `pg_rewind` cannot see.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ pub enum RecordKind {
     Background,
     /// The first record of a timeline.
     EndOfRecovery,
-    /// The row that tells timelines with the same number apart.
+    /// The row that distinguishes timelines with the same number.
     ForkRow(Arc<ForkId>),
 }
 
@@ -45,22 +45,22 @@ impl Record {
 /// A slot that the users declared, in one data directory.
 #[derive(Clone, Debug)]
 pub struct DeclaredAt {
-    /// Its consumer gets changes, and not WAL.
+    /// Whether it is a logical slot.
     pub logical: bool,
-    /// Copies have the number of the slot that a primary made.
+    /// The id assigned when a primary created the slot; copies share it.
     pub made: u64,
-    /// Where its consumer goes on.
+    /// Where its consumer resumes.
     pub from: Lsn,
 }
 
-/// What lies in a data directory.
+/// The contents of a data directory.
 #[derive(Clone, Debug)]
 pub struct DataDirectory {
-    /// Whose it is.
+    /// The PostgreSQL system identifier.
     pub system_identifier: SystemIdentifier,
     /// Its WAL from the beginning.
     pub wal: Vec<Record>,
-    /// What survives a loss of power ends here.
+    /// The end of the WAL that survives a power loss.
     pub flushed: Lsn,
     /// Timeline of the last checkpoint, as the control file has it.
     pub control_timeline: TimelineId,
@@ -78,11 +78,13 @@ pub struct DataDirectory {
     pub declared: BTreeMap<String, DeclaredAt>,
     /// The oldest WAL that is still there.
     pub kept_from: Lsn,
-    /// PostgreSQL admits no session before it has replayed the WAL up to here: a rewind copied pages as new as that.
+    /// PostgreSQL admits no session before it has replayed the WAL up to here: a rewind copied
+    /// pages as new as that.
     pub consistent_at: Lsn,
-    /// It was copied, and PostgreSQL has not answered on it since.
+    /// It was cloned, and PostgreSQL has not accepted connections on it since.
     pub never_replayed: bool,
-    /// It was rewound to the primary of this epoch, and PostgreSQL has not admitted a session since.
+    /// It was rewound to the primary of this epoch, and PostgreSQL has not admitted a session
+    /// since.
     pub rewound: Option<Epoch>,
 }
 
@@ -111,7 +113,7 @@ impl DataDirectory {
         fresh
     }
 
-    /// What a base backup makes of it.
+    /// Takes a base backup.
     pub fn copy(&self) -> Self {
         let mut copy = Self {
             slots: BTreeMap::new(),
@@ -125,7 +127,7 @@ impl DataDirectory {
         copy
     }
 
-    /// Writes the checkpoint with which a primary stops.
+    /// Writes a primary's shutdown checkpoint.
     pub fn stop_cleanly(&mut self, origin: u64) {
         let timeline = self.timeline();
         self.append(120, timeline, RecordKind::Background, origin);
@@ -144,7 +146,7 @@ impl DataDirectory {
         self.wal.last().map_or(Lsn::ZERO, |record| record.end)
     }
 
-    /// End of so many records.
+    /// The end of the first `records` records.
     pub fn end_of(&self, records: usize) -> Lsn {
         let last = records.checked_sub(1).and_then(|last| self.wal.get(last));
         last.map_or_else(|| self.end(), |record| record.end)
@@ -162,17 +164,18 @@ impl DataDirectory {
         self.wal.last().map_or(TimelineId(1), |r| r.timeline)
     }
 
-    /// Stands for its whole history.
+    /// A hash of its whole history.
     pub fn chain(&self) -> u64 {
         self.wal.last().map_or(0, |record| record.chain)
     }
 
-    /// Every record's chain: its history as the cluster's line is kept.
+    /// The chain hash of every record, which is how the cluster's history is stored.
     pub fn chains(&self) -> Vec<u64> {
         self.wal.iter().map(|record| record.chain).collect()
     }
 
-    /// Writes a record of `bytes`, with everything before it, to the disk; `origin` is never used twice.
+    /// Writes a record of `bytes`, with everything before it, to the disk; `origin` is never used
+    /// twice.
     pub fn append(&mut self, bytes: u64, timeline: TimelineId, kind: RecordKind, origin: u64) {
         self.insert(bytes, timeline, kind, origin);
         self.flush_to(self.end());
@@ -184,7 +187,7 @@ impl DataDirectory {
         self.flushed = self.flushed.max(end);
     }
 
-    /// So many records are on the disk.
+    /// The number of records on disk.
     pub fn flushed_count(&self) -> usize {
         self.wal
             .partition_point(|record| record.end <= self.flushed)
@@ -240,7 +243,7 @@ impl DataDirectory {
         }
     }
 
-    /// Where its WAL leaves `timeline`; none where it ends on it or never was on it.
+    /// Where its WAL leaves `timeline`; `None` if it ends on that timeline or never was on it.
     pub fn left(&self, timeline: TimelineId) -> Option<Lsn> {
         let after = self.wal.iter().position(|r| r.timeline > timeline)?;
         self.wal[..after]
@@ -285,7 +288,7 @@ pub enum Unattached {
 }
 
 impl DataDirectory {
-    /// Where a receiver with this data goes on in `upstream`, by what PostgreSQL compares: timeline
+    /// Where a receiver with this data resumes in `upstream`, by what PostgreSQL compares: timeline
     /// numbers and record boundaries.
     pub fn attach(&self, upstream: &Self) -> Result<usize, Unattached> {
         let (timeline, end) = (self.timeline(), self.end());
@@ -302,7 +305,7 @@ impl DataDirectory {
         upstream.index_at(end).ok_or(Unattached::Boundary)
     }
 
-    /// Whether everything in here is how `upstream` began.
+    /// Whether this WAL is a prefix of that of `upstream`.
     pub fn is_prefix_of(&self, upstream: &Self) -> bool {
         self.wal.len() <= upstream.wal.len()
             && self

@@ -1,4 +1,4 @@
-//! What breaks: processes, links, disks, and work that is under way.
+//! Directives that break processes, links, disks and running jobs.
 
 use pgha_core::decide::StopMode;
 
@@ -183,7 +183,8 @@ impl Stage {
         Ok(self.half_made(node))
     }
 
-    /// The directory holds neither the old data nor the new, and PostgreSQL would not notice.
+    /// Reports a directory that holds neither the old data nor the new, which PostgreSQL would not
+    /// notice.
     fn half_made(&self, node: usize) -> Vec<String> {
         let n = &self.trial.world.nodes[node];
         let text = || format!("{}: its data directory is half made", n.name);
@@ -197,7 +198,8 @@ impl Stage {
         }
     }
 
-    /// A checkpoint where the slots may keep next to nothing: `max_slot_wal_keep_size` is too small.
+    /// A checkpoint where the slots may keep next to nothing: `max_slot_wal_keep_size` is too
+    /// small.
     fn remove_wal(&mut self, node: usize) -> Option<Vec<String>> {
         let world = &mut self.trial.world;
         if !world.nodes[node].writable() {

@@ -1,8 +1,8 @@
-//! Scripts: faults at chosen moments, with their consequences written down and reviewed.
+//! Scripted scenarios: faults at chosen times, with reviewed expected output.
 //!
-//! A script is a text file. Lines that begin with `#` describe the outage, lines that begin
-//! with `> ` are orders, and the indented lines below an order are its consequences. Running a
-//! script returns the same text, with the consequences of this run.
+//! A script is a text file. Lines starting with `#` describe the outage, lines starting with `> `
+//! are directives, and the indented lines below a directive are its output. Running a script
+//! returns the same text with the output of this run.
 
 mod damage;
 mod parse;
@@ -19,7 +19,7 @@ use crate::time::Nanos;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {what}")]
 pub struct ScriptError {
-    /// Where, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
     /// What is wrong with it, and what would be right.
     pub what: String,
@@ -29,7 +29,7 @@ pub struct ScriptError {
 ///
 /// # Errors
 ///
-/// An order that does not exist, or a member that does not.
+/// Fails on an unknown directive or member.
 pub fn play(text: &str, tracing: bool) -> Result<String, ScriptError> {
     let mut stage: Option<Stage> = None;
     let mut out = String::new();
@@ -61,7 +61,7 @@ pub fn play(text: &str, tracing: bool) -> Result<String, ScriptError> {
     Ok(out)
 }
 
-/// A member: by its name, by its role at this moment, or by a name that the script gave.
+/// A reference to a member: its name, its current role, or an alias defined by the script.
 type Who = String;
 
 /// A part of a node.
@@ -73,7 +73,7 @@ enum Part {
     Postgres,
 }
 
-/// Work that a member does beside its loop, and that may fail half way.
+/// A member's background job, which may fail halfway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Work {
     Clone,
@@ -82,7 +82,7 @@ enum Work {
     Checkpoint,
 }
 
-/// What is waited for.
+/// A condition to wait for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Goal {
     /// The primary of this epoch or a later one serves writes.
@@ -95,18 +95,18 @@ enum Goal {
     Whole,
     /// A member's PostgreSQL is gone.
     Gone(Who),
-    /// A member's twin is built.
+    /// A member's shadow instance is built.
     HasTwin(Who),
     /// A member has begun this work and not completed it.
     Working(Who, Work),
 }
 
-/// One order.
+/// One directive of a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Order {
-    /// Runs until the cluster is whole, without describing how.
+    /// Runs until the cluster is healthy, discarding the transcript.
     Form,
-    /// Gives a name to the member that this is now.
+    /// Defines an alias for the member that the reference currently resolves to.
     Let(String, Who),
     Run(Nanos),
     Until(Goal, Nanos),
@@ -125,7 +125,7 @@ enum Order {
     CutOff(Who),
     /// Messages from the first to the second take this much longer.
     Slow(Who, Who, Nanos),
-    /// All links carry messages again, as fast as ever.
+    /// Restores all links and removes their delays.
     Join,
     /// The node dies, and its data directory is gone when it is back.
     Wipe(Who),
@@ -147,16 +147,17 @@ enum Order {
     /// This member sends its standbys history files, and no WAL.
     WithholdWal(Who),
     MendDataDisk(Who),
-    /// The disks of PostgreSQL have this room from now on.
+    /// Sets the free space on PostgreSQL's disks.
     LeaveRoom(Who, Room),
-    /// The host sorts differently from now on, or alike.
+    /// Sets or clears a collation mismatch on the host.
     Sort(Who, bool),
-    /// A page of the data is damaged.
+    /// Corrupts a data page.
     DamagePage(Who),
     /// A package upgrade replaces the binaries of every running PostgreSQL.
     ReplaceBinaries,
     PromoteByHand(Who),
-    /// At the next promotion an operator promotes another replica by hand to the same timeline number.
+    /// At the next promotion, an operator manually promotes another replica to the same timeline
+    /// number.
     PromoteTwin,
     Hang(Who),
     Answer(Who),
@@ -169,23 +170,23 @@ enum Order {
     Set(String, String),
     /// `quorum recover` on this member.
     RecoverQuorum(Who),
-    /// Everything is mended.
+    /// Commits a stale Revoke although the primary still renews its lease.
     RevokeLate,
     Heal,
-    /// What became of the acknowledged writes.
+    /// Prints whether acknowledged writes were lost.
     Writes,
-    /// The slots of the primary.
+    /// Prints the primary's slots.
     Slots,
     /// An operator has the first member stream from the second.
     StreamFrom(Who, Who),
     /// An operator keeps the member from becoming primary.
     KeepFromLeading(Who),
-    /// Who streams from whom.
+    /// Prints each standby's upstream.
     Streams,
-    /// Every member runs the newest program from now on, in place of release 0.1.0.
+    /// Rolls out the newest binary to every member, replacing release 0.1.0.
     Upgrade,
-    /// An operator orders the next major version of PostgreSQL, with this member as the lead.
+    /// Starts an upgrade to the next major version, with this member as the subscriber.
     ChangeVersion(Who),
-    /// An operator orders the way back to the former version.
+    /// Rolls back to the former major version.
     GoBack,
 }

@@ -1,4 +1,4 @@
-//! What operators do to PostgreSQL, and what they order.
+//! Directives for operator actions on PostgreSQL and on the cluster.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Carries orders out, and lets time pass.
+//! Executes directives and advances time.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ use crate::time::{MS, Nanos, SECOND};
 
 const FORMED_WITHIN: Nanos = 60 * SECOND;
 
-/// The consequences of an order, or why it cannot be carried out.
+/// The output of a directive, or why it cannot be executed.
 pub(super) type Told = Result<Vec<String>, String>;
 
-/// A world with the names that a script gave.
+/// A simulation and the aliases that its script has defined.
 pub(super) struct Stage {
     pub(super) trial: Trial,
     names: BTreeMap<String, usize>,
@@ -32,7 +32,7 @@ impl Stage {
         }
     }
 
-    /// What it led to.
+    /// Executes a directive and returns its output.
     pub(super) fn carry_out(&mut self, order: Order) -> Told {
         let mut told = self.act(order)?;
         let world = &mut self.trial.world;

@@ -1,4 +1,5 @@
-//! The guard suspends, resumes and kills the tree of a primary at the deadlines that its sidecar set, by its own clock.
+//! The guard suspends, resumes and kills the tree of a primary at the deadlines that its sidecar
+//! set, by its own clock.
 
 use pgha_core::decide::StopMode;
 use pgha_core::lease::{TreeDeadlines, TreeVerdict};
@@ -13,8 +14,8 @@ use crate::time::{MS, Nanos};
 const POLL_INTERVAL: Nanos = 10 * MS;
 
 impl World {
-    /// Writes the deadlines of `epoch` to the board. If the tree has another epoch, the board says nothing about the
-    /// tree. Returns whether the gate may stay open until them.
+    /// Writes the deadlines of `epoch` to the guard's shared memory; they do not apply to a tree of
+    /// another epoch. Returns whether the gate may stay open until then.
     pub fn guard_deadline(&mut self, node: usize, epoch: Epoch, deadlines: TreeDeadlines) -> bool {
         let n = &mut self.nodes[node];
         if !n.has_guard() {
@@ -35,7 +36,7 @@ impl World {
         is_live
     }
 
-    /// Lets the guard look at its clock then, unless it does so earlier.
+    /// Schedules a deadline check by the guard, unless an earlier one is pending.
     fn judge_at(&mut self, node: usize, at: Nanos) {
         let Some(postgres) = &mut self.nodes[node].postgres else {
             return;
@@ -47,7 +48,7 @@ impl World {
         }
     }
 
-    /// The guard looks at its own clock.
+    /// Checks the deadlines against the guard's own clock.
     pub fn guard_wakes(&mut self, node: usize, id: u64) {
         let now = self.nodes[node].now(self.now);
         let sleeps = self.is(Mutant::GuardSleeps);
@@ -107,7 +108,7 @@ impl World {
         self.probe_soon(node);
     }
 
-    /// Keeps what a suspended PostgreSQL would do until it is resumed. Returns whether it was kept.
+    /// Defers an event of a suspended PostgreSQL until it resumes. Returns whether it was deferred.
     pub(crate) fn waits_for_resumption(&mut self, node: usize, what: &NodeEvent) -> bool {
         let needs_postgres = matches!(
             what,

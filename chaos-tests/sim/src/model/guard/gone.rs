@@ -1,5 +1,5 @@
-//! A frozen guard does nothing until it goes on. A dead guard takes the secret of its epoch
-//! with it. This models how its sidecar reacts.
+//! How a sidecar reacts to a frozen or dead guard. A frozen guard does nothing until it thaws; a
+//! dead one loses its epoch's release secret.
 
 use std::time::Duration;
 
@@ -12,12 +12,11 @@ use crate::model::tree::Guard;
 use crate::mutant::Mutant;
 use crate::time::Nanos;
 
-/// The time from the order to start PostgreSQL to the guard's report that the start has begun.
-/// After it the sidecar takes the guard for dead.
+/// How long the guard may take to acknowledge a start command before the sidecar considers it dead.
 const STARTED_MAX: Duration = Duration::from_secs(10);
 
 impl Guard {
-    /// Whether the guard was ordered to hold a tree while it was frozen.
+    /// Whether a command to hold a tree arrived while the guard was frozen.
     fn is_to_assume(&self) -> bool {
         let assume = |event: &NodeEvent| matches!(event, NodeEvent::Ordered(order) if matches!(order.wish, Wish::Assume(_)));
         self.waiting.iter().any(assume)
@@ -39,8 +38,8 @@ impl World {
         }
     }
 
-    /// The guard freezes, and its stamp stays away. If it holds the tree of a primary, its
-    /// sidecar takes it for dead after half a lease.
+    /// Freezes the guard, which stops its heartbeat. If it holds a primary's tree, the sidecar
+    /// considers it dead after half a lease.
     pub(crate) fn guard_freezes(&mut self, node: usize) {
         let n = &mut self.nodes[node];
         if !n.guard.alive || std::mem::replace(&mut n.guard.frozen, true) {
@@ -62,7 +61,7 @@ impl World {
         self.now.saturating_add(half)
     }
 
-    /// The sidecar ordered a start from a frozen guard.
+    /// Starts the timeout for a start command sent to a frozen guard.
     pub(super) fn await_start(&mut self, node: usize) {
         let n = &self.nodes[node];
         let until = n.clock.when(n.now(self.now) + STARTED_MAX);
@@ -70,7 +69,7 @@ impl World {
         self.sidecar_in(node, until.saturating_sub(self.now), missed);
     }
 
-    /// The guard goes on, and first handles what became due meanwhile, the deadline before all else.
+    /// Thaws the guard, which handles its pending events, deadlines first.
     pub(crate) fn guard_thaws(&mut self, node: usize, id: u64) {
         let n = &mut self.nodes[node];
         if n.guard.id != id || !std::mem::take(&mut n.guard.frozen) {
@@ -102,7 +101,8 @@ impl World {
         }
     }
 
-    /// The sidecar has not heard from the guard for too long: half a lease under a deadline, longer after a start.
+    /// Handles an unresponsive guard. The timeout is half a lease under a deadline, and longer
+    /// after a start.
     pub(crate) fn guard_missed(&mut self, node: usize, id: u64) {
         let n = &self.nodes[node];
         let now = n.now(self.now);
@@ -124,8 +124,8 @@ impl World {
         }
     }
 
-    /// The sidecar, a subreaper too, empties the process tree. The secret was lost with the
-    /// guard, so the epoch ends by time.
+    /// The sidecar, which is also a subreaper, empties the process tree. The secret was lost with
+    /// the guard, so the lease has to expire.
     pub(crate) fn bury_guard(&mut self, node: usize, id: u64) {
         if self.is(Mutant::GuardUnburied) {
             return;

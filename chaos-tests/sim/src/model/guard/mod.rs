@@ -13,11 +13,13 @@ use crate::model::tree::{Guard, Unanswered};
 use crate::mutant::Mutant;
 use crate::time::{MS, Nanos};
 
-/// A living sidecar takes the secret over within this time; otherwise its guard waits for the deadline.
+/// A living sidecar takes the secret over within this time; otherwise its guard waits for the
+/// deadline.
 const ACK_WAIT: std::time::Duration = std::time::Duration::from_millis(50);
 
 impl World {
-    /// No process of the tree is left. The guard reports this to its sidecar, and gives the secret back.
+    /// No process of the tree is left. The guard reports this to its sidecar, and gives the secret
+    /// back.
     pub(crate) fn tree_ended(
         &mut self,
         node: usize,
@@ -120,7 +122,7 @@ impl World {
     pub fn empty_leftovers(&mut self, node: usize) -> Nanos {
         let n = &mut self.nodes[node];
         if n.guard.frozen {
-            // The guard does not leave when asked, and is killed.
+            // A guard that does not exit when asked is killed.
             n.guard = Guard::default();
         }
         if n.postgres.is_some() {
@@ -131,7 +133,8 @@ impl World {
         }
     }
 
-    /// Without its sidecar a primary has no gate and no lease, so it ends at once; a standby goes on.
+    /// Kills a primary that has lost its sidecar, and with it the gate and the lease. A standby
+    /// keeps running.
     pub(crate) fn sidecar_lost(&mut self, node: usize) {
         let n = &self.nodes[node];
         if !n.guard_runs() || n.has_guard() {

@@ -1,5 +1,5 @@
-//! The orders of a sidecar to its guard. An order carries the epoch in which it was given and
-//! may arrive late: the guard refuses one of an earlier epoch.
+//! A sidecar's commands to its guard. A command carries its epoch and may arrive late; the guard
+//! refuses those of an earlier epoch.
 
 use pgha_core::decide::{StopMode, Tree};
 use pgha_core::lease::{LeaseHolder, TreeDeadlines};
@@ -12,7 +12,7 @@ use crate::model::tree::Guard;
 use crate::mutant::Mutant;
 
 impl World {
-    /// Sends an order. It waits in the socket of a frozen guard, and is lost with a dead one.
+    /// Sends a command. It waits in the socket of a frozen guard, and is lost with a dead one.
     pub(crate) fn order(&mut self, node: usize, order: Order) {
         let n = &mut self.nodes[node];
         if !n.has_guard() {
@@ -29,7 +29,7 @@ impl World {
         }
     }
 
-    /// The guard carries an order out, or refuses it.
+    /// Executes or refuses a command in the guard.
     pub(crate) fn obey(&mut self, node: usize, order: Order) {
         let obeys_the_past = self.is(Mutant::OldOrderObeyed);
         let Order { epoch, wish } = order;
@@ -63,7 +63,7 @@ impl World {
         }
     }
 
-    /// Whether the board says that the lease of `epoch` lasts.
+    /// Whether the guard's shared memory shows a valid lease for `epoch`.
     fn guard_permits(&self, node: usize, epoch: Epoch) -> bool {
         let n = &self.nodes[node];
         let now = n.now(self.now);
@@ -89,14 +89,15 @@ impl World {
         tree: &Tree,
         secret: Option<ReleaseSecret>,
     ) {
-        // A sidecar that starts the next tree has seen the end of the last one, and left the release to the guard.
+        // A sidecar that starts the next tree has seen the end of the last one, and left the
+        // release to the guard.
         self.release_unanswered(node);
         self.launch(node, tree, epoch);
         if let Some(secret) = secret {
             self.entrust(node, epoch, secret);
         }
         if let Some(nonce) = self.nonce(node) {
-            // An order that arrives before the guard has reported the start is too early.
+            // A command that arrives before the guard has reported the start is too early.
             let begun = self.span(0, 20);
             self.sidecar_in(node, begun, NodeEvent::Started(nonce));
         }
@@ -129,7 +130,7 @@ impl World {
         self.signal(node, mode, "ordered");
     }
 
-    /// The guard that this sidecar gives its orders to, started where it has none.
+    /// Starts a guard if the sidecar has none.
     pub(crate) fn need_guard(&mut self, node: usize) {
         let id = self.fresh_id();
         let now = self.nodes[node].now(self.now);
@@ -145,7 +146,7 @@ impl World {
                 ..Guard::default()
             };
         }
-        // A new board learns the deadline at once, not at the next renewal.
+        // A new guard gets the deadlines at once, not at the next renewal.
         let epoch = sidecar.holder.as_ref().map(LeaseHolder::epoch);
         let held = epoch.and_then(|epoch| Some((epoch, sidecar.deadlines(epoch, now)?)));
         if let Some((epoch, deadlines)) = held {
@@ -171,7 +172,7 @@ impl World {
         }
     }
 
-    /// PostgreSQL was not started, and the secret was lost with the order.
+    /// PostgreSQL was not started, and the secret was lost with the command.
     pub(crate) fn start_refused(&mut self, node: usize) {
         let sidecar = self.nodes[node].sidecar.as_ref();
         if sidecar.is_some_and(|sidecar| sidecar.local.starting) {

@@ -1,4 +1,5 @@
-//! What operators do: orders through the Raft leader, losses that they accept, and promotions by hand that pgha does not know of.
+//! Operators: operations sent to the Raft leader, accepted losses, and manual promotions that
+//! bypass pgha.
 
 pub(crate) mod orders;
 mod upgrade;
@@ -21,8 +22,9 @@ use crate::model::wal::RecordKind;
 use crate::time::{MS, Nanos, SECOND};
 
 impl World {
-    /// Once a run, and only while another member has the data. No member may lead with a history
-    /// that the cluster did not assign, so the rest of the run would be a wait for an operator.
+    /// Manually promotes a standby, once per run and only while another member has the data. An
+    /// unassigned timeline may never become primary, so the run would otherwise just wait for an
+    /// operator.
     pub(crate) fn hand_promotion(&mut self, node: usize) {
         let others = (0..self.nodes.len()).filter(|other| {
             let receiver = self.nodes[*other].postgres.as_ref().map(|p| &p.receiver);
@@ -36,8 +38,8 @@ impl World {
         self.promote_by_hand(node);
     }
 
-    /// If an operator is about to promote a replica by hand, that replica gets the same
-    /// timeline number as the member that was just named.
+    /// If a manual promotion is armed, promotes another replica to the same timeline number as the
+    /// member just named.
     pub fn twin_of(&mut self, named: &pgha_core::MemberName) {
         let data = |node: &usize| self.nodes[*node].kind == MemberKind::Data;
         let others: Vec<usize> = (0..self.nodes.len())
@@ -59,7 +61,7 @@ impl World {
         self.nodes.iter().any(|n| n.promoted_by_hand)
     }
 
-    /// `pg_ctl promote`, and no more.
+    /// Runs a bare `pg_ctl promote`.
     pub fn promote_by_hand(&mut self, node: usize) {
         let origin = self.fresh_id();
         let n = &mut self.nodes[node];
@@ -94,7 +96,7 @@ impl World {
         }
     }
 
-    /// A sidecar that was ordered to stop checks whether it may.
+    /// Checks whether a sidecar that is shutting down can exit.
     pub fn leaves(&mut self, node: usize, tries: u32) {
         let n = &mut self.nodes[node];
         let Some(sidecar) = &n.sidecar else { return };
@@ -146,7 +148,8 @@ impl World {
         self.propose(leader, command);
     }
 
-    /// A change of settings, as the leader's program makes a command of it; `None` if the program refuses the value.
+    /// A random settings change, encoded as the leader's binary would; `None` if it rejects the
+    /// value.
     fn settings(&mut self, leader: usize) -> Option<Command> {
         let long = self.profile.long_leases;
         let (key, value) = match self.rng.random_range(0..4) {
@@ -192,7 +195,7 @@ impl World {
     }
 }
 
-/// How long he waits first.
+/// How long an operator waits before intervening.
 const OPERATOR_PATIENCE: Nanos = 10 * SECOND;
 
 impl World {
@@ -216,7 +219,7 @@ impl World {
             );
             his.then_some((*reason, text.clone()))
         });
-        // The operator does what the message advises; there may be no other data than that which has left the line.
+        // The operator follows the message's advice; diverged data may be all that is left.
         let advised = |text: &str, name: &str| {
             text.contains(&format!("--to {name} "))
                 || text.contains(&format!("{name}: it left the cluster's line"))

@@ -1,5 +1,5 @@
-//! What operators order of members and of the whole cluster: stops, pauses, a planned switchover, a restart or a new
-//! copy of one member, and that a member leaves or may come back.
+//! Operations on members and on the cluster: stop, pause, scheduled switchover, restart, re-clone,
+//! removal and readmission.
 
 use pgha_core::decide::Maintenance;
 use pgha_core::order::{Change, Order, Scheduled};
@@ -12,7 +12,7 @@ use crate::model::World;
 use crate::model::event::Event;
 use crate::time::SECOND;
 
-/// An operator's order.
+/// Wraps a change as an operator's operation.
 pub(crate) fn as_order(change: Change) -> Order {
     Order {
         by: OPERATOR.to_owned(),
@@ -21,13 +21,13 @@ pub(crate) fn as_order(change: Change) -> Order {
     }
 }
 
-/// An operator's order as a command.
+/// Wraps a change as the command for an operator's operation.
 pub(crate) fn ordered(change: Change) -> Command {
     Command::Order(as_order(change))
 }
 
 impl World {
-    /// An operator orders something, of this node if of one.
+    /// Requests a random operation, with `node` as its target if it needs one.
     pub(crate) fn operator_orders(&mut self, node: usize) {
         if self.chance(25) {
             return self.maintain(node);
@@ -37,12 +37,12 @@ impl World {
         self.propose_order(change);
     }
 
-    /// Some of these are so already.
+    /// Picks a random change, which may be a no-op.
     fn any_change(&mut self, node: usize) -> Change {
         let name = self.nodes[node].name.clone();
         let in_seconds = self.now / SECOND + self.rng.random_range(0..8);
         match self.rng.random_range(0..12) {
-            // The source is never there: the cluster stands still until it is promoted again.
+            // The source never exists, so the cluster is idle until it is promoted again.
             11 => Change::DemoteCluster(Box::new(Source {
                 addresses: vec!["elsewhere:5432".to_owned()],
                 user: "site".to_owned(),
@@ -72,8 +72,9 @@ impl World {
         }
     }
 
-    /// Another priority, and perhaps another member to stream from: the primary, itself or one that streams from it. A
-    /// member with priority 0 never leads, and one that does stays.
+    /// Picks a new priority and perhaps an upstream, which may be the primary, the member itself or
+    /// one that streams from it. Priority 0 is used only if another member can still become
+    /// primary.
     fn other_tags(&mut self, name: MemberName) -> Change {
         let member = self.truth.members.get(&name);
         let mut tags = member.map(|member| member.tags.clone()).unwrap_or_default();
@@ -100,7 +101,7 @@ impl World {
         names.collect()
     }
 
-    /// The order reaches the Raft leader, if there is one, and if every program knows it.
+    /// Sends the operation to the Raft leader, if there is one and the feature level allows it.
     pub(super) fn propose_order(&mut self, change: Change) {
         let leader = self.raft.leader.filter(|leader| self.has_quorum(*leader));
         let order = ordered(change);
@@ -111,7 +112,7 @@ impl World {
         }
     }
 
-    /// What takes back one of the orders that are in force.
+    /// A change that reverts one of the operations in force.
     fn still_ordered(&self) -> Option<Change> {
         let state = &self.truth;
         if state.source.is_some() {
@@ -134,8 +135,8 @@ impl World {
         Some(Change::Unschedule { why })
     }
 
-    /// Takes the tags of a member back that is to stream from another one, as half a minute after the last fault it would
-    /// still change its upstream, or that may not lead, as it may be the last one with the data.
+    /// A change that resets a member's tags. With an upstream tag it would still switch upstreams
+    /// 30 s after the last fault; with priority 0 it might be the last member with the data.
     fn untagged(&self) -> Option<Change> {
         let mut members = self.truth.data_members();
         let tagged = |member: &Member| member.tags.replicate_from.is_some() || member.priority == 0;
@@ -150,7 +151,7 @@ impl World {
         })
     }
 
-    /// A member that was taken out, and may not come back unless an operator admits it.
+    /// A removed member that cannot rejoin until an operator admits it.
     fn sent_away(&self) -> Option<MemberName> {
         let state = &self.truth;
         let mut removed = state.removed.iter();
@@ -161,8 +162,8 @@ impl World {
         away.map(|removed| removed.name.clone())
     }
 
-    /// Nothing breaks any more: operators take back one order after another. They go on looking, as an order may be
-    /// committed late.
+    /// Reverts one operation at a time after the faults have healed. Keeps polling, as an operation
+    /// may commit late.
     pub(crate) fn orders_end(&mut self) {
         if let Some(change) = self.version_accepted().or_else(|| self.still_ordered()) {
             self.propose_order(change);
@@ -170,7 +171,7 @@ impl World {
         self.queue.push(self.now + SECOND, Event::OrdersEnd);
     }
 
-    /// An order to one member itself, which refuses it where its role does not allow it.
+    /// Sends a local operation to a member, which refuses it if its role does not allow it.
     fn maintain(&mut self, node: usize) {
         let order = match self.chance(60) {
             true => Maintenance::Restart,

@@ -1,4 +1,4 @@
-//! Operators change PostgreSQL's major version, cancel that, go back, or accept the new version.
+//! Operators start, cancel, roll back or accept a major upgrade.
 
 use pgha_core::order::Change;
 use pgha_core::upgrade::{RowCheck, Stage, Step};
@@ -12,7 +12,7 @@ use crate::model::event::Event;
 const FIRST_MAJOR: u32 = 15;
 
 impl World {
-    /// An operator gives the order that fits how far the change is. If he begins one, `node` is its lead.
+    /// Requests a step that suits the upgrade's stage. For a new upgrade, `node` is the subscriber.
     pub(crate) fn operator_changes_version(&mut self, node: usize) {
         let roll = self.rng.random_range(0..100);
         let step = match &self.truth.upgrade {
@@ -39,7 +39,7 @@ impl World {
         self.propose_order(Change::Upgrade(step));
     }
 
-    /// The order to go on with the next major version.
+    /// The step that starts an upgrade to the next major version.
     pub(crate) fn next_version(&self, lead: MemberName, in_place: bool) -> Step {
         let from = self.truth.major.unwrap_or(FIRST_MAJOR);
         Step::Begin {
@@ -58,8 +58,8 @@ impl World {
         (self.truth.level >= Level::FOURTH).then_some(rows)
     }
 
-    /// After the last fault an operator accepts the version that serves. A change that is under way has to come to its end by
-    /// itself, unless it waits for a member that stays broken.
+    /// The change by which an operator accepts the serving version after the last fault. An upgrade
+    /// in progress must finish on its own, unless it waits for a permanently broken member.
     pub(super) fn version_accepted(&self) -> Option<Change> {
         let upgrade = self.truth.upgrade.as_ref().filter(|it| it.is_live())?;
         let (index, why) = (upgrade.index, "an operator accepted it".to_owned());
@@ -67,7 +67,7 @@ impl World {
         is_due.then_some(Change::Upgrade(Step::End { index, why }))
     }
 
-    /// A switch takes so little time that planned faults would hardly ever meet it.
+    /// May inject an extra fault, since a cutover is too short for planned faults to hit it.
     pub(crate) fn fault_meets_switch(&mut self) {
         if self.fault_chance(35) {
             let kinds = &self.profile.kinds;

@@ -1,4 +1,5 @@
-//! The state machine of each member, which may be any distance behind the log, and the view of Raft that decisions get with it.
+//! The state machine of each member, which may be any distance behind the log, and the view of Raft
+//! that decisions get with it.
 
 use pgha_core::decide::{RaftFacts, RaftView};
 use pgha_core::{ClusterState, Command, Mono, Phase, RaftId};
@@ -63,8 +64,8 @@ impl World {
         self.dirty(node);
     }
 
-    /// Whether a member that is far behind decides on an old state before it applies the rest. That matters where the state
-    /// says which directory may be deleted.
+    /// Whether a member that is far behind decides on an old state before it applies the rest. That
+    /// matters where the state says which directory may be deleted.
     fn replay_pauses(&mut self, node: usize, committed: usize) -> bool {
         let is_far = self.nodes[node].disk.applied + 2 < committed;
         let pauses = self.profile.upgrades && is_far && self.fault_chance(30);
@@ -134,7 +135,7 @@ pub(super) fn forget_numbers(state: &mut ClusterState) {
 /// A leader whose last quorum answer is older than this refuses commands.
 const LEADER_LEASE: std::time::Duration = std::time::Duration::from_millis(600);
 
-/// All that the view of a member follows from: while this is the same, so is the view.
+/// The inputs of a member's Raft view, which is recomputed only when they change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts {
     leader: Option<usize>,
@@ -148,7 +149,7 @@ pub struct Facts {
 }
 
 impl World {
-    /// Computes it; a change of it wakes the agent.
+    /// Recomputes the member's Raft view, and wakes the agent if it changed.
     pub fn refresh_view(&mut self, node: usize) {
         let now = self.nodes[node].now(self.now);
         let n = &self.nodes[node];

@@ -28,7 +28,8 @@ impl World {
         }
     }
 
-    /// Whether a majority that `node` reaches has nothing that `node` lacks, and would vote for it (Raft, 5.4.1).
+    /// Whether a majority that `node` reaches has nothing that `node` lacks, and would vote for it
+    /// (Raft, 5.4.1).
     pub(crate) fn may_lead(&self, node: usize) -> bool {
         let disk = &self.nodes[node].disk;
         let (Some(id), Some(membership)) = (disk.raft_id, self.effective(node)) else {
@@ -44,7 +45,8 @@ impl World {
             && membership.quorums().reached(|id| votes.contains(&id))
     }
 
-    /// Whether a majority that the leader reaches could store the next entry now, by its own membership.
+    /// Whether a majority that the leader reaches could store the next entry now, by its own
+    /// membership.
     pub(super) fn has_stored_quorum(&self, leader: usize) -> bool {
         let able = self.reached_by(leader);
         let able = self.ids(able.filter(|node| !self.nodes[*node].disk_stalls));
@@ -54,7 +56,7 @@ impl World {
                 .is_some_and(|m| m.quorums().reached(|id| able.contains(&id)))
     }
 
-    /// Nodes that make a quorum for `entry`, the leader's own first and no more than it takes.
+    /// A minimal quorum of nodes for `entry`, starting with the leader.
     pub(super) fn needed_for(&mut self, leader: usize, entry: &Entry) -> Vec<usize> {
         let membership = match entry {
             Entry::Voters(membership) => Some(membership),
@@ -123,8 +125,8 @@ impl World {
         }
     }
 
-    /// The Raft leader dies, with its node or alone. It must not be the primary, and the
-    /// primary must not miss another vote.
+    /// Kills the Raft leader's sidecar or node, unless it is the primary or the primary already
+    /// lacks another grant.
     pub(crate) fn leader_dies(&mut self) {
         let (Some(leader), Some(record)) = (self.raft.leader, self.truth.primary()) else {
             return;

@@ -1,4 +1,5 @@
-//! Members and their stores: which members the cluster has, which of them lost their store, and how these return.
+//! Members and their stores: which members the cluster has, which of them lost their store, and how
+//! these return.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use crate::model::raft::membership::Membership;
 use crate::mutant::Mutant;
 
 impl World {
-    /// A member without a place in the group asks for one, and again until it has it.
+    /// Asks to join the Raft group, retrying until the member is admitted.
     pub(crate) fn asks_for_place(&mut self, node: usize) {
         let again = self.span(300, 700);
         self.sidecar_in(node, again, NodeEvent::SidecarStarts);
@@ -57,7 +58,7 @@ impl World {
         self.propose(leader, command);
     }
 
-    /// Above every id that the leader knows, as ids are never used again.
+    /// A Raft id above all that the leader knows, since ids are never reused.
     pub(super) fn next_raft_id(&self, leader: usize) -> RaftId {
         let state = &self.nodes[leader].disk.state;
         let ids = state.members.values().map(|member| member.raft_id);
@@ -68,8 +69,8 @@ impl World {
         RaftId(highest.unwrap_or(0) + 1)
     }
 
-    /// The Raft store is lost with all promises in it. At most one store is lost at a time:
-    /// more would need an operator, and some disk must keep what a quorum stored.
+    /// Wipes a Raft store with all its votes and grants. Only one is lost at a time: more would
+    /// need an operator, and some disk must keep what a quorum stored.
     pub(crate) fn wipe_store(&mut self, node: usize) {
         if !self.everybody_votes() || self.nodes.len() < 3 || !self.nodes[node].up {
             return;
@@ -83,8 +84,8 @@ impl World {
         self.chronicle(node, || "its Raft store is gone".to_owned());
     }
 
-    /// Whether every member is in the group by its own store, in the generation that goes on, and every vote is where
-    /// it belongs.
+    /// Whether every member is in the group with its current store and generation, and the set of
+    /// voters is final.
     pub(crate) fn everybody_votes(&self) -> bool {
         (0..self.nodes.len()).all(|node| {
             let disk = &self.nodes[node].disk;
@@ -96,7 +97,7 @@ impl World {
         })
     }
 
-    /// Whether no vote is given or moved any more.
+    /// Whether no change of voters is pending.
     pub(crate) fn votes_are_settled(&self, membership: &Membership) -> bool {
         let [voters] = &membership.sets[..] else {
             return false;
@@ -106,7 +107,7 @@ impl World {
         voters.is_subset(&members) && !votes_are_missing(&self.truth, voters, |_| true)
     }
 
-    /// A new store.
+    /// Replaces the node's Raft store with an empty one.
     pub(super) fn forget_store(&mut self, node: usize) {
         let store = format!("s{}", self.fresh_id());
         let disk = &mut self.nodes[node].disk;
@@ -120,7 +121,7 @@ impl World {
         disk.store = store;
     }
 
-    /// What each node is at the start.
+    /// The initial member record of each node.
     pub(crate) fn listed(&self) -> BTreeMap<MemberName, Member> {
         let members = self.nodes.iter().enumerate().map(|(index, node)| {
             let addresses = Addresses {

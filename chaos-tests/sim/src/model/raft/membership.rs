@@ -14,7 +14,7 @@ use crate::mutant::Mutant;
 /// One membership of the group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
-    /// Tells it from every other, committed or not.
+    /// A unique id among all memberships, committed or not.
     pub id: u64,
     /// The sets of voters; two while it is joint.
     pub sets: Vec<BTreeSet<RaftId>>,
@@ -27,7 +27,7 @@ pub struct Membership {
 pub struct Tail {
     /// The term of the leader that sent it last.
     pub term: u64,
-    /// What it says.
+    /// The membership.
     pub membership: Membership,
 }
 
@@ -42,7 +42,7 @@ impl Membership {
         self.nodes.values().any(|of| *of == node)
     }
 
-    /// The nodes of it, without this one.
+    /// The membership's nodes other than `node`.
     pub fn others(&self, node: usize) -> BTreeSet<usize> {
         self.nodes
             .values()
@@ -57,7 +57,7 @@ impl Membership {
 }
 
 impl World {
-    /// What is committed up to this length of the log.
+    /// The last membership committed within this length of the log.
     pub(super) fn membership_at(&self, length: usize) -> Option<&Membership> {
         let all = &self.raft.memberships;
         let index = all.partition_point(|(end, _)| *end <= length);
@@ -71,8 +71,9 @@ impl World {
         tail.or_else(|| self.membership_at(disk.stored))
     }
 
-    /// The voters that a holder on `node` has to ask: those of the membership that it has applied and of its
-    /// newest one. If these differ, also those of the one before the newest, which is committed for certain.
+    /// The voters that a holder on `node` has to ask: those of the membership that it has applied
+    /// and of its newest one. If these differ, also those of the one before the newest, which is
+    /// committed for certain.
     pub fn electorate(&self, node: usize) -> Quorums {
         if self.is(Mutant::QuorumOfOne) {
             let me = self.nodes[node].disk.raft_id;
@@ -140,7 +141,7 @@ impl World {
         self.refresh_view(node);
     }
 
-    /// The first membership.
+    /// Creates the initial membership.
     pub(crate) fn form(&mut self) {
         let nodes: BTreeMap<RaftId, usize> = (0..self.nodes.len())
             .map(|node| (RaftId(node as u64 + 1), node))
@@ -162,12 +163,12 @@ impl World {
         self.raft.log.push(Entry::Voters(membership));
     }
 
-    /// What a leader does for the membership: one step after another.
+    /// Advances the membership by one step on the Raft leader.
     pub(super) fn lead_membership(&mut self, leader: usize) {
         if let Some(tail) = self.nodes[leader].disk.tail.clone() {
             return self.spread(leader, &tail.membership);
         }
-        // The first member serves alone for a while, with a lease that has no end.
+        // The first member serves alone for a while, with a lease that never expires.
         if self.profile.begins_alone && self.now < 4 * crate::time::SECOND {
             return;
         }
@@ -183,7 +184,8 @@ impl World {
         }
     }
 
-    /// Sends the leader's newest membership to all members that it reaches, and commits it with a quorum.
+    /// Sends the leader's newest membership to all members that it reaches, and commits it with a
+    /// quorum.
     fn spread(&mut self, leader: usize, membership: &Membership) {
         if self.has_stored_quorum(leader) {
             self.nodes[leader].disk.tail = None;
@@ -209,7 +211,7 @@ impl World {
         }
     }
 
-    /// Whether a learner has promised the primary its support, where there is a primary.
+    /// Whether a learner has granted the primary's lease; true if there is no primary.
     fn supports_primary(&self, leader: usize, learner: usize) -> bool {
         let Some(record) = self.nodes[leader].disk.state.primary() else {
             return true;
@@ -222,7 +224,7 @@ impl World {
     fn next_membership(&mut self, leader: usize) -> Option<Membership> {
         let mut next = self.effective(leader)?.clone();
         if next.sets.len() > 1 {
-            // As openraft does: a voter that is left out goes, unless the step makes a learner of it.
+            // As in openraft, an omitted voter is removed unless the step makes it a learner.
             next.sets.remove(0);
             let state = &self.nodes[leader].disk.state;
             let ids: BTreeSet<RaftId> = state.members.values().map(|m| m.raft_id).collect();
@@ -268,7 +270,8 @@ impl World {
         next(&disk.state, &group, presence, None).map(|(_, step)| step)
     }
 
-    /// The membership that a step leads to, joint where voters change; `None` while a newcomer lacks the log.
+    /// The membership that a step leads to, joint where voters change; `None` while a newcomer
+    /// lacks the log.
     fn after(&mut self, step: Step, mut next: Membership) -> Option<Membership> {
         let mut voters = next.sets.first()?.clone();
         let lacks_log =

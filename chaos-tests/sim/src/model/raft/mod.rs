@@ -1,6 +1,6 @@
-//! The replicated log as Raft promises it. There is one log; a leader with a quorum can extend
-//! it, and the state machine of any member may be behind it. The membership is an entry of the
-//! log, and counts where it is stored, committed or not.
+//! A model of Raft's guarantees. There is one log; a leader with a quorum can extend it, and any
+//! member's state machine may lag. A membership is a log entry and takes effect once stored,
+//! committed or not.
 
 mod apply;
 mod election;
@@ -39,7 +39,7 @@ pub enum Entry {
 pub struct Raft {
     /// Every committed entry.
     pub log: Vec<Entry>,
-    /// The committed memberships, each with the length of the log that it ends.
+    /// The committed memberships, each with its log index.
     memberships: Vec<(usize, Membership)>,
     /// The newest term.
     pub term: u64,
@@ -52,9 +52,10 @@ pub struct Raft {
     patience: Nanos,
     /// Entries that may have reached a member, but no quorum, and the term of their leader.
     limbo: Vec<(u64, Command)>,
-    /// The term of the newest entry that a quorum has. No entry of an earlier one can get there any more.
+    /// The term of the newest entry stored by a quorum. Entries of earlier terms can no longer
+    /// commit.
     settled_term: u64,
-    /// The member that was asked to take over the lead.
+    /// The target of a leadership transfer.
     pub transfer: Option<usize>,
     odd: bool,
 }
@@ -67,7 +68,7 @@ impl Raft {
 }
 
 impl World {
-    /// Looks after leadership.
+    /// Drives elections, leadership transfers and heartbeats.
     pub fn raft_tick(&mut self) {
         self.queue.push(self.now + TICK, Event::RaftTick);
         match self.raft.leader {

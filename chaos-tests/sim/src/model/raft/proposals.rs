@@ -1,4 +1,4 @@
-//! Commands on their way into the log, and what each means once it is there.
+//! Proposing and committing commands, and the effects of a commit.
 
 use pgha_core::order::Change;
 use pgha_core::upgrade::Step;
@@ -16,7 +16,7 @@ use crate::mutant::Mutant;
 const PROPOSAL_MAX: std::time::Duration = std::time::Duration::from_secs(2);
 
 impl World {
-    /// A member that leads proposes.
+    /// Proposes a command on a Raft leader.
     pub fn propose(&mut self, node: usize, command: Command) {
         let now = self.nodes[node].now(self.now);
         let number = self.fresh_id();
@@ -51,7 +51,7 @@ impl World {
             .push(self.now + delay, Event::Commit(Box::new(proposal)));
     }
 
-    /// The moment at which a proposal reaches a quorum, if it does.
+    /// Tries to commit a proposal with a quorum.
     pub fn commit(&mut self, mut proposal: Proposal) {
         let by = proposal.by;
         let leads = self.raft.term == proposal.term
@@ -60,7 +60,8 @@ impl World {
         // A membership that is not committed yet comes before it in the log.
         let next = self.nodes[by].disk.tail.is_none();
         if leads && next && self.has_stored_quorum(by) {
-            // What this leader had before it would have been committed before it, and others lose what they have beside it.
+            // This leader's earlier entries would have committed first, and conflicting entries on
+            // other members are truncated.
             self.raft.limbo.clear();
             self.raft.settled_term = proposal.term;
             self.append(by, Entry::Command(proposal.command));
@@ -84,7 +85,7 @@ impl World {
         }
     }
 
-    /// An entry is in the log for good.
+    /// Handles a newly committed entry.
     pub(super) fn committed(&mut self, index: usize) {
         let entry = self.raft.log[index - 1].clone();
         if self.is(Mutant::TimelineReused) && matches!(entry, Entry::Command(_)) {
@@ -119,7 +120,7 @@ impl World {
         result.is_ok()
     }
 
-    /// What else happens because of it.
+    /// Runs the side effects of a committed entry on the model.
     fn follow_commit(&mut self, entry: &Entry) {
         let Entry::Command(command) = entry else {
             return;

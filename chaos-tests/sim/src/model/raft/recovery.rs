@@ -1,8 +1,9 @@
-//! Most members are lost for ever, an operator goes on with one that is left, and the others return (P9).
+//! Quorum recovery: most members are lost, an operator continues with a survivor, and the others
+//! return (P9).
 //!
-//! The survivor has everything that was committed, so one log stands for both generations and
-//! nothing has to be cut off. And the operator keeps his word: apart from members that ran when he
-//! looked, no two members of the old generation run at once. So these never form a quorum of it.
+//! The survivor has every committed entry, so one log serves both generations without truncation.
+//! The operator also ensures that no two members of the old generation run at once, apart from
+//! those running at the recovery, so they never form a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,8 @@ use crate::time::MS;
 const TRIES_MAX: u32 = 40;
 
 impl World {
-    /// Most voters lose power, and do not return before an operator has gone on without them. Once a run.
+    /// Powers off most voters until an operator has recovered the cluster without them. Happens
+    /// once per run.
     pub(crate) fn lose_quorum(&mut self) {
         let count = self.nodes.len();
         let fit: Vec<usize> = (0..count).filter(|node| self.may_survive(*node)).collect();
@@ -48,7 +50,7 @@ impl World {
         n.kind == MemberKind::Data && n.up && n.disk.stored == self.raft.log.len()
     }
 
-    /// The operator orders the recovery, and repeats the order while a temporary obstacle remains.
+    /// Requests the recovery, and retries while a temporary obstacle remains.
     pub(crate) fn recovery_ordered(&mut self, node: usize, tries: u32) {
         if !self.nodes.iter().any(|n| n.lost) {
             return;
@@ -117,7 +119,7 @@ impl World {
         Ok(())
     }
 
-    /// Adds an entry after everything in this member's log, and nowhere else.
+    /// Appends an entry to this member's log only.
     fn extend(&mut self, node: usize, entry: Entry) {
         self.raft.log.push(entry);
         let length = self.raft.log.len();
@@ -202,8 +204,8 @@ impl World {
         true
     }
 
-    /// A call, or the refusal of one, names a later generation: the gate is closed, the store is moved
-    /// aside, and the process is another one. Its guard empties the tree of a primary.
+    /// Handles a newer generation seen in a call or a refusal: closes the gate, moves the store
+    /// aside and restarts the sidecar. The guard empties a primary's tree.
     pub(crate) fn heard_generation(&mut self, node: usize, newer: Generation) {
         if newer <= self.nodes[node].disk.generation || self.nodes[node].sidecar.is_none() {
             return;

@@ -1,4 +1,4 @@
-//! Members that an operator takes out of the cluster: they leave their stores, and may come back as new members.
+//! Members that an operator removes: they discard their stores and may rejoin as new members.
 
 use std::time::Duration;
 
@@ -10,11 +10,12 @@ use crate::model::World;
 use crate::model::event::NodeEvent;
 use crate::time::Nanos;
 
-/// How long the PostgreSQL of a member that was taken out has for an orderly stop.
+/// How long a removed member's PostgreSQL may take to shut down.
 const LAST_STOP_MAX: Duration = Duration::from_secs(10);
 
 impl World {
-    /// Whether an operator may take this member out: all others are members, and most of them answer.
+    /// Whether an operator may remove this member: the membership is complete, and most remaining
+    /// voters respond.
     pub(crate) fn may_be_removed(&self, node: usize) -> bool {
         let Some(leader) = self.raft.leader.filter(|_| self.everybody_votes()) else {
             return false;
@@ -38,7 +39,7 @@ impl World {
         }
     }
 
-    /// The time is over that PostgreSQL had to stop.
+    /// Leaves the cluster, if allowed, once PostgreSQL's stop timeout has passed.
     pub(crate) fn may_leave_cluster(&mut self, node: usize) {
         let disk = &self.nodes[node].disk;
         let membership = self.effective(node);
@@ -54,7 +55,7 @@ impl World {
         }
     }
 
-    /// The member leaves its store, and the next process asks for a place.
+    /// Discards the member's store; the next process asks to join.
     fn leaves_cluster(&mut self, node: usize) {
         self.die(node, false);
         self.leave_store(node);
@@ -72,7 +73,8 @@ impl World {
         });
     }
 
-    /// A started member asks all members that it reaches whether it was taken out; it may get no answer.
+    /// A started member asks all members that it reaches whether it was taken out; it may get no
+    /// answer.
     pub(crate) fn is_removed_at_start(&mut self, node: usize) -> bool {
         let removed = self.is_told_of_removal(node) && !self.fault_chance(40);
         if removed {
@@ -81,7 +83,8 @@ impl World {
         removed
     }
 
-    /// The Raft group calls no member that it does not have any more. So a member that was away then asks the others.
+    /// Asks the peers whether this member was removed while it was away, since the Raft group no
+    /// longer contacts it.
     pub(crate) fn hears_of_removal(&mut self, node: usize) -> bool {
         let sidecar = self.nodes[node].sidecar.as_ref();
         let led = sidecar.is_none_or(|sidecar| sidecar.raft.view.quorum);
@@ -105,7 +108,8 @@ impl World {
         })
     }
 
-    /// A member that the cluster does not have asks for a place. One that was only away for long is admitted by that.
+    /// Handles a join request from a non-member. One that was removed only for a long absence is
+    /// admitted automatically.
     pub(super) fn joins(&mut self, node: usize, leader: usize) {
         let name = self.nodes[node].name.clone();
         let state = &self.nodes[leader].disk.state;

@@ -1,6 +1,6 @@
-//! One member that stays broken after everything else is mended, or whose agent hangs while its other threads vote, grant and
-//! answer. The healthy majority must have a primary all the same, and pgha must repeat failing attempts for the broken member less
-//! and less often (P10).
+//! One member that stays broken after all other faults have healed, or whose agent hangs while its
+//! other threads keep running. The healthy majority must still have a primary, and pgha must back
+//! off its retries for the broken member (P10).
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::model::wal::DataDirectory;
 use crate::mutant::Mutant;
 use crate::time::{MS, Nanos, SECOND};
 
-/// The longest time that the last blow waits until another member has whole data.
+/// How long the final crash waits at most for another member to have complete data.
 const BLOW_MAX: Nanos = 60 * SECOND;
 
 /// Longer than a primary stays without its reserve.
@@ -32,9 +32,10 @@ pub struct Minority {
     pub trouble: Trouble,
     /// The other end of the link.
     pub other: usize,
-    /// Since when everything else is mended.
+    /// When the other faults healed.
     pub since: Nanos,
-    /// When the primary's PostgreSQL dies once more: before that the cluster does not need the broken part.
+    /// When the primary's PostgreSQL dies once more: before that the cluster does not need the
+    /// broken part.
     blow: Nanos,
     /// The epoch at that time.
     pub epoch: Epoch,
@@ -43,12 +44,14 @@ pub struct Minority {
 }
 
 impl World {
-    /// Everything but this is mended now. `writes_yet` says whose data is about to change, as its disk had stalled.
+    /// Injects the permanent fault once all others have healed. `writes_yet` marks nodes whose data
+    /// is about to change because their disk had stalled.
     pub(crate) fn stays_broken(&mut self, writes_yet: &[bool]) {
         let Some(trouble) = self.profile.trouble else {
             return;
         };
-        // The data with which another member could take over is about to be given up.
+        // During a cutover, the data with which another member could take over is about to be
+        // replaced.
         if self.nodes.len() < 3 || !self.everybody_votes() || self.truth.switching().is_some() {
             return;
         }
@@ -61,7 +64,7 @@ impl World {
             }
         };
         let other = (node + rng.random_range(1..self.nodes.len())) % self.nodes.len();
-        // A member that the trouble does not concern has to be able to take over.
+        // An unaffected member must be able to take over.
         let concerned = |n: usize| n == node || (trouble == Trouble::Link && n == other);
         let takes_over = |n: usize| !concerned(n) && !writes_yet[n] && self.can_prove_itself(n);
         if !(0..self.nodes.len()).any(takes_over) {
@@ -89,8 +92,8 @@ impl World {
         self.queue.push(blow, Event::LastBlow);
     }
 
-    /// Whether `node` has data of the cluster's line and proof of it, and will not lose the
-    /// data to a primary that is about to open, or to be chosen without it.
+    /// Whether `node` has data provably within the cluster's history, and will not lose it to a
+    /// primary that is about to open or to be chosen without it.
     fn can_prove_itself(&self, node: usize) -> bool {
         let n = &self.nodes[node];
         let undecided = match self.truth.primary() {
@@ -107,7 +110,7 @@ impl World {
         !self.nodes[node].disk.marker && self.is_known_on_line(node)
     }
 
-    /// Whether the data of `node` is of the cluster's line, and proves it.
+    /// Whether the data of `node` is provably within the cluster's history.
     fn is_known_on_line(&self, node: usize) -> bool {
         let n = &self.nodes[node];
         let position = n.disk.data.as_ref().map(DataDirectory::position);
@@ -115,8 +118,8 @@ impl World {
         self.is_on_line(node) && fitness == Some(Fitness::OnLine)
     }
 
-    /// The primary's PostgreSQL dies once more. This must not happen while all other members have their data
-    /// replaced: only the broken member would have any data, and pgha could not make the cluster whole.
+    /// Crashes the primary's PostgreSQL once more. Waits while all other members are replacing
+    /// their data, since only the broken member would have any and the cluster could not recover.
     pub(crate) fn last_blow(&mut self) {
         if let Some(Minority {
             node, blow, since, ..
@@ -140,13 +143,13 @@ impl World {
         }
     }
 
-    /// From when on the cluster has to become whole, once everything is mended except the lasting trouble.
+    /// When the recovery timeout starts, once all but the permanent fault have healed.
     pub(crate) fn recovers_since(&self) -> Option<Nanos> {
         let blow = self.minority.as_ref().map_or(0, |minority| minority.blow);
         self.healed.map(|healed| healed.max(blow))
     }
 
-    /// The member that an operator chooses after reading that the broken one does not come to serve.
+    /// The member that an operator picks after learning that the broken one fails to serve.
     pub(crate) fn best_of_the_others(&self) -> Option<MemberName> {
         let broken = self.minority.as_ref()?.node;
         let others = (0..self.nodes.len()).filter(|n| *n != broken && self.is_known_on_line(*n));
@@ -155,7 +158,8 @@ impl World {
         Some(self.nodes[best].name.clone())
     }
 
-    /// The room on the disks of `node`. It follows from the seed and the time alone, so that the rest of the run stays the same.
+    /// The free space on the disks of `node`. It depends only on the seed and the time, so that the
+    /// rest of the run stays the same.
     pub(crate) fn room(&self, node: usize) -> Room {
         if !self.profile.full_disks || self.healed.is_some() {
             return self.nodes[node].room;
@@ -175,13 +179,14 @@ impl World {
         !self.has(node, Trouble::Promotions) && self.room(node) != Room::Exhausted
     }
 
-    /// Whether `node` has this trouble.
+    /// Whether `node` has this permanent fault.
     pub(crate) fn has(&self, node: usize, trouble: Trouble) -> bool {
         let minority = self.minority.as_ref();
         minority.is_some_and(|m| m.node == node && m.trouble == trouble)
     }
 
-    /// Mends the last trouble: the run has shown that the others work without the member.
+    /// Heals the permanent fault, once the run has shown that the cluster works without that
+    /// member.
     pub(crate) fn last_is_mended(&mut self) {
         let Some(minority) = self.minority.take() else {
             return;
@@ -225,8 +230,8 @@ impl World {
         stands
     }
 
-    /// The Raft leader plans changes of members, and a leader whose agent hangs would replace
-    /// no member: the daemon hands the lead over.
+    /// Transfers Raft leadership away from a leader whose agent hangs, as the daemon does. That
+    /// leader would never replace a member.
     pub(crate) fn stalled_leader_leaves(&mut self, leader: usize) {
         let stays = self.is(Mutant::StalledLeaderStays);
         let stalls = self.agent_stalls(leader) || self.lacks_agent(leader);
@@ -240,7 +245,7 @@ impl World {
         }
     }
 
-    /// Whether the stamp of the agent of `node` is too old.
+    /// Whether the heartbeat of the agent of `node` is stale.
     pub(crate) fn agent_stalls(&self, node: usize) -> bool {
         let since = self.minority.as_ref().map_or(0, |minority| minority.since);
         self.has(node, Trouble::Agent) && Duration::from_nanos(self.now - since) > AGENT_STALL

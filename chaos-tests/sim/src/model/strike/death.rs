@@ -96,7 +96,7 @@ impl World {
             other != node && self.is_on_line(other) && (streams || serves)
         });
         let n = &self.nodes[node];
-        // The lead may be the only member that has the next data.
+        // The subscriber may be the only member with the upgraded data.
         let kept = kept && self.truth.switching().is_none_or(|it| it.lead != n.name);
         if !kept || !n.up || self.nodes.iter().any(|n| n.wiped) || !self.line.has_begun() {
             return;
@@ -113,7 +113,8 @@ impl World {
         n.disk.marker = false;
     }
 
-    /// Removes the directory under a running primary. False if there is no such primary, or no sidecar to notice it.
+    /// Removes the directory under a running primary. False if there is no such primary, or no
+    /// sidecar to notice it.
     pub(crate) fn remove_data(&mut self, node: usize) -> bool {
         let n = &mut self.nodes[node];
         let serves = n.postgres.as_ref().is_some_and(|p| p.epoch.is_some());

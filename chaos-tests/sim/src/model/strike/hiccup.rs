@@ -11,7 +11,7 @@ impl World {
     /// The whole network is down, or all nodes are paused.
     pub(super) fn shared_outage(&mut self, fault: Fault) {
         if self.profile.keeps_sessions() && !self.is_serving() {
-            // Outages without a break between them would add up to more than a primary waits for.
+            // Back-to-back outages would add up to more than a primary tolerates.
             return;
         }
         let longest = if self.chance(70) { 2500 } else { 20_000 };
@@ -36,7 +36,8 @@ impl World {
         self.mends.is_empty() && primary.is_some_and(|node| self.admits(node))
     }
 
-    /// The Raft leader commits a Revoke for a silence that is long over, as it does with the entry of a deposed leader.
+    /// The Raft leader commits a Revoke for a silence that is long over, as it does with the entry
+    /// of a deposed leader.
     pub(crate) fn revoke_late(&mut self) {
         let leader = self
             .raft

@@ -1,4 +1,4 @@
-//! How faults end.
+//! Healing of faults.
 
 use rand::Rng;
 
@@ -8,7 +8,7 @@ use crate::model::event::{Event, Layer, NodeEvent};
 use crate::time::{Clock, MS, Nanos, SECOND};
 
 impl World {
-    /// Plans the end of a fault. In a script no fault ends by itself.
+    /// Schedules a fault to heal. In a script, faults never heal automatically.
     pub(crate) fn mend_in(&mut self, from_ms: u64, to_ms: u64, mend: Mend) {
         if self.chronicle.is_some() {
             return;
@@ -17,7 +17,7 @@ impl World {
         self.mend_at(self.now + after, mend);
     }
 
-    /// If a part breaks again while it is broken, it stays so until the later end.
+    /// Schedules a fault to heal at `at`. Overlapping faults heal at the latest of their times.
     pub(crate) fn mend_at(&mut self, at: Nanos, mend: Mend) {
         let end = self.mends.entry(mend).or_default();
         if at > *end {
@@ -26,7 +26,7 @@ impl World {
         }
     }
 
-    /// The end of a fault has come, unless another one lasts longer.
+    /// Heals a fault, unless an overlapping one lasts longer.
     pub(crate) fn mend_due(&mut self, mend: Mend) {
         if self.mends.get(&mend) == Some(&self.now) {
             self.mends.remove(&mend);
@@ -34,7 +34,7 @@ impl World {
         }
     }
 
-    /// Ends one fault.
+    /// Heals one fault.
     pub fn mend(&mut self, mend: Mend) {
         match mend {
             Mend::Link(from, to) => self.cut[from][to] = false,
@@ -64,13 +64,14 @@ impl World {
             return;
         };
         postgres.hung = false;
-        // An order that came meanwhile takes effect now.
+        // A stop requested meanwhile takes effect now.
         if let Some(mode) = postgres.stopping {
             self.signal(node, mode, "it answers again");
         }
     }
 
-    /// Handles the deferred events now: those of the sidecar in their order, mixed with the others at random.
+    /// Handles the deferred events now: those of the sidecar in their order, mixed with the others
+    /// at random.
     fn thaw(&mut self, node: usize) {
         self.nodes[node].thawed = self.now;
         let waiting = std::mem::take(&mut self.nodes[node].deferred);
@@ -110,7 +111,7 @@ impl World {
         self.sidecar_in(node, after, NodeEvent::SidecarStarts);
     }
 
-    /// Mends everything; from now on nothing breaks.
+    /// Heals all faults and stops injecting new ones.
     pub fn heal(&mut self) {
         self.healed = Some(self.now);
         self.mends.clear();

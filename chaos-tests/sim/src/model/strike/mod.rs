@@ -1,4 +1,4 @@
-//! Breaks things, and mends them.
+//! Injects and heals faults.
 
 pub mod broken_member;
 pub mod death;
@@ -14,7 +14,7 @@ use crate::model::node::Node;
 use crate::model::{DiesDeciding, World};
 
 impl World {
-    /// Breaks what was planned.
+    /// Injects a planned fault, using its own random seed.
     pub(crate) fn planned(&mut self, number: usize) {
         let Planned { fault, luck, .. } = self.plan[number];
         let others = std::mem::replace(&mut self.rng, StdRng::seed_from_u64(luck));
@@ -23,7 +23,7 @@ impl World {
         self.rng = others;
     }
 
-    /// Breaks something.
+    /// Injects a fault at a random target.
     pub fn strike(&mut self, fault: Fault) {
         let node = self.victim();
         let other = self.rng.random_range(0..self.nodes.len());
@@ -39,12 +39,12 @@ impl World {
         }
     }
 
-    /// Counts a fault when it strikes, which may be long after it was planned, or never.
+    /// Counts a fault when it takes effect, which may be long after it was planned, or never.
     pub(crate) fn struck(&mut self, fault: Fault) {
         self.count(&format!("fault {fault:?}"));
     }
 
-    /// Everything that a fault may change: a fault that finds nothing to break has not struck.
+    /// A snapshot of everything that a fault may change, used to detect faults without effect.
     fn conditions(&self) -> impl PartialEq + use<> {
         let of = |n: &Node| {
             let postgres = n.postgres.as_ref();
@@ -92,7 +92,8 @@ impl World {
             Fault::NodeDies => self.die(node, true),
             Fault::SidecarDiesDeciding | Fault::NodeDiesDeciding => {
                 let whole = fault == Fault::NodeDiesDeciding;
-                // Few decisions have many actions: the first one would nearly always have one or two.
+                // Few decisions have many actions: the first one would nearly always have one or
+                // two.
                 let actions_min = if self.chance(50) { 1 } else { 3 };
                 self.dies_in_decision = Some(DiesDeciding {
                     node,
@@ -190,7 +191,7 @@ impl World {
             .collect()
     }
 
-    /// The primary and the others go on without it.
+    /// Partitions a replica from all other members for a long time.
     fn lose_replica(&mut self) {
         let primary = self.truth.primary().map(|record| record.node.clone());
         let replica = self.nodes.iter().position(|node| {

@@ -1,4 +1,4 @@
-//! The twins of the other members: physical standbys of the lead's twin.
+//! The other members' shadow instances, which are physical standbys of the subscriber's.
 
 use pgha_core::Phase;
 use pgha_core::upgrade::{TwinState, Upgrade};
@@ -23,7 +23,7 @@ impl World {
         let told = told.filter(|told| told.index == upgrade.index);
         let wanted = told.and_then(|told| told.system_identifier);
         let source = lead.and_then(|lead| self.twin_data(lead));
-        // The former data of a member may have left the line, and cannot follow then.
+        // A member's former data may have diverged, and then cannot follow.
         let is_apart = |own: &DataDirectory| {
             wanted.is_some_and(|wanted| wanted != own.system_identifier)
                 || source.is_some_and(|source| !own.is_prefix_of(source))
@@ -50,7 +50,8 @@ impl World {
         }
     }
 
-    /// In place a twin follows the primary as the lead's does, and then repeats the lead's conversion.
+    /// In an in-place upgrade, each shadow follows the primary as the subscriber's does, and then
+    /// repeats the subscriber's conversion.
     pub(super) fn repeater_works(
         &mut self,
         node: usize,
@@ -89,7 +90,7 @@ impl World {
         self.nodes[node].disk.twin.as_ref().map(|twin| &twin.data)
     }
 
-    /// Whether the twin of `lead` runs for this change of version, and answers `node`.
+    /// Whether the subscriber's shadow instance runs for this upgrade and is reachable from `node`.
     fn serves_twins(&self, lead: usize, node: usize, index: u64) -> bool {
         let n = &self.nodes[lead];
         let work = n.sidecar.as_ref().and_then(|sidecar| sidecar.twin.as_ref());
@@ -97,7 +98,8 @@ impl World {
         runs && !n.frozen && self.linked(node, lead)
     }
 
-    /// Lets the twin of `node` receive so many records. True where it has all.
+    /// Streams a limited number of records to the shadow of `node`. Returns true if it has caught
+    /// up.
     fn twin_streams(&mut self, node: usize, lead: usize, most: usize) -> bool {
         let both = self.twin_data(node).zip(self.twin_data(lead));
         let Some((own, source)) = both.filter(|(own, source)| own.is_prefix_of(source)) else {
@@ -116,7 +118,7 @@ impl World {
         has_all
     }
 
-    /// The twin of `lead` stops in an orderly way: its walsenders send the rest first.
+    /// Sends the remaining WAL to the followers when the subscriber's shadow shuts down cleanly.
     pub(super) fn sends_the_rest(&mut self, lead: usize, index: u64) {
         for node in (0..self.nodes.len()).filter(|node| *node != lead) {
             let n = &self.nodes[node];

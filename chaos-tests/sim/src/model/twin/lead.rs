@@ -1,7 +1,8 @@
-//! The twin of the lead: it takes the primary's commits, and is sealed once the primary has stopped.
+//! The subscriber's shadow instance: applies the primary's commits, and produces the cutover proof
+//! once the primary has stopped.
 //!
-//! It takes them from whichever member is the primary, by their positions. A real one would lack its slots on another member,
-//! and fail: here only the rules of the core keep it from such a primary.
+//! It replicates by position from whichever member is primary. A real subscriber would fail for
+//! lack of its slots on another member; here only the core's rules keep it from such a primary.
 
 use pgha_core::journal::Cause;
 use pgha_core::upgrade::{Seal, TwinState, Upgrade, Verdict};
@@ -13,11 +14,11 @@ use crate::model::World;
 use crate::model::observation::Observation;
 use crate::model::wal::{DataDirectory, Record, RecordKind};
 
-/// A commit has another size under the other version, so that no position of one data fits the other.
+/// Commits have a different size under the other version, so positions never match across versions.
 const COMMIT_BYTES: u64 = 80;
 
 impl TwinWork {
-    /// Whether the twin runs, and takes commits.
+    /// Whether the shadow instance is running and applying commits.
     pub(super) fn runs(&self) -> bool {
         matches!(self.state, TwinState::Following | TwinState::Ready(_))
     }
@@ -46,7 +47,7 @@ impl World {
             return self.builds_lead(node, upgrade, work);
         }
         if upgrade.in_place && self.twin_identifier(node) != state.system_identifier {
-            // It was converted in vain, and is no standby any more.
+            // It was converted without a cutover, and is no longer a standby.
             return TwinState::Failed;
         }
         if let Some(revoke) = revoke {
@@ -65,7 +66,8 @@ impl World {
         }
     }
 
-    /// Answers the request for a comparison. That takes some steps, in which the twin already keeps up.
+    /// Answers a comparison request. This takes several steps, during which the shadow keeps
+    /// replicating.
     fn compare_twin(&mut self, node: usize, upgrade: &Upgrade, work: &mut TwinWork) {
         let request = upgrade.comparison.map(|it| it.index);
         let answered = work.verdict.as_ref().map(|it| it.request);
@@ -86,7 +88,7 @@ impl World {
         }
     }
 
-    /// Up to where the twin has the primary's commits, if it takes them for this change of version.
+    /// How far the shadow has applied the primary's commits, if it replicates for this upgrade.
     pub(super) fn fed_until(&self, node: usize, index: u64) -> Option<Lsn> {
         let (of, until) = self.nodes[node].disk.twin.as_ref()?.fed?;
         (of == index).then_some(until)
@@ -134,7 +136,8 @@ impl World {
         TwinState::Building
     }
 
-    /// What `pg_upgrade` makes: the same commits under a new system identifier, on the first timeline.
+    /// What `pg_upgrade` makes: the same commits under a new system identifier, on the first
+    /// timeline.
     fn converted(&mut self, from: &DataDirectory) -> DataDirectory {
         let identifier = SystemIdentifier(self.rng.random());
         let mut data = DataDirectory::initialized(identifier, self.fresh_id());
@@ -142,7 +145,8 @@ impl World {
         data
     }
 
-    /// Lets the twin take so many records of the primary `from`. True where it has all that is flushed there.
+    /// Applies a limited number of records from the primary `from` to the shadow. Returns true if
+    /// it has all flushed WAL.
     fn feed(&mut self, node: usize, from: usize, most: usize) -> bool {
         let (twin, source) = (&self.nodes[node].disk.twin, &self.nodes[from].disk.data);
         let (Some((index, until)), Some(source)) = (twin.as_ref().and_then(|it| it.fed), source)
@@ -166,7 +170,7 @@ impl World {
         has_all
     }
 
-    /// The primary `from` stops in an orderly way: its walsender sends the rest first.
+    /// Sends the remaining WAL to the shadows when the primary `from` shuts down cleanly.
     pub(crate) fn feeds_the_rest(&mut self, from: usize) {
         for node in 0..self.nodes.len() {
             let work = self.nodes[node].sidecar.as_ref();
@@ -225,7 +229,7 @@ impl World {
     }
 }
 
-/// Writes the commits among `records` anew.
+/// Appends the commits among `records` as new records.
 fn take_commits(data: &mut DataDirectory, records: &[Record]) {
     for record in records.iter().filter(|record| record.is_commit()) {
         data.append(

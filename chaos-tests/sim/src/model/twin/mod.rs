@@ -1,5 +1,6 @@
-//! The twin of a data member: its rows under another major version of PostgreSQL. The core says what a member may begin with
-//! it; this is the work that follows, and the exchange of the two directories.
+//! Major upgrades: a data member's shadow instance, which holds its rows under another major
+//! version. The core decides which task may start; this module models that work and the directory
+//! swap at cutover.
 
 mod follower;
 mod lead;
@@ -14,12 +15,13 @@ use crate::model::synchronous::Told;
 use crate::model::wal::DataDirectory;
 use crate::time::Nanos;
 
-/// The directory beside the data. An unfinished one counts as none.
+/// The shadow instance's data directory. An unfinished one counts as absent.
 #[derive(Clone, Debug)]
 pub struct Twin {
-    /// What lies in it.
+    /// The directory's contents.
     pub data: DataDirectory,
-    /// Of a lead, and in place of each twin: the change of version that it takes commits for, and the end of the last record that it took.
+    /// The upgrade that it replicates for, and the end of the last record applied. Set on the
+    /// subscriber, and on every shadow of an in-place upgrade.
     fed: Option<(u64, Lsn)>,
     /// It lacks a change that logical replication does not carry.
     pub differs: bool,
@@ -35,13 +37,13 @@ impl Twin {
     }
 }
 
-/// What a sidecar does with its twin. It ends with that process.
+/// A sidecar's work on its shadow instance; lost when the process exits.
 #[derive(Clone, Debug)]
 pub struct TwinWork {
     /// The [`Upgrade::index`] that it is for.
     index: u64,
     is_lead: bool,
-    /// When the copy or the conversion that is under way ends.
+    /// When the running clone or conversion finishes.
     busy_until: Option<Nanos>,
     /// What it reports.
     state: TwinState,
@@ -49,7 +51,7 @@ pub struct TwinWork {
 }
 
 impl World {
-    /// One step of the work on the twin of `node`.
+    /// Runs one step of the work on the shadow instance of `node`.
     pub(crate) fn twin_works(&mut self, node: usize) {
         let n = &self.nodes[node];
         if !n.sidecar_runs() || n.claim.is_some() || n.data_disk_stalls {
@@ -92,7 +94,7 @@ impl World {
         }
     }
 
-    /// Does what the core allows, and returns the work that goes on from here.
+    /// Starts the task that the core allows, and returns the work to continue.
     fn twin_begins(&mut self, node: usize, upgrade: Option<&Upgrade>) -> Option<TwinWork> {
         let n = &self.nodes[node];
         let sidecar = n.sidecar.as_ref()?;
@@ -131,7 +133,7 @@ impl World {
         }
     }
 
-    /// Begins a copy or a conversion, unless one is under way. True once it has had its time.
+    /// Starts a clone or conversion unless one is running. Returns true once it has finished.
     fn has_worked(&mut self, work: &mut TwinWork, from_ms: u64, to_ms: u64) -> bool {
         if work.busy_until.is_none() {
             work.busy_until = Some(self.now + self.span(from_ms, to_ms));
@@ -140,7 +142,7 @@ impl World {
         until.is_some()
     }
 
-    /// The job that lets the data and the twin change places, if the twin is the cluster's data now.
+    /// The job that swaps the data and shadow directories, if the shadow is now the cluster's data.
     pub(crate) fn exchange(&mut self, node: usize) {
         if self.fault_chance(self.profile.job_fails_percent) {
             return self.job_failed(node, "the twin does not end");
@@ -167,7 +169,7 @@ impl World {
     }
 }
 
-/// The state of a twin that keeps up.
+/// The state of a shadow instance that has caught up.
 fn keeps_up(state: &pgha_core::ClusterState) -> TwinState {
     match state.switching().and(state.handover.as_ref()) {
         Some(handover) => TwinState::Ready(handover.index),
