@@ -1,4 +1,5 @@
-//! Tells the neighbours on a link which host an address is at, several times after it was taken: gratuitous ARP, and unsolicited neighbour advertisements.
+//! Announces a newly acquired address to the neighbours on a link several times, by gratuitous ARP
+//! or unsolicited neighbour advertisements.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -17,7 +18,8 @@ use crate::kernel::Link;
 const EVERY_HOST: [u8; 6] = [0xff; 6];
 const EVERY_IPV6_HOST: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-/// A router would have lowered it: receivers take neighbour discovery from their own link only.
+/// Receivers accept neighbour discovery only with this hop limit, which shows that no router
+/// forwarded it.
 const HOP_LIMIT: u8 = 255;
 /// Type and length, in units of eight bytes, of the option that holds the sender's link address.
 const LINK_ADDRESS: [u8; 2] = [2, 1];
@@ -46,7 +48,8 @@ pub(crate) fn send(address: IpAddr, link: &Link) -> Result<(), Error> {
     sent().map(drop).map_err(|errno| kernel(errno.into()))
 }
 
-/// An announcement by RFC 5227: the host asks for its own address, and every neighbour notes where the question came from.
+/// An ARP announcement (RFC 5227): the host requests its own address, and every neighbour caches
+/// the sender.
 fn arp(ip: Ipv4Addr, mac: [u8; 6]) -> io::Result<Vec<u8>> {
     let packet = ArpPacket::new(
         ArpHardwareId::ETHERNET,
@@ -80,8 +83,8 @@ fn advertisement(ip: Ipv6Addr, mac: [u8; 6]) -> io::Result<Vec<u8>> {
     Ok(frame)
 }
 
-/// After an address was taken. The kernel of a frozen host answers for it until it drops the address, so a single
-/// announcement could be overruled.
+/// When to announce an address after acquiring it. A frozen host's kernel answers for the address
+/// until it expires, and could override a single announcement.
 const AFTER_MS: [u64; 6] = [0, 500, 1000, 2000, 4000, 8000];
 
 /// The announcements of one address since it was taken.
@@ -95,7 +98,7 @@ impl Schedule {
         Self { began, done: 0 }
     }
 
-    /// Whether to announce the address now. Those that were missed are made up for by one.
+    /// Whether to announce the address now. Missed announcements are merged into one.
     pub(crate) fn is_due(&mut self, now: Instant) -> bool {
         let passed = now.saturating_duration_since(self.began);
         let is_due = |after: &&u64| Duration::from_millis(**after) <= passed;

@@ -1,4 +1,4 @@
-//! What the kernel of this host knows of addresses and interfaces, asked and changed by netlink.
+//! Reads and changes this host's addresses and interfaces through netlink.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -19,13 +19,13 @@ pub(crate) struct Link {
     pub(crate) name: String,
     pub(crate) index: u32,
     pub(crate) mac: [u8; 6],
-    /// As a socket takes it that is bound to the interface.
+    /// The link-layer address for binding a socket to the interface.
     pub(crate) address: LinkAddr,
 }
 
 pub(crate) struct Kernel(Handle);
 
-/// All addresses of this host at one moment.
+/// A snapshot of all addresses of this host.
 pub(crate) struct Addresses {
     messages: Vec<AddressMessage>,
     links: Vec<(String, LinkAddr)>,
@@ -78,10 +78,11 @@ impl Kernel {
         })
     }
 
-    /// Adds the address, or extends it.
+    /// Adds or renews the address.
     ///
-    /// It is a network of its own, so that no other address and no route of the host ends with it. It is deprecated from
-    /// the beginning: connections of this host to others would begin at it otherwise, and break when it moves.
+    /// The address has a host prefix, so that no other address or route is removed with it. It is
+    /// deprecated from the start, because outgoing connections would otherwise use it as their
+    /// source and break when it moves.
     pub(crate) async fn set(&self, ip: IpAddr, link: &Link) -> Result<(), Error> {
         let mut request = self.0.address().add(link.index, ip, alone(ip)).replace();
         let mut lifetime = CacheInfo::default();
@@ -101,7 +102,7 @@ impl Kernel {
         let own = |message: &AddressMessage| address(message) == Some(ip) && is_own(message);
         for message in all.messages.into_iter().filter(own) {
             match self.0.address().del(message).execute().await {
-                // The kernel was faster.
+                // The address has already expired.
                 Err(rtnetlink::Error::NetlinkError(error))
                     if error.raw_code().abs() == libc::EADDRNOTAVAIL => {}
                 outcome => outcome.map_err(refused("the address cannot be removed"))?,
@@ -111,7 +112,7 @@ impl Kernel {
     }
 }
 
-/// The address itself: with a peer, the other attribute is the peer's.
+/// The local address in a message. If there is a peer, the `Address` attribute is the peer's.
 fn address(message: &AddressMessage) -> Option<IpAddr> {
     let found = |is_local: bool| {
         let mut attributes = message.attributes.iter();
@@ -124,7 +125,8 @@ fn address(message: &AddressMessage) -> Option<IpAddr> {
     found(true).or_else(|| found(false))
 }
 
-/// Only pgha gives an address so short a life. One without any has the longest of all.
+/// Whether pgha added the address. Only pgha uses such a short lifetime; a permanent address has
+/// the maximum.
 fn is_own(message: &AddressMessage) -> bool {
     message.attributes.iter().any(|attribute| {
         matches!(attribute, AddressAttribute::CacheInfo(life) if life.ifa_valid <= seconds())

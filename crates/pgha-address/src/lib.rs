@@ -1,5 +1,5 @@
-//! An IP address that moves between hosts. The kernel holds it only as long as its holder extends it, and the
-//! network learns by an announcement where it is.
+//! A virtual IP address that moves between hosts. The kernel keeps it only while its holder renews
+//! it, and announcements inform the network of its location.
 
 #![allow(
     missing_docs,
@@ -17,15 +17,16 @@ use ipnet::IpNet;
 use announcement::Schedule;
 use kernel::Kernel;
 
-/// The kernel drops an address that was not extended for so long: its holder is dead or frozen.
+/// The kernel drops an address that was not renewed for this long, because its holder is dead or
+/// frozen.
 pub const LIFETIME: Duration = Duration::from_secs(3);
-/// How often a holder extends it.
+/// How often the holder renews an address.
 const EXTENDED_EVERY: Duration = Duration::from_secs(1);
 
 /// Why an address cannot be held.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// An address of this host that does not come from pgha.
+    /// The address is already on this host, and pgha did not add it.
     #[error(
         "{address} is an address of {interface} already and pgha did not put it there: remove it by \
          `ip address del {address}/{prefix} dev {interface}`, or choose another address"
@@ -46,7 +47,7 @@ pub enum Error {
     /// Neighbours on this link are not found by ARP or neighbour discovery.
     #[error("{0} is no Ethernet interface: an address cannot move there")]
     NotEthernet(String),
-    /// The kernel refuses.
+    /// A system call or netlink request failed.
     #[error("{what}: {error}")]
     Kernel {
         what: &'static str,
@@ -64,7 +65,7 @@ pub enum Change {
     GivenBack,
 }
 
-/// One address, which this process holds or not.
+/// A virtual address that this process may hold.
 pub struct VirtualAddress {
     address: IpNet,
     interface: Option<String>,
@@ -79,8 +80,8 @@ struct Held {
 }
 
 impl VirtualAddress {
-    /// Changes nothing yet. Without the name of an interface it is the one with an address in the same network. Panics outside
-    /// a runtime of tokio.
+    /// Creates the handle without changing anything. The default interface is the one with an
+    /// address in the same network. Panics outside a tokio runtime.
     pub fn new(address: IpNet, interface: Option<String>) -> Result<Self, Error> {
         Ok(Self {
             address,
@@ -90,8 +91,9 @@ impl VirtualAddress {
         })
     }
 
-    /// Takes the address, extends it, and announces it where that is due. To be called several times a second for as long
-    /// as this host is to have it. Where the address is not held, or other hosts do not hear of it, the next call tries again.
+    /// Acquires or renews the address, and announces it when due. Call this several times per
+    /// second while this host should hold it. After a failure to acquire or announce it, the next
+    /// call tries again.
     pub async fn hold(&mut self) -> Result<Change, Error> {
         let due = |held: &Held| held.extended.elapsed() >= EXTENDED_EVERY;
         let change = match &self.held {
@@ -128,7 +130,8 @@ impl VirtualAddress {
                 Ok(Change::None)
             }
             held => {
-                // The kernel dropped it while this process stood still, or never had it: others may have another host in mind.
+                // The address is new, or the kernel dropped it while this process was stalled.
+                // Neighbours may have cached another host.
                 let interface = link.name.clone();
                 *held = Some(Held {
                     link,
@@ -140,7 +143,8 @@ impl VirtualAddress {
         }
     }
 
-    /// Takes the address off this host, unless it is not pgha's. Where that fails the kernel drops it after [`LIFETIME`].
+    /// Removes the address from this host, if pgha added it. If that fails, the kernel drops it
+    /// after [`LIFETIME`].
     pub async fn give_back(&mut self) -> Result<Change, Error> {
         if self.held.is_none() {
             return Ok(Change::None);
@@ -151,22 +155,22 @@ impl VirtualAddress {
     }
 }
 
-/// The capabilities that an address takes. A service manager gives them to the sidecar as ambient ones, which every program
-/// inherits that it starts.
+/// The capabilities needed for virtual addresses. A service manager grants them to the sidecar as
+/// ambient capabilities, which every child process inherits.
 pub mod rights {
     use caps::{CapSet, Capability, CapsHashSet};
 
     /// To change the addresses of an interface, and to send frames.
     const NEEDED: [Capability; 2] = [Capability::CAP_NET_ADMIN, Capability::CAP_NET_RAW];
 
-    /// Whether this thread has them.
+    /// Whether this thread has the capabilities.
     pub fn are_there() -> bool {
         let has = |capability| caps::has_cap(None, CapSet::Effective, capability);
         NEEDED.into_iter().all(|one| has(one).unwrap_or(false))
     }
 
-    /// From now on no program inherits them that this thread starts, or a thread that it starts. The threads
-    /// themselves keep them.
+    /// Keeps processes started by this thread, or by threads that it spawns, from inheriting the
+    /// capabilities. The threads themselves keep them.
     pub fn keep() -> Result<(), caps::errors::CapsError> {
         for capability in NEEDED {
             // The kernel drops it from the ambient set as well.
@@ -175,7 +179,8 @@ pub mod rights {
         Ok(())
     }
 
-    /// The program that takes the place of this process gets them, as far as this thread has them.
+    /// Lets the binary that this process executes next inherit those of the capabilities that this
+    /// thread has.
     pub fn pass_on() -> Result<(), caps::errors::CapsError> {
         let permitted: CapsHashSet = caps::read(None, CapSet::Permitted)?;
         for capability in NEEDED.into_iter().filter(|one| permitted.contains(one)) {

@@ -1,4 +1,4 @@
-//! A real kernel and a neighbour, in network namespaces that end with the test.
+//! Tests against a real kernel and a neighbour, in temporary network namespaces.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
@@ -11,7 +11,7 @@ use pgha_address::{Change, Error, LIFETIME, VirtualAddress, rights};
 const PAUSE: Duration = Duration::from_millis(20);
 const WRONG: &str = "02:00:00:00:00:01";
 
-/// Another host on the link. Its namespace ends with its process, which ends with this one.
+/// Another host on the link. Its namespace lives as long as its process, which exits with this one.
 struct Neighbour(Child);
 
 impl Neighbour {
@@ -50,7 +50,8 @@ fn run(line: &str) -> anyhow::Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// Runs a test on a thread with a network of its own, which has `eth0` with a neighbour. Needs root.
+/// Runs a test on a thread with a network of its own, which has `eth0` with a neighbour. Needs
+/// root.
 fn alone(
     test: &str,
     body: impl AsyncFnOnce(&Neighbour) -> anyhow::Result<()> + Send + 'static,
@@ -139,7 +140,7 @@ fn the_kernel_drops_what_is_not_extended() -> anyhow::Result<()> {
     alone("the_kernel_drops_what_is_not_extended", async |_| {
         let mut both = [address("10.9.0.9/24", None)?, address("fd00::9/64", None)?];
         let began = Instant::now();
-        // Beyond the life that the first call gave it.
+        // Renew beyond the lifetime set by the first call.
         while began.elapsed() < LIFETIME + Duration::from_secs(1) {
             for held in &mut both {
                 held.hold().await?;
@@ -157,7 +158,7 @@ fn the_kernel_drops_what_is_not_extended() -> anyhow::Result<()> {
         // The host's own address and route are what they were.
         assert!(run("ip route")?.contains("10.9.0.0/24"));
         assert!(run("ip -6 route")?.contains("fd00::/64 dev eth0 proto kernel metric 256 pref"));
-        // A holder that stood still has to announce it anew.
+        // A holder that was stalled has to announce the address again.
         assert_eq!(both[0].hold().await?, Change::Taken("eth0".to_owned()));
         Ok(())
     })
@@ -169,7 +170,7 @@ fn an_address_of_the_administrator_stays() -> anyhow::Result<()> {
         for (text, ip) in [("10.9.0.9/24", "10.9.0.9"), ("fd00::9/64", "fd00::9")] {
             let mut held = address(text, None)?;
             held.hold().await?;
-            // Also one that is made to stay while pgha holds it.
+            // This includes an address that is made permanent while pgha holds it.
             let prefix = if ip.contains(':') { 128 } else { 32 };
             run(&format!("ip addr change {ip}/{prefix} dev eth0"))?;
             let began = Instant::now();
