@@ -1,5 +1,5 @@
-//! The gRPC port. A thread of its own serves the members: it answers a renewal of a lease itself, and passes everything
-//! else to the runtime that does the work. That runtime serves people.
+//! The gRPC port. A dedicated thread serves the members: it answers lease renewals itself and
+//! forwards everything else to the main runtime. The main runtime serves operators.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ use crate::services::{
     AdminService, MemberService, ObjectsService, OperateService, order_by_leader,
 };
 
-/// Finds connections of hosts that are gone, to close them; nothing waits for that.
+/// Only used to close the connections of dead hosts; nothing waits for that.
 const KEEPALIVE: Duration = Duration::from_secs(20);
 /// Everything but snapshots is small, and those come in pieces.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
@@ -85,7 +85,7 @@ pub fn start(
     Ok(())
 }
 
-/// All services, each behind the check of its callers.
+/// All services, each wrapped in the access check for its callers.
 fn routes(
     context: &Arc<Context>,
     features: &Arc<Features>,
@@ -132,11 +132,11 @@ fn routes(
     Routes::from(others).add_service(Checked::new(LeaseServer::new(lease), access))
 }
 
-/// Moves the work off the lease thread, which only carries its bytes.
+/// Runs the handler on the main runtime. The lease thread only does its IO.
 async fn on_main(State(main): State<Handle>, request: Request, next: Next) -> Response {
     match main.spawn(next.run(request)).await {
         Ok(answer) => answer,
-        // The process is ending, or the handler panicked, which ends it too.
+        // The process is exiting, or the handler panicked, which also terminates it.
         Err(error) => Status::unavailable(error.to_string()).into_http(),
     }
 }

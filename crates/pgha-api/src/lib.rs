@@ -1,4 +1,4 @@
-//! What others see of a member: the gRPC services, the HTTP port with its health checks, metrics and page.
+//! A member's API: the gRPC services, and the HTTP port with its health checks, metrics and web UI.
 
 #![allow(
     missing_docs,
@@ -40,7 +40,7 @@ impl Features {
     }
 }
 
-/// For tests: what a data member reports first.
+/// For tests: the initial report of a data member.
 #[cfg(test)]
 fn begun(name: &str) -> pgha_core::report::MemberReport {
     use pgha_core::{Addresses, Member, MemberKind, Nonce, RaftId};

@@ -1,4 +1,4 @@
-//! The query of a health check, by the names of Patroni.
+//! The query parameters of a health check, with Patroni's names.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,13 @@ use pgha_proto::json::patroni::Tags;
 
 const LAG: &str = "lag: expected a number of bytes, or one with a unit, as in 16MB";
 
-/// What a caller asks of a replica beside its role. Other parameters are ignored, as by Patroni.
+/// What a caller requires of a replica besides its role. Other parameters are ignored, as in
+/// Patroni.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Asked {
-    /// How many bytes it may be behind.
+    /// The maximum lag in bytes.
     pub(super) lag: Option<u64>,
-    /// WAL counts that it has received and not replayed.
+    /// Whether to use the receive lag instead of the replay lag.
     pub(super) counts_received: bool,
     replication_state: Option<String>,
     tags: BTreeMap<String, String>,
@@ -25,7 +26,7 @@ impl Asked {
     fn of(query: Vec<(String, String)>) -> Result<Self, &'static str> {
         let mut asked = Self::default();
         let given = query.into_iter().filter(|(_, value)| !value.is_empty());
-        // Of several with one name the first counts.
+        // The first occurrence of a parameter wins.
         for (name, value) in given.rev() {
             match (name.as_str(), name.strip_prefix("tag_")) {
                 ("lag", _) => asked.lag = Some(bytes(&value).ok_or(LAG)?),
@@ -38,7 +39,7 @@ impl Asked {
         Ok(asked)
     }
 
-    /// Whether the member has every tag that is asked for, with that value, by the names and words of Patroni.
+    /// Whether the member has every requested tag with the requested value, in Patroni's spelling.
     pub(super) fn fits_tags(&self, tags: &Tags) -> bool {
         let mut asked = self.tags.iter();
         asked.all(|(name, value)| tags.get(name).is_some_and(|tag| tag.to_string() == *value))
@@ -50,7 +51,7 @@ impl Asked {
     }
 }
 
-/// A size, however its unit is written: `10mb` and `1M` are in configurations of load balancers.
+/// Parses a size with a lenient unit. Load balancer configurations contain both `10mb` and `1M`.
 fn bytes(text: &str) -> Option<u64> {
     let text = text.trim();
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.');
@@ -106,7 +107,7 @@ mod tests {
             ("tag_noloadbalance=true", true),
             ("tag_site=west", false),
             ("tag_site=east&tag_rack=1", false),
-            // Patroni does not see a parameter without a value, and the first of several.
+            // Patroni ignores a parameter without a value, and uses the first of several.
             ("tag_site=", true),
             ("tag_site=west&tag_site=east", false),
         ] {

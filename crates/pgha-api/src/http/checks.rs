@@ -17,7 +17,7 @@ use super::asked::Asked;
 /// Whether a check succeeds.
 type Good = fn(&Question<'_>) -> bool;
 
-/// Checks by their paths, for which the query means nothing.
+/// The checks that ignore the query, by path.
 const PLAIN: [(&[&str], Good); 4] = [
     (&["/", "/primary", "/read-write"], |it| it.is_primary),
     (&["/leader"], |it| it.is_primary || it.leads_standbys()),
@@ -28,20 +28,21 @@ const PLAIN: [(&[&str], Good); 4] = [
     }),
 ];
 
-/// Checks of what the caller asks for.
+/// The checks that take query parameters, by path.
 const ASKING: [(&[&str], Good); 9] = [
     (&["/replica"], |it| it.is_replica()),
     (&["/read-only"], |it| {
         it.is_tagged_primary() || it.is_replica()
     }),
-    // Succeeds if PostgreSQL runs and answers, in a role that it may have. A witness has no PostgreSQL, and succeeds.
+    // Succeeds if PostgreSQL runs and answers, in a role that it may have. A witness has no
+    // PostgreSQL, and succeeds.
     (&["/health"], |it| it.is_healthy() && it.has_tags()),
     (&["/readiness"], |it| it.is_ready()),
     (&["/asynchronous", "/async"], |it| {
         it.awaited().is_none() && it.is_replica()
     }),
     (&["/synchronous", "/sync"], |it| it.is_awaited()),
-    // Commits wait for some of several replicas, of which this is one.
+    // This replica is one of the quorum standbys.
     (&["/quorum"], |it| it.is_of_quorum()),
     (&["/read-only-sync", "/read-only-synchronous"], |it| {
         it.is_tagged_primary() || it.is_awaited()
@@ -51,7 +52,7 @@ const ASKING: [(&[&str], Good); 9] = [
     }),
 ];
 
-/// All of them. Load balancers know no token, so these alone are open.
+/// The routes of all health checks. Only these need no token, because load balancers have none.
 pub(super) fn routes() -> Router<HttpState> {
     let mut router = Router::new();
     for (paths, good) in PLAIN {
@@ -80,7 +81,7 @@ fn add<T: 'static>(
 }
 
 fn answer(http: &HttpState, good: Good, asked: &Asked) -> Response {
-    // Read once, as the body tells the same.
+    // Read the gate once, so that the status and the body agree.
     let open = http.gate.open_epoch();
     let question = Question {
         http,
@@ -96,7 +97,7 @@ fn answer(http: &HttpState, good: Good, asked: &Asked) -> Response {
 
 struct Question<'a> {
     http: &'a HttpState,
-    /// Whether the gate is open, by the gate's own answer.
+    /// Whether the gate is open, as read from the gate itself.
     is_primary: bool,
     asked: &'a Asked,
 }
@@ -119,8 +120,8 @@ impl Question<'_> {
         self.is_primary && self.has_tags()
     }
 
-    /// Whether load balancers may lead readers to this replica, also while it follows no primary: during a failover no
-    /// replica does.
+    /// Whether load balancers may send readers to this replica. It need not be streaming, because
+    /// no replica does during a failover.
     fn is_replica(&self) -> bool {
         let is_welcoming = self.admission.is_welcoming(clock::now());
         is_welcoming && !self.is_kept_from_readers() && self.fits()
@@ -143,8 +144,8 @@ impl Question<'_> {
         self.awaited() == Some(Method::Quorum) && self.fits()
     }
 
-    /// A replica that is not known to be as near as one that may be promoted is not ready, unless the request has a limit of
-    /// its own.
+    /// A replica is ready only if its lag is known to be within the request's limit, by default
+    /// `max_lag_on_failover`.
     fn is_ready(&self) -> bool {
         let usual = self.node.joined().map(|joined| {
             let view = joined.raft.state().borrow().clone();
@@ -153,13 +154,13 @@ impl Question<'_> {
         self.is_primary || (self.streams() && self.is_within(self.asked.lag.or(usual)))
     }
 
-    /// Whether this replica is what the caller asks for.
+    /// Whether this replica matches the caller's query.
     fn fits(&self) -> bool {
         let state = self.role().1;
         self.has_tags() && self.asked.fits_state(state) && self.is_within(self.asked.lag)
     }
 
-    /// Whether the replica is known to be no further behind than that.
+    /// Whether the replica's lag is known to be at most `max`.
     fn is_within(&self, max: Option<u64>) -> bool {
         let lag = || self.lag(self.asked.counts_received);
         max.is_none_or(|max| lag().is_some_and(|lag| lag <= max))

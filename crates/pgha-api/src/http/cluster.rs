@@ -26,7 +26,7 @@ pub(super) async fn cluster(State(http): State<HttpState>) -> Json<Cluster> {
     let view = joined.raft.state().borrow().clone();
     let seen = joined.latest();
     let primary = seen.primary(&view);
-    // All members are taken for configured alike: none knows how the others answer.
+    // Assume that all members use the same scheme, as none knows the others' HTTP configuration.
     let scheme = if http.node.config.http.tls {
         "https"
     } else {
@@ -45,15 +45,15 @@ pub(super) async fn cluster(State(http): State<HttpState>) -> Json<Cluster> {
     })
 }
 
-/// Seconds since 1970 as a time with its offset.
+/// Formats a Unix time with its UTC offset.
 fn moment(seconds: u64) -> String {
     let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
     let at = Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
     offset(&at.to_string())
 }
 
-/// The members that Patroni would list: a witness has no PostgreSQL, and a member that does not answer is gone from
-/// Patroni's list as well.
+/// The members that Patroni would list: a witness has no PostgreSQL, and a member that does not
+/// answer is gone from Patroni's list as well.
 fn members<'a>(
     state: &ClusterState,
     leader: Option<&MemberName>,
@@ -110,7 +110,7 @@ fn shown(
     }
 }
 
-/// Patroni's word for what the PostgreSQL of a member does.
+/// Patroni's name for the state of a member's PostgreSQL.
 pub(super) fn postgres_state(role: Role, state: MemberState) -> &'static str {
     match state {
         _ if role == Role::Witness => "stopped",
@@ -130,8 +130,8 @@ pub(super) fn postgres_state(role: Role, state: MemberState) -> &'static str {
 
 fn behind(report: &MemberReport, end: Option<Lsn>) -> Behind {
     let replay_lag = lag_of(report, end);
-    // The reports of the leader and the replica are not of one moment. The replica cannot lack more than it has not
-    // replayed, and that number is of one moment.
+    // The reports of the leader and the replica are from different instants. Cap the lag by the
+    // replay lag, which is measured at a single instant.
     let lag = |lsn: Option<Lsn>| Some(lsn?.bytes_behind(end?).min(replay_lag?));
     let lsn = report.received.max(report.replayed);
     Behind {

@@ -7,8 +7,8 @@ use pgha_proto::json::patroni::LeftTimeline;
 
 use super::HttpState;
 
-/// PostgreSQL's reason for each timeline that begins with a promotion. It stands in for a cause that the journal does
-/// not have any more.
+/// PostgreSQL's reason for a timeline that begins with a promotion. Used when the journal no longer
+/// has the cause.
 const PROMOTED: &str = "no recovery target specified";
 
 pub(super) async fn history(State(http): State<HttpState>) -> Json<Vec<LeftTimeline>> {
@@ -17,8 +17,8 @@ pub(super) async fn history(State(http): State<HttpState>) -> Json<Vec<LeftTimel
     Json(left.unwrap_or_default())
 }
 
-/// The timelines that the cluster's line has left, oldest first. A primary that is started in place keeps its timeline,
-/// so not each change of primary is one of them.
+/// The past timelines in the cluster's history, oldest first. A primary restarted in place keeps
+/// its timeline, so not every change of primary appears.
 fn left(state: &ClusterState) -> Vec<LeftTimeline> {
     let line = state.lineage.path_to(state.lineage.head);
     let line = line.unwrap_or_default();
@@ -39,7 +39,7 @@ fn left(state: &ClusterState) -> Vec<LeftTimeline> {
     left.collect()
 }
 
-/// A time with the offset as Patroni writes it: programs in older versions of Python do not read a `Z`.
+/// Writes the UTC offset as Patroni does, because older versions of Python cannot parse a `Z`.
 pub(super) fn offset(at: &str) -> String {
     match at.strip_suffix('Z') {
         Some(at) => format!("{at}+00:00"),

@@ -1,4 +1,4 @@
-//! Health checks, metrics, what tools made for Patroni read, and a page for people. Changes nothing, whatever is asked.
+//! The read-only HTTP API: health checks, metrics, Patroni-compatible endpoints and the web UI.
 
 mod asked;
 mod checks;
@@ -39,12 +39,12 @@ use settings::settings;
 pub use serve::start;
 pub use token::Tokens;
 
-/// What the answers are made from.
+/// The state shared by the HTTP handlers.
 #[derive(Clone)]
 struct HttpState {
     context: Arc<Context>,
     monitor: Arc<HealthMonitor>,
-    /// What PostgreSQL tells about itself. None on a witness.
+    /// PostgreSQL's own statistics. `None` on a witness.
     statistics: Option<Arc<PostgresStatistics>>,
 }
 
@@ -69,7 +69,7 @@ impl Deref for HttpState {
     }
 }
 
-/// The routes. All but the health checks ask for a token where there is one.
+/// The routes. All but the health checks require a token if one is configured.
 fn router(http: HttpState, tokens: Option<Arc<Tokens>>) -> Router {
     let closed = Router::new()
         .route("/metrics", get(metrics::metrics))
@@ -84,16 +84,15 @@ fn router(http: HttpState, tokens: Option<Arc<Tokens>>) -> Router {
     checks::routes().merge(closed).with_state(http)
 }
 
-/// Every path of `router`, also by the names under which Patroni has it. What changes a path has to come before the router
-/// that goes by it.
+/// Also serves every path of `router` under its Patroni aliases. Paths have to be rewritten before
+/// routing, hence the outer router.
 fn as_patroni(router: Router) -> Router {
     let outer = Router::new().fallback_service(router);
     outer.layer(middleware::map_request(paths::find))
 }
 
 impl HttpState {
-    /// What this member last published of itself, and how much of the primary's WAL it has not replayed, where that is
-    /// known.
+    /// This member's last published role and state, and its replay lag in bytes if known.
     fn role(&self) -> (Role, MemberState, Option<u64>) {
         let Some(joined) = self.node.joined() else {
             return (Role::None, MemberState::Starting, None);
@@ -102,8 +101,8 @@ impl HttpState {
         (why.role, why.state, self.lag(false))
     }
 
-    /// How much of the primary's WAL this replica lacks by now. What it has received and not replayed is no lack where
-    /// that `counts`.
+    /// This replica's current lag in bytes: the receive lag if the flag is set, otherwise the
+    /// replay lag.
     fn lag(&self, counts: bool) -> Option<u64> {
         let joined = self.node.joined()?;
         let own = joined.published.borrow().report.clone();
@@ -130,7 +129,7 @@ impl HttpState {
         }
     }
 
-    /// Whether the agent's loop is stuck: what it published last is old then.
+    /// Whether the agent's loop is stuck, which makes its published state stale.
     fn stands_still(&self) -> bool {
         let age = self.holder.agent_age(clock::now());
         age >= self.node.config.standstill()
@@ -146,8 +145,8 @@ impl HttpState {
         awaited(&view.state, &self.node.config.name).filter(|_| self.streams())
     }
 
-    /// Whether this member of a standby cluster is the first by name of those that stream from its source: others would call
-    /// it the leader.
+    /// Whether this member is the standby leader: the first by name of those that stream from a
+    /// standby cluster's source.
     fn leads_standbys(&self) -> bool {
         let Some(joined) = self.node.joined() else {
             return false;
@@ -158,7 +157,7 @@ impl HttpState {
         leader == Some(&self.node.config.name)
     }
 
-    /// What operators chose for this member, as Patroni would tell it.
+    /// This member's tags in Patroni's format.
     fn tags(&self) -> Tags {
         let view = self
             .node

@@ -1,4 +1,4 @@
-//! `GET /patroni`, as Patroni answers it: the member that is asked.
+//! `GET /patroni`: this member's status in Patroni's format.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -44,7 +44,7 @@ pub(super) async fn node(State(http): State<HttpState>) -> Json<Node> {
     })
 }
 
-/// What the member itself reports; before the cluster knows it, nothing.
+/// The fields that come from the member's own report, which it lacks until it has joined.
 fn told(report: Option<&MemberReport>, program: Program) -> Node {
     let (role, state) = report.map_or((Role::None, MemberState::Starting), |report| {
         (report.role, report.state)
@@ -86,7 +86,7 @@ fn xlog(report: &MemberReport) -> Option<Xlog> {
     })
 }
 
-/// The time of the wall clock so long ago, in seconds since 1970; 0 for what never happened.
+/// The Unix time `age` ago, or 0 for something that never happened.
 fn seconds_before(age: Duration) -> u64 {
     let then = SystemTime::now().checked_sub(age);
     let since = then.and_then(|then| then.duration_since(UNIX_EPOCH).ok());

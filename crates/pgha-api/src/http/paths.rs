@@ -1,5 +1,6 @@
-//! Finds what a path means as Patroni does: a document by the first part of the path, a health check by a word anywhere in
-//! it. Load balancers are configured with old names, and with more around them.
+//! Resolves paths as Patroni does: a document by the first path segment, a health check by a
+//! keyword anywhere in the path. Load balancers are configured with old names and extra path
+//! segments.
 
 use axum::extract::Request;
 use axum::http::Uri;
@@ -14,7 +15,7 @@ const DOCUMENTS: [&str; 7] = [
     "/patroni",
     "/readiness",
 ];
-/// Words and the checks that they lead to, in the order in which they are looked for.
+/// Keywords and their health checks, in matching order.
 const WORDS: [(&str, &str); 9] = [
     ("standby_leader", "/standby-leader"),
     ("standby-leader", "/standby-leader"),
@@ -27,14 +28,14 @@ const WORDS: [(&str, &str); 9] = [
     ("health", "/health"),
 ];
 
-/// The path under which the router has what is asked for.
+/// The router's path for a requested path.
 fn meant(path: &str) -> &str {
     let first = path.trim_start_matches('/').split('/').next();
     let is_first = |known: &&&str| first == Some(&known[1..]);
     if let Some(document) = DOCUMENTS.iter().find(is_first) {
         return document;
     }
-    // These are found by their whole names only, and the page has words of its own.
+    // These checks match by full name only, and the web UI has its own paths.
     if path.contains("sync") || path.contains("quorum") || first == Some("ui") {
         return path;
     }
@@ -49,14 +50,14 @@ fn meant(path: &str) -> &str {
     }
 }
 
-/// Gives the request the path under which the router has what is asked for.
+/// Rewrites the request's path to its canonical form.
 pub(super) async fn find(mut request: Request) -> Request {
     let uri = request.uri();
     let path = meant(uri.path());
     if path != uri.path() {
         let query = uri.query().map(|query| format!("?{query}"));
         let path = format!("{path}{}", query.unwrap_or_default());
-        // What was part of a URI, behind a path from above, is one again.
+        // A known path plus the query of a valid URI always parses.
         if let Ok(path) = PathAndQuery::try_from(path) {
             *request.uri_mut() = Uri::from(path);
         }

@@ -1,5 +1,5 @@
-//! The port of the health checks. A silent client is cut off, and the number of clients is limited, so that
-//! they cannot take what the members need to reach each other.
+//! The HTTP server. Idle clients are disconnected and connections are limited, so that they cannot
+//! exhaust resources that members need to reach each other.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -23,16 +23,15 @@ use tokio::time::timeout;
 use super::{HttpState, Tokens, as_patroni, router, ui};
 use crate::Features;
 
-/// Clients at the same time. The next ones wait to be accepted.
+/// Maximum concurrent clients. Further ones wait to be accepted.
 const CLIENTS_MAX: usize = 128;
 /// Limit for the handshake, and for the next request of a connection, the first one included.
 const QUESTION_MAX: Duration = Duration::from_secs(30);
 const TLS_ONLY: &str = "this port speaks TLS: ask by https://\n";
-/// Pause after a connection that could not be accepted: without descriptors the next one cannot be accepted
-/// either.
+/// Delay after a failed accept: without free file descriptors, the next one would fail too.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Answers by `router` for as long as this process lives, with `https` by TLS only.
+/// Serves `router` until the process exits. With `https`, only over TLS.
 fn serve(listener: TcpListener, router: Router, https: Option<Https>) -> anyhow::Result<()> {
     let listener = tokio::net::TcpListener::from_std(listener)?;
     let port = Port {
@@ -100,7 +99,7 @@ impl Port {
     }
 }
 
-/// Answers on the port for as long as this process lives.
+/// Starts the HTTP server, which runs until the process exits.
 pub fn start(
     listener: TcpListener,
     context: &Arc<Context>,
@@ -108,7 +107,7 @@ pub fn start(
 ) -> anyhow::Result<()> {
     let tokens = tokens(&context.node.config.http)?;
     let page = ui::open(context, features, tokens.clone());
-    // The other way round, paths that are not there would be answered without the token.
+    // Merged the other way round, unknown paths would be answered without a token.
     let router = page.merge(router(HttpState::of(context, features), tokens));
     serve(listener, as_patroni(router), https(context)?)
 }

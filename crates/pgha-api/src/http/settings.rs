@@ -1,4 +1,5 @@
-//! The settings of the whole cluster as the HTTP port shows them: without a token every host that reaches it can read them.
+//! The settings of the whole cluster as the HTTP port shows them: without a token every host that
+//! reaches it can read them.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use pgha_proto::json::patroni::{Configuration, Postgresql};
 
 use super::HttpState;
 
-/// As with Patroni there is nothing to answer before there is a cluster: 502.
+/// `GET /config`. Like Patroni, returns 502 until there is a cluster.
 pub(super) async fn settings(
     State(http): State<HttpState>,
 ) -> Result<Json<Configuration>, StatusCode> {
@@ -48,8 +49,8 @@ pub(super) fn redact(settings: &mut BTreeMap<String, String>) {
     }
 }
 
-/// Whether it may be one: a command may have a password in it, and so may a line of `pg_hba.conf` (`ldapbindpasswd`,
-/// `radiussecrets`).
+/// Whether a setting may contain a password, as a command or a line of `pg_hba.conf` can
+/// (`ldapbindpasswd`, `radiussecrets`).
 fn may_hold_secret(key: &str, value: &str) -> bool {
     let has = |word| value.to_ascii_lowercase().contains(word);
     let is_command = key.ends_with("_command") && !value.is_empty();

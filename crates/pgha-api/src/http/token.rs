@@ -1,4 +1,4 @@
-//! The token that callers show where they ask for more than a health check.
+//! Token authentication for everything but the health checks.
 
 use std::io;
 use std::path::Path;
@@ -24,7 +24,7 @@ impl Tokens {
         Ok(Self(RwLock::new(read_tokens(path)?)))
     }
 
-    /// From now on the tokens that are in the file now count. If they are refused, those from before stay.
+    /// Rereads the token file. If it is invalid, the previous tokens stay in effect.
     pub(super) fn change(&self, path: &Path) -> io::Result<()> {
         let tokens = read_tokens(path)?;
         *self.0.write() = tokens;
@@ -36,7 +36,7 @@ impl Tokens {
         let token = header.and_then(|header| token_in(header.as_bytes()));
         let token = token.ok_or("this path asks for the header `Authorization: Bearer TOKEN`")?;
         let tokens = self.0.read();
-        // The time that this takes says nothing of how much of a guess was right.
+        // Compare in constant time.
         let equal = |known: &Secret| known.expose().as_bytes().ct_eq(&token);
         let fits = tokens.iter().map(equal);
         match fits.fold(Choice::from(0), |one, other| one | other).into() {
@@ -46,7 +46,8 @@ impl Tokens {
     }
 }
 
-/// The token in a header. Tools made for Patroni know no tokens, but passwords: one is as good, with any name.
+/// Extracts the token from a header. Tools made for Patroni only support Basic authentication, so
+/// the password counts as a token, with any user name.
 fn token_in(header: &[u8]) -> Option<Vec<u8>> {
     let end = header.iter().position(|byte| *byte == b' ')?;
     let (scheme, given) = (&header[..end], header[end..].trim_ascii());
@@ -61,7 +62,7 @@ fn token_in(header: &[u8]) -> Option<Vec<u8>> {
     Some(pair[colon + 1..].to_vec())
 }
 
-/// Lets a request pass that has a token.
+/// Middleware that rejects requests without a valid token.
 pub(super) async fn ask(
     State(tokens): State<Arc<Tokens>>,
     request: Request,

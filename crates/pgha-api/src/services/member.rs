@@ -1,4 +1,4 @@
-//! What sidecars ask each other, apart from Raft and leases.
+//! The gRPC service between sidecars, apart from Raft and leases.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,17 +23,18 @@ use tonic::{Request, Response, Status};
 
 use crate::Features;
 
-/// How many reports a member sends per lease while nothing changes. A report counts for half a lease.
+/// How many reports a member sends per lease while nothing changes. A report counts for half a
+/// lease.
 const BEATS_PER_LEASE: u32 = 4;
-/// The longest pause between two reports, however long the lease is: a member that is silent for 1.5 s is shown
-/// as unreachable, and asked anew.
+/// The longest interval between reports, however long the lease is. A member that is silent for 1.5
+/// s is shown as unreachable, and asked again.
 const BEAT_MAX: Duration = Duration::from_millis(500);
 const REPORTS_MAX: usize = 8;
 const CONFIRM_MAX: Duration = Duration::from_millis(400);
 const RELAY_MAX: Duration = Duration::from_secs(1);
 
-/// Refuses to report while the agent stands still. An old report is no sign of life: other members would give
-/// this one the Raft leadership, or wait for its answer.
+/// The error returned instead of a report while the agent is stalled. A stale report would make
+/// other members give this one the Raft leadership, or wait for its answer.
 fn stands_still(age: Duration, stall: Duration) -> Option<Status> {
     let text = || format!("its agent has stood still for {} s", age.as_secs());
     (age > stall).then(|| Status::unavailable(text()))
@@ -55,8 +56,8 @@ impl MemberService {
         self.context.node.joined().ok_or_else(absent)
     }
 
-    /// Whether a quorum confirms, within this call, that the cluster lives: by this member as its
-    /// leader, or by the leader that it has just heard.
+    /// Whether the cluster has a live quorum: confirmed within this call on the leader, or by
+    /// recent contact with the leader elsewhere.
     async fn confirmed(&self) -> bool {
         let Some(joined) = self.context.node.joined() else {
             return false;
@@ -88,8 +89,8 @@ impl MemberService {
         }
     }
 
-    /// If the sidecar that has ended with the primary was the Raft leader, an election need not wait for its
-    /// silence.
+    /// If the sidecar that exited with the primary was the Raft leader, the election need not wait
+    /// for a timeout.
     fn note_dead_leader(joined: &Joined, request: &v1::ReleaseRequest) {
         let sidecar_gone = request.cause == pgha_guard::EmptyCause::SidecarGone.as_str();
         let leader = joined.raft.leader();

@@ -1,4 +1,4 @@
-//! Serves `Objects`: the primary makes its roles and databases as a file says.
+//! Serves `Objects`: the primary reconciles its roles and databases with a declarative file.
 
 use std::sync::Arc;
 
@@ -29,7 +29,8 @@ impl Objects for ObjectsService {
         sender.must_be_known()?;
         request.by = sender.signature(&request.by);
         if self.0.gate.is_open() {
-            // It goes on if the caller leaves: a statement that is cut off has no known outcome.
+            // Continue even if the caller disconnects, because an interrupted statement has an
+            // unknown outcome.
             let applied = tokio::spawn(apply(Arc::clone(&self.0.node), request)).await;
             return applied.map_err(|error| Status::unavailable(error.to_string()))?;
         }
@@ -53,7 +54,7 @@ async fn apply(node: Arc<Node>, request: v1::ApplyObjectsRequest) -> Answer<v1::
     let wanted = wanted.map_err(Status::invalid_argument)?;
     let _alone = ONE_AT_A_TIME.lock().await;
     let view = node.require_joined()?.raft.state().borrow().clone();
-    // pgha's own sessions pass the guard that refuses changes of the schema.
+    // pgha's own sessions bypass the guard that rejects schema changes.
     if !request.dry_run && view.state.upgrade.is_some() {
         let text = "the major version of PostgreSQL changes: apply the file after `pgha-ctl upgrade postgres accept`";
         return Err(Refused::from(text).into());

@@ -1,4 +1,5 @@
-//! An answer that costs something: it is made once, however many scrapers ask, and none waits long for it.
+//! Caches an expensive value: it is fetched once however many scrapers ask, and none waits long for
+//! it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,29 +7,30 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
-/// How old an answer may be, and how long a scraper waits.
+/// How old a value may be, and how long a scraper waits.
 #[derive(Clone, Copy)]
 pub(crate) struct Times {
-    /// Until then an answer is as good as a new one.
+    /// A value younger than this is not refreshed.
     pub(crate) fresh: Duration,
-    /// How long a scraper waits for a new answer. Then it gets the one before.
+    /// How long a scraper waits for a new value before it gets the previous one.
     pub(crate) wait_max: Duration,
-    /// No older answer is given. Scrapers that come every few minutes still get one from a slow source.
+    /// Older values are not returned. Scrapers that come every few minutes still get a value from a
+    /// slow source.
     pub(crate) kept: Duration,
 }
 
-/// Makes an answer.
+/// Produces the cached value.
 pub(crate) trait Source: Send + 'static {
-    /// What it makes.
+    /// The type of the cached value.
     type Answer: Send + Sync + 'static;
 
-    /// Makes one.
+    /// Fetches a new value.
     fn answer(&mut self) -> impl Future<Output = Self::Answer> + Send;
 }
 
 type Newest<A> = Option<(Instant, Arc<A>)>;
 
-/// The newest answer of a source.
+/// The newest value of a source.
 pub(crate) struct Cached<S: Source> {
     source: Arc<Mutex<S>>,
     newest: watch::Sender<Newest<S::Answer>>,
@@ -36,7 +38,7 @@ pub(crate) struct Cached<S: Source> {
 }
 
 impl<S: Source> Cached<S> {
-    /// Asks for nothing yet.
+    /// Creates an empty cache without fetching.
     pub(crate) fn new(source: S, times: Times) -> Self {
         Self {
             source: Arc::new(Mutex::new(source)),
@@ -45,7 +47,7 @@ impl<S: Source> Cached<S> {
         }
     }
 
-    /// None where there is no answer yet, or only an old one.
+    /// Returns the value, refreshed if necessary. `None` if there is none yet, or it has expired.
     pub(crate) async fn read(&self) -> Option<Arc<S::Answer>> {
         let Times {
             fresh,
@@ -59,7 +61,7 @@ impl<S: Source> Cached<S> {
             && let Ok(mut source) = is_idle
         {
             let newest = self.newest.clone();
-            // In a task of its own, as a scraper may leave.
+            // Fetch in a separate task, because the scraper may disconnect.
             tokio::spawn(async move {
                 let answer = Arc::new(source.answer().await);
                 newest.send_replace(Some((Instant::now(), answer)));
@@ -82,7 +84,7 @@ mod tests {
 
     use super::*;
 
-    /// Counts its answers, and gives each once it may.
+    /// Counts its fetches, each of which waits for a permit.
     struct Counter(u32, Arc<Semaphore>);
 
     impl Source for Counter {
@@ -126,7 +128,7 @@ mod tests {
         let mut newest = cached.newest.subscribe();
         let made = newest.wait_for(Option::is_some).await;
         drop(made.expect("a source"));
-        // The next answer hangs, and the one before is given.
+        // The next fetch hangs, so the previous value is returned.
         assert_eq!(cached.read().await.as_deref(), Some(&1));
         cached.times.kept = Duration::ZERO;
         assert_eq!(cached.read().await, None);

@@ -39,7 +39,7 @@ pub(super) fn of_the_cluster(joined: &Joined) -> Vec<MetricFamily> {
     families
 }
 
-/// The members with a PostgreSQL, and what those that answer report.
+/// The data members, each with its report if it is reachable.
 type Members<'a> = [(&'a str, Option<&'a MemberReport>)];
 
 fn replication(state: &ClusterState, members: &Members<'_>) -> Vec<MetricFamily> {
@@ -59,7 +59,7 @@ fn replication(state: &ClusterState, members: &Members<'_>) -> Vec<MetricFamily>
         labelled(name, help, MetricType::GAUGE, &["member"], samples)
     };
     let replayed = |report: &MemberReport| lag_of(report, end);
-    // A replica lacks no more than it has not replayed, and that number is of one moment.
+    // Cap the receive lag by the replay lag, which is measured at a single instant.
     let received = |report: &MemberReport| {
         let lag = report.received?.bytes_behind(end?);
         Some(lag.min(replayed(report).unwrap_or(lag)))
@@ -136,7 +136,8 @@ fn last_rehearsal(last: Option<&Rehearsal>) -> [MetricFamily; 3] {
     ]
 }
 
-/// The journal is replicated, so these survive restarts. It forgets old entries, and no sum over it would only grow.
+/// Metrics of the last change of primary. They survive restarts because the journal is replicated.
+/// There are no counters: old entries are pruned, so a sum would not be monotonic.
 fn last_change(journal: &[JournalEntry]) -> Vec<MetricFamily> {
     let mut changes = journal.iter().rev();
     let change = changes.find(|entry| entry.opened && entry.cause != Cause::Formation);

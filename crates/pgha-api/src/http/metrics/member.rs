@@ -1,4 +1,4 @@
-//! This member: its role, its place in the Raft group, its ports and poolers, and what it knows of its backups.
+//! Metrics of this member: its role, Raft state, ports, poolers and backups.
 
 use pgha_core::report::{Disk, PoolReport, Role};
 use pgha_node::context::Context;
@@ -101,10 +101,10 @@ pub(super) fn of_the_member(http: &HttpState) -> Vec<MetricFamily> {
     families
 }
 
-/// More would make a series of each host.
+/// Limits cardinality: otherwise every client host would get a series.
 const CLIENTS_MAX: usize = 10;
 
-/// Who has the most sessions with this member's PostgreSQL.
+/// The clients with the most sessions on this member's PostgreSQL.
 pub(super) fn of_the_clients(http: &HttpState) -> MetricFamily {
     let busiest = http.visits.get().map(|visits| visits.busiest(CLIENTS_MAX));
     let busiest = busiest.unwrap_or_default().into_iter();
@@ -118,7 +118,7 @@ pub(super) fn of_the_clients(http: &HttpState) -> MetricFamily {
     )
 }
 
-/// None where no pooler runs.
+/// The pooler metrics. Empty if no pooler runs.
 pub(super) fn of_the_pools(http: &HttpState) -> Vec<MetricFamily> {
     let report = http
         .node
@@ -155,7 +155,7 @@ pub(super) fn of_the_pools(http: &HttpState) -> Vec<MetricFamily> {
     ]
 }
 
-/// None in the first seconds of a sidecar.
+/// The disk metrics. Empty during a sidecar's first seconds.
 pub(super) fn of_the_disks(http: &HttpState) -> Vec<MetricFamily> {
     let published = http
         .node
@@ -206,7 +206,7 @@ pub(super) fn of_the_ports(stats: &Stats) -> impl Iterator<Item = MetricFamily> 
     })
 }
 
-/// None without a repository.
+/// The backup metrics. Empty without a repository.
 pub(super) fn of_the_backups(http: &Context) -> Vec<MetricFamily> {
     let report = http
         .node

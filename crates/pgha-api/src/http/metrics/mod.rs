@@ -1,4 +1,4 @@
-//! What `/metrics` answers, in Prometheus' text format.
+//! The `/metrics` endpoint, in the Prometheus text format.
 
 pub(super) mod cached;
 mod cluster;
@@ -34,7 +34,7 @@ pub(super) async fn metrics(State(http): State<HttpState>) -> Response {
     answer(&families)
 }
 
-/// The counters of the ports alone, for a process that has nothing else.
+/// A response with only the proxy's counters, for a standalone proxy.
 pub fn ports_answer(stats: &Stats) -> Response {
     answer(&of_the_ports(stats).collect::<Vec<_>>())
 }

@@ -16,7 +16,7 @@ const TIMES: Times = Times {
     kept: Duration::from_secs(300),
 };
 
-/// What PostgreSQL last answered.
+/// The cached statistics of PostgreSQL.
 pub(crate) type PostgresStatistics = Cached<StatisticsReader>;
 
 impl Source for StatisticsReader {
@@ -30,7 +30,7 @@ impl Source for StatisticsReader {
     }
 }
 
-/// None on a witness, and where the configuration says so.
+/// Creates the statistics cache. `None` on a witness, or if disabled in the configuration.
 pub(crate) fn statistics(
     config: &Config,
     server: Option<SessionOptions>,

@@ -1,5 +1,5 @@
-//! What `pgha-ctl doctor` finds, for the page. Its checks ask every member, and each tries whether its PostgreSQL would
-//! start: too much for each reload of each browser, so one run serves all of them for a while.
+//! The findings of `pgha-ctl doctor` for the web UI. They are cached for all browsers, because the
+//! checks query every member and each does a trial start of PostgreSQL.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,9 +12,9 @@ use crate::http::metrics::cached::{Cached, Source, Times};
 
 const TIMES: Times = Times {
     fresh: Duration::from_secs(60),
-    // The page comes again in a moment.
+    // The web UI polls again shortly.
     wait_max: Duration::ZERO,
-    // No page was open for a while: what was wrong then need not be now.
+    // If the web UI has not been open for a while, old findings may no longer apply.
     kept: Duration::from_secs(120),
 };
 
@@ -40,16 +40,16 @@ impl Checks {
 /// What the last run found.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Checked {
-    /// Seconds since then.
+    /// Seconds since that run.
     pub(super) age_s: u64,
-    /// How many checks found nothing.
+    /// How many checks passed.
     pub(super) fine: usize,
-    /// What the others found.
+    /// The findings of the checks that did not pass.
     pub(super) findings: Vec<Finding>,
 }
 
 impl Checked {
-    /// None where the last run is long ago. The next one begins where that is too old.
+    /// The last run's result, or `None` if it has expired. Starts a new run if the result is stale.
     pub(super) async fn latest(checks: &Cached<Checks>) -> Option<Self> {
         let last = checks.read().await?;
         Some(Self::of(last.0.elapsed(), &last.1))
@@ -65,10 +65,11 @@ impl Checked {
     }
 }
 
-/// Whether the page shows the same all the time, and newer.
+/// Whether the web UI already shows this finding from live data.
 fn is_live(finding: &Finding) -> bool {
     let check = finding.check.as_str();
-    // As `pooler on n1`. The members report their troubles by themselves, and what is wrong with backups to `doctor` only.
+    // For example `pooler on n1`. Members report their findings themselves, but backup problems
+    // only to `doctor`.
     let is_reported = check.contains(" on ") && !check.starts_with("backup ");
     matches!(check, "formation" | "quorum" | "primary")
         || check.starts_with("member ")

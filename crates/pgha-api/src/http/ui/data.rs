@@ -1,4 +1,5 @@
-//! What the page shows. Only the page reads it, and it changes with the page; programs have `pgha-ctl --output json`.
+//! The data of the web UI. The format is internal and changes with the UI; tools should use
+//! `pgha-ctl --output json`.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,7 @@ pub(super) struct Data {
     reasons: BTreeMap<String, String>,
     /// The worst first.
     troubles: Vec<Trouble>,
-    /// Null until the first run since the page was opened is over.
+    /// Null until the first run since the web UI was opened has finished.
     checks: Option<Checked>,
     lag: Steps,
     /// The newest first.
@@ -36,7 +37,7 @@ pub(super) struct Data {
     settings: Option<SettingsReply>,
     /// Null where no member has a repository.
     backups: Option<Backups>,
-    /// When the last rehearsal of the failover began, and what it has found.
+    /// The start time and result of the last failover drill.
     rehearsal: Option<(u64, String)>,
 }
 
@@ -53,7 +54,7 @@ impl Page {
         let reply = self.service.status(Request::new(v1::StatusRequest {}));
         let reply = reply.await.map(Response::into_inner);
         let mut status = Status::from(reply.unwrap_or_default());
-        // The page does without them, and they are for members and operators.
+        // The web UI does not need the secrets' identifiers, which are for members and operators.
         let secrets = status.members.iter_mut().map(|member| &mut member.secrets);
         secrets.for_each(Vec::clear);
         status
@@ -112,16 +113,16 @@ impl Data {
     }
 }
 
-/// What the page shows of them.
+/// The backup summary in the web UI.
 #[derive(Debug, Default, PartialEq, Serialize)]
 struct Backups {
-    /// By the primary; null while there is none.
+    /// As reported by the primary; null while there is none.
     kept: Option<KeptBackups>,
     /// When the newest WAL file arrived in the repository, in seconds since 1970.
     archived_at: Option<u64>,
-    /// The newest trial of a restore.
+    /// The latest restore test.
     proof: Option<Proof>,
-    /// What runs, in words.
+    /// Descriptions of the running jobs.
     runs: Vec<String>,
 }
 

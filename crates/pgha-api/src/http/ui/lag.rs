@@ -19,14 +19,15 @@ const STEPS_MAX: usize = 360;
 /// The lag of each member in equal steps of time.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(super) struct Steps {
-    /// The step that the last value of each member is of, counted from the clock's zero.
+    /// The number of the newest step, counted from the clock's zero.
     #[serde(skip)]
     newest: u64,
-    /// By member the highest lag of each step, the newest last; null while it was primary, away or unknown.
+    /// By member the highest lag of each step, the newest last; null while it was primary, away or
+    /// unknown.
     members: BTreeMap<String, VecDeque<Option<u64>>>,
 }
 
-/// Looks at the members for as long as this process lives.
+/// Records the members' lag until the process exits.
 pub(super) async fn follow(page: Arc<Page>) {
     loop {
         let status = page.status().await;
@@ -59,7 +60,7 @@ impl Steps {
     }
 }
 
-/// A primary is not behind itself: a line at zero would say that it replicates.
+/// A primary has no lag: a graph at zero would suggest that it is a replica.
 fn lag(member: &Member) -> Option<u64> {
     member.lag_bytes.filter(|_| member.role != "primary")
 }

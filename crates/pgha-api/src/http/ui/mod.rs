@@ -1,5 +1,5 @@
-//! The page about the cluster, at `/ui`. Its files are part of the program and load nothing from elsewhere; what it
-//! shows comes from `/ui/data` of the same member.
+//! The web UI at `/ui`. Its files are embedded in the binary and load nothing external; its data
+//! comes from `/ui/data` of the same member.
 
 mod checks;
 mod data;
@@ -38,17 +38,18 @@ const FILES: [(&str, &str, &str); 8] = [
     ("/ui/words.js", "text/javascript", include_str!("words.js")),
     ("/ui/icon.svg", "image/svg+xml", include_str!("icon.svg")),
 ];
-/// The browser runs nothing but the files above, and text never becomes markup, not even by a mistake in them.
+/// The browser runs nothing but the files above, and text never becomes markup, not even by a
+/// mistake in them.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 /// Browsers ask for a password by this scheme only.
 const PASSWORD: &str =
     "Basic realm=\"pgha: the token of http.token_file is the password\", charset=\"UTF-8\"";
 
-/// What the answers are made from.
+/// The state shared by the web UI's handlers.
 struct Page {
     context: Arc<Context>,
-    /// Answers as it answers `pgha-ctl`.
+    /// The same service that answers `pgha-ctl`.
     service: AdminService,
     lag: Mutex<Steps>,
     checks: Cached<Checks>,
@@ -60,7 +61,8 @@ impl Page {
     }
 }
 
-/// The routes of the page, behind the token where there is one. From now on the member keeps the lag of the last hour.
+/// Returns the web UI's routes, protected by the token if there is one, and starts recording the
+/// last hour's lag.
 pub(super) fn open(
     context: &Arc<Context>,
     features: &Arc<Features>,
@@ -95,7 +97,7 @@ async fn data(State(page): State<Arc<Page>>) -> Json<Data> {
     Json(Data::of(&page).await)
 }
 
-/// Tells the browser what the page may do, and has it ask for the token where that is missing.
+/// Adds security headers, and makes the browser prompt for a missing token.
 async fn guard(request: Request, next: Next) -> Response {
     let mut answer = next.run(request).await.into_response();
     let asks = answer.status() == StatusCode::UNAUTHORIZED;
@@ -104,7 +106,7 @@ async fn guard(request: Request, next: Next) -> Response {
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
-        // After an upgrade the files have to fit each other, and the data is of this moment.
+        // The files have to match each other after a rollout, and the data has to be current.
         (header::CACHE_CONTROL, "no-store"),
     ];
     let password = asks.then_some((header::WWW_AUTHENTICATE, PASSWORD));

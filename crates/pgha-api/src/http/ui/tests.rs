@@ -1,4 +1,4 @@
-//! What browsers get.
+//! Tests of the web UI's responses.
 
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What is wrong, and the way out of it.
+//! The findings that the web UI shows, with hints.
 
 use pgha_core::{Reason, Severity};
 use pgha_proto::json::status::{Member, SLOW_DISKS, Status};
@@ -10,16 +10,16 @@ use super::checks::Checked;
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Trouble {
     level: Level,
-    /// The members that it is about; none where it is the cluster.
+    /// The affected members; empty if the finding is about the whole cluster.
     members: Vec<String>,
     what: String,
     /// Commands are between backquotes, ready to paste.
     way_out: String,
-    /// More about it, in words of other programs or people.
+    /// Further detail, as given by other tools or by operators.
     detail: String,
 }
 
-/// How much it matters, the worst first.
+/// The severity, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Level {
@@ -43,14 +43,15 @@ fn find(code: &str) -> Option<Reason> {
     all.find(|reason| reason.code() == code)
 }
 
-/// What a reason means, and the way out. A newer member may know a reason that this program does not.
+/// The meaning of a reason code, and its hint. A newer member may report a code that this binary
+/// does not know.
 pub(super) fn meaning(code: &str) -> (String, String) {
     let sentence = find(code).map_or(code, |reason| reason.sentence());
     let (what, way_out) = sentence.split_once(": ").unwrap_or((sentence, ""));
     (what.to_owned(), way_out.to_owned())
 }
 
-/// The worst first. What is wrong with several members is said once.
+/// All findings, worst first. A finding shared by several members appears once.
 pub(super) fn troubles(status: &Status, checks: Option<&Checked>) -> Vec<Trouble> {
     let mut all = Vec::new();
     let of_cluster = status.reason.as_deref();
@@ -64,7 +65,7 @@ pub(super) fn troubles(status: &Status, checks: Option<&Checked>) -> Vec<Trouble
     }
     let no_quorum = of_cluster == Some(Reason::NoQuorum.code());
     for member in &status.members {
-        // The cluster's trouble names the members that are away.
+        // The cluster's finding already names the unreachable members.
         let is_known = member.reason.as_deref() == of_cluster
             || no_quorum && member.reason.as_deref() == Some(Reason::Unreachable.code());
         if !(is_known && (member.detail.is_none() || member.detail == status.detail)) {
@@ -107,7 +108,7 @@ fn reasoned(code: &str, detail: Option<&String>, name: &str) -> Trouble {
     }
 }
 
-/// Steps that end by themselves stand in the table of members.
+/// A member's finding, if any. Transient steps are shown in the member table instead.
 fn of_member(member: &Member) -> Option<Trouble> {
     let Some(code) = &member.reason else {
         let detail = member.detail.as_ref()?;
@@ -144,7 +145,7 @@ fn notice(members: &[&str], what: &str, way_out: &str) -> Trouble {
     }
 }
 
-/// Joins what differs in nothing but the member.
+/// Merges findings that differ only in the member.
 fn once(all: Vec<Trouble>) -> Vec<Trouble> {
     let mut joined: Vec<Trouble> = Vec::new();
     for trouble in all {

@@ -1,4 +1,4 @@
-//! Answers `pgha-ctl`. Any member answers; the Raft leader makes the changes.
+//! The `Admin` gRPC service for `pgha-ctl`. Any member answers; the Raft leader makes the changes.
 
 mod quorum;
 mod settings;
@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 
 use crate::Features;
 
-/// How long the member that passed a change on waits until it has applied it itself.
+/// How long a member that forwarded a change waits until it has applied the change locally.
 const APPLY_MAX: Duration = Duration::from_secs(1);
 
 /// Serves `Admin`.
@@ -32,12 +32,13 @@ pub struct AdminService {
 }
 
 impl AdminService {
-    /// Changes the settings here if this member is the Raft leader, else there.
+    /// Changes the settings on the Raft leader, forwarding the request if necessary.
     async fn change_settings(&self, request: v1::SetSettingsRequest) -> Answer<v1::SettingsReply> {
         let joined = self.context.node.require_joined()?;
         if let Some(leader) = self.context.node.leader().await? {
             let reply = leader.forward::<v1::SettingsReply>(request).await?;
-            // The next change is asked of this member again, and has to begin with what this one has left.
+            // The client's next change comes to this member again, and has to see the result of
+            // this one.
             let mut state = joined.raft.state();
             let version = reply.get_ref().version;
             let applied = state.wait_for(|view| view.state.settings.version >= version);

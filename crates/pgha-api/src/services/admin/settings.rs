@@ -1,4 +1,4 @@
-//! The settings of the cluster, shown and changed.
+//! Shows and changes the cluster's settings.
 
 mod resolve;
 mod sizes;
@@ -23,8 +23,8 @@ use tonic::Status;
 pub(super) use resolve::resolve;
 pub(super) use sizes::sizes;
 
-/// The state that a change is resolved against. Fails if the settings have changed since they were shown as
-/// version `expected`.
+/// The state that a change is resolved against. Fails if the settings have changed since they were
+/// shown as version `expected`.
 pub(super) async fn current(
     joined: &Joined,
     expected: Option<u64>,
@@ -51,7 +51,7 @@ fn refused(why: impl ToString) -> Status {
     Status::invalid_argument(why.to_string())
 }
 
-/// The command that every member applies as it stands. `by` says who changes the settings.
+/// The Raft command for the change, which every member applies as is. `by` is the requester.
 pub(super) fn command(
     state: &ClusterState,
     changed: &Settings,
@@ -74,9 +74,9 @@ pub(super) fn command(
     Ok(command)
 }
 
-/// Asks each data member whether its PostgreSQL would start with the changed settings. A certificate or
-/// memory may be missing on one member only, which would otherwise show at its next start. Returns the parameters that
-/// will wait for one, by member.
+/// Asks each data member whether its PostgreSQL would start with the changed settings. A
+/// certificate or memory may be missing on one member only, which would otherwise show at its next
+/// start. Returns the parameters that will need a restart, by member.
 pub(super) async fn try_on_members(
     monitor: &HealthMonitor,
     current: &Settings,
@@ -91,14 +91,15 @@ pub(super) async fn try_on_members(
     }
     let examined = examine::all(monitor, Some(changed)).await;
     if new_lines && !examined.values().any(|found| found.tried) {
-        // It would read none of the files any more, on any member, and at its next start not even start.
+        // With an invalid line, PostgreSQL on every member would stop reloading these files, and
+        // fail at its next start.
         let text = "nothing is changed: no PostgreSQL answers that could judge these lines: start a data member";
         return Err(Status::failed_precondition(text));
     }
     let restarts = examined.iter();
     let restarts = restarts.map(|(name, found)| (name.clone(), found.restarts.clone()));
     let restarts: Restarts = restarts.collect();
-    // A change of role would ask for a restart of PostgreSQL each time.
+    // Such a parameter would require a restart of PostgreSQL at every change of role.
     let of_roles = &changed.new_of_roles(current) & &all_of(&restarts);
     if !of_roles.is_empty() {
         let names = of_roles.into_iter().collect::<Vec<_>>().join(", ");
@@ -122,7 +123,8 @@ pub(super) fn all_of(restarts: &Restarts) -> BTreeSet<String> {
     restarts.values().flatten().cloned().collect()
 }
 
-/// Waits until the members report what waits for a restart now, so that `restart --pending` right after a change finds it.
+/// Waits until the members report the pending restarts, so that `restart --pending` finds them
+/// right after a change.
 pub(super) async fn wait_until_shown(joined: &Joined, restarts: &Restarts) {
     let is_shown = |seen: &LatestReports| {
         restarts.iter().all(|(name, parameters)| {
@@ -137,11 +139,11 @@ pub(super) async fn wait_until_shown(joined: &Joined, restarts: &Restarts) {
     }
 }
 
-/// A value that PostgreSQL runs with already is never reported, and a stopped one reports none.
+/// The report may never come: PostgreSQL may already run with the value, or be stopped.
 const SHOWN_MAX: Duration = Duration::from_secs(2);
 const SHOWN_PAUSE: Duration = Duration::from_millis(50);
 
-/// Members that have the same reason are named with it once.
+/// Describes why PostgreSQL would not start, grouping members with the same reason.
 fn would_not_start(obstacles: Vec<(MemberName, String)>) -> String {
     let mut by_reason = BTreeMap::<String, Vec<String>>::new();
     for (name, why) in obstacles {
@@ -153,8 +155,8 @@ fn would_not_start(obstacles: Vec<(MemberName, String)>) -> String {
     format!("nothing is changed: with these settings PostgreSQL would not start {each}")
 }
 
-/// Proposes a change. Without `wait` the cluster decides on it later. Returns false if this member is not the
-/// Raft leader any more, so that nothing was written.
+/// Proposes a change. Without `wait` the cluster decides on it later. Returns false if this member
+/// is not the Raft leader any more, so that nothing was written.
 pub(super) async fn propose(
     raft: &Arc<RaftNode>,
     command: Command,
@@ -192,7 +194,8 @@ pub(super) fn settings(joined: &Joined) -> v1::SettingsReply {
     let settings = &view.state.settings;
     let defaults = Settings::default().values();
     let mut values = settings.values();
-    // Members of an older version have no such setting, and it cannot be set before they are upgraded.
+    // Members of an older version have no such setting, and it cannot be set before they are
+    // upgraded.
     let above = KEYS.iter().filter(|key| key.level > view.state.level);
     above.for_each(|key| drop(values.remove(key.name)));
     let changed = values.iter();
@@ -210,7 +213,7 @@ pub(super) fn settings(joined: &Joined) -> v1::SettingsReply {
     }
 }
 
-/// What the members that answer have in their own configurations.
+/// The parameters that reachable members set in their own configuration.
 fn own_parameters(joined: &Joined, state: &ClusterState) -> Vec<v1::OwnParameters> {
     let seen = joined.latest();
     let reports = state.members.keys().filter_map(|name| seen.report(name));
@@ -232,7 +235,7 @@ mod tests {
         pairs.iter().map(owned).collect()
     }
 
-    /// Also if the client does not wait for the outcome.
+    /// This also applies if the client does not wait for the outcome.
     #[test]
     fn a_change_of_other_settings_than_those_that_were_shown_is_refused_at_once() {
         let current = Settings {

@@ -1,4 +1,4 @@
-//! Work on one member's PostgreSQL: a restart, new configuration files, a checkpoint, a check, or a new copy of the data.
+//! Maintenance of one member's PostgreSQL: restart, reload, checkpoint, scrub or re-clone.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,22 +28,22 @@ const PROGRESS_MAX: usize = 32;
 /// PostgreSQL reads its files within this, if it can.
 const RELOAD_MAX: Duration = Duration::from_secs(10);
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// A replica that is further behind replays as slowly as its users want.
+/// Limits the wait for replay, because a replica may be delayed on purpose.
 const REPLAY_MAX: Duration = Duration::from_secs(10);
 /// How long a `pgha-ctl start` that was just committed may take to reach this member.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(50);
 
-/// What became of an order.
+/// The outcome of an operation.
 type Ended = (Kind, String);
-/// An order as it is carried out.
+/// A running operation.
 type Work = Pin<Box<dyn Future<Output = Ended> + Send>>;
 
 fn done(text: String) -> Ended {
     (Kind::Done, text)
 }
 
-/// Works on this member's own PostgreSQL.
+/// Runs the operation on this member's own PostgreSQL.
 pub(super) async fn own(
     context: &Arc<Context>,
     monitor: &Arc<HealthMonitor>,
@@ -76,7 +76,7 @@ pub(super) async fn own(
         sender: sender.clone(),
     };
     let record = view.state.primary().filter(|record| record.node == *name);
-    // What PostgreSQL does by each order, for `pgha-ctl events`, and how.
+    // Each operation's description for `pgha-ctl events`, and its implementation.
     let (does, work): (_, Work) = match (request.what(), record) {
         (What::Reload, _) => (
             "reads its configuration again",
@@ -150,7 +150,7 @@ pub(super) async fn own(
     Ok(events(receiver))
 }
 
-/// The order as programs read it in `pgha-ctl events`.
+/// The operation's machine-readable kind in `pgha-ctl events`.
 fn word(what: What) -> String {
     let name = what.as_str_name().trim_start_matches("WHAT_");
     name.to_lowercase()
@@ -176,7 +176,7 @@ fn serves(joined: &Joined) -> bool {
     joined.published.borrow().why.role == Role::Primary
 }
 
-/// This member and whoever ordered something of it.
+/// This member, and the progress channel to the operation's requester.
 struct Here {
     context: Arc<Context>,
     monitor: Arc<HealthMonitor>,
@@ -190,7 +190,7 @@ impl Here {
         &self.context.node.config.name
     }
 
-    /// Has the agent do it. Returns how many orders it had taken before.
+    /// Sends an operation to the agent. Returns how many it had received before.
     fn order(&self, event: Event) -> u64 {
         let before = self.published.borrow().orders;
         if let Some(agent) = self.context.node.agent() {
@@ -226,18 +226,19 @@ impl Here {
         }
     }
 
-    /// What PostgreSQL refuses of its files. It says nothing of that to whoever has it read them, and goes on with what it had.
+    /// The errors in PostgreSQL's configuration files. A reload does not return them, and
+    /// PostgreSQL keeps its previous configuration.
     async fn refuses(&self, state: &ClusterState) -> Option<String> {
         if let Some(Trouble { text, way_out }) = tasks::refused_lines(&self.server).await {
             return Some(format!("{}: {text}; {way_out}", self.name()));
         }
-        // Rules for logins and certificates are judged by a start.
+        // HBA rules and certificates are checked by a trial start.
         preflight::would_not_start(&self.server, &self.server.parameters(state)).await
     }
 
     async fn checkpoint(self, within: Duration) -> Ended {
         let postgres = format!("PostgreSQL of {}", self.name());
-        // So that a caller that does not wait can leave.
+        // Acknowledge the request, so that a caller that does not wait can disconnect.
         progress(
             &self.sender,
             format!("{postgres} writes everything to disk"),
@@ -254,7 +255,7 @@ impl Here {
 
     async fn verify(self) -> Ended {
         let name = self.name();
-        // So that a caller that does not wait can leave.
+        // Acknowledge the request, so that a caller that does not wait can disconnect.
         progress(&self.sender, format!("{name} reads its pages")).await;
         let (listener, mut heard) = mpsc::channel(PROGRESS_MAX);
         self.monitor.verify(listener).await;
@@ -271,7 +272,7 @@ impl Here {
         )
     }
 
-    /// Reports what this member does, until the order is carried out and PostgreSQL serves again.
+    /// Reports this member's progress until the operation is complete and PostgreSQL serves again.
     async fn maintain(mut self, order: Maintenance) -> Ended {
         let before = self.order(Event::Maintain(order));
         let name = self.name().clone();
@@ -311,7 +312,8 @@ impl Here {
     }
 }
 
-/// A replica writes what its primary had at the last checkpoint that it has replayed, so it replays first what it has.
+/// Runs a checkpoint. A replica flushes only up to the last replayed checkpoint, so it first
+/// replays the WAL that it has received.
 async fn write_all(server: &LocalPostgres, within: Duration) -> Result<(), SessionError> {
     let mut session = Session::connect(&server.session_options(), ANSWER_MAX).await?;
     let received = session.probe(ANSWER_MAX).await?.receive;

@@ -1,5 +1,6 @@
-//! Answers what operators order beside changes of primary and settings. Any member answers; the Raft leader commits
-//! orders for the cluster, and each member works on its own PostgreSQL.
+//! The `Operate` gRPC service: all operations except changes of primary and of settings. Any member
+//! answers. The Raft leader commits cluster-wide operations, and each member maintains its own
+//! PostgreSQL.
 
 mod maintain;
 mod order;
@@ -34,7 +35,7 @@ pub struct OperateService {
 }
 
 impl OperateService {
-    /// Has the present Raft leader send the test, as it sends everything else.
+    /// Sends the test notification from the current Raft leader, like all other notifications.
     async fn notify_by_leader(&self) -> Answer<v1::TestNotifyReply> {
         if let Some(leader) = self.context.node.leader().await? {
             return leader.forward(v1::TestNotifyRequest::default()).await;
@@ -54,7 +55,7 @@ impl OperateService {
     }
 }
 
-/// Has the present Raft leader carry the order out.
+/// Runs the operation on the current Raft leader.
 pub(crate) async fn order_by_leader(
     node: &Node,
     request: v1::OrderRequest,
@@ -68,7 +69,7 @@ pub(crate) async fn order_by_leader(
     Ok(Response::new(v1::OrderReply { text }))
 }
 
-/// Older members would not know what an order means, so there is none before all have the new program.
+/// Refuses operations until all members run a release that understands them.
 fn check_level(joined: &Joined) -> Result<(), Status> {
     let level = joined.raft.state().borrow().state.level;
     if level >= Level::SECOND {
@@ -95,7 +96,7 @@ fn known(state: &ClusterState, name: String) -> Result<MemberName, Refused> {
     Err(Refused::because(RefusalCode::UnknownMember, text))
 }
 
-/// What operators ordered of one member's PostgreSQL.
+/// The events for the operations on one member's PostgreSQL.
 fn own_orders(report: MemberReport) -> impl Iterator<Item = v1::Event> {
     let name = report.name;
     report.own_orders.into_iter().map(move |order| v1::Event {
@@ -170,17 +171,17 @@ impl Operate for OperateService {
             kind: describe::kind(&event.order.change).to_owned(),
             member: describe::member(&event.order.change).map(ToString::to_string),
         });
-        // Also of members that are away now.
+        // Include members that are unreachable now.
         let heard = joined.peers.heard().into_values().map(|heard| heard.report);
         let reports = heard.chain(joined.published.borrow().report.clone());
         let mut events: Vec<_> = events.chain(reports.flat_map(own_orders)).collect();
-        // Orders of single members have the index of the entry before.
+        // A local operation has the index of the preceding Raft entry.
         events.sort_by(|one, other| (one.index, &one.at).cmp(&(other.index, &other.at)));
         Ok(Response::new(v1::EventsReply { events }))
     }
 }
 
-/// As the Raft leader sees it. Without one this member answers with what it knows.
+/// Reports pending work as the Raft leader sees it. Without a leader, answers from the local view.
 async fn settled(
     service: &OperateService,
     request: v1::SettledRequest,

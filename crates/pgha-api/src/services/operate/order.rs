@@ -1,4 +1,4 @@
-//! Orders for the whole cluster, on the Raft leader.
+//! Cluster-wide operations, run on the Raft leader.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use tonic::Status;
 
 use super::{known, standby_cluster};
 
-/// Carries the order out, and says what is so then.
+/// Runs the operation and describes its effect.
 pub(super) async fn carry_out(
     joined: &Joined,
     request: v1::OrderRequest,
@@ -48,7 +48,7 @@ pub(super) async fn carry_out(
     }
     let removed = removed_by(&change);
     if let Some((name, _)) = removed.filter(|(name, _)| *name == joined.peers.me()) {
-        // It cannot take its own vote away. The next Raft leader takes the order.
+        // The leader cannot remove its own vote. The next Raft leader runs the operation.
         leave_the_lead(joined, name).await;
         return Err(Status::unavailable(format!(
             "{name} is the Raft leader, and no other member could take that over: try again in a moment"
@@ -71,11 +71,12 @@ pub(super) async fn carry_out(
     }
 }
 
-/// Where commits always wait for replicas, a change that leaves too few of them would end all writes.
+/// In strict synchronous mode, refuses a change that would leave too few standbys and so block all
+/// writes.
 fn keeps_standbys(state: &ClusterState, change: &Change) -> Result<(), String> {
     let takes_none = match change {
         Change::Stop(names) => state.primary().is_some_and(|p| names.contains(&p.node)),
-        // After a stop of all, the first one has no other beside it.
+        // After all members were stopped, the first one to start has no standby.
         Change::Start(_) => true,
         _ => false,
     };
@@ -95,7 +96,7 @@ fn keeps_standbys(state: &ClusterState, change: &Change) -> Result<(), String> {
     }
 }
 
-/// The change with its names and values checked. The error says what speaks against it, and the way out.
+/// Validates the names and values of a change. A refusal includes the reason and a hint.
 fn resolve(joined: &Joined, state: &ClusterState, wanted: Wanted) -> Result<Change, Refused> {
     match wanted {
         Wanted::Admit(name) => admit(state, &name),
@@ -166,7 +167,7 @@ fn resolve(joined: &Joined, state: &ClusterState, wanted: Wanted) -> Result<Chan
     }
 }
 
-/// A name as `pgha-ctl identity new` takes it. Every snapshot has those that are revoked.
+/// Validates a name as `pgha-ctl identity new` does. Revoked names are stored in every snapshot.
 fn identity(name: String) -> Result<String, String> {
     pgha_tls::check_name(&name).map(|()| name)
 }
@@ -236,10 +237,10 @@ fn seconds_now() -> u64 {
     u64::try_from(jiff::Timestamp::now().as_second()).unwrap_or_default()
 }
 
-/// The members of a Raft group lose a vote within a second of the order.
+/// A removed member normally loses its vote within a second.
 const VOTE_MAX: Duration = Duration::from_secs(5);
 
-/// The member that a change takes out, unless it only was expected.
+/// The member that a change removes, unless it was only admitted and never joined.
 fn removed_by(change: &Change) -> Option<(&MemberName, RaftId)> {
     match change {
         Change::Remove { name, raft_id, .. } if *raft_id != RaftId(0) => Some((name, *raft_id)),
@@ -247,8 +248,8 @@ fn removed_by(change: &Change) -> Option<(&MemberName, RaftId)> {
     }
 }
 
-/// Waits until a member that was taken out has no vote any more. Its host is turned off next, and the others may need that vote
-/// to let it go.
+/// Waits until a removed member has lost its vote. Its host is turned off next, and the others may
+/// need that vote to complete the removal.
 async fn await_vote(joined: &Joined, name: &MemberName, id: RaftId) -> Result<(), Status> {
     let mut role = joined.raft.role();
     let gone = role.wait_for(|role| !role.voter_sets().any(|voters| voters.contains(&id)));
@@ -261,7 +262,7 @@ async fn await_vote(joined: &Joined, name: &MemberName, id: RaftId) -> Result<()
     }
 }
 
-/// The order to remove `name`, or the numbers that speak against it.
+/// The change that removes `name`. A refusal includes the numbers that caused it.
 fn remove(joined: &Joined, state: &ClusterState, name: &MemberName) -> Result<Change, Refused> {
     let change = |raft_id| Change::Remove {
         name: name.clone(),

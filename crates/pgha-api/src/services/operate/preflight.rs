@@ -1,4 +1,4 @@
-//! What would keep an order for this member's PostgreSQL from its end, found out before anything stops.
+//! Preflight checks for operations on this member's PostgreSQL, run before anything is stopped.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use pgha_postgres::Session;
 use pgha_proto::v1::maintain_request::What;
 
 const ASK_MAX: Duration = Duration::from_secs(5);
-/// The name of the trouble that the data could not be replaced.
+/// The name of the finding that the data directory cannot be replaced.
 pub(super) const COPY: &str = "copy";
 
-/// The obstacle and the way out, if there is one.
+/// The obstacle to the operation with a hint, if there is one.
 pub(super) async fn obstacle(
     server: &LocalPostgres,
     state: &ClusterState,
@@ -48,7 +48,7 @@ pub(super) async fn would_not_start(
         }
     };
     let why = refusal(wanted).await?;
-    // The start itself leaves out others that prevent it.
+    // A real start leaves out the other parameters if they prevent it.
     let (kept, _) = wanted.split_code();
     refusal(&kept).await?;
     Some(format!(
@@ -83,7 +83,7 @@ async fn cannot_copy(server: &LocalPostgres, state: &ClusterState) -> Option<Str
     Some(format!("{name} cannot copy from {primary}: {why}"))
 }
 
-/// Lets people know of a member that could not be copied again before it has to be.
+/// Warns operators in advance if this member could not be re-cloned.
 pub fn tell_what_cannot_be_copied(context: &Context) {
     let Some(server) = &context.node.server else {
         return;

@@ -1,5 +1,5 @@
-//! Replaces the cluster's secret while the cluster serves. All members accept both, then all use the new one, then all drop
-//! the old one; no step begins before every member has done the last.
+//! Rotates the cluster's secret online. All members accept both secrets, then all use the new one,
+//! then all drop the old one. No step begins before every member has finished the previous one.
 
 mod survey;
 
@@ -26,7 +26,7 @@ use survey::{Stage, Step, Survey, survey};
 const PROGRESS_MAX: usize = 32;
 /// Limit for one member to write the file.
 const TAKE_MAX: Duration = Duration::from_secs(10);
-/// After this the operator has the outcome.
+/// Time for the outcome to reach the operator.
 const READ_WITHIN: Duration = Duration::from_millis(500);
 
 pub(super) async fn rotate(
@@ -83,7 +83,7 @@ pub(super) async fn rotate(
         };
         with_leader(|| super::order_by_leader(node, order.clone())).await?;
     }
-    // Once only the new one is here, the old one is needed by no member any more.
+    // If this member has only the new secret, no member needs the old one any more.
     let old = secrets.all().find(|secret| **secret != new);
     let old = old.unwrap_or(&new).clone();
     let rotation = Rotation {
@@ -99,14 +99,14 @@ pub(super) async fn rotate(
             Err(text) => (Kind::Failed, text),
         };
         outcome(&sender, kind, text, None).await;
-        // The connection that shows the progress may have been made by the old secret.
+        // The connection that carries the progress may have been authenticated with the old secret.
         tokio::time::sleep(READ_WITHIN).await;
         rotation.use_file();
     });
     Ok(events(receiver))
 }
 
-/// Asks a member that has the new secret to go on with it.
+/// Forwards the request to a member that has the new secret, to resume the rotation.
 async fn pass_on(
     joined: &Joined,
     found: &Survey,
@@ -143,7 +143,7 @@ impl Rotation {
             let state = joined.raft.state().borrow().state.clone();
             let mut found = survey(&self.service, joined, &state, &self.without)?;
             if step == Step::Drop {
-                // This member goes on accepting the old one until the outcome is shown.
+                // This member keeps accepting the old secret until the outcome is delivered.
                 found.members.rotate_left(1);
             }
             for (name, marks) in found.members {

@@ -1,5 +1,5 @@
-//! Lets the cluster follow another one, and ends that. pgha asks the source first, so that no two places take writes, and
-//! shows the operator what would be lost.
+//! Demotes the cluster to a standby cluster, and promotes it again. pgha queries the source first
+//! to prevent split brain between sites, and shows the operator what would be lost.
 
 use pgha_core::order::Change;
 use pgha_core::{ClusterState, Level, Lsn, Secret, Source, SystemIdentifier};
@@ -103,7 +103,7 @@ pub(super) async fn promote(
     Ok((Change::PromoteCluster, text))
 }
 
-/// Refuses to replace the data of a member that cannot have a copy.
+/// Fails if a member's data directory cannot be replaced by a re-clone.
 fn can_be_copied(joined: &Joined, state: &ClusterState) -> Result<(), String> {
     let seen = joined.latest();
     let trouble = state.members.keys().find_map(|name| {
@@ -151,7 +151,7 @@ fn checked(wanted: v1::DemoteCluster) -> Result<Source, String> {
 
 type Answers = [(String, Result<SourceAnswer, SourceError>)];
 
-/// The one that takes writes, or else any.
+/// The answer of the writable address, or else any answer.
 fn best(answers: &Answers) -> Option<(&String, &SourceAnswer)> {
     let answered = answers
         .iter()
@@ -159,7 +159,7 @@ fn best(answers: &Answers) -> Option<(&String, &SourceAnswer)> {
     answered.max_by_key(|(_, answer)| answer.is_writable)
 }
 
-/// Whether the source said so. No answer at all says nothing.
+/// Whether the source confirmed that it accepts no writes. A missing answer proves nothing.
 fn takes_no_writes(answers: &Answers) -> bool {
     let says_so = |answer: &Result<SourceAnswer, SourceError>| match answer {
         Ok(answer) => !answer.is_writable,
@@ -189,7 +189,7 @@ fn is_own(state: &ClusterState, address: &str) -> bool {
     ports.any(|port| port == address)
 }
 
-/// What this cluster has and the source has not.
+/// Describes the data that this cluster has and the source lacks.
 fn given_up(joined: &Joined, view: &StateView, name: &str, answer: &SourceAnswer) -> String {
     let state = &view.state;
     if state.system_identifier != Some(answer.line.system_identifier) {

@@ -1,5 +1,6 @@
-//! Lets one member go on after the quorum was lost for ever: shows what the member has, checks whether it may
-//! go on, and carries the order out. Each member answers for itself.
+//! Quorum recovery: lets one member continue after the quorum is permanently lost. Shows the
+//! member's state, checks whether it may continue, and runs the recovery. Each member answers for
+//! itself.
 
 mod obstacle;
 mod view;
@@ -34,7 +35,7 @@ fn leader(role: &RoleView) -> Option<String> {
 
 type Answers = BTreeMap<MemberName, Option<v1::HelloReply>>;
 
-/// What the addresses of the others answer at this moment.
+/// Sends a hello to the address of every other member.
 async fn answers(joined: &Joined, view: &StateView) -> Answers {
     let others = view.state.members.iter();
     let others = others.filter(|(name, _)| *name != joined.peers.me());
@@ -42,8 +43,8 @@ async fn answers(joined: &Joined, view: &StateView) -> Answers {
     ask_peers(&others.collect(), &v1::HelloRequest::default(), ANSWER_MAX).await
 }
 
-/// Whether this member's data can be a primary's. `None` if no job has read the data. A replica that follows a
-/// primary was judged before it did.
+/// Whether this member's data is fit for a primary. `None` if no job has read the data. A replica
+/// that follows a primary was checked before it began to.
 fn fitness(joined: &Joined, view: &StateView) -> Option<Fitness> {
     let position = joined.published.borrow().position.clone()?;
     Some(view.state.fitness(joined.peers.me(), &position))
@@ -64,12 +65,13 @@ fn last_primary(view: &StateView) -> Option<&PrimaryRecord> {
     }
 }
 
-/// Time for the answer to leave before this process is replaced.
+/// Lets the reply be sent before this process is replaced.
 const LAST_WORD: Duration = Duration::from_millis(300);
-/// Limit for the whole recovery. The next process finds the old store or the new one, as after a kill.
+/// Limit for the whole recovery. The next process finds the old store or the new one, as after a
+/// kill.
 const RECOVER_MAX: Duration = Duration::from_secs(10);
 
-/// Checks the order against what is here now, carries it out, and has the process start anew.
+/// Checks the request against the current state, recovers the quorum, and restarts the process.
 pub(super) async fn recover(
     context: &Context,
     joined: &Joined,
@@ -105,12 +107,12 @@ pub(super) async fn recover(
         "an operator confirmed that the other members are lost for ever: {me} goes on alone"
     );
     let raft = Arc::clone(&joined.raft);
-    // Pass on the flush position of the last primary: the next process has not heard it.
+    // Persist the last primary's flush position, which the next process would not know.
     let last_reported = last_reported(joined, &view);
     // In a task of its own: the client may go away, and half a recovery is useless.
     let work = tokio::spawn(async move {
-        // The recovery ends Raft in this process first. If a disk stands still, the process must not stay
-        // without Raft: it starts anew after the limit.
+        // The recovery first shuts down Raft in this process. If a disk hangs, the process must not
+        // stay without Raft, so it restarts after the timeout.
         let recovery = raft.recover(wall_clock(), last_reported);
         let outcome = tokio::time::timeout(RECOVER_MAX, recovery).await;
         let outcome = outcome.unwrap_or(Err(RecoverError::TimedOut(RECOVER_MAX)));

@@ -1,4 +1,4 @@
-//! Why a member must not, or cannot, go on alone.
+//! Why a member must not, or cannot, recover the quorum alone.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use pgha_raft::{RoleView, StateView};
 
 use super::{Answers, fitness, leader};
 
-/// The first reason there is.
+/// The first obstacle to a recovery on this member, if any.
 pub(super) fn obstacle(
     context: &Context,
     joined: &Joined,

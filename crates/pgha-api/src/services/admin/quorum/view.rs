@@ -1,4 +1,4 @@
-//! What an operator sees before the order to go on with one member.
+//! What an operator sees before confirming a quorum recovery.
 
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, Fitness, Lsn, MemberKind, TimelineId};
@@ -90,13 +90,13 @@ fn members(
         .collect()
 }
 
-/// How far a member's data goes on the cluster's line. A member that was promoted by hand is not ahead on that
-/// line, and cannot go on. A timeline that this member does not know may be the cluster's all the same, if the
-/// other member has adopted a later epoch: this member's Raft log is not brought up to date any more, and does
-/// not tell the two cases apart.
+/// A member's WAL position in the cluster's timeline history. A manually promoted member is not
+/// ahead in that history, and cannot continue the cluster. An unknown timeline may still be the
+/// cluster's if the other member has adopted a later epoch: this member's Raft log is no longer
+/// updated, and cannot distinguish the two cases.
 fn on_line(state: &ClusterState, report: &MemberReport) -> Option<(TimelineId, Lsn)> {
     let data = report.timeline.zip(report.received);
-    // In an epoch without a known primary, one may have served that this member has not heard of.
+    // In an epoch without a known primary, one may have served without this member knowing.
     let is_later = report.adopted > state.epoch
         || (report.adopted == state.epoch && state.primary().is_none());
     data.filter(|(timeline, _)| is_later || state.lineage.path_to(*timeline).is_some())

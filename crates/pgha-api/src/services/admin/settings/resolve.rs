@@ -1,4 +1,4 @@
-//! Whether settings can be changed as somebody wants.
+//! Validates a requested change of settings.
 
 use pgha_core::settings::{HBA_PREFIX, PARAMETER_PREFIX, ReadMode, SyncMode, waits_for_replicas};
 use pgha_core::{ClusterState, Settings};
@@ -9,8 +9,8 @@ use tonic::Status;
 
 use super::{command, refused};
 
-/// The settings as the request changes them. Whatever could refuse the change later is asked here: the rules of the
-/// cluster and, if this member has one, the PostgreSQL that would have to start with it.
+/// The settings after the requested change. Checks everything that could reject it later: the
+/// cluster's rules and, if this member has one, the PostgreSQL that would have to start with it.
 pub(in crate::services::admin) async fn resolve(
     server: Option<&LocalPostgres>,
     state: &ClusterState,
@@ -67,7 +67,8 @@ pub(in crate::services::admin) async fn resolve(
     Ok(changed)
 }
 
-/// Why rules cannot judge clients by their addresses from now on, or no longer.
+/// Why `proxy.client_addresses`, which lets HBA rules match client addresses, cannot be turned on
+/// or off.
 fn refuses_addresses(changed: &Settings) -> Option<String> {
     if !changed.client_addresses {
         let text = "proxy.client_addresses stays true, as addresses in pg_hba.conf would mean nothing: write `all` in a line for \

@@ -1,4 +1,4 @@
-//! Asks the data members for their sizes of memory: only a member knows its host and its files.
+//! Collects the data members' memory settings. Only a member itself knows its host and its files.
 
 use std::time::Duration;
 

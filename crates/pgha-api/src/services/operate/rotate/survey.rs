@@ -1,4 +1,4 @@
-//! How far the members are with a change of the secret.
+//! Finds how far each member is in a secret rotation.
 
 use std::collections::BTreeSet;
 
@@ -9,14 +9,14 @@ use pgha_tls::{ClusterSecret, Secrets};
 
 use crate::services::operate::OperateService;
 
-/// What every member does before any does the next.
+/// A step that every member completes before any starts the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// It accepts the new secret as well.
+    /// The member also accepts the new secret.
     Accept,
-    /// It proves itself by the new one, and accepts the old one as well.
+    /// The member authenticates with the new secret, and still accepts the old one.
     Use,
-    /// It accepts the new one alone.
+    /// The member accepts only the new secret.
     Drop,
 }
 
@@ -48,21 +48,21 @@ impl Step {
     }
 }
 
-/// What the members accept, and which of it is new.
+/// The secrets that the members accept.
 #[derive(Debug)]
 pub(super) struct Survey {
-    /// The marks of each, its own secret first.
+    /// The fingerprints of each member's secrets, starting with the one that it uses.
     pub(super) members: Vec<(MemberName, Vec<String>)>,
 }
 
-/// Where a change of the secret stands.
+/// The state of a secret rotation.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// All have the same one.
+    /// All members have the same single secret.
     Settled,
-    /// An earlier call has begun to replace it by this one.
+    /// An earlier call has begun a rotation to the secret with this fingerprint.
     Begun(String),
-    /// People change the files by hand.
+    /// Operators are changing the secret files manually.
     ByHand(MemberName),
 }
 
@@ -85,7 +85,8 @@ impl Survey {
     }
 }
 
-/// Asks every member that is not left out. The error names those that do not answer.
+/// Collects the secrets of all members not in `without`. The error names a member that does not
+/// answer.
 pub(super) fn survey(
     service: &OperateService,
     joined: &Joined,
@@ -96,7 +97,7 @@ pub(super) fn survey(
     let me = &context.node.config.name;
     let heard = joined.peers.heard();
     let now = clock::now();
-    // This member is the first one, so that the new secret is on disk here before it leaves.
+    // This member goes first, so that the new secret is on its disk before it is sent to others.
     let mut members = vec![(me.clone(), context.node.access.marks())];
     let others = state.members.keys();
     for name in others.filter(|name| *name != me && !without.contains(*name)) {

@@ -1,4 +1,4 @@
-//! Each refusal that `quorum recover` has, and the order of them: the first is what an operator is told.
+//! Tests every refusal of `quorum recover` and their precedence. The operator sees only the first.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ fn primary() -> PrimaryRecord {
     }
 }
 
-/// What `n1` knows where the others are silent: it may go on.
+/// The view of `n1` while the others are unreachable. By default it may recover.
 struct Scene {
     is_witness: bool,
     state: ClusterState,
@@ -146,7 +146,7 @@ fn a_cluster_that_was_recovered_elsewhere_is_not_recovered_again() {
     };
     scene.hears(2, recovered.clone());
     scene.refuses("n2 answers in generation 3, this member is of generation 2");
-    // That address is another cluster's by now, whose generations are its own.
+    // That address now belongs to another cluster, whose generations are unrelated.
     let foreign = v1::HelloReply {
         cluster_id: "c-2".into(),
         store_id: "s-other".into(),
