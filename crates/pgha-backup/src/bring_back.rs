@@ -1,5 +1,5 @@
-//! Copies data back from the repository: from the last backup before the target, and for a replica where otherwise the
-//! primary would have to send all of it.
+//! Fetches data from the repository: the last backup before a recovery target, or a replica's clone
+//! that the primary would otherwise have to send.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -25,11 +25,12 @@ use crate::moment::{self, Moment};
 use crate::recovery::{Purpose, Recovery, Stop, TELL};
 
 const TABLESPACES: &str = ".tablespaces-";
-/// For WAL while it is replayed.
+/// Extra free space needed for WAL during replay.
 const ROOM_BESIDE: u64 = 1 << 30;
 
 impl Recovery {
-    /// A new directory for tablespaces. An earlier one may be in use, if that data took the place of a member's.
+    /// An unused directory for tablespaces. An earlier one may be in use if its data replaced a
+    /// member's.
     fn tablespaces(&self) -> PathBuf {
         let name = |number: u32| {
             let mut name = self.data_dir.clone().into_os_string();
@@ -40,8 +41,8 @@ impl Recovery {
         names.find(|name| !name.exists()).unwrap_or_else(|| name(0))
     }
 
-    /// A tablespace that was made after the backup is made again by its WAL, at the same place: there are the files that
-    /// PostgreSQL of this host uses.
+    /// Replay would recreate a tablespace that is newer than the backup at its original path, which
+    /// holds the files of this host's live PostgreSQL.
     fn refuse_shared_tablespaces(&self) -> Result<(), String> {
         let names = |data_dir: &Path| -> BTreeSet<OsString> {
             let links = fs::read_dir(data_dir.join("pg_tblspc"));
@@ -57,7 +58,7 @@ impl Recovery {
         }
     }
 
-    /// Copies the data back.
+    /// Restores the backup's files into the data directory.
     pub(crate) async fn restore(&self, start: &Start, tell: &ProgressFn<'_>) -> Result<(), String> {
         let made = fs::DirBuilder::new()
             .recursive(true)
@@ -96,7 +97,7 @@ impl Recovery {
         self.refuse_shared_tablespaces()
     }
 
-    /// Copies the data back from the last backup before the target, and finds where replay has to end.
+    /// Restores the last backup before the target, and finds where replay has to stop.
     pub(crate) async fn bring_back(
         &self,
         target: &Target,
@@ -116,8 +117,9 @@ impl Recovery {
         Ok((start, moment))
     }
 
-    /// Only the WAL tells where a restore point is, and with that which backup comes before it. pgBackRest gives WAL only for data
-    /// that is there: on a new host the last backup has to be copied first.
+    /// Only the WAL shows where a restore point is, and so which backup precedes it. pgBackRest
+    /// serves WAL only for an existing data directory, so a new host has to restore the last backup
+    /// first.
     async fn bring_back_to_point(
         &self,
         name: &str,
@@ -140,7 +142,7 @@ impl Recovery {
         Ok((start, moment))
     }
 
-    /// The `restore_command` that asks the repository.
+    /// The `restore_command` that reads from the repository.
     pub(crate) fn archive_get(&self) -> Result<String, String> {
         let config = quoted(&self.tool.directory.join("pgbackrest.conf"))?;
         let (program, stanza) = (quoted(&self.tool.program)?, &self.tool.stanza);
@@ -149,7 +151,8 @@ impl Recovery {
         ))
     }
 
-    /// Asks the repository first. The last file of a stream is not complete, and has a name of its own.
+    /// A `restore_command` that tries the repository, then `more`. The last streamed segment is
+    /// incomplete and has the suffix `.partial`.
     fn restore_command(&self, more: &Path) -> Result<String, String> {
         let (first, more) = (self.archive_get()?, quoted(more)?);
         Ok(format!(
@@ -157,7 +160,7 @@ impl Recovery {
         ))
     }
 
-    /// Removes the data, and a PostgreSQL that an earlier sidecar left there.
+    /// Removes the data, after stopping any PostgreSQL that an earlier sidecar left running on it.
     pub(crate) async fn remove(&self) -> Result<(), String> {
         let ended = end_stray(&self.data_dir.join("postmaster.pid"), &self.data_dir).await;
         ended.map_err(|error| error.to_string())?;
@@ -181,7 +184,7 @@ impl Recovery {
     }
 }
 
-/// pgBackRest writes it between single quotes, and the shell reads it.
+/// Quotes a path for a shell command that pgBackRest writes between single quotes.
 fn quoted(path: &Path) -> Result<String, String> {
     let text = path.display().to_string();
     match text.contains(['\'', '"', '$', '`', '\\']) {
@@ -192,10 +195,11 @@ fn quoted(path: &Path) -> Result<String, String> {
     }
 }
 
-/// The primary's copy is not far away.
+/// Short because cloning from the primary is available as a fallback.
 const NEAR_MAX: Duration = Duration::from_secs(20);
 
-/// How this member gets its data without that member. None if that is no primary.
+/// Returns a hook that clones from the repository instead of from a given member. The hook returns
+/// `None` unless that member is the primary.
 pub fn copies(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
@@ -225,7 +229,8 @@ async fn restore(
     }
     let joined = node.joined().ok_or("there is no cluster")?;
     let server = node.server.as_ref().ok_or("a witness has no data")?;
-    // The primary keeps WAL for this member from here on, and the archive has to reach as far.
+    // The primary retains WAL for this member from this position on, so the archive has to reach
+    // it.
     let end = end_of(joined, from).ok_or("how far the primary is is not known")?;
     archive_all(node, from).await?;
     let target = Target::Lsn(end);

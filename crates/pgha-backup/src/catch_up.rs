@@ -1,7 +1,10 @@
-//! A replica replays WAL from the repository that no member has any more, in the place of a whole copy.
+//! Catches a replica up from the WAL archive when no member has the WAL any more, which avoids a
+//! re-clone.
 //!
-//! A PostgreSQL of its own does that, while the member counts as one without data. The member's standby has no `restore_command`:
-//! its WAL could grow after it has reported the end (P4). The data is compared with the cluster's line afterwards, as a copy is (P7).
+//! A private PostgreSQL instance replays the WAL while the member counts as having no data. The
+//! member's standby has no `restore_command`, because its WAL could then grow after it has reported
+//! its end (P4). Afterwards the data is checked against the cluster's timeline history, like a
+//! clone (P7).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,10 +23,11 @@ use crate::line::Start;
 use crate::recovery::{Purpose, Recovery, Running, Stop};
 
 const LOOK: Duration = Duration::from_millis(200);
-/// A standby waits for ever for a file that the repository lacks. One that it has takes less, in most cases.
+/// A standby waits indefinitely for a file that the repository lacks. Fetching an existing file
+/// usually takes less than this.
 const FILE_MAX: Duration = Duration::from_secs(30);
 
-/// How this member gets such WAL.
+/// Returns the hook that replays missing WAL from the repository.
 pub fn catch_up(node: &Arc<Node>, backups: &Arc<Backups>) -> CatchUp {
     let (node, backups) = (Arc::clone(node), Arc::clone(backups));
     Arc::new(move |job| {
@@ -45,7 +49,8 @@ async fn start(node: &Node, backups: &Backups, job: &JobContext) -> Result<Runni
     tracing::info!("the data only lacks WAL: trying the repository before a copy");
     let record = job.state.primary().ok_or("there is no primary")?;
     let seen = node.joined().ok_or("there is no cluster")?.latest();
-    // The primary keeps WAL for this member from here on, and the archive has to reach as far.
+    // The primary retains WAL for this member from this position on, so the archive has to reach
+    // it.
     let end = seen.report(&record.node).and_then(|report| report.received);
     let end = end.ok_or("the primary has not reported its position")?;
     archive_all(node, &record.node).await?;
@@ -60,8 +65,8 @@ async fn start(node: &Node, backups: &Backups, job: &JobContext) -> Result<Runni
         .begin(&start.line, &Stop::After(end))
 }
 
-/// PostgreSQL refuses `hot_standby = off` with a logical slot, because replay could not invalidate it. A base backup would lose
-/// these slots too, and those of the primary are copied again.
+/// PostgreSQL refuses `hot_standby = off` with a logical slot, because replay could not invalidate
+/// it. A base backup would lose these slots too, and those of the primary are copied again.
 fn drop_logical_slots(data_dir: &Path) -> io::Result<()> {
     let directory = data_dir.join("pg_replslot");
     for slot in stored_slots(data_dir) {
@@ -82,7 +87,7 @@ async fn replay(running: &mut Running, job: &JobContext) -> Result<(), String> {
     let mut last = (None, Instant::now());
     loop {
         if let Ok(Some(status)) = running.server.try_wait() {
-            // A request to stop ends it well too.
+            // A shutdown request also results in a successful exit status.
             if !status.success() || !running.of.tail().contains("shutdown at recovery target") {
                 return Err(running.of.last_words());
             }

@@ -1,4 +1,4 @@
-//! Makes a backup: on a replica where one is fit, so that the primary's disk serves its clients.
+//! Takes a backup, on a replica if one is eligible, to keep the load off the primary's disk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,16 +21,16 @@ use crate::{BACKUP_RUNS, Backups, Tell, Work, now};
 const LAG_MAX: u64 = 64 << 20;
 const TELL: Duration = Duration::from_secs(2);
 const ANSWER_MAX: Duration = Duration::from_secs(60);
-/// pgBackRest itself gives up after a minute. A primary that stands still says nothing at all.
+/// pgBackRest itself times out after a minute, but a stalled primary does not answer at all.
 const ARCHIVES_WITHIN: Duration = Duration::from_secs(120);
 
-/// The primary of which a replica copies the data.
+/// The primary on whose behalf a replica takes a backup.
 pub struct OfReplica {
     pub primary: String,
     pub data_dir: String,
 }
 
-/// Makes a backup of this primary, and returns what was made.
+/// Takes a backup of this primary and returns a description of the result.
 pub async fn copy(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
@@ -69,7 +69,7 @@ pub async fn copy(
     };
     match &made {
         Ok(text) => {
-            // Before the work ends: by the list from before, the same backup would be due again.
+            // Refresh the list before the job finishes, or the same backup would be due again.
             let _ = backups.ask(ANSWER_MAX).await;
             tracing::info!("{text}");
             backups.known().failed = None;
@@ -86,7 +86,7 @@ pub async fn copy(
     made
 }
 
-/// Makes a backup on this replica, for the primary that asks for it.
+/// Takes a backup on this replica at the primary's request.
 pub async fn copy_here(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
@@ -110,7 +110,7 @@ async fn here(
     let began = Instant::now();
     let mut arguments = vec![format!("--type={}", kind.word())];
     if let Some(OfReplica { primary, data_dir }) = of {
-        // The member with the repository may be a witness, or broken: the data are the primary's.
+        // The repository host may be a witness or broken, so it reads the data from the primary.
         let is_keeper = keeps_repository(backups, name);
         if !is_keeper {
             arguments.push("--backup-standby".to_owned());
@@ -147,7 +147,7 @@ async fn here(
 
 /// The member that makes the backup, if it is not this one.
 fn maker(node: &Node, backups: &Backups) -> Option<MemberName> {
-    // pgBackRest makes backups only where their directory is.
+    // pgBackRest takes backups only on the repository host.
     match &backups.config.repository.member {
         Some(keeper) => Some(MemberName(keeper.clone())).filter(|name| *name != node.config.name),
         None => spare(node),
@@ -159,7 +159,8 @@ fn keeps_repository(backups: &Backups, name: &MemberName) -> bool {
     keeper == Some(name.as_str())
 }
 
-/// A replica that can make the backup. Only members of a closed cluster run pgBackRest for each other.
+/// A replica that can make the backup. Only members of a closed cluster run pgBackRest for each
+/// other.
 pub(crate) fn spare(node: &Node) -> Option<MemberName> {
     let joined = node.joined()?;
     if node.access.is_open() {
@@ -196,7 +197,7 @@ async fn ask(node: &Node, name: &MemberName, kind: Kind, tell: &Tell) -> Result<
     run_on(node, name, request, tell).await
 }
 
-/// Has the primary bring all WAL that it has written into the repository.
+/// Asks the primary to archive all WAL written so far.
 pub(crate) async fn archive_all(node: &Node, primary: &MemberName) -> Result<(), String> {
     let request = v1::RunBackupRequest {
         what: What::Check.into(),
@@ -210,14 +211,14 @@ pub(crate) async fn archive_all(node: &Node, primary: &MemberName) -> Result<(),
         .map(drop)
 }
 
-/// Has another member run something, and passes on what it tells.
+/// Runs a request on another member and forwards its progress messages.
 pub(crate) async fn run_on(
     node: &Node,
     name: &MemberName,
     request: v1::RunBackupRequest,
     tell: &Tell,
 ) -> Result<String, String> {
-    /// A member that says nothing for so long is gone.
+    /// A member that sends nothing for this long is considered gone.
     const SILENT_MAX: Duration = Duration::from_secs(3600);
     let joined = node.joined().ok_or("there is no cluster yet")?;
     let said = |status: Status| status.message().to_owned();

@@ -1,5 +1,6 @@
-//! A member's data as it was at an earlier time: first beside what it has now, to look at, and in its place once an operator
-//! says so. The order of a failover then makes that member the primary, and the others give up what came later.
+//! In-place point-in-time recovery (PITR). The data is first restored next to the member's data
+//! directory for inspection, and replaces it once an operator accepts. A manual failover then
+//! promotes that member, and the others discard later changes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,10 +27,10 @@ use crate::recovery::{PORT, Purpose, Recovery, Stop};
 use crate::{Backups, Tell};
 
 const FILE: &str = "restored.json";
-/// Time for the answer to leave before this process is replaced.
+/// Lets the reply be sent before this process is replaced.
 const LAST_WORD: Duration = Duration::from_millis(300);
 
-/// What a later process has to know.
+/// The state of a restore, persisted across sidecar restarts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Note {
     until: String,
@@ -61,7 +62,7 @@ pub(crate) fn noted(directory: &Path) -> Option<Note> {
     serde_json::from_slice(&text).ok()
 }
 
-/// The cluster goes on with the data, so there is nothing to decide any more.
+/// Clears the restore record when no decision is pending any more.
 pub(crate) fn forget(backups: &Backups) {
     let _ = fs::remove_file(backups.config.directory.join(FILE));
     backups.tells(None);
@@ -84,14 +85,16 @@ fn server(node: &Node) -> Result<&Arc<LocalPostgres>, String> {
     server.ok_or_else(|| "a witness has no data".to_owned())
 }
 
-/// The first transaction of a timeline proves which one it is. If nothing was written between the target and a failover, replay ends
-/// after the failover and before this transaction, and the cluster would not know the data as its own.
+/// A timeline is identified by its first transaction. If nothing was written between the target and
+/// a failover, replay stops after the failover but before that transaction, and the cluster would
+/// not recognize the data.
 fn fork_row_after(lineage: &Lineage, line: &Line, end: Lsn) -> Option<Lsn> {
     let row = lineage.forks.get(&line.at(end))?.fork_row_lsn;
     row.filter(|row| end < *row)
 }
 
-/// Restores beside the data, while the cluster goes on, and lets people read it.
+/// Restores next to the data directory while the cluster keeps running, and opens the result for
+/// reading.
 pub async fn restore_beside(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
@@ -135,7 +138,7 @@ pub async fn restore_beside(
             "the newest WAL may be missing in the repository: {why}"
         ));
     }
-    // Another cluster's backups are no way back.
+    // Fails if the backups belong to another cluster.
     backups.ask(ANSWER_MAX).await?;
     let start = Start::find(&backups.tool, &target, timeline, None).await?;
     let (mib, label) = (start.backup.bytes >> 20, &start.backup.label);
@@ -179,7 +182,8 @@ pub async fn restore_beside(
     ))
 }
 
-/// Puts the restored data in place. PostgreSQL of this member has been stopped by an order.
+/// Replaces the data directory with the restored data. An operator must have stopped this member's
+/// PostgreSQL.
 pub async fn place(node: &Arc<Node>, backups: &Arc<Backups>) -> Result<String, String> {
     let (name, server) = (&node.config.name, server(node)?);
     let mut note = noted(&backups.config.directory).ok_or_else(|| nothing(name.as_str()))?;
@@ -212,7 +216,7 @@ pub async fn place(node: &Arc<Node>, backups: &Arc<Backups>) -> Result<String, S
     Ok(text)
 }
 
-/// Gives up what was restored, and puts the former data back where it was replaced.
+/// Discards the restored data, and puts the former data back if it was replaced.
 pub async fn give_up(node: &Arc<Node>, backups: &Arc<Backups>) -> Result<String, String> {
     let (name, server) = (&node.config.name, server(node)?);
     let note = noted(&backups.config.directory).ok_or_else(|| nothing(name.as_str()))?;
@@ -249,7 +253,7 @@ fn must_be_stopped(node: &Node) -> Result<(), String> {
     }
 }
 
-/// What this process knows of the data is no longer so.
+/// Restarts the sidecar, because its cached view of the data directory is stale.
 fn start_anew() {
     tokio::spawn(async {
         tokio::time::sleep(LAST_WORD).await;

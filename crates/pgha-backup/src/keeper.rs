@@ -1,4 +1,5 @@
-//! What is due is begun by the primary's sidecar; each member tells the others what it knows.
+//! The backup scheduler. The primary's sidecar starts the jobs that are due, and every member
+//! reports its backup state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +16,10 @@ use tokio::time::Instant;
 use crate::{BACKUP_RUNS, Backups, copy, in_place, list, now, proof};
 
 const LOOK: Duration = Duration::from_secs(1);
-/// After a backup that failed, and a trial of a restore that could not begin.
+/// Delay after a failed backup, or a restore test that could not start.
 const AGAIN: Duration = Duration::from_secs(600);
-/// A busy primary fills a segment in this time. A replica's `archive_command` waits four times as long.
+/// A busy primary fills a segment in this time. A replica's `archive_command` waits four times as
+/// long.
 const FIRST_SEGMENT_DELAY: Duration = Duration::from_secs(15);
 
 pub(crate) async fn run(node: Arc<Node>, backups: Arc<Backups>) {
@@ -39,7 +41,8 @@ pub(crate) async fn run(node: Arc<Node>, backups: Arc<Backups>) {
     }
 }
 
-/// Whether this member is the primary. If so, begins what is due; if not, notes how far the archive is.
+/// Starts due jobs on the primary, and records archiving progress on a replica. Returns true on the
+/// primary.
 fn look(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
     let seen = joined.latest();
     let view = joined.raft.state().borrow().clone();
@@ -47,7 +50,8 @@ fn look(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
     let primary = seen.primary(&view);
     let leads = primary.as_ref() == Some(&node.config.name);
     if std::mem::replace(&mut backups.known().leads, leads) != leads {
-        // What it knew as a replica may be ten minutes old, and would show a backup as due that was made since.
+        // A replica's cached list may be ten minutes old, so a backup taken since would appear to
+        // be due.
         backups.known().stanza = None;
         // Another primary may have made the backup that failed here.
         backups.known().failed = None;
@@ -73,7 +77,8 @@ fn look(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
         return true;
     }
     if view.state.source.is_some() {
-        // Its source archives. Here the files would wait until the disk is full.
+        // The source cluster does the archiving. Here, WAL files would accumulate until the disk is
+        // full.
         note_no_archive(&backups.config.directory);
         return false;
     }
@@ -81,14 +86,14 @@ fn look(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
     let directory = &backups.config.directory;
     let is_new = |new: &String| sent(directory).is_none_or(|(old, _)| old != *new);
     if let Some(archived) = archived.filter(is_new) {
-        // PostgreSQL's archiver here waits for this, before it gives a file up.
+        // The local archiver waits for this before it releases a file.
         note_archived(directory, &archived);
     }
     false
 }
 
-/// Replicas keep the history file and the old timeline's last segment until a segment of the new timeline is archived. On an idle
-/// primary that takes so long that their `archive_command` fails.
+/// Replicas keep the history file and the old timeline's last segment until a segment of the new
+/// timeline is archived. On an idle primary that takes so long that their `archive_command` fails.
 async fn archive_first_segment(backups: Arc<Backups>, timeline: TimelineId) {
     tokio::time::sleep(FIRST_SEGMENT_DELAY).await;
     let prefix = format!("{:08X}", timeline.0);
@@ -121,12 +126,13 @@ fn begin_due(
         let unproven = known.unproven.as_ref().is_some_and(lately);
         (known.runs.is_some(), failed, unproven)
     };
-    // A replica may still make the one that the former primary began.
+    // A replica may still be running a backup that the former primary started.
     let works = |report: &&MemberReport| {
         let backup = report.backup.as_ref();
         backup.is_some_and(|backup| backup.runs.is_some())
     };
-    // A backup would fail before PostgreSQL archives, and the next try would come ten minutes later.
+    // A backup would fail before PostgreSQL archives, and the next try would come ten minutes
+    // later.
     let awaits_restart = |report: &&MemberReport| {
         let mut pending = report.restart_pending.iter();
         report.name == node.config.name && pending.any(|name| name == "archive_mode")
@@ -140,13 +146,13 @@ fn begin_due(
         };
         let (node, backups) = (Arc::clone(node), Arc::clone(backups));
         tokio::spawn(async move {
-            // Its outcome is logged, and told to all members.
+            // The outcome is logged and reported to all members.
             let _ = copy(&node, &backups, work, Some(kind), Box::new(|_| {})).await;
         });
     } else if !unproven && proof::is_due(backups, &kept, reports) {
         let (node, backups) = (Arc::clone(node), Arc::clone(backups));
         tokio::spawn(async move {
-            // A trial that failed is noted, and the next one is due by the schedule.
+            // A failed restore test is recorded, and the next one follows the schedule.
             if let Err(why) = proof::prove_somewhere(&node, &backups, Box::new(|_| {})).await {
                 tracing::warn!(why, "the trial of a restore has failed");
                 backups.known().unproven = Some(Instant::now());
@@ -156,7 +162,7 @@ fn begin_due(
 }
 
 fn due(backups: &Backups, state: &ClusterState, kept: &[Backup]) -> Option<Kind> {
-    // Data that comes back from its time as a twin has WAL that no archive got.
+    // WAL written while the data directory was a shadow instance was never archived.
     let mut changes = state
         .journal
         .iter()

@@ -1,6 +1,8 @@
-//! Backups: pgBackRest copies the data and keeps the WAL, the primary's sidecar says when.
+//! Backups and PITR. pgBackRest takes the backups and archives WAL; the primary's sidecar schedules
+//! them.
 //!
-//! What there is stands in the repository, so a new primary goes on where the former one was.
+//! The repository records which backups exist, so a new primary continues where the former one left
+//! off.
 
 #![allow(
     missing_docs,
@@ -67,7 +69,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub type Tell = Box<ProgressFn<'static>>;
 
-/// Does the work of a program that ends with it.
+/// Runs a command's future to completion and returns the process exit code.
 fn run_to_the_end(work: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -82,50 +84,51 @@ fn run_to_the_end(work: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
     }
 }
 
-/// What this member has to do with backups.
+/// This member's backup configuration and state.
 pub struct Backups {
     pub config: BackupConfig,
     pub tool: Pgbackrest,
     known: Mutex<Known>,
-    /// Raised when something is known that the others should hear.
+    /// Notified when there is something new to report to the other members.
     news: Notify,
-    /// Raised when the repository has changed.
+    /// Notified when the repository has changed.
     changed: Notify,
-    /// PostgreSQL with restored data, for people to look at.
+    /// A PostgreSQL instance running on restored data, for operators to inspect.
     shown: tokio::sync::Mutex<Option<Running>>,
 }
 
 #[derive(Default)]
 struct Known {
-    /// What the repository held when it was last asked.
+    /// The contents of the repository at the last query.
     stanza: Option<Stanza>,
-    /// Why it did not answer.
+    /// Why the repository could not be read.
     unreadable: Option<String>,
-    /// Why the cluster's place there could not be made.
+    /// Why the cluster's stanza could not be created.
     unmade: Option<String>,
-    /// What pgBackRest has left out of its configuration.
+    /// Configuration options that pgBackRest ignored.
     left_out: Vec<String>,
-    /// The data's, by which two clusters of one name differ. None in a standby cluster.
+    /// Distinguishes two clusters with the same name. `None` in a standby cluster.
     system: Option<SystemIdentifier>,
-    /// Those that the data had before it changed its version.
+    /// The system identifiers from before major version changes.
     former_systems: BTreeSet<SystemIdentifier>,
     /// Why the last backup failed, and when.
     failed: Option<(String, Instant)>,
-    /// What runs, in words.
+    /// A description of the running job.
     runs: Option<String>,
     proof: Option<Proof>,
-    /// When a trial of a restore could not even begin.
+    /// When a restore test last failed to start.
     unproven: Option<Instant>,
     restored: Option<Restored>,
-    /// The keys with which pgBackRest runs.
+    /// The repository credentials that pgBackRest uses.
     credentials: Options,
-    /// This member was the primary at the last look.
+    /// Whether this member was the primary at the last poll.
     leads: bool,
-    /// The last timeline on which it was the primary.
+    /// The last timeline on which this member was the primary.
     timeline: Option<TimelineId>,
 }
 
-/// Something runs here. Only one thing does at a time: a second one would only take the disk from the first.
+/// Marks a job as running until dropped. Only one runs at a time, because a second would only
+/// compete for the disk.
 pub struct Work(Arc<Backups>);
 
 impl Drop for Work {
@@ -143,7 +146,7 @@ impl Work {
 }
 
 impl Backups {
-    /// None where the configuration has no repository.
+    /// Returns `None` if no repository is configured.
     pub fn new(config: &Config) -> Option<Arc<Self>> {
         let own = config.backup.clone()?;
         let tool = Pgbackrest {
@@ -172,7 +175,7 @@ impl Backups {
         self.known.lock()
     }
 
-    /// Refuses while something else runs here.
+    /// Marks a job as running. Fails if another one is running on this member.
     pub fn begin(self: &Arc<Self>, text: &str) -> Result<Work, String> {
         let mut known = self.known();
         if let Some(runs) = &known.runs {
@@ -200,7 +203,7 @@ impl Backups {
         }
     }
 
-    /// Notes which cluster this is.
+    /// Records the cluster's system identifier.
     fn belong_to(&self, state: &ClusterState) {
         let mut known = self.known();
         let own = state.system_identifier.filter(|_| state.source.is_none());
@@ -211,14 +214,14 @@ impl Backups {
         }
     }
 
-    /// The backups that were there when the repository was last asked. None before the cluster has its place there.
+    /// The backups found by the last repository query. `None` until the cluster's stanza exists.
     fn backups(&self) -> Option<Vec<Backup>> {
         let known = self.known();
         let stanza = known.stanza.as_ref().filter(|stanza| stanza.exists);
         stanza.map(|stanza| stanza.backups.clone())
     }
 
-    /// Asks the repository.
+    /// Queries the repository and caches the result.
     async fn ask(&self, within: Duration) -> Result<Stanza, String> {
         let asked = self.tool.info(within).await.map_err(|failure| failure.text);
         let found = asked.as_ref().ok().and_then(|stanza| stanza.system);
@@ -252,7 +255,8 @@ impl Backups {
         asked
     }
 
-    /// What the other members hear. Only a primary knows how the archive goes.
+    /// The backup state reported to the other members. Only the primary knows the state of
+    /// archiving.
     fn report(&self, leads: bool) -> BackupReport {
         let sent = pgha_pgbackrest::archive::sent(&self.config.directory);
         let troubles = list::troubles(self, leads);
@@ -293,7 +297,7 @@ fn now() -> i64 {
     jiff::Timestamp::now().as_second()
 }
 
-/// How pgBackRest is to run here.
+/// The pgBackRest configuration for this member.
 fn conf(config: &Config, own: &BackupConfig) -> Conf {
     let quoted = |path: &Path| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
     let (program, socket) = (quoted(&own_program()), quoted(&remote::socket(config)));
@@ -316,7 +320,7 @@ fn conf(config: &Config, own: &BackupConfig) -> Conf {
     }
 }
 
-/// Takes over the keys of the file, which people change while pgha runs.
+/// Reloads the credentials file, which operators may change while pgha runs.
 fn take_credentials(config: &Config, backups: &Backups) {
     let own = &backups.config;
     let Some(file) = &own.credentials_file else {
@@ -343,7 +347,7 @@ fn take_credentials(config: &Config, backups: &Backups) {
     }
 }
 
-/// Does this member's part from now on.
+/// Writes the pgBackRest configuration and starts this member's backup tasks.
 pub fn start(node: &Arc<Node>, backups: &Arc<Backups>) -> anyhow::Result<()> {
     let written = conf(&node.config, &backups.config).write();
     written.with_context(|| format!("{} cannot be written", backups.config.directory.display()))?;
@@ -370,7 +374,7 @@ pub struct ArchiveArgs {
 }
 
 pub fn archive(args: ArchiveArgs) -> ExitCode {
-    // The guard kills PostgreSQL, and must not find this process alive then.
+    // This process must not survive when the guard kills PostgreSQL.
     let _ = set_pdeathsig(Signal::SIGKILL);
     let archiving = Archiving {
         program: find_program().unwrap_or_else(|| "pgbackrest".into()),

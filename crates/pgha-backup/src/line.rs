@@ -1,7 +1,8 @@
-//! Where a restore begins, and the line of timelines that it follows.
+//! Selects the backup that a restore starts from, and the timeline history that it follows.
 //!
-//! After a failover or a restore the data went on from an earlier point. What the repository has of the former timeline beyond that
-//! point leads nowhere, however new it is: PostgreSQL refuses to recover a backup that was made there.
+//! A failover or restore forks a new timeline from an earlier point. Anything that the repository
+//! has of the old timeline beyond that point is unusable, however recent: PostgreSQL refuses to
+//! recover a backup taken there.
 
 use std::fs;
 use std::path::Path;
@@ -13,29 +14,29 @@ use pgha_pgbackrest::{Backup, Pgbackrest, Stanza, Target};
 
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
-/// A timeline with those that it grew out of.
+/// A timeline and its ancestors.
 #[derive(Clone, Debug)]
 pub(crate) struct Line {
     pub(crate) timeline: TimelineId,
     ancestors: Vec<Ancestor>,
-    /// The highest number in the repository. New data needs a higher one.
+    /// The highest timeline in the repository. A new timeline has to be higher.
     pub(crate) highest: TimelineId,
 }
 
-/// The backup to begin with, and where it goes on.
+/// The backup to restore, and the timeline history to replay from it.
 #[derive(Clone, Debug)]
 pub(crate) struct Start {
     pub(crate) backup: Backup,
     pub(crate) line: Line,
-    /// The end of the oldest backup on the line.
+    /// The end of the oldest backup in this history.
     pub(crate) oldest: Lsn,
-    /// The newest WAL file on the line. None if the newest one that is known is not on it.
+    /// The newest archived WAL file. `None` if that file is on another timeline.
     pub(crate) newest: Option<String>,
 }
 
 impl Start {
-    /// The last backup on the line before the target. The line is that of `timeline`, or else the newest one, also where only the
-    /// directory `more_wal` has it.
+    /// Finds the last backup before the target in the history of `timeline`. The default is the
+    /// newest timeline, even if it exists only in the directory `more_wal`.
     pub(crate) async fn find(
         tool: &Pgbackrest,
         target: &Target,
@@ -92,7 +93,7 @@ pub(crate) fn last_before<'a>(
 ) -> Option<&'a Backup> {
     backups.rfind(|backup| match target {
         Target::Backup(label) => backup.label == *label,
-        // Only the second is known in which it ended.
+        // A backup's end time has a resolution of one second.
         Target::Time(time) => backup.ended < time.as_second(),
         Target::Lsn(lsn) => backup.end <= *lsn,
         Target::Latest | Target::Name(_) => true,
@@ -134,7 +135,7 @@ impl Line {
                 "the repository has no timeline {timeline}: `pgha-ctl history` names them"
             ));
         }
-        // The first one has none.
+        // The first timeline has no history file.
         let ancestors = match with_history.contains(&timeline) {
             false => Vec::new(),
             true => {
@@ -155,7 +156,8 @@ impl Line {
         })
     }
 
-    /// The timeline on which data ends that was replayed up to there. PostgreSQL itself names that of its last checkpoint.
+    /// The timeline of data replayed up to `end`. PostgreSQL itself reports the timeline of its
+    /// last checkpoint.
     pub(crate) fn at(&self, end: Lsn) -> TimelineId {
         let left = self
             .ancestors
@@ -164,7 +166,7 @@ impl Line {
         left.map_or(self.timeline, |ancestor| ancestor.timeline)
     }
 
-    /// Those that have WAL between two positions, the newest first.
+    /// The timelines that have WAL between two positions, newest first.
     pub(crate) fn between(&self, begin: Lsn, end: Lsn) -> Vec<TimelineId> {
         let mut found = Vec::new();
         let mut began = Lsn::default();
@@ -181,7 +183,7 @@ impl Line {
         found
     }
 
-    /// Whether recovery gets from the backup to this timeline.
+    /// Whether recovery can reach this timeline from the backup.
     fn has(&self, backup: &Backup) -> bool {
         let left = |ancestor: &Ancestor| {
             ancestor.timeline == backup.timeline && backup.end <= ancestor.switch
@@ -205,7 +207,7 @@ mod tests {
         }
     }
 
-    /// The data of timeline 1 went back to 20 when timeline 3 began.
+    /// Timeline 3 forked from timeline 1 at LSN 20.
     #[test]
     fn a_backup_beyond_the_fork_is_left_alone() {
         let line = |timeline, ancestors| Line {

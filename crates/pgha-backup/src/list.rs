@@ -1,5 +1,5 @@
-//! Lists the backups for `pgha-ctl backup`, and names what is wrong with them and the way out for `pgha-ctl doctor`, alerts and
-//! notifications.
+//! Lists backups for `pgha-ctl backup`, and reports backup problems with hints for
+//! `pgha-ctl doctor`, alerts and notifications.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::{Backups, now, place};
 
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(30);
 
-/// Asks the repository, and adds what the members know.
+/// Queries the repository and adds the members' reports.
 pub async fn list(backups: &Backups, joined: &Joined) -> Result<v1::ListBackupsReply, String> {
     backups.belong_to(&joined.raft.state().borrow().state);
     let stanza = backups.ask(ANSWER_MAX).await;
@@ -81,7 +81,7 @@ pub async fn list(backups: &Backups, joined: &Joined) -> Result<v1::ListBackupsR
 
 /// Writes a WAL file and waits until the repository has it.
 pub async fn check(backups: &Backups) -> Result<String, String> {
-    // A repository that was just mended may lack the cluster's place.
+    // A repository that was just repaired may lack the cluster's stanza.
     if !backups.ask(ANSWER_MAX).await?.exists {
         place::lost(backups).map_or(Ok(()), Err)?;
         place::make(backups).await?;
@@ -96,11 +96,12 @@ pub async fn check(backups: &Backups) -> Result<String, String> {
     Ok(format!("WAL of the primary reaches {repository}"))
 }
 
-/// PostgreSQL repeats a try three times within seconds, and a repository may restart.
+/// Grace period for archiving failures: PostgreSQL tries three times within seconds, and a
+/// repository may restart.
 const FAILING_SECONDS: i64 = 180;
 const OVERDUE_SECONDS: i64 = 6 * 3600;
 
-/// By names that stay the same.
+/// The current backup findings as text and hint, keyed by stable names.
 pub(crate) fn troubles(backups: &Backups, leads: bool) -> BTreeMap<String, (String, String)> {
     let directory = &backups.config.directory;
     let repository = &backups.config.repository;
@@ -189,7 +190,7 @@ fn time(seconds: i64) -> jiff::Timestamp {
     jiff::Timestamp::from_second(seconds).unwrap_or_default()
 }
 
-/// Has `status` and the others know them as well.
+/// Publishes the findings for `status` and the other members, and clears resolved ones.
 pub(crate) fn tell_troubles(
     node: &Node,
     before: Option<&BackupReport>,

@@ -1,8 +1,9 @@
-//! Where in the WAL a moment is, and whether the repository reaches as far.
+//! Resolves a PITR recovery target to a WAL position, and checks that the archive reaches it.
 //!
-//! PostgreSQL's own target for a time ends replay before the first commit after it. By then it has done all else that this
-//! transaction did: the files of a dropped database are gone. So replay ends with the last transaction that ended up to that
-//! time. Only a later record proves that the time was passed, and that nothing before it is missing.
+//! PostgreSQL's `recovery_target_time` stops replay just before the first later commit. By then the
+//! rest of that transaction has been replayed, so the files of a dropped database are gone. pgha
+//! therefore stops after the last transaction that ended by the target time. Only a later record
+//! proves that the time was passed and that nothing before it is missing.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -19,18 +20,18 @@ use crate::recovery::{Purpose, Recovery, Stop, TELL};
 
 const FETCHED_WITHIN: Duration = Duration::from_secs(600);
 
-/// The end of a restore.
+/// Where the replay of a restore stops.
 #[derive(Debug)]
 pub(crate) struct Moment {
     pub(crate) stop: Stop,
     /// A record that replay has to reach.
     pub(crate) reaches: Option<Lsn>,
-    /// When the last transaction before it ended.
+    /// The end time of the last transaction before the target.
     pub(crate) until: Option<Timestamp>,
 }
 
 impl Moment {
-    /// An end that is known without a look at the WAL.
+    /// A target that is known without reading the WAL.
     pub(crate) const fn at(stop: Stop) -> Self {
         Self {
             stop,
@@ -40,7 +41,7 @@ impl Moment {
     }
 }
 
-/// Where the last restore point with this name is.
+/// Finds the LSN of the last restore point with this name.
 pub(crate) async fn restore_point(
     recovery: &Recovery,
     start: &Start,
@@ -51,7 +52,7 @@ pub(crate) async fn restore_point(
     let newest = start.newest.as_deref();
     let newest = newest.and_then(|name| segment_number(name, files.segment_bytes));
     let mut last = newest.unwrap_or(start.backup.end.0 / files.segment_bytes);
-    // The directory beside the repository may have more.
+    // The additional WAL directory may have later segments.
     while files.look(last + 1).await?.is_some() {
         last += 1;
     }
@@ -74,7 +75,7 @@ pub(crate) async fn restore_point(
     ))
 }
 
-/// The end for that time, or for all that the repository has.
+/// Resolves a target time, or the end of the archive if `time` is `None`.
 pub(crate) async fn find(
     recovery: &Recovery,
     start: &Start,
@@ -106,32 +107,32 @@ pub(crate) async fn find(
     })
 }
 
-/// What a WAL file tells.
+/// The timestamped records of a WAL segment.
 struct Told {
     times: Vec<TimedRecord>,
-    /// All of it was read.
+    /// Whether the whole segment was read.
     is_whole: bool,
 }
 
 trait Wal {
-    /// None if there is no such file.
+    /// Reads a segment's timestamps. Returns `None` if the segment is missing.
     fn look(&mut self, number: u64) -> impl Future<Output = Result<Option<Told>, String>> + Send;
 }
 
 #[derive(Debug, PartialEq, Eq)]
 struct Found {
-    /// The last transaction that ended up to the time.
+    /// The last transaction that ended by the target time.
     last: Option<TimedRecord>,
-    /// Something later is there.
+    /// Whether a record after the target time exists.
     is_passed: bool,
-    /// No file between these two was cut short.
+    /// Whether no segment between `last` and the later record was truncated.
     is_whole: bool,
-    /// The first file with something later, or the first one that is missing.
+    /// The first segment with a later record, or the first missing one.
     end: u64,
 }
 
-/// Goes in growing steps to a file that is too late or missing, and back by halves. A file may hold nothing but a part of a
-/// long transaction, so the last steps go back one by one.
+/// Searches exponentially for a segment that is too late or missing, then bisects. A segment may
+/// hold only part of a long transaction, so the last steps go back one segment at a time.
 async fn search(wal: &mut impl Wal, first: u64, micros: i64) -> Result<Found, String> {
     let is_later = |record: &TimedRecord| record.micros > micros;
     let is_earlier = |told: Option<Told>| told.is_some_and(|told| !told.times.iter().any(is_later));
@@ -169,10 +170,10 @@ async fn search(wal: &mut impl Wal, first: u64, micros: i64) -> Result<Found, St
     Ok(found)
 }
 
-/// The WAL on the way from a backup.
+/// The WAL that follows a backup.
 struct Files<'a> {
     recovery: &'a Recovery,
-    /// Data of the same server.
+    /// A data directory of the same PostgreSQL cluster.
     data_dir: &'a Path,
     start: &'a Start,
     segment_bytes: u64,
@@ -234,7 +235,7 @@ impl<'a> Files<'a> {
         Ok(None)
     }
 
-    /// The file has one of these names. That of the newest timeline counts.
+    /// The possible file names of a segment. The newest timeline takes precedence.
     fn names(&self, number: u64) -> impl Iterator<Item = String> {
         let begin = Lsn(number * self.segment_bytes);
         let end = Lsn(begin.0 + self.segment_bytes);
@@ -243,7 +244,8 @@ impl<'a> Files<'a> {
         timelines.map(move |timeline| segment_name(timeline, begin, bytes))
     }
 
-    /// Refuses if WAL goes on behind a file that is missing, or ends before the time. `target` is the last thing that can be reached.
+    /// Fails if the archive continues after a missing segment, or ends before `time`. `target` is
+    /// the last reachable recovery target.
     fn must_end_at(&self, end: u64, time: Option<Timestamp>, target: &str) -> Result<(), String> {
         let newest = self.start.newest.as_deref();
         let newest = newest.and_then(|name| segment_number(name, self.segment_bytes));
@@ -273,7 +275,8 @@ impl<'a> Files<'a> {
 mod tests {
     use super::*;
 
-    /// WAL files with the times in them. None is a missing one. Each transaction begins where its time says.
+    /// WAL segments as lists of timestamps; `None` is a missing segment. Each record's LSN equals
+    /// its timestamp.
     struct Listed(Vec<Option<Vec<i64>>>);
 
     impl Wal for Listed {
@@ -287,7 +290,7 @@ mod tests {
         }
     }
 
-    /// A negative one is that of a checkpoint.
+    /// A negative time stands for a checkpoint record.
     fn record(time: i64) -> TimedRecord {
         TimedRecord {
             at: Lsn(time.unsigned_abs()),

@@ -1,4 +1,4 @@
-//! Whether the repository answers, and is the same for all members.
+//! Checks that the backup repository is reachable and is the same for all members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub(crate) async fn watch(node: Arc<Node>, backups: Arc<Backups>) {
             Some((joined, _)) => follow(joined, &backups).await,
         };
         let until = Instant::now() + pause;
-        // An archive that begins to fail may tell of a lost repository.
+        // Archiving that starts to fail may indicate a lost repository.
         while Instant::now() < until
             && failing(&backups.config.directory).is_none_or(|_| pause < ASK)
         {
@@ -47,7 +47,8 @@ fn primary(joined: &Joined) -> Option<String> {
     Some(joined.latest().primary(&view)?.to_string())
 }
 
-/// Makes the cluster's place in the repository where it never had one.
+/// Creates the cluster's stanza if the repository never had one. Returns the delay until the next
+/// check.
 async fn lead(backups: &Backups) -> Duration {
     if let Err(why) = follow_version(backups).await {
         backups.known().unreadable = Some(why);
@@ -71,7 +72,7 @@ async fn lead(backups: &Backups) -> Duration {
     }
 }
 
-/// After a change of the major version the cluster's place goes on with the new data. The backups of before stay in it.
+/// Upgrades the stanza after a major version change. Earlier backups stay in it.
 async fn follow_version(backups: &Backups) -> Result<(), String> {
     let former = backups.known().former_systems.clone();
     if former.is_empty() {
@@ -91,8 +92,8 @@ async fn follow_version(backups: &Backups) -> Result<(), String> {
     Ok(())
 }
 
-/// Why a repository without the cluster's files is left alone: an empty directory may stand where a disk is not mounted, and
-/// the backups would go to the wrong one.
+/// The reason for not reinitializing an empty repository that once had backups: it may be the mount
+/// point of an unmounted disk, and backups would go to the wrong disk.
 pub(crate) fn lost(backups: &Backups) -> Option<String> {
     let repository = backups.config.repository.to_string();
     let was_there = was_there(&backups.config.directory, &repository);
@@ -101,7 +102,8 @@ pub(crate) fn lost(backups: &Backups) -> Option<String> {
     })
 }
 
-/// Clusters of one name may find the same place: a trial and what came after it, or those of two teams.
+/// Detects a stanza that belongs to another cluster with the same name, such as an earlier test
+/// cluster or another team's.
 pub(crate) fn of_another(backups: &Backups, stanza: &Stanza) -> Option<String> {
     let (own, found) = (backups.known().system?, stanza.system?);
     if own == found {
@@ -118,8 +120,8 @@ pub(crate) fn of_another(backups: &Backups, stanza: &Stanza) -> Option<String> {
     ))
 }
 
-/// pgBackRest names the directory that it may not write to, and not what to do. Of a PostgreSQL that is newer than itself it says
-/// that there is none.
+/// Adds a hint to two pgBackRest errors. It names an unwritable directory but no fix, and reports a
+/// PostgreSQL that is too new for it as missing.
 pub(crate) fn with_way_out(backups: &Backups, why: String) -> String {
     if why.contains("unable to find primary cluster") {
         return format!(
@@ -145,7 +147,8 @@ pub(crate) async fn make(backups: &Backups) -> Result<(), String> {
     Ok(())
 }
 
-/// An operator wants a backup: what the repository had is not waited for any more.
+/// Creates a missing stanza for a manual backup, without waiting any longer for a lost repository
+/// to return.
 pub async fn begin_anew(backups: &Backups, tell: &Tell) -> Result<(), String> {
     if backups.ask(ANSWER_MAX).await?.exists {
         return Ok(());
@@ -158,7 +161,8 @@ pub async fn begin_anew(backups: &Backups, tell: &Tell) -> Result<(), String> {
     backups.ask(ANSWER_MAX).await.map(drop)
 }
 
-/// Finds a directory that only this host sees: after a failover its backups would begin anew, and WAL would be missing.
+/// Detects a repository directory that is local to this host. After a failover its backups would
+/// start from scratch, and WAL would be missing.
 async fn follow(joined: &Joined, backups: &Backups) -> Duration {
     let archived = of_primary(joined);
     let Ok(stanza) = backups.ask(ANSWER_MAX).await else {
@@ -168,7 +172,7 @@ async fn follow(joined: &Joined, backups: &Backups) -> Duration {
         let config = &backups.config;
         note_place(&config.directory, &config.repository.to_string());
     }
-    // Files of the older timelines order before those of the newer one.
+    // WAL file names of older timelines sort before those of newer ones.
     if let Some(archived) = archived.filter(|archived| stanza.archived.as_ref() < Some(archived)) {
         backups.known().unreadable = Some(format!(
             "{} is another place here than on the primary: it lacks {archived}",

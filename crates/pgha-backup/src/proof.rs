@@ -1,4 +1,5 @@
-//! Restores the last backup beside the data, reads it, and throws it away: a backup that was never restored is a hope.
+//! Restore tests: restores the last backup into a scratch directory, reads all its data, and
+//! removes it. Only a restore shows that a backup is usable.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,13 +17,14 @@ use crate::{Backups, Tell, Work, copy, now};
 
 const FILE: &str = "proof.json";
 
-/// The last one here, also of an earlier process.
+/// The result of the last restore test on this member, including one from before a restart.
 pub(crate) fn last(directory: &Path) -> Option<Proof> {
     let text = std::fs::read(directory.join(FILE)).ok()?;
     serde_json::from_slice(&text).ok()
 }
 
-/// Whether a trial is due, by the newest one of all members. The first one follows the first backup.
+/// Whether a restore test is due, based on the latest one of any member. The first is scheduled
+/// from the first backup.
 pub(crate) fn is_due(backups: &Backups, kept: &[Backup], reports: &[&MemberReport]) -> bool {
     let proofs = reports
         .iter()
@@ -36,7 +38,7 @@ pub(crate) fn is_due(backups: &Backups, kept: &[Backup], reports: &[&MemberRepor
     next.is_some_and(|next| next <= now())
 }
 
-/// Has a replica do it where one can.
+/// Runs a restore test on an eligible replica, or else on this member.
 pub(crate) async fn prove_somewhere(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
@@ -53,7 +55,7 @@ pub(crate) async fn prove_somewhere(
     prove(node, backups, tell).await
 }
 
-/// Does it here, and notes the outcome.
+/// Runs a restore test on this member and records the outcome.
 pub async fn prove(node: &Arc<Node>, backups: &Arc<Backups>, tell: Tell) -> Result<String, String> {
     let work = backups.begin("a trial of a restore runs")?;
     let stanza = backups.ask(crate::list::ANSWER_MAX).await?;

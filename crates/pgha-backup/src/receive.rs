@@ -1,5 +1,5 @@
-//! `pgha receive`: keeps a stream of the cluster's WAL on another host, so that the last commits are left where every member
-//! is lost, and the repository has only what was archived.
+//! `pgha receive`: streams the cluster's WAL to another host with `pg_receivewal`, so that commits
+//! that are not archived yet survive the loss of all members.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -55,7 +55,7 @@ pub fn main(args: &ReceiveArgs) -> ExitCode {
     run_to_the_end(run(args))
 }
 
-/// Receives until a signal asks for the end.
+/// Receives WAL until SIGTERM or SIGINT.
 async fn run(args: &ReceiveArgs) -> anyhow::Result<()> {
     let program = Installation::find(None)?.program("pg_receivewal");
     ensure!(
@@ -73,7 +73,7 @@ async fn run(args: &ReceiveArgs) -> anyhow::Result<()> {
         let mut command = Command::new(&program);
         command.arg("--directory").arg(&args.directory);
         command.args(["--slot", &args.slot, "--dbname", &conninfo]);
-        // Each commit is on this disk before the primary hears of it.
+        // Flush each commit to disk before acknowledging it to the primary.
         command.args(["--synchronous", "--no-loop", "--no-password", "--verbose"]);
         command
             .env("LC_ALL", "C")
@@ -113,7 +113,8 @@ async fn run(args: &ReceiveArgs) -> anyhow::Result<()> {
     }
 }
 
-/// Tells from where on WAL comes. Returns the last error, once the program has ended.
+/// Prints the position at which streaming starts. Returns the last error once `pg_receivewal` has
+/// exited.
 async fn listen(said: ChildStderr, directory: &Path) -> Option<String> {
     let (mut lines, mut error) = (BufReader::new(said).lines(), None);
     while let Ok(Some(line)) = lines.next_line().await {
@@ -144,13 +145,13 @@ fn conninfo(args: &ReceiveArgs) -> anyhow::Result<String> {
         .with("host", &join(&|at| at.host().to_owned()))?
         .with("port", &join(&|at| at.port().to_string()))?
         .with("user", &args.user)?
-        // By this name commits wait for it, if the slot is synchronous.
+        // If the slot is synchronous, commits wait for a standby with this name.
         .with("application_name", &args.slot)?
         .with_dead_peer_limits()?;
     Ok(conninfo.to_string())
 }
 
-/// Removes old files. History files are small, and needed for all that comes later.
+/// Removes old WAL segments. History files stay: they are small, and all later WAL needs them.
 fn tidy(directory: &Path, days: u32) {
     let oldest = SystemTime::now() - DAY * days;
     for file in fs::read_dir(directory).into_iter().flatten().flatten() {

@@ -1,4 +1,5 @@
-//! Data that comes back from a backup: what it is for, where replay ends, and the PostgreSQL that runs with it.
+//! Recovery from a backup: its purpose, where replay stops, and the PostgreSQL instance that runs
+//! it.
 
 use std::fs;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -19,10 +20,10 @@ use tokio::process::{Child, Command};
 
 use crate::Backups;
 
-/// Between two messages about progress.
+/// Interval between progress messages.
 pub(crate) const TELL: Duration = Duration::from_secs(5);
 
-/// Brings data back into one directory.
+/// A recovery from a backup into one directory.
 #[derive(Clone)]
 pub(crate) struct Recovery {
     pub(crate) tool: Pgbackrest,
@@ -31,14 +32,14 @@ pub(crate) struct Recovery {
     pub(crate) socket_dir: PathBuf,
     pub(crate) superuser: String,
     pub(crate) purpose: Purpose,
-    /// The data of this host's PostgreSQL, which goes on. None: there is none.
+    /// The data directory of this host's live PostgreSQL, if there is one.
     pub(crate) beside: Option<PathBuf>,
     /// A directory with WAL that the repository may lack.
     pub(crate) more_wal: Option<PathBuf>,
 }
 
 impl Recovery {
-    /// Leaves the data of this host's PostgreSQL alone.
+    /// Creates a recovery that leaves this host's live data directory untouched.
     pub(crate) fn beside(
         server: &LocalPostgres,
         backups: &Backups,
@@ -61,28 +62,28 @@ impl Recovery {
 /// What the data is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// It is thrown away, and must not touch the real tablespaces.
+    /// A restore test. The data is discarded, and must not touch the real tablespaces.
     Trial,
-    /// A new cluster begins with it.
+    /// The initial data of a new cluster.
     New,
-    /// People look at it, before it becomes a member's.
+    /// Operators inspect the data before it replaces a member's.
     Look,
-    /// A replica goes on with it.
+    /// A replica's clone.
     Copy,
-    /// It is a replica's own, and lacks WAL.
+    /// A replica's existing data, which lacks WAL.
     CatchUp,
 }
 
-/// Where replay ends.
+/// Where replay stops.
 #[derive(Clone, Debug)]
 pub(crate) enum Stop {
-    /// With the last WAL.
+    /// At the end of the WAL.
     Never,
-    /// With the backup.
+    /// At the end of the backup.
     Consistent,
-    /// Behind the record that begins there.
+    /// After the record that begins at this LSN.
     After(Lsn),
-    /// Before the record that begins there.
+    /// Before the record that begins at this LSN.
     Before(Lsn),
     /// Before the first transaction that ended later.
     Time(Timestamp),
@@ -106,27 +107,27 @@ impl Stop {
     }
 }
 
-/// Its socket is beside that of the real one.
+/// The port of the recovery instance, whose socket is next to that of the live PostgreSQL.
 pub(crate) const PORT: u16 = 1;
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(5);
 const STOPS_WITHIN: Duration = Duration::from_secs(120);
 const TAIL_BYTES: i64 = 4096;
 
-/// PostgreSQL with the recovered data.
+/// A PostgreSQL instance running on the recovered data.
 pub(crate) struct Running {
     pub(crate) of: Recovery,
     pub(crate) server: Child,
-    /// Where it has paused for people to look.
+    /// Where replay has paused for a preview.
     pub(crate) end: Option<End>,
 }
 
-/// Where the data ends.
+/// The position at which replay stopped.
 #[derive(Clone, Debug)]
 pub(crate) struct End {
     pub(crate) lsn: Lsn,
-    /// The time of the last commit, where replay has seen one.
+    /// The time of the last replayed commit, if any.
     pub(crate) until: Option<String>,
-    /// A table cannot be read, as a transaction was about to change it.
+    /// Whether a table is unreadable because an open transaction has locked it.
     pub(crate) is_locked: bool,
 }
 
@@ -143,7 +144,7 @@ impl Running {
             }
         }
         let dump = self.of.installation.program("pg_dumpall");
-        // PostgreSQL 13 would fail to sync it.
+        // PostgreSQL 13 would fail to fsync `/dev/null`.
         self.client(&dump, &["--file=/dev/null", "--no-sync"]).await
     }
 
@@ -157,7 +158,7 @@ impl Running {
         let user = self.of.superuser_there().await;
         command.args(["--port", &PORT.to_string(), "--username", &user]);
         command
-            // What users forbid their sessions must not make a good backup look broken.
+            // Restrictive session defaults set by users must not make a good backup appear broken.
             .env(
                 "PGOPTIONS",
                 "-c default_transaction_read_only=off -c session_replication_role=replica",
@@ -170,7 +171,7 @@ impl Running {
         if output.status.success() {
             return Ok(());
         }
-        // What pg_amcheck finds goes to standard output.
+        // pg_amcheck prints its findings to standard output.
         let said = [output.stderr, output.stdout].concat();
         let said = String::from_utf8_lossy(&said);
         let lines = said.lines().filter(|line| !line.trim().is_empty());
@@ -185,7 +186,7 @@ impl Running {
         }
     }
 
-    /// Whether it has ended in good order.
+    /// Requests a fast shutdown. Returns true if PostgreSQL exited cleanly.
     pub(crate) async fn end_it(&mut self) -> bool {
         if let Some(pid) = self.server.id().and_then(|pid| i32::try_from(pid).ok()) {
             let _ = kill(Pid::from_raw(pid), Signal::SIGINT);
@@ -196,7 +197,8 @@ impl Running {
 }
 
 impl Recovery {
-    /// A superuser who can log in where the restored data runs. People may have locked or renamed their own.
+    /// Finds a superuser that can log in to the recovery instance. Operators may have locked or
+    /// renamed the configured one.
     pub(crate) async fn superuser_there(&self) -> String {
         let session = Session::connect(&self.session_options(), ANSWER_MAX).await;
         let Ok(session) = session else {
@@ -240,7 +242,7 @@ impl Recovery {
         }
     }
 
-    /// The WAL file that PostgreSQL got last.
+    /// The WAL file that PostgreSQL restored last.
     pub(crate) fn last_file(&self) -> Option<String> {
         let tail = self.tail();
         let mut files = tail.lines().filter_map(|line| {
@@ -250,7 +252,7 @@ impl Recovery {
         files.next_back().map(|(file, _)| file.to_owned())
     }
 
-    /// Why PostgreSQL ended.
+    /// Why PostgreSQL exited, according to its log.
     pub(crate) fn last_words(&self) -> String {
         let tail = self.tail();
         let mut fatal = tail.lines().filter_map(|line| line.split_once("FATAL:  "));

@@ -1,5 +1,6 @@
-//! pgBackRest runs parts of itself on other members. It would use ssh; here its words go through the sidecars, which know
-//! each other by the cluster's certificates.
+//! Transport for the remote processes that pgBackRest runs on other members. Instead of ssh, the
+//! traffic goes through the sidecars, which authenticate each other with the cluster's
+//! certificates.
 
 use std::io::{BufRead as _, BufReader as StdReader, Read, Write};
 use std::os::unix::net::UnixStream as StdStream;
@@ -40,7 +41,7 @@ pub struct RemoteArgs {
     ssh: Vec<String>,
 }
 
-/// `pgha backup-remote`: the command's input and output are those of this process.
+/// `pgha backup-remote`: connects this process's stdin and stdout to the remote command.
 pub fn main(args: &RemoteArgs) -> ExitCode {
     match connect(args) {
         Ok(()) => ExitCode::SUCCESS,
@@ -69,12 +70,12 @@ fn connect(args: &RemoteArgs) -> anyhow::Result<()> {
         let _ = pass_on(&mut std::io::stdin().lock(), &mut stream);
         let _ = stream.shutdown(std::net::Shutdown::Write);
     });
-    // Its end is that of the command, and of this process, whether its input has ended or not.
+    // Exit when the remote command's output ends, even if stdin is still open.
     pass_on(&mut answers, &mut std::io::stdout().lock())?;
     Ok(())
 }
 
-/// Each piece at once: the other side waits for it.
+/// Copies bytes and flushes each chunk, because the other side waits for it.
 fn pass_on(from: &mut impl Read, to: &mut impl Write) -> std::io::Result<()> {
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
@@ -90,7 +91,7 @@ fn pass_on(from: &mut impl Read, to: &mut impl Write) -> std::io::Result<()> {
     }
 }
 
-/// Takes the calls of `pgha backup-remote`.
+/// Accepts connections from `pgha backup-remote`.
 pub(crate) fn listen(node: &Arc<Node>) -> anyhow::Result<()> {
     let path = socket(&node.config);
     let _ = std::fs::remove_file(&path);
@@ -115,7 +116,7 @@ async fn take(node: Arc<Node>, stream: UnixStream) {
     else {
         return;
     };
-    // What was read beyond the head is in `read` still.
+    // Bytes read beyond the header remain buffered in `read`.
     drop(head);
     match call(&node, &member, &command).await {
         Ok((requests, answers)) => {
@@ -143,7 +144,7 @@ async fn call(
         return Err("members run pgBackRest for each other only where the cluster has a secret: docs/security.md".to_owned());
     }
     let mut arguments = shlex::split(command).ok_or("its command line cannot be read")?;
-    // The program of the other host may be elsewhere.
+    // The binary may have a different path on the other host.
     arguments.drain(..1.min(arguments.len()));
     let said = |status: Status| status.message().to_owned();
     let member = joined.reach(&name.into()).await.map_err(said)?;
@@ -175,7 +176,7 @@ pub fn serve(
     let (sender, receiver) = mpsc::channel(CHUNKS);
     tokio::spawn(async move {
         let sends = async move { send(output, &sender, |data| Ok(bytes(data))).await };
-        // pgBackRest ends with its input, which ends with the call.
+        // pgBackRest exits when its stdin closes, which happens when the call ends.
         tokio::join!(receive(requests, input), sends);
         let _ = running.wait().await;
     });

@@ -1,4 +1,5 @@
-//! Has a PostgreSQL that only this user can reach replay WAL until the data is as it was at the target.
+//! Replays WAL up to the recovery target in a private PostgreSQL instance that only this OS user
+//! can reach.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,17 +22,18 @@ use crate::sql;
 const HBA_FILE: &str = "restore.hba";
 const LOOK: Duration = Duration::from_millis(200);
 
-/// What PostgreSQL is started with.
+/// The options that the recovery instance is started with.
 #[derive(Clone, Debug, Default)]
 struct Terms {
-    /// At least as large as they were in the cluster: else replay pauses or ends there.
+    /// Limits such as `max_connections`. Replay pauses or fails if they are lower than they were in
+    /// the cluster.
     limits: BTreeMap<&'static str, u32>,
-    /// All WAL is in the data directory, without the locks.
+    /// Whether all WAL is in the data directory, with its lock records removed.
     is_unlocked: bool,
 }
 
 impl Terms {
-    /// Takes over what replay has found to be needed. True if that is more than before.
+    /// Raises the limits to those in the control file. Returns true if any increased.
     fn raise(&mut self, recovery: &Recovery) -> bool {
         let control = ControlData::read(&recovery.installation, &recovery.data_dir);
         let found = control.map(|control| control.floor.limits());
@@ -46,7 +48,7 @@ impl Terms {
 }
 
 impl Recovery {
-    /// Has PostgreSQL replay WAL up to there.
+    /// Starts PostgreSQL and replays WAL up to `stop`.
     pub(crate) async fn recover(
         &self,
         line: &Line,
@@ -54,7 +56,8 @@ impl Recovery {
         tell: &ProgressFn<'_>,
     ) -> Result<Running, String> {
         if self.purpose == Purpose::New {
-            // It would take the next number that has no history, which may be that of files in the repository.
+            // PostgreSQL would pick the next timeline without a history file, which files in the
+            // repository may already use.
             let blocked = block_timelines(&self.data_dir, line.timeline, line.highest.next());
             blocked.map_err(|error| error.to_string())?;
         }
@@ -68,7 +71,8 @@ impl Recovery {
                 server,
                 end,
             };
-            // A standby pauses or ends where the cluster got larger limits, which is no target.
+            // A standby also pauses or exits where the cluster's limits were raised. That is not
+            // the target.
             if (self.purpose == Purpose::Look || arrived.is_err()) && terms.raise(self) {
                 let text =
                     "the cluster got larger limits there, and PostgreSQL starts again with them";
@@ -79,7 +83,7 @@ impl Recovery {
             let Some(mut end) = arrived? else {
                 return Ok(running(None));
             };
-            // What is replayed again may hold no commit.
+            // The WAL replayed after a restart may contain no commit.
             until = end.until.take().or(until);
             if end.is_locked && !terms.is_unlocked {
                 running(None).stop().await?;
@@ -97,7 +101,7 @@ impl Recovery {
         }
     }
 
-    /// Starts that PostgreSQL, and leaves the rest to the caller.
+    /// Starts the recovery instance without waiting for replay.
     pub(crate) fn begin(self, line: &Line, stop: &Stop) -> Result<Running, String> {
         let mut terms = Terms::default();
         terms.raise(&self);
@@ -113,11 +117,13 @@ impl Recovery {
             .postmaster(line, terms)
             .map_err(|error| error.to_string())?;
         if self.purpose == Purpose::CatchUp {
-            // pgBackRest has not written a restore_command, and the member's log settings may hide the progress.
+            // pgBackRest has not written a restore_command, and the member's log settings may hide
+            // the progress.
             postmaster
                 .set("restore_command", self.archive_get()?)
                 .supervise();
-            // By restart_after_crash and data_sync_retry the next sidecar recognises this server as pgha's, and stops it.
+            // By restart_after_crash and data_sync_retry the next sidecar recognises this server as
+            // pgha's, and stops it.
             postmaster.set_all([("data_sync_retry", "off"), ("fsync", "on")]);
             if tablespaces::are_inside(&self.data_dir) {
                 postmaster.set(tablespaces::INSIDE, "on");
@@ -133,7 +139,7 @@ impl Recovery {
         server.map_err(|error| error.to_string())
     }
 
-    /// Waits until replay has paused or ended. Only a paused one tells where.
+    /// Waits until replay has paused or finished. Returns the position only if it paused.
     async fn arrive(
         &self,
         server: &mut Child,
@@ -154,7 +160,7 @@ impl Recovery {
                     }
                 }
                 Purpose::Trial | Purpose::New if self.has_recovered() => return Ok(None),
-                // A copy ends by itself.
+                // For a clone, PostgreSQL shuts down at the target.
                 _ => {}
             }
             if told.elapsed() > TELL {
@@ -165,7 +171,8 @@ impl Recovery {
         }
     }
 
-    /// A table that is being dropped at the target is locked there until the transaction ends, which it never does.
+    /// Removes lock records from the WAL. A table that is being dropped at the target would stay
+    /// locked, because its transaction never ends.
     fn unlock(&self, end: Lsn) -> Result<(), String> {
         let control = ControlData::read(&self.installation, &self.data_dir);
         let control = control.map_err(|error| error.to_string())?;
@@ -173,7 +180,7 @@ impl Recovery {
         unlocked.map_err(|error| error.to_string())
     }
 
-    /// Where the replay was paused, once it was.
+    /// The position at which replay has paused, or `None` until it has.
     async fn end(&self) -> Result<Option<End>, String> {
         let Ok(mut session) = Session::connect(&self.session_options(), ANSWER_MAX).await else {
             return Ok(None);
@@ -221,16 +228,18 @@ impl Recovery {
                 ("autovacuum", "off"),
             ])
             .set_all(&terms.limits);
-        // With `latest` PostgreSQL tries number after number, and stops at the first one that has no history file.
+        // With `latest` PostgreSQL tries number after number, and stops at the first one that has
+        // no history file.
         postmaster.set("recovery_target_timeline", line.timeline);
         if self.purpose == Purpose::New {
-            // What a new cluster writes now has to reach the repository once it runs. Until then PostgreSQL keeps it.
+            // WAL that a new cluster writes now has to be archived once the cluster runs.
+            // PostgreSQL retains it until then.
             postmaster.set("archive_mode", "on");
         }
         if terms.is_unlocked {
             postmaster.set("restore_command", "false");
         }
-        // People read while it recovers.
+        // A preview is read during recovery.
         let (hot_standby, action) = match self.purpose {
             Purpose::Look => ("on", "pause"),
             Purpose::Trial | Purpose::New => ("off", "promote"),
@@ -239,13 +248,15 @@ impl Recovery {
         postmaster.set("hot_standby", hot_standby);
         postmaster.set("recovery_target_action", action);
         if self.purpose != Purpose::Look {
-            // Jobs and subscriptions in the data must not run: they would take changes from the real publishers.
+            // Jobs and subscriptions in the data must not run: they would take changes from the
+            // real publishers.
             postmaster.set("max_worker_processes", "0");
         }
         Ok(postmaster)
     }
 
-    /// The control file of a backup says that its server runs. Only the end of recovery removes the signal file.
+    /// Whether recovery has finished. A backup's control file already shows the server in
+    /// production, but only the end of recovery removes the signal file.
     fn has_recovered(&self) -> bool {
         let signals = ["recovery.signal", "backup_label"];
         let recovers = signals.iter().any(|name| self.data_dir.join(name).exists());
@@ -253,14 +264,16 @@ impl Recovery {
         !recovers && control.is_ok_and(|control| control.state == ClusterState::InProduction)
     }
 
-    /// The target may be older than the last change of timeline in the repository.
+    /// Corrects the history file, because the target may precede the last timeline switch in the
+    /// repository.
     pub(crate) fn correct_history(&self) -> Result<(), String> {
         let control = ControlData::read(&self.installation, &self.data_dir);
         let timeline = control.map_err(|error| error.to_string())?.timeline;
         correct_history(&self.data_dir, timeline).map_err(|error| error.to_string())
     }
 
-    /// WAL that ends at a damaged file looks like WAL that ends.
+    /// Fails unless replay got past `lsn`. PostgreSQL treats a corrupt WAL file as the end of the
+    /// WAL.
     pub(crate) fn must_have_reached(&self, lsn: Lsn) -> Result<(), String> {
         let end = || -> Option<Lsn> {
             let control = ControlData::read(&self.installation, &self.data_dir).ok()?;

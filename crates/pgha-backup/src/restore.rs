@@ -1,4 +1,5 @@
-//! `pgha restore`: makes the data of a new cluster from a backup, where no member is left to ask.
+//! `pgha restore`: creates the data directory of a new cluster from a backup (disaster recovery,
+//! PITR) when no member is left.
 
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -127,7 +128,8 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Turns to the backups of an earlier major version where only they lead to the target. Returns the programs for the backups.
+/// Selects the backups of an earlier major version if only they reach the target. Returns the
+/// binaries that match the backups.
 async fn choose_version(
     tool: &mut Pgbackrest,
     target: &Target,

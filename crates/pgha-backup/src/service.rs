@@ -1,4 +1,5 @@
-//! Answers what operators ask of backups. The primary makes them, or has a replica make them.
+//! The gRPC service for backups and restores. The primary takes a backup itself or delegates it to
+//! a replica.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::{Backups, OfReplica, Tell};
 
-/// More than a person reads while a message is on its way.
+/// Buffered progress messages: more than an operator reads while one is in transit.
 const PROGRESS_MAX: usize = 256;
 
 /// A change of primary may just be under way.
@@ -45,7 +46,7 @@ impl BackupService {
         })
     }
 
-    /// The member that is to do it, if that is not this one.
+    /// The member that has to run the request, unless that is this one.
     async fn other(&self, request: &v1::RunBackupRequest) -> Result<Option<MemberName>, Status> {
         let joined = self.node.require_joined()?;
         let me = &self.node.config.name;
@@ -85,7 +86,7 @@ impl BackupService {
     }
 }
 
-/// Does it here, however long the caller listens.
+/// Runs the request on this member, even if the caller disconnects.
 async fn run(
     node: Arc<Node>,
     backups: Arc<Backups>,
@@ -135,7 +136,7 @@ impl Backup for BackupService {
         if request.primary.is_some() {
             sender.must_be_member()?;
         }
-        // Who accepts the loss of data has to be allowed to.
+        // Accepting data loss requires the admin role.
         if matches!(request.what(), What::Restore | What::Place | What::GiveUp) {
             sender.must_be(Role::Admin)?;
         }
@@ -164,7 +165,7 @@ impl Backup for BackupService {
         });
         tokio::spawn(async move {
             if request.primary.is_none() {
-                // So that a caller that does not wait can leave.
+                // Acknowledge the request, so that a caller that does not wait can disconnect.
                 let taken = format!("{} has taken the order", node.config.name);
                 progress(&sender, taken).await;
             }

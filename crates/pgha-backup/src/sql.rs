@@ -13,7 +13,8 @@ pub(crate) async fn last_replayed(
     session.value(sql, limit).await
 }
 
-/// Whether this standby keeps a table locked for a transaction that has not ended. Nobody can read the table then.
+/// Whether this standby holds an access exclusive lock for an open transaction, which blocks all
+/// reads of that table.
 pub(crate) async fn has_locked_tables(
     session: &Session,
     limit: Duration,
