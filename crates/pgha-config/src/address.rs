@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
-/// Where something is reached: a name or an IP address, and a port.
+/// A host name or IP address, and a port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostPort {
     host: String,
@@ -16,7 +16,7 @@ const IP_PORT: &str =
     "expected IP:PORT with a port from 1 to 65535, for example 0.0.0.0:7400 or [::]:7400";
 
 impl HostPort {
-    /// The address of `host`, which was parsed already, at another port.
+    /// Returns the same host with another port.
     pub fn at(&self, port: u16) -> Self {
         Self {
             host: self.host.clone(),
@@ -39,7 +39,7 @@ impl HostPort {
         self.host.parse().ok()
     }
 
-    /// Whether the address means this very host on every host.
+    /// Whether the host is `localhost` or a loopback address.
     pub fn is_loopback(&self) -> bool {
         self.host == "localhost" || self.ip().is_some_and(|ip| ip.is_loopback())
     }
@@ -85,13 +85,13 @@ fn parse_port(text: &str) -> Option<u16> {
     text.parse().ok().filter(|port| digits && *port != 0)
 }
 
-/// Equal hosts get equal texts: names in small letters, IPv6 addresses in their short form.
+/// Parses and normalises a host: names in lower case, IPv6 addresses in their short form.
 fn parse_host(text: &str) -> Option<String> {
     if let Some(inner) = text.strip_prefix('[') {
         let address: Ipv6Addr = inner.strip_suffix(']')?.parse().ok()?;
         return Some(address.to_string());
     }
-    // Names of containers have underscores, against RFC 1123 section 2.1 and in spite of it in use.
+    // Allow underscores: RFC 1123 section 2.1 forbids them, but container names have them.
     let good = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     let fits = (1..=253).contains(&text.len()) && text.chars().all(good);
     let starts_well = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');

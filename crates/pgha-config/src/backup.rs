@@ -19,11 +19,11 @@ const REPOSITORY: &str = "backup.repository";
 const CREDENTIALS: &str = "backup.credentials_file";
 const OPTIONS: &str = "backup.options";
 const WAL_MAX: &str = "backup.wal_max";
-/// Sections of pgBackRest's configuration that are no cluster's.
+/// Section names that pgBackRest reserves, so no cluster can use them as its stanza.
 const NO_STANZAS: [&str; 2] = ["global", "lock"];
-/// A few files have to be able to wait.
+/// The archive queue must hold at least a few WAL files.
 const WAL_BYTES_MIN: u64 = 64 << 20;
-/// By these a member archives on its own.
+/// Parameters with which a user would set up their own WAL archiving.
 pub(crate) const ARCHIVERS: [&str; 3] = ["archive_mode", "archive_command", "archive_library"];
 
 /// The backups of this member's cluster.
@@ -35,17 +35,17 @@ pub struct BackupConfig {
     pub credentials_file: Option<PathBuf>,
     pub schedule: Schedule,
     pub keep: Keep,
-    /// When a restore is tried.
+    /// The schedule of restore tests.
     pub proof: Times,
-    /// WAL that may wait for the repository, in bytes.
+    /// Maximum bytes of WAL waiting to be archived.
     pub wal_max: u64,
-    /// That limit was set by hand, so the room on the disk does not lower it.
+    /// Whether `wal_max` was set explicitly, in which case a small disk does not lower it.
     pub is_wal_max_given: bool,
-    /// Data of this size is copied from the repository, in bytes.
+    /// Minimum data size, in bytes, for cloning from the repository.
     pub clone_min: u64,
     /// Where pgBackRest's own files are.
     pub directory: PathBuf,
-    /// What makes PostgreSQL archive.
+    /// The PostgreSQL parameters that enable archiving.
     pub parameters: UserParameters,
 }
 
@@ -99,11 +99,12 @@ pub(crate) fn parse(
     }))
 }
 
-/// pgBackRest asks that the command names it: the directory does.
+/// The parameters for WAL archiving. pgBackRest requires its name in `archive_command`; the
+/// directory path provides it.
 fn archiving(directory: &Path, cluster: &str, wal_max: u64) -> BTreeMap<String, String> {
     let quoted = |path: &Path| {
         let text = path.display().to_string().replace('\'', r"'\''");
-        // PostgreSQL replaces what follows a single one.
+        // PostgreSQL treats a single % as a placeholder.
         format!("'{}'", text.replace('%', "%%"))
     };
     let command = format!(
@@ -111,7 +112,8 @@ fn archiving(directory: &Path, cluster: &str, wal_max: u64) -> BTreeMap<String, 
         quoted(&own_program()),
         quoted(directory)
     );
-    // Replicas archive too, and keep WAL until the repository has it: a new primary may have to send it.
+    // Replicas archive too, and keep WAL until the repository has it: a new primary may have to
+    // send it.
     let each = [
         ("archive_mode", "always".to_owned()),
         ("archive_command", command),
@@ -137,7 +139,7 @@ fn options(resolver: &mut Resolver) -> Result<Options, ConfigError> {
     for item in resolver.items(OPTIONS) {
         let (name, value) = parse_option(item).map_err(|why| resolver.refusal(OPTIONS, why))?;
         if is_secret(&name) {
-            // Neither the refusal nor any report may show it.
+            // The value must not appear in the error or in any report.
             let what = format!("{name} is a secret: write it into the file of {CREDENTIALS}");
             return Err(ConfigError::refused(OPTIONS, what));
         }

@@ -1,4 +1,5 @@
-//! Why a configuration is refused. Each message is one line that names key, value and what is accepted.
+//! Why a configuration is refused. Each message is one line that names key, value and what is
+//! accepted.
 
 use std::path::PathBuf;
 use std::{fmt, io};
@@ -13,7 +14,7 @@ pub enum Source {
 }
 
 impl Source {
-    /// The word in reports.
+    /// The name used in reports.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Default => "default",
@@ -39,7 +40,7 @@ pub enum ConfigError {
         path: PathBuf,
         error: io::Error,
     },
-    /// What stands in the file is not understood, or not taken over.
+    /// The file has content that is invalid or unsupported.
     #[error("configuration file {path:?}: {what}")]
     File { path: PathBuf, what: String },
     /// A value that is not accepted.
@@ -48,7 +49,7 @@ pub enum ConfigError {
         key: &'static str,
         value: String,
         origin: Source,
-        /// What is accepted, or the way out.
+        /// What is accepted, or a hint.
         accepted: String,
     },
     /// The value's type does not fit, or values contradict each other.

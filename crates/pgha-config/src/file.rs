@@ -10,7 +10,7 @@ use crate::ignored::Weight;
 use crate::keys::{FileValues, KEYS, Key, Kind, closest, find};
 use crate::patroni::{self, Before, Content, LeftOut};
 
-/// Reads the file. `before` counts if it was made for Patroni.
+/// Reads the file. The overrides apply only if it is a Patroni file.
 pub(crate) fn read(path: &Path, before: Before<'_>) -> Result<Content, ConfigError> {
     let text = read_text(path, CONFIG_BYTES_MAX).map_err(|error| ConfigError::Unreadable {
         key: "config",
@@ -103,10 +103,10 @@ fn collect(
         }
         let is_section = KEYS.iter().any(|key| within(key, &name));
         match (find(&name), node) {
-            // A key without a value reads as null: as good as absent.
+            // A key without a value parses as null, which counts as absent.
             (Some(_), Node::Null) => {}
             (Some(key), node) if key.kind == Kind::Pairs => {
-                // One setting that is given twice is refused where all of them are read.
+                // Duplicate settings are rejected later, when all of them are parsed.
                 let items = items(key, node)?;
                 values.entry(key.name).or_default().extend(items);
             }
@@ -191,7 +191,7 @@ fn pairs(key: &'static Key, entries: Vec<(String, Node)>) -> Result<Vec<String>,
         let item = match key.name {
             "initial" => node.setting(&name).map(quoted),
             "postgres.parameters" => node.parameter(&name).map(quoted),
-            // Buckets, paths and accounts of pgBackRest are names.
+            // pgBackRest's buckets, paths and accounts are names, so keep them as typed.
             "backup.options" if name.starts_with("repo") => node.typed().map(plain),
             _ => node.parameter(&name).map(plain),
         };

@@ -10,7 +10,7 @@ use crate::keys::{KEYS, Key, Kind};
 
 const CONFIG: &str = "config";
 
-/// What the command line says; flattened into the subcommands that need a configuration.
+/// The configuration flags; flattened into the subcommands that need a configuration.
 #[derive(Clone, Debug, Default)]
 pub struct ConfigArgs {
     /// The configuration file.
@@ -20,7 +20,8 @@ pub struct ConfigArgs {
 }
 
 impl ConfigArgs {
-    /// The same for a look at this host: what the other members would use need not be given.
+    /// Returns these arguments with a default for `advertise`, which a check of the local host does
+    /// not need.
     pub fn for_a_look(&self) -> Self {
         let mut args = self.clone();
         let here = || vec!["127.0.0.1:7400".to_owned()];
@@ -81,7 +82,7 @@ impl Args for ConfigArgs {
 fn argument(key: &'static Key) -> Option<Arg> {
     let (flag, variable) = (key.flag()?, key.variable());
     let help = format!("{} [env: {variable}] [default: {}]", key.help, key.default);
-    // The command line is made once in a process, and keeps its names until the end.
+    // Leaking is fine: the command is built once, and needs its names until the process exits.
     let regular = key.regular_flag().map(|flag| &*flag.leak());
     let argument = Arg::new(key.name)
         .long(flag)
@@ -99,12 +100,12 @@ fn argument(key: &'static Key) -> Option<Arg> {
 }
 
 impl ConfigArgs {
-    /// What the flag of this key gives.
+    /// The values of this key's flag.
     pub fn get(&self, key: &str) -> Option<&[String]> {
         self.given.get(key).map(Vec::as_slice)
     }
 
-    /// Gives a key of the table as its flag would.
+    /// Sets a key as its flag would.
     pub fn set(&mut self, key: &'static str, items: Vec<String>) {
         debug_assert!(crate::keys::find(key).is_some(), "{key}");
         self.given.insert(key, items);
@@ -115,7 +116,7 @@ impl ConfigArgs {
         self.given.remove(key);
     }
 
-    /// The file that says the same as these flags.
+    /// Renders these flags as an equivalent configuration file.
     pub fn as_file(&self) -> String {
         let mut text = String::new();
         for key in KEYS {
@@ -137,7 +138,7 @@ impl ConfigArgs {
     }
 }
 
-/// A text of JSON is one of YAML, whatever is in it.
+/// Quotes as a JSON string, which is always valid YAML.
 fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }

@@ -1,4 +1,4 @@
-//! What the HTTP port asks of its callers, and its TLS.
+//! Authentication and TLS for the HTTP port.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,17 +17,17 @@ const STATISTICS: &str = "http.postgres_metrics";
 
 const CHARS_MIN: usize = 16;
 const CHARS_MAX: usize = 512;
-/// One in use, and one that takes its place.
+/// The current token and its replacement.
 const TOKENS_MAX: usize = 2;
 
-/// The HTTP port beside its address.
+/// The HTTP port's configuration, except its address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpConfig {
-    /// File with the token for all that is no health check. None: every host may read it.
+    /// The file with the token required for everything but health checks. `None` allows every host.
     pub token_file: Option<PathBuf>,
     /// Whether the port speaks TLS only.
     pub tls: bool,
-    /// Its certificate. None: pgha makes one.
+    /// The port's certificate. With `None`, pgha generates one.
     pub certificate: Option<CertificateFiles>,
     /// Whether `/metrics` has PostgreSQL's own statistics.
     pub postgres_metrics: bool,
@@ -53,7 +53,7 @@ pub(crate) fn parse(resolver: &mut Resolver) -> Result<HttpConfig, ConfigError> 
     })
 }
 
-/// A certificate and its key, which were read and fit together.
+/// Parses the certificate and key paths, and checks that the files are readable and match.
 fn certificate(resolver: &mut Resolver) -> Result<Option<CertificateFiles>, ConfigError> {
     let certificate = resolver.optional_path(CERTIFICATE)?;
     let lacks = |key, other: &str| {

@@ -26,7 +26,7 @@ const ACCESS_KEYS: [&str; 19] = [
     "tls.cert_file",
     "tls.key_file",
 ];
-/// Words that suggest the same of an unknown name.
+/// Words that suggest that an unknown name restricts access.
 const ACCESS_WORDS: [&str; 24] = [
     "allowlist",
     "auth",
@@ -59,9 +59,9 @@ pub(crate) const CLOSED_BY: &[&str] = &["secret", "secret_file", "tls.ca_file"];
 /// What ignoring a key means for a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Weight {
-    /// It warns.
+    /// The member only warns.
     Slight,
-    /// A new member is refused. An existing one warns, because it must survive an upgrade.
+    /// A new member refuses to start. An existing one warns, because it must survive a rollout.
     Vital,
     /// Like `Vital`, unless one of these keys is given and takes its place.
     VitalWithout(&'static [&'static str]),
@@ -70,7 +70,7 @@ pub(crate) enum Weight {
 }
 
 impl Weight {
-    /// Judges a name that pgha does not know.
+    /// Rates a name that pgha does not know.
     pub(crate) fn of_unknown(name: &str) -> Self {
         misspelt_key(name).map_or_else(|| Self::of_name(name), |key| Self::Misspelt(key.name))
     }

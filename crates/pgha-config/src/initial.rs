@@ -14,7 +14,7 @@ use crate::resolver::Resolver;
 const KEY: &str = "initial";
 
 pub(crate) fn parse(resolver: &mut Resolver) -> Result<Settings, ConfigError> {
-    // One after the other on the same settings, as a cluster applies them.
+    // Apply them one by one to the same settings, as a cluster does.
     let mut shown = resolver.items(KEY).to_vec();
     shown.sort();
     resolver.note(KEY, shown.join(";"));
@@ -28,7 +28,7 @@ pub(crate) fn parse(resolver: &mut Resolver) -> Result<Settings, ConfigError> {
         let value = pair::canonical(key, value);
         let set = settings.set(key, &value);
         set.map_err(|error| refused(error.accepted))?;
-        // PostgreSQL does not tell upper from lower case in a name.
+        // PostgreSQL's parameter names are case-insensitive.
         let shown = format!("{key}={value}");
         if given.insert(key.to_ascii_lowercase(), shown).is_some() {
             return Err(refused(format!("{key} is given twice; give it once")));
@@ -39,14 +39,15 @@ pub(crate) fn parse(resolver: &mut Resolver) -> Result<Settings, ConfigError> {
         let item = given.get(&format!("{PARAMETER_PREFIX}{}", error.name));
         return Err(match item {
             Some(item) => resolver.refusal_of(KEY, item, error.why.to_string()),
-            // Two settings do not go together, and the one in the message has its default value.
+            // Two settings conflict, and the one in the message has its default value.
             None => resolver.refusal(KEY, error.to_string()),
         });
     }
     Ok(settings)
 }
 
-/// The settings, if they give this key. Where they do not, a new cluster has another value for some keys than an older one.
+/// Returns the settings if they set `key` explicitly. Some keys have a different default in a new
+/// cluster than in an older one.
 pub(crate) fn giving<'a>(
     resolver: &Resolver,
     initial: &'a Result<Settings, ConfigError>,
@@ -57,8 +58,9 @@ pub(crate) fn giving<'a>(
     initial.as_ref().ok().filter(|_| is_given)
 }
 
-/// A member that has a store goes on with a file that an earlier release took: a cluster that exists ignores these settings. Returns
-/// why they are refused. A new cluster is not formed with them.
+/// Tolerates invalid initial settings if the member already has a store: an earlier release may
+/// have accepted the file, and an existing cluster ignores them. Returns the error text in that
+/// case. No new cluster is formed with them.
 pub(crate) fn unless_formed(
     checked: Result<Settings, ConfigError>,
     store: &Path,

@@ -22,7 +22,7 @@ pub(crate) enum Kind {
     Secret,
 }
 
-/// How a key can be given beside the file.
+/// How a key can be set outside the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Given {
     /// By a flag, and by the variable that is named after it.
@@ -40,7 +40,7 @@ pub(crate) struct Key {
     pub kind: Kind,
     /// Name of the value in help texts.
     pub value: &'static str,
-    /// The default in words.
+    /// A description of the default.
     pub default: &'static str,
     pub help: &'static str,
 }
@@ -63,7 +63,7 @@ impl Key {
         }
     }
 
-    /// The flag that is named after the key, where it has another name.
+    /// The flag derived from the key's name, if it differs from the primary flag.
     pub(crate) fn regular_flag(&self) -> Option<String> {
         let regular = self.name.replace(['.', '_'], "-");
         self.flag().filter(|flag| *flag != regular).map(|_| regular)
@@ -77,7 +77,7 @@ impl Key {
         }
     }
 
-    /// That variable, and the one that is named after the key.
+    /// The primary variable, and the one derived from the key's name.
     pub(crate) fn variables(&self) -> [String; 2] {
         [self.variable(), as_variable(self.name)]
     }

@@ -1,4 +1,4 @@
-//! Flag over variable over file over default.
+//! Merges configuration sources by precedence: flag, variable, file, default.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -21,21 +21,21 @@ const RESOLVE_PAUSE: Duration = Duration::from_millis(300);
 /// Prefix of Patroni's variables.
 pub(crate) const PATRONI_PREFIX: &str = "PATRONI_";
 
-/// What the process finds around itself.
+/// The process's environment variables and host name.
 #[derive(Clone, Debug, Default)]
 pub struct Surroundings {
     /// Variables whose names begin with `PGHA_`; an empty one counts as absent.
     pub(crate) variables: BTreeMap<String, String>,
-    /// Those of Patroni, without its prefix, for a file that was made for it.
+    /// Patroni's variables without their prefix, for use with a Patroni file.
     pub(crate) of_patroni: BTreeMap<String, String>,
-    /// The host's name, where it is text.
+    /// The host name, if it is valid UTF-8.
     pub(crate) host_name: Option<String>,
     /// Whether other hosts may be looked up.
     has_network: bool,
 }
 
 impl Surroundings {
-    /// Takes what is pgha's out of `variables`.
+    /// Extracts pgha's and Patroni's variables.
     pub fn new(
         variables: impl IntoIterator<Item = (OsString, OsString)>,
         host_name: Option<String>,
@@ -66,7 +66,7 @@ impl Surroundings {
         })
     }
 
-    /// The surroundings of this process.
+    /// The environment of this process.
     pub fn of_this_process() -> Result<Self, ConfigError> {
         let variables = std::env::vars_os().chain(hidden());
         let around = Self::new(variables, host_name())?;
@@ -76,8 +76,9 @@ impl Surroundings {
         })
     }
 
-    /// This host's address on the way to `other`, where its members reach this one. Nothing is sent. The name of a service
-    /// may resolve only some seconds after its containers have started. One that listens by IPv4 is reached by no other address.
+    /// Returns the local address of the route to `other`, at which other members can reach this
+    /// host. Sends no packets. Retries, as a service name may resolve only seconds after its
+    /// containers start. Prefers IPv4 if `listen` is IPv4, since no other address would reach it.
     pub(crate) fn address_towards(&self, other: &HostPort, listen: IpAddr) -> Option<IpAddr> {
         let until = Instant::now() + RESOLVES_WITHIN;
         let address = || {
@@ -107,8 +108,8 @@ impl Surroundings {
     }
 }
 
-/// The items of each key that was given, from its highest source. Lists are not merged. `of_variables` are the keys of the file
-/// whose values are from variables of Patroni.
+/// The items of each key that was given, from its highest source. Lists are not merged.
+/// `of_variables` are the keys of the file whose values are from variables of Patroni.
 pub(crate) fn merge(
     args: &ConfigArgs,
     around: &Surroundings,

@@ -1,6 +1,6 @@
-//! A sidecar's own configuration: read once, parsed into values that are known to be good.
+//! A sidecar's local configuration, read once and parsed into validated values.
 //!
-//! What belongs to the whole cluster is not here but in the replicated settings.
+//! Cluster-wide settings are in the replicated state instead.
 
 #![allow(
     missing_docs,
@@ -81,42 +81,44 @@ pub struct Config {
     pub discover: Option<HostPort>,
     /// How many members form the cluster that `discover` finds.
     pub expect: usize,
-    /// What the members of the cluster prove themselves by. None: it is open.
+    /// The secrets that members authenticate with. `None` for an open cluster.
     pub secrets: Option<Secrets>,
-    /// Where they are from, unless a variable has them.
+    /// The file with the secrets, unless they come from a variable.
     pub secret_file: Option<PathBuf>,
-    /// The files of a certificate by which this member proves itself, beside the secret or in its place.
+    /// The certificate files that this member authenticates with, in addition to the secret or
+    /// instead of it.
     pub tls: Option<OwnFiles>,
     /// Whether this member only votes, without a PostgreSQL.
     pub witness: bool,
     /// The host's watchdog device, which is armed while this member is the primary.
     pub watchdog: Option<PathBuf>,
-    /// The reserve on each disk. None: there is none.
+    /// The free-space reserve on each disk, if enabled.
     pub reserve: Option<Reserve>,
-    /// The pooler in front of the ports. None: there is none.
+    /// The pooler in front of the ports, if enabled.
     pub pooler: Option<PoolerConfig>,
-    /// Backups. None: there are none.
+    /// The backup configuration, if enabled.
     pub backup: Option<BackupConfig>,
     pub virtual_ip: VirtualIpConfig,
     pub postgres: PostgresConfig,
     pub scripts: Scripts,
-    /// The file that says who hears of what happens.
+    /// The file that lists the notification targets.
     pub notify_file: Option<PathBuf>,
     /// Settings of a new cluster, valid one by one and together.
     pub initial: Settings,
-    /// Whether rules judge clients by their own addresses in a new cluster, where that is given.
+    /// Whether a new cluster's HBA rules match clients by their real addresses, if set explicitly.
     pub client_addresses: Option<bool>,
-    /// Where its sizes of memory come from, where that is given.
+    /// How a new cluster's memory settings are sized, if set explicitly.
     pub sizes: Option<Sizes>,
-    /// Why these are refused. Of no concern where the cluster exists.
+    /// Why the initial settings are invalid. Irrelevant once the cluster exists.
     pub refused_initial: Option<String>,
-    /// The lease is not renewed once the loop stood still for so long.
+    /// The lease is no longer renewed once the agent loop has stalled for this long.
     pub agent_stall: Duration,
-    /// PostgreSQL counts as hung once its probe failed, or no new client was let in (which takes seven seconds to be seen), for so long.
+    /// PostgreSQL counts as hung once its probe has failed, or new logins have (which takes seven
+    /// seconds to detect), for this long.
     pub primary_hang: Duration,
     pub log: LogConfig,
     pub warnings: Vec<Warning>,
-    /// Each key with the value in force and its source, in the order of the reference.
+    /// Each key with its effective value and source, in the order of the reference.
     pub effective: Vec<Effective>,
 }
 
@@ -177,7 +179,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Whether this member can tell the others from strangers.
+    /// Whether this member can authenticate other members.
     pub const fn proves_members(&self) -> bool {
         self.secrets.is_some() || self.tls.is_some()
     }
@@ -187,7 +189,7 @@ impl Config {
         Addresses::from(&self.advertised)
     }
 
-    /// For how long the agent has to be silent before it counts as standing still.
+    /// How long the agent must be silent to count as stalled.
     pub fn standstill(&self) -> Duration {
         self.agent_stall.max(STALL_MIN)
     }
@@ -209,7 +211,7 @@ impl Config {
     }
 }
 
-/// An idle agent loops once a second, which is no standstill however short `agent_stall_ms` is.
+/// An idle agent loops once a second, which is not a stall however short `agent_stall_ms` is.
 const STALL_MIN: Duration = Duration::from_secs(3);
 /// The file in `data_dir` with the name that this member had at its last start.
 pub const NAME_FILE: &str = "member-name";
@@ -235,7 +237,7 @@ pub fn refuse_root(effective_user: nix::unistd::Uid) -> Result<(), ConfigError> 
     Ok(())
 }
 
-/// PostgreSQL looks up the name of the user that runs it, and lets its sidecar in by that name.
+/// Rejects an OS user without a name: PostgreSQL needs it for peer authentication of the sidecar.
 pub fn refuse_nameless(name: Option<&str>, witness: bool) -> Result<(), ConfigError> {
     if name.is_none() && !witness {
         return Err(ConfigError::Nameless(nix::unistd::geteuid().as_raw()));

@@ -10,7 +10,7 @@ use crate::error::ConfigError;
 use crate::peers::PeerList;
 use crate::resolver::Resolver;
 
-/// That of `listen`, unless it is set.
+/// The default port of `listen`.
 const GRPC_PORT: u16 = 7400;
 
 /// Where the sidecar itself listens.
@@ -20,16 +20,16 @@ pub struct Listeners {
     pub grpc: SocketAddr,
     /// Health checks and metrics.
     pub http: SocketAddr,
-    /// The port that always is the primary.
+    /// The port that always routes to the primary.
     pub proxy_read_write: SocketAddr,
     /// The port that spreads reads.
     pub proxy_read_only: SocketAddr,
-    /// Load balancers that tell these two where their clients are.
+    /// Load balancers trusted to send client addresses to the two proxy ports.
     pub trusted_proxies: Vec<IpNet>,
 }
 
 impl Listeners {
-    /// All of them by their keys, and that of PostgreSQL.
+    /// All listen addresses by key, including PostgreSQL's.
     pub(crate) const fn ports(&self, postgres: SocketAddr) -> [(&'static str, SocketAddr); 5] {
         [
             ("listen", self.grpc),
@@ -93,7 +93,8 @@ fn parse_trusted(resolver: &mut Resolver) -> Result<Vec<IpNet>, ConfigError> {
     Ok(networks)
 }
 
-/// Where several members run on one host, each has a port of its own in `peers`, and nothing else leads there.
+/// Parses `listen`. If several members share a host, it defaults to this member's loopback address
+/// in `peers`, the only one that others dial.
 fn parse_grpc(resolver: &mut Resolver, own: Option<&HostPort>) -> Result<SocketAddr, ConfigError> {
     const KEY: &str = "listen";
     let own = own.filter(|own| own.is_loopback() && own.port() != GRPC_PORT);
@@ -125,7 +126,8 @@ fn parse_read_only(
     Ok(address)
 }
 
-/// The addresses for other members: each port's own host if it has one, else the host of `advertise`.
+/// The addresses for other members: each port's own host if it has one, else the host of
+/// `advertise`.
 pub(crate) fn parse_advertised(
     resolver: &mut Resolver,
     name: &MemberName,
@@ -190,7 +192,7 @@ fn seen_by_others(raft: &HostPort, bound: SocketAddr) -> HostPort {
     }
 }
 
-/// Two ports on one address: found here and not when the second bind fails half way into the start.
+/// Rejects two listeners on one address, before the second bind can fail halfway through startup.
 pub(crate) fn refuse_collisions(
     listeners: &Listeners,
     postgres: SocketAddr,

@@ -3,8 +3,8 @@
 use pgha_core::MemberName;
 use pgha_input::yaml::{self, Node};
 
-/// `pgha_t<timeline>_` with the largest timeline and a name of this length still is a slot name,
-/// which PostgreSQL bounds at 63 bytes (manual, 27.2.6.1 "Querying and Manipulating Replication Slots").
+/// Short enough that `pgha_t<timeline>_` plus the name is a valid slot name of at most 63 bytes for
+/// any timeline (manual, 27.2.6.1 "Querying and Manipulating Replication Slots").
 const MEMBER_LENGTH_MAX: usize = 40;
 const CLUSTER_LENGTH_MAX: usize = 63;
 /// `NAMEDATALEN` - 1 (manual, 4.1.1 "Identifiers and Key Words").
@@ -20,7 +20,8 @@ pub(crate) fn parse_cluster(text: &str) -> Result<String, String> {
     plain(text, CLUSTER_LENGTH_MAX).map(str::to_owned)
 }
 
-/// Returns true if 0.2.0 stored the name `typed` as a different one, `stored`: it read `2024_01` as the number 202401.
+/// Returns true if 0.2.0 stored the name `typed` as a different one, `stored`: it read `2024_01` as
+/// the number 202401.
 pub fn is_stored_as(typed: &str, stored: &str) -> bool {
     typed != stored && matches!(yaml::parse(typed), Ok(Node::Plain { read, .. }) if read == stored)
 }
@@ -36,7 +37,7 @@ fn plain(text: &str, length_max: usize) -> Result<&str, String> {
     ))
 }
 
-/// The name as it can stand in a replication slot's name: small letters, digits and underscores.
+/// The name as used in a replication slot name: lower-case letters, digits and underscores.
 pub(crate) fn slot_form(name: &MemberName) -> String {
     let allowed = |c: char| {
         if c.is_ascii_alphanumeric() {

@@ -187,8 +187,8 @@ fn parse_peers(resolver: &mut Resolver, name: &MemberName) -> Result<PeerList, C
     Ok(peers)
 }
 
-/// The certificate by which this member proves itself to the others, where its user has an authority: all three files or none.
-/// They were read, and other members would take this one for `name` by them.
+/// Parses the member certificate from the user's own CA: all three files or none. Checks that they
+/// are readable and identify this member as `name`.
 fn parse_certificate(
     resolver: &mut Resolver,
     name: &MemberName,
@@ -226,7 +226,7 @@ fn parse_certificate(
     Ok(Some(files))
 }
 
-/// Programs of the user's that run before and after a change.
+/// Parses the user's hook scripts and callbacks.
 fn parse_scripts(resolver: &mut Resolver) -> Result<Scripts, ConfigError> {
     let mut script = |key: &'static str| -> Result<Option<PathBuf>, ConfigError> {
         let path = resolver.optional_path(key)?;

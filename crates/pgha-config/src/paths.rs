@@ -9,8 +9,9 @@ use pgha_core::settings::{format_size, parse_size};
 use crate::error::ConfigError;
 use crate::resolver::Resolver;
 
-/// Refuses a directory without `mark` where the same text named one that has it: the same words in a file may name another place
-/// after an upgrade or a change of the working directory, and an empty cluster would serve there.
+/// Rejects a directory without `mark` if the same relative path resolves elsewhere to one that has
+/// it. A rollout or a new working directory can change how a path resolves, and an empty cluster
+/// would then start there.
 pub(crate) fn refuse_misplaced(
     resolver: &Resolver,
     key: &'static str,
@@ -40,7 +41,8 @@ pub(crate) fn refuse_misplaced(
     }
 }
 
-/// Where the text leads to from one of these folders. Release 0.1.0 took `~` for the name of a folder.
+/// Finds existing data by resolving `text` against each of `folders`. Release 0.1.0 treated `~` as
+/// a plain directory name.
 fn elsewhere(
     text: &str,
     directory: &Path,
@@ -56,8 +58,9 @@ fn elsewhere(
 
 const DEVICE: &str = "watchdog.device";
 
-/// Without the device a member never is the primary, but it votes and replicates. So only a new one is refused: after a
-/// restart of its host the module of the device may be missing. The device is not opened here, as that arms it.
+/// Parses the watchdog device. A member that cannot use it never becomes primary, but still votes
+/// and replicates. Only a new member is rejected, since the kernel module may be missing after a
+/// reboot. The device is not opened here, as that arms it.
 pub(crate) fn parse_watchdog(
     resolver: &mut Resolver,
     is_new: bool,
@@ -77,7 +80,7 @@ pub fn watchdog_obstacle(device: &Path) -> Option<String> {
     Some(format!("user {user} cannot write to it: {}", error.desc()))
 }
 
-/// Each half of the reserve has to take a few WAL files.
+/// Each half of the reserve must hold a few WAL files.
 const RESERVE_MIN: u64 = 128 << 20;
 
 pub(crate) fn parse_reserve(resolver: &mut Resolver) -> Result<Option<Reserve>, ConfigError> {
@@ -112,7 +115,7 @@ mod tests {
         assert_eq!(found("n2", "home/n2"), None);
         assert_eq!(found("n3", "work/n3"), None);
         assert_eq!(found("/n2", "work/n2"), None);
-        // Where both have data, the present words count.
+        // If both have data, the current resolution wins.
         fs::create_dir_all(path("home/n1/raft")).unwrap();
         assert_eq!(found("~/n1", "home/n1"), None);
     }

@@ -13,7 +13,8 @@ const PEERS_MAX: usize = 7;
 const EXPECTED: &str =
     "expected NAME=HOST:PORT items, for example n1=10.0.0.1:7400,n2=10.0.0.2:7400";
 
-/// Members of a new cluster with their gRPC addresses. A set: equal in whatever order it was written.
+/// Members of a new cluster with their gRPC addresses. A set: equal in whatever order it was
+/// written.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct PeerList(BTreeMap<MemberName, HostPort>);
 

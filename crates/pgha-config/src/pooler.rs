@@ -91,13 +91,13 @@ fn parameters(resolver: &mut Resolver) -> Result<BTreeMap<String, String>, Confi
     Ok(parameters)
 }
 
-/// When a client gives its session of PostgreSQL back.
+/// When a client's server connection returns to the pool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PoolMode {
     /// After each transaction.
     #[default]
     Transaction,
-    /// When it disconnects.
+    /// When the client disconnects.
     Session,
     /// After each statement.
     Statement,
@@ -123,7 +123,7 @@ impl FromStr for PoolMode {
     }
 }
 
-/// Settings that users may not give, as pgha does.
+/// Settings that pgha manages and users may not set.
 const OWNED: [&str; 14] = [
     "auth_file",
     "auth_query",

@@ -24,30 +24,30 @@ use crate::{RAFT_DIR, RUN_DIR, address, overlaps, secret};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PostgresConfig {
     pub listen: SocketAddr,
-    /// Whether logins from other hosts may go past the gate.
+    /// Whether logins from other hosts may bypass the gate.
     pub direct: bool,
     /// Its data directory, absolute.
     pub data_dir: PathBuf,
     /// Directory of its unix socket, absolute.
     pub socket_dir: PathBuf,
-    /// Directory of its programs; to be found where absent.
+    /// The directory of PostgreSQL's binaries; detected if `None`.
     pub bin_dir: Option<PathBuf>,
     pub superuser: String,
-    /// The superuser's password at the first initialisation; to be drawn where absent.
+    /// The superuser's initial password; generated if `None`.
     pub superuser_password: Option<Secret>,
     pub replication_user: String,
     pub hba: Vec<String>,
-    /// Lines as a server without pgha has them.
+    /// `pg_hba.conf` lines as written for a server without pgha.
     pub server_hba: Vec<String>,
-    /// Its own parameters, which go before those of the cluster.
+    /// Member-specific parameters, which override the cluster's.
     pub parameters: UserParameters,
     pub client_auth: ClientAuth,
-    /// Every user of this host is let in over the socket.
+    /// Whether every local user is trusted on the Unix socket.
     pub local_trust: bool,
     pub initdb: InitdbConfig,
 }
 
-/// `sun_path` holds 108 bytes with its end (unix(7)).
+/// `sun_path` holds 108 bytes, including the terminator (unix(7)).
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 pub(crate) fn parse(
@@ -81,7 +81,8 @@ pub(crate) fn parse(
     })
 }
 
-/// A clone moves the data directory aside: what else lies in it would go with it.
+/// Parses the data directory. It must not overlap the sidecar's files, because a clone moves it
+/// aside.
 fn parse_data_dir(resolver: &mut Resolver, data_dir: &Path) -> Result<PathBuf, ConfigError> {
     let path = resolver.path("postgres.data_dir", &data_dir.join("postgres"))?;
     let own = [RAFT_DIR, RUN_DIR].map(|name| data_dir.join(name));
@@ -146,13 +147,13 @@ pub(crate) fn parse_parameters(resolver: &mut Resolver) -> Result<UserParameters
                 "{why}; expected NAME=VALUE, for example work_mem=8MB"
             ))
         })?;
-        // PostgreSQL does not tell upper from lower case in a name.
+        // PostgreSQL's parameter names are case-insensitive.
         let name = name.to_ascii_lowercase();
         if given.insert(name, value).is_some() {
             return Err(refused("the name is given twice; give it once"));
         }
     }
-    // Where no other member can be there is none whose values could differ.
+    // A standalone member has no peers whose values could differ.
     let is_alone = ["peers", "join", "discover", "advertise"]
         .iter()
         .all(|key| !resolver.is_given(key));
@@ -172,7 +173,7 @@ pub(crate) fn parse_parameters(resolver: &mut Resolver) -> Result<UserParameters
 
 /// `NAMEDATALEN` - 1 (manual, 4.1.1 "Identifiers and Key Words").
 const DATABASE_LENGTH_MAX: usize = 63;
-/// pgha gives these itself: another directory or superuser would not be that of this member.
+/// Arguments that pgha sets itself, to this member's data directory and superuser.
 const OWN_ARGS: [&str; 5] = ["-D", "--pgdata", "-U", "--username", "--pwfile"];
 
 /// What `initdb` and the users' scripts are given.
@@ -197,7 +198,7 @@ pub(crate) fn parse_initdb(resolver: &mut Resolver) -> Result<InitdbConfig, Conf
     })
 }
 
-/// The arguments, none of which is pgha's.
+/// Splits the arguments, and rejects those that pgha sets.
 pub(crate) fn parse_args(text: &str) -> Result<Vec<String>, String> {
     let args = shlex::split(text).ok_or("a quote is not closed")?;
     let is_own = |arg: &&String| {
@@ -238,8 +239,9 @@ fn own_rules(resolver: &mut Resolver, key: &'static str) -> Result<Vec<String>, 
     Ok(lines)
 }
 
-/// In a cluster that judges clients by their own addresses a line may say what PostgreSQL accepts. In others all clients of the
-/// ports have a member's address, so no line may trust such an address. `members` are given where the cluster will be one of these.
+/// Validates the HBA lines. If the cluster matches clients by their real addresses, any line that
+/// PostgreSQL accepts is valid. Otherwise `members` is given: proxied clients then appear at a
+/// member's address, so no line may trust one.
 pub(crate) fn check(
     config: &PostgresConfig,
     members: Option<&[HbaAddress]>,
@@ -261,7 +263,7 @@ pub(crate) fn check(
     Ok(())
 }
 
-/// The same for lines of a new cluster.
+/// Validates the HBA and ident lines in a new cluster's initial settings.
 pub(crate) fn check_initial(
     initial: &Settings,
     members: Option<&[HbaAddress]>,

@@ -1,4 +1,4 @@
-//! Parses the values of keys that were given, and notes the value in force and its source.
+//! Parses the given keys, and records each effective value and its source.
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
@@ -15,7 +15,7 @@ use crate::keys::{KEYS, find};
 
 pub(super) use pgha_input::parse_bool;
 
-/// A key with the value in force.
+/// A key with its effective value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Effective {
     pub key: &'static str,
@@ -44,7 +44,7 @@ impl Resolver {
         }
     }
 
-    /// Everything noted so far, in the order of the table.
+    /// Takes all recorded values, in the order of the key table.
     pub(crate) fn take_effective(&mut self) -> Vec<Effective> {
         let mut effective = std::mem::take(&mut self.effective);
         effective.sort_by_key(|entry| KEYS.iter().position(|known| known.name == entry.key));
@@ -61,7 +61,7 @@ impl Resolver {
             .map_or(Source::Default, |given| given.source)
     }
 
-    /// Notes what is in force.
+    /// Records a key's effective value.
     pub(crate) fn note(&mut self, key: &'static str, value: impl Display) {
         let source = self.source(key);
         self.effective.push(Effective {
@@ -81,12 +81,12 @@ impl Resolver {
         self.given.get(key).map_or(&[], |given| &given.items)
     }
 
-    /// A refusal of what was given.
+    /// An error that rejects the key's whole value.
     pub(crate) fn refusal(&self, key: &'static str, accepted: impl Into<String>) -> ConfigError {
         self.refusal_of(key, self.items(key).join(","), accepted)
     }
 
-    /// A refusal of one item.
+    /// An error that rejects one item.
     pub(crate) fn refusal_of(
         &self,
         key: &'static str,
@@ -101,7 +101,7 @@ impl Resolver {
         }
     }
 
-    /// The parsed value, if the key was given. The caller notes what is in force.
+    /// Parses the value if the key was given. The caller records the effective value.
     pub(crate) fn given<T>(
         &self,
         key: &'static str,
@@ -111,7 +111,7 @@ impl Resolver {
         parsed.map_err(|accepted| self.refusal(key, accepted))
     }
 
-    /// A value that need not be given, noted.
+    /// Parses and records an optional value.
     pub(crate) fn optional<T: Display>(
         &mut self,
         key: &'static str,
@@ -123,7 +123,7 @@ impl Resolver {
         Ok(value)
     }
 
-    /// The parsed value or the table's default, noted.
+    /// Parses and records the value, or the table's default.
     pub(crate) fn required<T: Display>(
         &mut self,
         key: &'static str,
@@ -136,7 +136,7 @@ impl Resolver {
         Ok(value)
     }
 
-    /// An absolute path that need not be given, noted.
+    /// Parses and records an optional path, made absolute.
     pub(crate) fn optional_path(
         &mut self,
         key: &'static str,
@@ -147,7 +147,7 @@ impl Resolver {
         Ok(path)
     }
 
-    /// An absolute path, noted.
+    /// Parses and records a path, made absolute.
     pub(crate) fn path(
         &mut self,
         key: &'static str,
@@ -159,7 +159,7 @@ impl Resolver {
         Ok(path)
     }
 
-    /// A number, noted.
+    /// Parses and records a number within `range`.
     pub(crate) fn number<N: Display + FromStr + PartialOrd>(
         &mut self,
         key: &'static str,
@@ -172,7 +172,7 @@ impl Resolver {
         })
     }
 
-    /// A time in milliseconds, noted.
+    /// Parses and records a duration in milliseconds.
     pub(crate) fn millis(
         &mut self,
         key: &'static str,
@@ -188,7 +188,7 @@ pub(crate) fn parse_path(text: &str) -> Result<PathBuf, String> {
     if text.chars().any(char::is_control) {
         return Err(accepted.to_owned());
     }
-    // A shell replaces it on a command line; a file, or `--data-dir=~/pgha`, gets here as it was written.
+    // Expand `~` here: no shell does so in a file or in `--data-dir=~/pgha`.
     let at_home = text
         .strip_prefix('~')
         .filter(|rest| rest.is_empty() || rest.starts_with('/'));
@@ -199,14 +199,15 @@ pub(crate) fn parse_path(text: &str) -> Result<PathBuf, String> {
     }
     let path = std::path::absolute(text).map_err(|error| format!("{error}; {accepted}"))?;
     match left_by_a_shell(text) {
-        // Something was made there before.
+        // Accept the odd path if it already exists.
         Some(_) if path.exists() => Ok(path),
         Some(why) => Err(why.to_owned()),
         None => Ok(path),
     }
 }
 
-/// What a shell would have taken out of a path. Elsewhere it becomes a part of the name.
+/// Detects quotes, spaces or variables that a shell would have processed, but that would become
+/// part of the name here.
 fn left_by_a_shell(text: &str) -> Option<&'static str> {
     let is_variable = |part: &str| {
         let name = part

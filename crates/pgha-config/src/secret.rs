@@ -1,4 +1,4 @@
-//! Secrets: given themselves, in a variable or the configuration file, or by a file of their own.
+//! Secrets, given inline (in a variable or the configuration file) or in a separate file.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ pub(crate) const PASSWORD_FILE: &str = "postgres.superuser_password_file";
 pub(crate) fn of_cluster(
     resolver: &mut Resolver,
 ) -> Result<(Option<Secrets>, Option<PathBuf>), ConfigError> {
-    // Refused here, as every later message about the file would show it.
+    // Reject it here, as every later message about the file would print the secret.
     if resolver.text(CLUSTER_FILE).is_some_and(is_secret) {
         let what = "it has the secret itself; write that to a file, and give the file's path";
         return Err(ConfigError::refused(CLUSTER_FILE, what));
@@ -53,7 +53,7 @@ pub(crate) fn password(resolver: &mut Resolver) -> Result<Option<Secret>, Config
     Ok(password)
 }
 
-/// What one key gives itself, or the other by a file. No refusal shows the text.
+/// Reads a secret from `key`, or from the file named by `file_key`. Errors never show the secret.
 fn one_of<T>(
     resolver: &mut Resolver,
     [key, file_key]: [&'static str; 2],
@@ -77,7 +77,7 @@ fn one_of<T>(
     Ok((given.or(read).transpose()?, file))
 }
 
-/// Whether a text is meant as a secret, be it whole or not.
+/// Whether a text resembles a cluster secret, even a truncated one.
 fn is_secret(text: &str) -> bool {
     use pgha_tls::SecretError::{Checksum, Length};
     matches!(text.parse::<Secrets>(), Ok(_) | Err(Checksum | Length(_)))

@@ -1,4 +1,4 @@
-//! Addresses that follow the primary and the replicas.
+//! Virtual IP addresses that follow the primary and the replicas.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -15,22 +15,22 @@ const READ_ONLY: &str = "virtual_ip_read_only";
 const INTERFACE: &str = "virtual_ip_interface";
 const EXPECTED: &str =
     "expected an address and the prefix length of its network, for example 10.0.0.9/24";
-/// `IFNAMSIZ` of Linux, without the byte at the end.
+/// Linux's `IFNAMSIZ`, without the terminator.
 const INTERFACE_MAX: usize = 15;
 
 /// The virtual addresses of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VirtualIpConfig {
-    /// The primary's.
+    /// The address held by the primary.
     pub primary: Option<IpNet>,
-    /// That of a replica.
+    /// The address held by a replica.
     pub read_only: Option<IpNet>,
-    /// Where they are. None: at the interface that has an address in the same network.
+    /// The network interface. `None` selects the one with an address in the same network.
     pub interface: Option<String>,
 }
 
 impl VirtualIpConfig {
-    /// Whether there is one.
+    /// Whether any virtual address is configured.
     pub const fn is_given(&self) -> bool {
         self.primary.is_some() || self.read_only.is_some()
     }
@@ -109,7 +109,7 @@ fn refuse_deaf(ip: IpAddr, key: &str, port: SocketAddr) -> Result<(), String> {
     ))
 }
 
-/// As the kernel takes it (`dev_valid_name`).
+/// Validates an interface name by the kernel's rules (`dev_valid_name`).
 fn parse_interface(text: &str) -> Result<String, String> {
     let is_plain = |c: char| c.is_ascii_graphic() && !matches!(c, '/' | ':');
     let is_name = !text.is_empty() && text.len() <= INTERFACE_MAX && text.chars().all(is_plain);

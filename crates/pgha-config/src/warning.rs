@@ -56,7 +56,8 @@ pub enum Warning {
         "postgres.parameters has a command that archives WAL, but no archive_mode=on: nothing is archived"
     )]
     ArchivesNothing,
-    /// The group may be that of the service.
+    /// A file with a secret is world-readable. Group access is allowed, as the group may be the
+    /// service's.
     #[error("{0:?} holds a secret and can be read by every user of this host: `chmod o-r {0:?}`")]
     ReadableSecret(PathBuf),
     #[error(
@@ -87,7 +88,7 @@ pub enum Warning {
     UnknownVariable { variable: String, hint: String },
 }
 
-/// All of them, in a fixed order.
+/// Collects all warnings, in a fixed order.
 pub(crate) fn collect(config: &Config, resolver: &Resolver, file: Option<&Path>) -> Vec<Warning> {
     let mut warnings = Vec::new();
     for (key, stored) in [("cluster", &config.cluster), ("name", &config.name.0)] {
@@ -168,7 +169,8 @@ pub(crate) fn unknown_variables(
     Ok(warnings)
 }
 
-/// A cluster on one host, for a try, is all loopback; a mixture is a mistake.
+/// Warns of advertised loopback addresses. A trial cluster on one host uses only loopback; a
+/// mixture is a mistake.
 fn loopbacks(config: &Config) -> Vec<Warning> {
     let mut peers = config.peers.iter();
     if peers.all(|(_, address)| address.is_loopback()) {
@@ -191,7 +193,8 @@ fn loopbacks(config: &Config) -> Vec<Warning> {
         .collect()
 }
 
-/// Files with a secret that every user of the host can read. One that has the cluster's secret alone is refused before.
+/// Warns of world-readable files with a secret. A world-readable `secret_file` was already
+/// rejected.
 fn readable_secrets(resolver: &Resolver, file: Option<&Path>) -> Vec<Warning> {
     let mut secrets = KEYS.iter().filter(|key| key.kind == Kind::Secret);
     let in_config = secrets.any(|key| resolver.source(key.name) == Source::File);

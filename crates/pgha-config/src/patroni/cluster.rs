@@ -1,4 +1,4 @@
-//! What the whole cluster agrees on: `bootstrap.dcs`.
+//! Translates Patroni's cluster-wide settings: `bootstrap.dcs`.
 
 use pgha_core::settings::SLOT_PREFIX;
 use pgha_data::existing::standbys_waited_for;
@@ -57,7 +57,7 @@ fn slots(file: &mut Theirs) {
     };
     for (name, mut slot) in slots {
         let mut text = |key: &str| take(&mut slot, key).and_then(Node::typed);
-        // Such a slot is for a cluster that follows another one.
+        // This slot applies only to a standby cluster.
         if text("cluster_type").as_deref() == Some("standby") {
             continue;
         }
@@ -85,7 +85,7 @@ fn times(file: &mut Theirs) {
     const SLOTS: &str = "bootstrap.dcs.member_slots_ttl";
     if let Some(ttl) = file.text(SLOTS) {
         let ttl = match ttl.trim().parse::<u64>() {
-            // 0 is for ever here, and at once there.
+            // 0 means forever in pgha, but immediately in Patroni.
             Ok(seconds) => format!("{}s", seconds.max(60)),
             Err(_) => ttl,
         };
@@ -103,7 +103,7 @@ fn times(file: &mut Theirs) {
     }
 }
 
-/// What makes a cluster another kind of cluster.
+/// Rejects standby cluster and Citus configurations.
 fn source(file: &mut Theirs) {
     const SOURCE: &str = "bootstrap.dcs.standby_cluster";
     let given = file.take(SOURCE);

@@ -1,4 +1,5 @@
-//! What is in force in Patroni: its variables, over the file, over what the cluster had agreed on.
+//! Computes Patroni's effective configuration: variables override the file, which overrides the
+//! dynamic configuration.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -9,11 +10,13 @@ use pgha_input::{CONFIG_BYTES_MAX, read_text};
 use super::theirs::{ROLES, first_section, take};
 use crate::resolver::parse_path;
 
-/// Patroni keeps a copy of its cluster's configuration in the data directory. `bootstrap.dcs` is what it began with.
+/// Patroni's copy of its dynamic configuration in the data directory. `bootstrap.dcs` holds only
+/// the initial values.
 pub(super) const AGREED: &str = "patroni.dynamic.json";
 /// Sections whose variables are named after them.
 const SECTIONS: [&str; 4] = ["restapi", "ctl", "postgresql", "log"];
-/// Of PostgreSQL's parameters, those that every member has alike. Patroni takes them from its cluster's configuration.
+/// PostgreSQL parameters that must be equal on all members. Patroni takes them from the dynamic
+/// configuration.
 const ALIKE: [&str; 8] = [
     "max_connections",
     "max_locks_per_transaction",
@@ -24,11 +27,12 @@ const ALIKE: [&str; 8] = [
     "track_commit_timestamp",
     "wal_level",
 ];
-/// Below these, each name counts for itself. Elsewhere the file's value takes the place of the cluster's.
+/// Sections with this prefix are merged key by key. Elsewhere the file's value replaces the
+/// cluster's.
 const BY_NAME: &str = "parameters";
 
-/// The file with all that goes before or behind it. The cluster's part of `postgresql` is in `postgresql` then.
-/// Also returns why [`AGREED`] could not be read.
+/// Merges the variables and the dynamic configuration into the file; the dynamic `postgresql`
+/// section ends up in the top-level one. Also returns why [`AGREED`] could not be read.
 pub(super) fn merged(
     mut file: Node,
     variables: &BTreeMap<String, String>,
@@ -52,7 +56,7 @@ pub(super) fn merged(
     (file, unreadable)
 }
 
-/// The configuration that the cluster had last, where this data was Patroni's.
+/// Reads the last dynamic configuration, if Patroni managed this data directory.
 fn agreed(file: &mut Node) -> Option<Result<Node, String>> {
     let data_dir = take(file, "postgresql.data_dir")?.typed()?;
     put(file, "postgresql.data_dir", Node::Text(data_dir.clone()));
@@ -94,7 +98,7 @@ fn key_of(variable: &str) -> Option<String> {
     })
 }
 
-/// Sets what is below a key.
+/// Sets the value at a dotted key.
 fn put(node: &mut Node, key: &str, value: Node) {
     if !matches!(node, Node::Map(_)) {
         *node = Node::Map(Vec::new());
@@ -114,7 +118,7 @@ fn put(node: &mut Node, key: &str, value: Node) {
     }
 }
 
-/// The entries of both. Those of `own` count where both have one.
+/// Merges two mappings. `own` wins if both have an entry.
 fn over(own: Node, shared: Node) -> Node {
     let (own, mut all) = match (own, shared) {
         (Node::Map(own), Node::Map(shared)) => (own, BTreeMap::from_iter(shared)),

@@ -1,8 +1,10 @@
-//! The configuration files of Patroni (`patroni.yml`) and of Governor, from which it came (`postgres0.yml`).
+//! Translates the configuration files of Patroni (`patroni.yml`) and its predecessor Governor
+//! (`postgres0.yml`).
 //!
-//! What has a counterpart is taken over. What has none and means something is named with the way to the same; a new member
-//! does not start without it where its cluster would be less safe or let in others. The rest means nothing here. Where the
-//! members are is not in such a file, but in the store that Patroni uses: the peers come from flags.
+//! Keys with a counterpart are translated. Relevant keys without one are reported with a hint, and
+//! a new member refuses to start if ignoring them would reduce safety or widen access. The rest is
+//! irrelevant to pgha. Patroni keeps member addresses in its DCS rather than in the file, so the
+//! peers come from flags.
 
 mod cluster;
 mod merged;
@@ -26,44 +28,44 @@ use theirs::Theirs;
 
 pub(super) use own_keys::refuse_moved_data;
 
-/// The section that every such file has, and none of pgha's.
+/// The section that every Patroni or Governor file has, and no pgha file.
 const MARK: &str = "postgresql";
 /// Top-level keys of both Patroni and pgha.
 pub(crate) const SHARED: [&str; 2] = ["name", "watchdog"];
 
-/// What goes before such a file.
+/// Values that take precedence over a Patroni file.
 #[derive(Clone, Copy)]
 pub(crate) struct Before<'a> {
-    /// Patroni's own, without their prefix.
+    /// Patroni's environment variables, without their prefix.
     pub(crate) variables: &'a BTreeMap<String, String>,
-    /// Settings of a new cluster, by flag or variable. Those of the file are added to them: one flag must not cost a cluster its
-    /// synchronous mode.
+    /// Initial settings from flags or variables. The file's are merged in, so that one flag cannot
+    /// drop the cluster's synchronous mode.
     pub(crate) initial: &'a [String],
 }
 
-/// What a file says in pgha's words.
+/// The content of a file, translated to pgha's keys.
 #[derive(Debug, Default)]
 pub(crate) struct Content {
     pub(crate) values: FileValues,
     /// The keys that the file has under pgha's own names.
     pub(crate) own_keys: BTreeSet<&'static str>,
-    /// What Patroni's part of the file gives to those keys, which may be nothing.
+    /// The values, possibly empty, that Patroni's part of the file gives to the keys in `own_keys`.
     pub(crate) overridden: FileValues,
-    /// The keys whose values are from variables of Patroni, which go before the file.
+    /// The keys whose values come from Patroni's variables, which override the file.
     pub(crate) of_variables: BTreeSet<&'static str>,
-    /// Whether it was made for Patroni or Governor.
+    /// Whether this is a Patroni or Governor file.
     pub(crate) is_theirs: bool,
-    /// Its keys then that mean nothing here.
+    /// Patroni keys that are irrelevant to pgha.
     pub(crate) meaningless: Vec<String>,
-    /// Those that mean something, and are not taken over.
+    /// Keys that matter but are not translated.
     pub(crate) left_out: Vec<LeftOut>,
 }
 
-/// A key that means something, and is not taken over.
+/// A key that matters but is not translated.
 #[derive(Debug)]
 pub(crate) struct LeftOut {
     pub(crate) key: String,
-    /// The way to the same.
+    /// How to get the same effect in pgha.
     pub(crate) instead: String,
     pub(crate) weight: Weight,
 }
@@ -123,7 +125,8 @@ pub(crate) fn translate(
         content.left_out.insert(0, left_out);
     }
     if !before.variables.is_empty() {
-        // What the file says too is from the file, whose readers learn it there.
+        // A value that is also in the file is attributed to the file, since its readers can see it
+        // there.
         let variables = &BTreeMap::new();
         let of_file = translate_with(
             entries,
@@ -166,8 +169,8 @@ fn translate_with(entries: Vec<(String, Node)>, before: Before<'_>) -> Content {
     file.content()
 }
 
-/// Patroni's slots may have the names of members, so that WAL is kept for those that are away. Here they have slots of their
-/// own, and nobody would read from another one.
+/// Replaces permanent slots named after members with `slot_ttl=0`. In Patroni they retain WAL for
+/// absent members; pgha's members have their own slots, so these would never be read.
 pub(crate) fn keep_wal_of_members(given: &mut BTreeMap<&'static str, GivenItems>) {
     let peers = given
         .get("peers")

@@ -21,7 +21,8 @@ pub(super) fn merge_pairs(first: &[String], second: &[String]) -> Vec<String> {
     first.iter().chain(others).cloned().collect()
 }
 
-/// Up to 0.3.0 these keys were ignored. Refuses to start empty while the member's data is where those releases put it.
+/// Up to 0.3.0 these keys were ignored. Refuses to start empty while the member's data is where
+/// those releases put it.
 pub(crate) fn refuse_moved_data(
     config: &Config,
     overridden: &FileValues,

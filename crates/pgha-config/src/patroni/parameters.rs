@@ -1,4 +1,4 @@
-//! Parameters of PostgreSQL.
+//! Translates PostgreSQL parameters.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ use crate::ignored::Weight;
 
 const KEY: &str = "postgresql.parameters";
 
-/// Parameters that PostgreSQL 13 to 19 have dropped, and would not start with. Patroni leaves them out by itself.
+/// Parameters that PostgreSQL 13 to 19 removed, and would not start with. Patroni drops them
+/// automatically.
 const GONE: [&str; 11] = [
     "checkpoint_segments",
     "default_with_oids",
@@ -26,7 +27,8 @@ const GONE: [&str; 11] = [
     "vacuum_cleanup_index_scale_factor",
     "wal_keep_segments",
 ];
-/// pgha's own value does all that another one is for, or Patroni sets it too.
+/// Parameters that can be ignored: pgha's own value serves the same purpose, or Patroni overrides
+/// them too.
 const OURS: [&str; 10] = [
     "archive_cleanup_command",
     "fsync",
@@ -63,7 +65,8 @@ pub(super) fn translate(file: &mut Theirs) {
     let mut own = Vec::new();
     for error in sort_out(&mut parameters) {
         let key = format!("{KEY}.{}", error.name);
-        // Each member has from its own file what runs programs or loads code, and `archive_mode` with its command.
+        // Parameters that run commands or load code stay local to each member, as does
+        // `archive_mode` with its command.
         if error.why == ParameterRefusal::RunsCode || (archives && error.name == "archive_mode") {
             own.push(pgha_input::pair::format(&error.name, &error.value));
         } else if OURS.contains(&error.name.as_str()) {
@@ -103,7 +106,7 @@ fn weight(error: &ParameterError) -> Weight {
     }
 }
 
-/// The file in the place of `postgresql.base.conf`, whose settings the others go before.
+/// Reads `custom_conf`, which replaces `postgresql.base.conf` and has the lowest precedence.
 fn custom(file: &mut Theirs) -> BTreeMap<String, String> {
     const FILE: &str = "postgresql.custom_conf";
     let Some(path) = file.text(FILE) else {
@@ -142,12 +145,12 @@ fn of_section(file: &mut Theirs, key: &str) -> BTreeMap<String, String> {
     entries.into_iter().filter_map(named).collect()
 }
 
-/// Takes out, one after the other, what a new cluster refuses.
+/// Removes the parameters that a new cluster rejects, and returns their errors.
 fn sort_out(parameters: &mut BTreeMap<String, String>) -> Vec<ParameterError> {
     let mut refused = Vec::new();
     while let Err(error) = UserParameters::parse(parameters, ParameterTrust::DataOnly) {
         if parameters.remove(&error.name).is_none() {
-            // Reservations do not fit the default of the parameter that is named.
+            // The error names an unset parameter: the reserved connections exceed its default.
             parameters.retain(|name, _| !name.ends_with("reserved_connections"));
         }
         refused.push(error);

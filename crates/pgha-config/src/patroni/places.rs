@@ -1,4 +1,4 @@
-//! Names, addresses, directories and the log of the node.
+//! Translates the node's names, addresses, directories and logging.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -12,7 +12,7 @@ use crate::keys::DATA_DIR;
 use crate::paths::watchdog_obstacle;
 use crate::resolver::parse_path;
 
-/// Their key, and what it is here.
+/// Patroni keys and their pgha equivalents.
 const SAME: [(&str, &str); 12] = [
     ("scope", "cluster"),
     ("etcd.scope", "cluster"),
@@ -56,14 +56,15 @@ pub(super) fn translate(file: &mut Theirs) {
         if ours.starts_with("scripts.")
             && let Err(why) = parse_path(&value).and_then(|path| scripts::check(&path))
         {
-            // Theirs may have arguments.
+            // Patroni's scripts may have arguments.
             let way = "a program without arguments: put the command into a script";
             file.refuse(theirs, format!("{ours} is {way} ({value:?}: {why})"));
             continue;
         }
         file.give(ours, value);
     }
-    // A relative directory, as in the examples of both programs: several nodes on one host, for a try.
+    // A relative directory, as in Patroni's and Governor's examples, means a trial with several
+    // nodes on one host.
     let data_dir = file.given("postgres.data_dir");
     let relative = data_dir.filter(|path| !path.starts_with(['/', '~']));
     if let Some(beside) = &relative
@@ -79,14 +80,15 @@ pub(super) fn translate(file: &mut Theirs) {
     watchdog(file);
 }
 
-/// Whether the usual directory has the store of this member from before.
+/// Whether the default `data_dir` already holds this member's store.
 fn is_known(name: Option<&str>) -> bool {
     let noted = std::fs::read_to_string(format!("{DATA_DIR}/{NAME_FILE}")).ok();
     noted.is_some_and(|noted| Some(noted.trim()) == name)
 }
 
-/// Applications keep the port that they know: it leads to the primary now. PostgreSQL itself gets the next one, or on a
-/// host with several nodes, where that is the port of another, one that is further away.
+/// Translates the ports. Applications keep the port they know, which now routes to the primary.
+/// PostgreSQL moves to the next port, or further away if several nodes share the host and that port
+/// belongs to another.
 fn ports(file: &mut Theirs, is_trial: bool) {
     const KEY: &str = "postgresql.listen";
     let next = if is_trial { 100 } else { 1 };
@@ -127,17 +129,18 @@ fn needs_address(file: &mut Theirs, key: &str, text: &str, ours: &'static [&'sta
     file.not_taken(key, why, Weight::VitalWithout(ours));
 }
 
-/// The host and the port behind it, if there is one.
+/// Splits an address into its host and optional port.
 fn split(text: &str) -> (&str, Option<&str>) {
     match text.trim().rsplit_once(':') {
         Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, Some(port)),
-        // Several colons are an address of IPv6.
+        // Several colons mean an IPv6 address.
         Some((host, port)) if host.parse::<IpAddr>().is_ok() => (host, Some(port)),
         _ => (text.trim(), None),
     }
 }
 
-/// An address to listen on, and whether it is the very one that was meant: theirs may be a name, or several.
+/// Returns a listen address and whether it is an exact translation: Patroni also accepts a host
+/// name or a list.
 fn listen(text: &str, port: u16) -> (SocketAddr, bool) {
     let (host, given) = split(text);
     let given = given.and_then(|port| port.trim().parse().ok());
@@ -158,7 +161,7 @@ fn listen(text: &str, port: u16) -> (SocketAddr, bool) {
     (SocketAddr::new(ip, port), is_exact)
 }
 
-/// With a certificate their port speaks TLS. The key may be in the same file.
+/// Patroni's REST API uses TLS if it has a certificate. The key may be in the same file.
 fn https(file: &mut Theirs) {
     let key = file.text("restapi.keyfile");
     let password = file.text("restapi.keyfile_password");
@@ -174,7 +177,8 @@ fn https(file: &mut Theirs) {
     }
 }
 
-/// Patroni's keys protect commands such as a failover. pgha takes those on its gRPC port, which only a closed cluster protects.
+/// Patroni's keys protect commands such as a failover. pgha takes those on its gRPC port, which
+/// only a closed cluster protects.
 fn api_access(file: &mut Theirs) {
     const VERIFY: &str = "restapi.verify_client";
     const MEMBERS: &str = "restapi.allowlist_include_members";
@@ -226,7 +230,7 @@ fn log(file: &mut Theirs) {
     }
 }
 
-/// `automatic` takes the device where there is one.
+/// Translates the watchdog settings. `automatic` uses the device if it is available.
 fn watchdog(file: &mut Theirs) {
     const DEVICE: &str = "/dev/watchdog";
     let (mode, device) = (file.text("watchdog.mode"), file.text("watchdog.device"));

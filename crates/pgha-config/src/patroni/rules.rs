@@ -1,4 +1,4 @@
-//! Who may log in. The rules of the file decide, and nobody else gets in.
+//! Translates `pg_hba` and `pg_ident`. Only clients that the file's rules admit can log in.
 
 use std::path::Path;
 
@@ -49,7 +49,8 @@ pub(super) fn translate(file: &mut Theirs) {
     }
 }
 
-/// Returns true if Patroni has run this data. Its `pg_hba.conf` is adopted then, and may have been tightened since the bootstrap.
+/// Returns true if Patroni has run this data. Its `pg_hba.conf` is adopted then, and may have been
+/// tightened since the bootstrap.
 fn is_bootstrapped(file: &mut Theirs) -> bool {
     file.given("postgres.data_dir").is_some_and(|data_dir| {
         let config_dir = file.text("postgresql.config_dir");
@@ -58,7 +59,8 @@ fn is_bootstrapped(file: &mut Theirs) -> bool {
     })
 }
 
-/// The lines of a file that PostgreSQL was to read, or those of the configuration: Patroni ignores them then.
+/// Returns the lines of a custom HBA or ident file if one is set, since Patroni then ignores the
+/// inline ones; otherwise the inline lines.
 fn lines(file: &mut Theirs, key: &str, named: &str, first: Option<Vec<String>>) -> Vec<String> {
     let given = file
         .texts(key)
@@ -75,7 +77,8 @@ fn lines(file: &mut Theirs, key: &str, named: &str, first: Option<Vec<String>>) 
         return access_lines(&given.join("\n"));
     }
     let why = match read_access(&path) {
-        // PostgreSQL does not start with such a file, while no rules here would admit every password.
+        // PostgreSQL does not start with such a file, whereas pgha without rules would admit anyone
+        // with a password.
         Ok(lines) if lines.is_empty() && key == HBA => format!("{path:?} has no rules"),
         Ok(lines) => return lines,
         Err(error) => format!("it cannot be read: {error}"),
@@ -84,7 +87,7 @@ fn lines(file: &mut Theirs, key: &str, named: &str, first: Option<Vec<String>>) 
     Vec::new()
 }
 
-/// Theirs may differ between the primary and the replicas.
+/// Rejects rules that differ between primary and replicas, which Patroni allows.
 fn one_for_all(file: &mut Theirs, key: &str, lines: &[String]) {
     for role in ["primary", "replica", "standby_leader"] {
         let key = format!("{key}_{role}");

@@ -1,4 +1,4 @@
-//! How data comes to be: the first data of a cluster, and copies of it; and what else Patroni does by programs and tags.
+//! Translates Patroni's bootstrap, replica creation, callbacks and tags.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use crate::ignored::{CLOSED_BY, Weight};
 use crate::postgres::parse_args;
 
 const TAKE_OUT: &str = "then take it out of the file";
-/// Tags that are on or off, and ours.
+/// Patroni's boolean tags and their pgha equivalents.
 const TAGS: [(&str, &str); 3] = [
     ("tags.nofailover", "priority=0"),
     ("tags.noloadbalance", "no_load_balance=true"),
@@ -24,7 +24,7 @@ pub(super) fn translate(file: &mut Theirs) {
     tags(file);
 }
 
-/// A list of names, and of names with a value.
+/// Translates the `initdb` options, a list of names with optional values.
 fn initdb(file: &mut Theirs) {
     let mut options = Vec::new();
     for key in ["bootstrap.initdb", "postgresql.initdb_parameters"] {
@@ -56,7 +56,7 @@ fn arguments(node: Node) -> Vec<String> {
     }
 }
 
-/// What fills the first data. Where there is data already nothing of it counts.
+/// Handles the bootstrap method, scripts and users. They are irrelevant if data already exists.
 fn first_data(file: &mut Theirs) {
     let data_dir = file.given("postgres.data_dir").unwrap_or_default();
     let has_data = Path::new(&data_dir).join("PG_VERSION").exists();
@@ -143,7 +143,7 @@ fn programs(file: &mut Theirs) {
         let Some(command) = file.text(&theirs) else {
             continue;
         };
-        // Patroni starts without the program, too.
+        // Patroni also starts if the executable is missing.
         match pgha_runtime::scripts::command(&command) {
             Ok(_) => {
                 file.give(ours, command);
@@ -164,7 +164,7 @@ fn programs(file: &mut Theirs) {
         let way = "give bin_dir a directory in which the programs have their usual names";
         file.refuse("postgresql.bin_name", way);
     }
-    // Members encrypt what they send each other as soon as they can tell themselves from strangers.
+    // Members encrypt their traffic as soon as they can authenticate each other.
     for role in ["replication", "rewind"] {
         let key = format!("postgresql.authentication.{role}.sslmode");
         let mode = file.text(&key);
@@ -175,7 +175,8 @@ fn programs(file: &mut Theirs) {
     }
 }
 
-/// Tags are in the cluster, as they may change at any time.
+/// Reports the command that sets the tags. pgha stores them in the cluster state, as they can
+/// change at any time.
 fn tags(file: &mut Theirs) {
     let mut orders = Vec::new();
     for (theirs, ours) in TAGS {
@@ -188,7 +189,7 @@ fn tags(file: &mut Theirs) {
     let priority = file.number("tags.failover_priority");
     match priority.and_then(|number| number.parse().ok()) {
         Some(0) => orders.push("priority=0".to_owned()),
-        // Theirs is 1 unless it is set, and ours is 100.
+        // Patroni's default priority is 1, and pgha's is 100.
         Some(number @ 2..=900) => orders.push(format!("priority={}", 99_u32 + number)),
         _ => {}
     }
@@ -203,7 +204,7 @@ fn tags(file: &mut Theirs) {
     if file.switch("tags.nostream") == Some(true) {
         file.leave_out("tags.nostream", "every replica streams");
     }
-    // Every member may be copied from.
+    // Every member can be a clone source.
     file.take("tags.clonefrom");
     if !orders.is_empty() {
         let name = file.given("name").unwrap_or_else(|| "NAME".to_owned());

@@ -1,4 +1,4 @@
-//! The file while it is translated: what of it is still to be read, and what has become of the rest.
+//! The state of a translation: the unread part of the Patroni file, and the result so far.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ use super::{Content, LeftOut};
 use crate::ignored::Weight;
 use crate::resolver::parse_bool;
 
-/// Sections and keys without a counterpart that nobody would miss: Patroni's store, its loop, what it tells others, and how
-/// it reaches PostgreSQL.
+/// Sections and keys that need no counterpart: Patroni's DCS, its loop, what it advertises, and how
+/// it connects to PostgreSQL.
 const MEANINGLESS: [&str; 58] = [
     "bootstrap.dcs.check_timeline",
     "bootstrap.dcs.failsafe_mode",
@@ -94,7 +94,7 @@ pub(super) struct Theirs {
     file: Node,
     /// Settings of a new cluster.
     initial: Vec<String>,
-    /// The same by lower-case key.
+    /// The initial settings by lower-case key.
     settings: BTreeMap<String, String>,
     content: Content,
 }
@@ -117,7 +117,7 @@ impl Theirs {
         }
     }
 
-    /// Takes what is below a key, sections separated by dots.
+    /// Removes and returns the value at a dotted key.
     pub(super) fn take(&mut self, key: &str) -> Option<Node> {
         take(&mut self.file, key)
     }
@@ -147,12 +147,12 @@ impl Theirs {
         self.take_as(key, "one value", Node::read)
     }
 
-    /// Takes what is on or off.
+    /// Takes a boolean.
     pub(super) fn switch(&mut self, key: &str) -> Option<bool> {
         self.take_as(key, "true or false", |node| parse_bool(&node.typed()?).ok())
     }
 
-    /// Takes texts, of which there may be one.
+    /// Takes a list of strings, or a single string.
     pub(super) fn texts(&mut self, key: &str) -> Option<Vec<String>> {
         self.take_as(
             key,
@@ -161,7 +161,7 @@ impl Theirs {
         )
     }
 
-    /// Gives one of pgha's keys its value. The first one counts.
+    /// Sets one of pgha's keys. The first value wins.
     pub(super) fn give(&mut self, key: &'static str, value: impl Into<String>) {
         self.give_items(key, vec![value.into()]);
     }
@@ -170,19 +170,19 @@ impl Theirs {
         self.content.values.entry(key).or_insert(items);
     }
 
-    /// What a key of pgha has got.
+    /// The translated value of a pgha key.
     pub(super) fn given(&self, key: &str) -> Option<String> {
         self.content.values.get(key)?.first().cloned()
     }
 
-    /// What a setting of a new cluster has got.
+    /// The value of an initial setting.
     pub(super) fn setting(&self, key: &str) -> Option<&str> {
         self.settings
             .get(&key.to_ascii_lowercase())
             .map(String::as_str)
     }
 
-    /// Gives a setting of a new cluster, which stands under `theirs` in the file.
+    /// Sets an initial setting unless it is already set. Errors name the Patroni key.
     pub(super) fn set(&mut self, theirs: &str, key: &str, value: &str) {
         if self.setting(key).is_some() {
             return;
@@ -197,12 +197,12 @@ impl Theirs {
         }
     }
 
-    /// Names a key that is not taken over, with the way to the same.
+    /// Warns of an unsupported key, with a hint on what to use instead.
     pub(super) fn leave_out(&mut self, key: &str, instead: impl Into<String>) {
         self.not_taken(key, instead, Weight::Slight);
     }
 
-    /// The same, and a new member does not start.
+    /// Reports an unsupported key that keeps a new member from starting.
     pub(super) fn refuse(&mut self, key: &str, instead: impl Into<String>) {
         self.not_taken(key, instead, Weight::Vital);
     }
@@ -219,7 +219,7 @@ impl Theirs {
         self.content.meaningless.push(key.into());
     }
 
-    /// The end: whatever was not read means nothing, or is not known.
+    /// Finishes the translation. Every unread key is either irrelevant or unknown.
     pub(super) fn content(mut self) -> Content {
         let mut rest = Vec::new();
         keys("", &self.file, &mut rest);
@@ -272,7 +272,7 @@ fn is_misspelt_login(key: &str) -> bool {
     })
 }
 
-/// Takes what is below a key out of a mapping. Null is as good as absent.
+/// Removes the value at a dotted key from a mapping. Null counts as absent.
 pub(super) fn take(node: &mut Node, key: &str) -> Option<Node> {
     let Node::Map(entries) = node else {
         return None;
@@ -291,7 +291,7 @@ pub(super) fn first_section(key: &str) -> (&str, Option<&str>) {
     parts.map_or((key, None), |(name, rest)| (name, Some(rest)))
 }
 
-/// The whole key of each value.
+/// Collects the full dotted key of each value.
 fn keys(section: &str, node: &Node, found: &mut Vec<String>) {
     match node {
         Node::Null => {}

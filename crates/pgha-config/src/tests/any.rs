@@ -1,4 +1,5 @@
-//! Whatever stands in the file, the flags and the variables: accepted, or refused in one line.
+//! Property tests: any file, flags and variables are either accepted or rejected with a one-line
+//! error.
 
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseError;
@@ -7,7 +8,7 @@ use super::super::error::Source;
 use super::super::keys::{KEYS, Key, Kind, find};
 use super::*;
 
-/// Texts near to what some key takes, and texts that none does.
+/// Values that are nearly valid for some key, and arbitrary ones.
 fn value() -> impl Strategy<Value = String> {
     prop_oneof![
         "[a-z0-9.-]{0,12}(:[0-9]{0,6})?",
@@ -36,7 +37,7 @@ fn file() -> impl Strategy<Value = String> {
     prop_oneof![3 => lines, 1 => any::<String>()]
 }
 
-/// One line of at most a few screens, and no control characters in it: it goes to a terminal.
+/// Checks that an error is one non-empty line, since it goes to a terminal.
 fn judge(result: Result<Config, ConfigError>) -> Result<Option<Config>, TestCaseError> {
     match result {
         Ok(config) => Ok(Some(config)),
@@ -49,8 +50,8 @@ fn judge(result: Result<Config, ConfigError>) -> Result<Option<Config>, TestCase
     }
 }
 
-/// What the report shows, given again, is the same configuration. Not asked where a `;` was given: variables separate
-/// pairs by it, so they cannot say all that files and flags can.
+/// Checks that feeding the report back as variables yields the same configuration. Skipped for
+/// input with a `;`, which separates pairs in a variable.
 fn comes_back(config: &Config) -> Result<(), TestCaseError> {
     let given = config.effective.iter();
     let given = given.filter(|entry| entry.source != Source::Default);

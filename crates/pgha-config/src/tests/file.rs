@@ -1,4 +1,4 @@
-//! The configuration file, and what goes before it.
+//! The configuration file, and the sources that override it.
 
 use pgha_core::Settings;
 

@@ -1,4 +1,4 @@
-//! What is accepted, what is refused, and who wins.
+//! What is accepted, what is rejected, and which source takes precedence.
 
 mod access;
 mod addresses;
@@ -19,7 +19,7 @@ use crate::*;
 
 const PEERS: &str = "--peers n2=10.0.0.2:7400,n1=10.0.0.1:7400,n3=10.0.0.3:7400";
 
-/// Flags as people type them.
+/// Parses flags from a shell-style command line.
 fn args(line: &str) -> ConfigArgs {
     args_of(shlex::split(line).expect("closed quotes"))
 }
@@ -59,14 +59,15 @@ fn member(is_new: bool) -> (tempfile::TempDir, String) {
     (dir, flags)
 }
 
-/// A refusal is one line.
+/// Returns the error message, which must be one line.
 fn refusal(result: Result<Config, ConfigError>) -> String {
     let text = result.expect_err("refused").to_string();
     assert!(!text.contains('\n'), "{text:?}");
     text
 }
 
-/// Each line of the table has what is given (`\n` begins another line of a file) and, behind the arrow, what its refusal says.
+/// Checks a table of `input => expected error text` lines. In the input, `\n` starts a new line of
+/// a file.
 fn refuses(table: &str, load: impl Fn(&str) -> Result<Config, ConfigError>) {
     for line in table.trim().lines() {
         let (given, said) = line.split_once("=>").expect(line);
@@ -74,7 +75,7 @@ fn refuses(table: &str, load: impl Fn(&str) -> Result<Config, ConfigError>) {
     }
 }
 
-/// Each of these words, which `|` separates.
+/// Asserts that `text` contains each of the `|`-separated fragments.
 fn says(text: &str, words: &str) {
     for word in words.split('|') {
         assert!(text.contains(word.trim()), "{word} in {text}");
@@ -86,7 +87,7 @@ fn warnings(config: &Config) -> String {
     all.join("\n")
 }
 
-/// The value in force of a key, and its source.
+/// A key's effective value and its source.
 fn in_force<'a>(config: &'a Config, key: &str) -> (&'a str, error::Source) {
     let mut entries = config.effective.iter();
     let entry = entries.find(|entry| entry.key == key).expect(key);

@@ -1,4 +1,4 @@
-//! Files that were made for other programs.
+//! Patroni and Governor configuration files.
 
 use std::path::Path;
 
@@ -126,7 +126,7 @@ fn patronis_certificate_is_that_of_the_http_port() {
     assert_eq!(key.display().to_string(), path.to_string());
 }
 
-/// What the cluster had agreed on there it agrees on here.
+/// Patroni's cluster-wide settings stay cluster-wide in pgha.
 #[test]
 fn the_clusters_part_becomes_settings_of_the_new_cluster() {
     let file = "
@@ -215,7 +215,7 @@ fn rules_are_found_in_each_of_their_places() {
     assert!(warnings(&narrow).contains("`host all app 10.0.0.0/8 md5`"));
 }
 
-/// `patronictl edit-config` changes the cluster's part and not the file.
+/// `patronictl edit-config` changes the dynamic configuration, not the file.
 #[test]
 fn what_the_cluster_agreed_on_last_goes_before_what_it_began_with() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -258,7 +258,7 @@ fn patronis_variables_go_before_its_file() {
     assert_eq!(ours.name.as_str(), "n1");
 }
 
-/// Without these the cluster would let in others, lose what it keeps now, or be another one.
+/// Ignoring these keys would widen access, lose data, or create a different cluster.
 #[test]
 fn a_new_member_does_not_start_without_what_matters() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -280,7 +280,7 @@ fn a_new_member_does_not_start_without_what_matters() {
     refuses(table, |keys| {
         load(&flags, &[], &format!("postgresql: {{{keys}}}"))
     });
-    // One that ran with this file before goes on running.
+    // An existing member that ran with this file keeps running.
     std::fs::create_dir(dir.path().join("raft")).expect("made");
     let file = "restapi: {verify_client: required}\npostgresql: {}";
     let config = load(&flags, &[], file).expect("accepted");
@@ -313,7 +313,7 @@ postgresql:
     );
 }
 
-/// The examples of both programs are for one host.
+/// Patroni's and Governor's examples run all nodes on one host.
 #[test]
 fn examples_for_one_host_start_beside_each_other() {
     let peers = "--peers a0=127.0.0.1:7400,a1=127.0.0.1:7401";

@@ -1,4 +1,4 @@
-//! The manual and deploy/, by which people install pgha, know the table of keys that the program uses.
+//! Checks that the manual and deploy/ match the table of keys.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ const SECTIONS: [(&str, &str); 13] = [
     ("log_format", "Log"),
 ];
 
-/// Compares; `PGHA_UPDATE_GOLDEN=1` writes the table anew, to be reviewed as a diff.
+/// `PGHA_UPDATE_GOLDEN=1` regenerates the table, to be reviewed as a diff.
 #[test]
 fn the_manual_has_the_table_of_keys() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
@@ -104,7 +104,7 @@ fn files_below(directory: &Path) -> Vec<PathBuf> {
     below.collect()
 }
 
-/// A key that gets another name would leave a compose file or a chart without effect, and without an error.
+/// Renaming a key would silently break a compose file or a chart.
 #[test]
 fn every_variable_in_them_is_one_that_pgha_reads() {
     let known: Vec<String> = KEYS.iter().flat_map(Key::variables).collect();

@@ -1,4 +1,4 @@
-//! What is refused, with what is accepted.
+//! Invalid values are rejected with a message that names the accepted ones.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -117,7 +117,7 @@ fn unknown_variables_are_warned_of_with_what_was_meant() {
     assert!(error.to_string().contains("PGHA_NAME"));
 }
 
-/// A file that an earlier release took must not keep a member of its cluster from starting.
+/// A file that an earlier release accepted must not keep an existing member from starting.
 #[test]
 fn a_member_of_a_cluster_starts_whatever_a_new_cluster_would_begin_with() {
     let directory = tempfile::tempdir().expect("a directory");

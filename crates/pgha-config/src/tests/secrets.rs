@@ -1,4 +1,4 @@
-//! Secrets, given in one place and shown in none, and certificates, given whole or refused by the key that is wrong.
+//! Secrets have one source and are never printed. Certificate errors name the offending key.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -57,7 +57,7 @@ fn a_secret_that_others_can_read_is_warned_of() {
     }
 }
 
-/// Each of these is a slip that people make, and its refusal ends up in a log.
+/// Each of these is a common mistake, and its error ends up in a log.
 #[test]
 fn a_secret_in_the_wrong_place_is_refused_without_being_shown() {
     let secret = pgha_tls::ClusterSecret::draw().text();
@@ -96,7 +96,7 @@ fn a_secret_in_the_wrong_place_is_refused_without_being_shown() {
     }
 }
 
-/// Writes a certificate that has signed itself, and its key.
+/// Writes a self-signed certificate and its key.
 fn issue(directory: &Path, name: &str) {
     let (certificate, key) = pgha_tls::server_certificate(name).expect("made");
     for (kind, text, mode) in [("crt", &certificate, 0o644), ("key", &key, 0o600)] {
@@ -109,7 +109,7 @@ fn issue(directory: &Path, name: &str) {
 
 #[test]
 fn the_files_are_given_together_and_fit() {
-    // Not in memory, as `/tmp` may be: there every user may read a key.
+    // Avoid `/tmp`, which may be in memory, where world-readable keys are tolerated.
     let directory = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).expect("a directory");
     issue(directory.path(), "n1");
     issue(directory.path(), "n2");
