@@ -1,4 +1,4 @@
-//! What may change the replicated state.
+//! Raft commands that change the replicated state.
 
 use std::collections::BTreeMap;
 
@@ -16,14 +16,14 @@ use crate::{
 
 pub use crate::journal::Revoke;
 
-/// One committed change. Each carries the epoch or version that it expects, so that a replay or a
-/// late proposal is a refusal and not a change.
+/// One committed change. Each carries the epoch or version that it expects, so a replayed or late
+/// proposal is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Command {
     /// The first entry of a cluster: its name, members and settings.
     Create(Create),
-    /// Orders the first data directory.
+    /// Requests the creation of the first data directory.
     Bootstrap {
         /// The epoch before this one.
         expected: Epoch,
@@ -36,34 +36,37 @@ pub enum Command {
     Primary(Primary),
     /// The primary's gate is open, with the result of its promotion.
     Opened(Opened),
-    /// Plans a change of primary: the holder hands over, to the target where one is named.
+    /// Starts a planned change of primary (switchover): the holder hands over, to the target if one
+    /// is named.
     Handover {
         /// The epoch that is to end.
         epoch: Epoch,
         /// The member that is to become primary; the best one when absent.
         target: Option<MemberName>,
-        /// How long it may take, in milliseconds of the Raft leader's and the holder's clocks.
+        /// The timeout in milliseconds, measured on the Raft leader's and the holder's clocks.
         deadline_ms: u64,
     },
-    /// Gives a handover up.
+    /// Aborts a handover.
     HandoverEnd {
         /// The epoch it was for.
         epoch: Epoch,
-        /// Why.
+        /// The reason for the abort.
         why: String,
     },
-    /// Raises the feature level: the program of every member knows the new one.
+    /// Raises the feature level once every member's binary supports the new one.
     RaiseLevel {
         /// The level before.
         expected: Level,
-        /// The new one.
+        /// The new level.
         level: Level,
-        /// The members whose programs know it. A member that joined meanwhile may have an older program.
+        /// The members whose binaries support the level. A member that joined since may run an
+        /// older binary.
         members: BTreeMap<MemberName, RaftId>,
     },
-    /// Changes settings, all or none, as resolved by the member that proposed it.
+    /// Changes settings atomically, as resolved by the proposing member.
     ChangeSettings(SettingsChange),
-    /// Changes settings, all or none, by the rules of the first feature level; not proposed above it.
+    /// Changes settings atomically, by the rules of the first feature level. Not proposed at higher
+    /// levels.
     SetSettings {
         /// The version that the change was made from.
         expected_version: u64,
@@ -78,15 +81,15 @@ pub enum Command {
         name: MemberName,
         /// The Raft id that it had; absent for a new member.
         replaces: Option<RaftId>,
-        /// What it is now.
+        /// The new member record.
         member: Member,
-        /// The feature level that its program knows, as far as the cluster's own level goes.
+        /// The feature level that its binary supports, capped at the cluster's level.
         #[serde(default, skip_serializing_if = "Level::is_first")]
         knows: Level,
     },
-    /// What an operator orders.
+    /// An operation requested by an operator.
     Order(Order),
-    /// Goes on with one member after the quorum was lost for ever. Written by the rewrite of that
+    /// Continues with one member after a permanent loss of quorum. Written by rewriting that
     /// member's store, never proposed.
     Recover(Recover),
     /// WAL that an epoch lacks, as found on a member that has it.
@@ -98,35 +101,37 @@ pub enum Command {
         /// The member that has it.
         by: MemberName,
     },
-    /// How many commits of the primary that served last an epoch lacks: read from that primary's WAL before the WAL is
-    /// given up.
+    /// Records how many commits of the last serving primary an epoch lacks. They are counted from
+    /// that primary's WAL before it is discarded.
     LostCommits {
         /// The epoch that began with the loss.
         epoch: Epoch,
-        /// Their number.
+        /// The number of lost commits.
         commits: u64,
         /// The member that had them.
         by: MemberName,
     },
-    /// Changes which standbys commits wait for, by one step.
+    /// Changes the set of synchronous standbys by one step.
     Synchronize(Synchronize),
-    /// How many commits the primary of an epoch has made whose wait for standbys was cancelled.
+    /// Records how many commits of an epoch's primary had their wait for synchronous standbys
+    /// cancelled.
     Unconfirmed {
         /// The epoch.
         epoch: Epoch,
-        /// Their number, or somewhat less.
+        /// The number of commits. May be slightly too low.
         commits: u64,
     },
-    /// The line of the cluster's source has changed, or is known for the first time.
+    /// Records the timeline history of a standby cluster's source when it changes or first becomes
+    /// known.
     Source {
         /// See [`crate::Source::index`].
         index: u64,
-        /// The line.
+        /// The timeline history.
         line: SourceLine,
     },
-    /// People are to hear of something.
+    /// Queues a notification for operators.
     Notice(Notice),
-    /// A target of notices has got those up to a Raft index.
+    /// Records that a target has received the notifications up to a Raft index.
     Notified {
         /// Its name.
         target: String,
@@ -140,8 +145,8 @@ pub enum Command {
 pub struct Synchronize {
     /// The epoch whose primary acts on it.
     pub epoch: Epoch,
-    /// See [`crate::state::Synchronous::index`]; absent where commits wait for no standby. A repeated or late proposal
-    /// changes nothing.
+    /// See [`crate::state::Synchronous::index`]; absent where commits wait for no standby. A
+    /// repeated or late proposal changes nothing.
     pub from: Option<u64>,
     /// What changes.
     pub step: SyncStep,
@@ -153,9 +158,9 @@ pub struct Synchronize {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SyncStep {
-    /// Commits wait for this set, and count by those before it too until the primary acts on it.
+    /// Switches to this set. Earlier sets can also confirm commits until the primary applies it.
     To(SyncSet<MemberName>),
-    /// The primary acts on the newest set, whose standbys have every commit of before.
+    /// The primary has applied the newest set, whose standbys have every earlier commit.
     Done,
     /// Commits wait for no standby, and a failover may lose some.
     Off,
@@ -166,17 +171,17 @@ pub enum SyncStep {
 pub struct Create {
     /// Its name.
     pub cluster: String,
-    /// Its id, drawn at formation.
+    /// The cluster id, generated at formation.
     pub cluster_id: ClusterId,
     /// 1, unless recovered.
     pub generation: Generation,
     /// All members on the peer list.
     pub members: BTreeMap<MemberName, Member>,
-    /// First settings.
+    /// The initial settings.
     pub settings: Settings,
-    /// Password of the replication role, drawn at formation.
+    /// Password of the replication role, generated at formation.
     pub replication_secret: Secret,
-    /// The data that the cluster begins with, where it was there before: then no member makes any.
+    /// Existing data that the cluster adopts. If set, no member runs `initdb`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopted: Option<Adopted>,
 }
@@ -193,7 +198,7 @@ impl Create {
     }
 }
 
-/// Data of a PostgreSQL that was there before the cluster.
+/// PostgreSQL data that predates the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Adopted {
     /// The member that has it, and becomes the first primary.
@@ -215,28 +220,28 @@ pub struct Primary {
     pub nonce: Nonce,
     /// How it becomes primary.
     pub kind: StartKind,
-    /// Assigned for a promotion, its own otherwise.
+    /// The assigned timeline for a promotion, otherwise the member's current one.
     pub timeline: TimelineId,
     /// The timeline it comes from.
     pub parent: TimelineId,
     /// End of WAL that it reported.
     pub lsn: Lsn,
-    /// How far the WAL of the primary before it was known to go, unless an operator accepted the loss.
+    /// The known end of the previous primary's WAL, unless an operator accepted the loss.
     #[serde(default)]
     pub known_end: Lsn,
-    /// The fork id, drawn for a promotion.
+    /// The fork id, generated for a promotion.
     pub fork_id: Option<ForkId>,
-    /// Set by the initial one.
+    /// Set by the cluster's first primary.
     pub system_identifier: Option<SystemIdentifier>,
-    /// Wall clock of the Raft leader, RFC 3339; for people only.
+    /// Wall clock of the Raft leader, RFC 3339; for display only.
     pub at: String,
     /// The reports that the choice was made from.
     pub evidence: Vec<Evidence>,
-    /// The WAL that is known to be lost by it.
+    /// The WAL that this change is known to lose.
     pub lost: Option<LostRange>,
     /// Times since the fault was seen.
     pub steps: Vec<Step>,
-    /// Of a reinstatement: the opening of the revoked epoch, if the Revoke was committed before it.
+    /// For a reinstatement: the opening of the revoked epoch, if the Revoke was committed first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub late_opening: Option<Box<Opened>>,
 }
@@ -277,12 +282,12 @@ pub struct Recover {
     pub generation: Generation,
     /// The epoch that begins: higher than any that the survivor adopted or has in its log.
     pub epoch: Epoch,
-    /// The member that goes on alone, and is to be primary.
+    /// The member that continues alone and becomes primary.
     pub survivor: MemberName,
-    /// How far the WAL of the primary of the epoch that ends was flushed, as that primary reported to the survivor.
+    /// The last flush LSN that the old epoch's primary reported to the survivor.
     #[serde(default)]
     pub told: Option<Lsn>,
-    /// Wall clock of the survivor, RFC 3339; for people only.
+    /// Wall clock of the survivor, RFC 3339; for display only.
     pub at: String,
 }
 
@@ -293,16 +298,16 @@ pub struct Opened {
     pub epoch: Epoch,
     /// The timeline that PostgreSQL is on.
     pub timeline: TimelineId,
-    /// Where that timeline leaves its parent; of a promotion only.
+    /// The LSN at which the timeline forks from its parent. Promotions only.
     pub fork_lsn: Option<Lsn>,
-    /// End of the record that stored the fork id; of a promotion only.
+    /// End of the record that stored the fork id. Promotions only.
     pub fork_row_lsn: Option<Lsn>,
     /// Times since the fault was seen.
     pub steps: Vec<Step>,
 }
 
 impl Command {
-    /// The end of an epoch, where the command brings one.
+    /// The Revoke that this command carries, if any.
     pub fn revoke(&self) -> Option<&Revoke> {
         match self {
             Self::Revoke(revoke) => Some(revoke),
@@ -355,7 +360,8 @@ impl Command {
 }
 
 impl Order {
-    /// The order as a command that every member knows. Below the second feature level a change of primary does not say who ordered it.
+    /// Converts the operation to a command that every member supports. Below the second feature
+    /// level, a change of primary does not record who requested it.
     pub fn into_command(self, level: Level) -> Command {
         match self.change {
             Change::Switchover {
@@ -374,7 +380,7 @@ impl Order {
 }
 
 impl Settings {
-    /// The command that makes these settings those of `changed`, for a cluster at `level`.
+    /// Builds the command that turns these settings into `changed`, for a cluster at `level`.
     pub fn change_to(&self, changed: &Self, level: Level) -> Result<Command, SettingError> {
         changed.check_level(level)?;
         if level >= Level::SECOND {

@@ -19,8 +19,8 @@ pub fn parse_flag(text: &str) -> Option<Duration> {
     }
 }
 
-/// Parses a setting, where a bare number means milliseconds, as in PostgreSQL. Settings store whole milliseconds, so a finer
-/// value is refused: rounded to 0, it would turn the setting off.
+/// Parses a setting, where a bare number means milliseconds, as in PostgreSQL. Settings store whole
+/// milliseconds, so a finer value is refused: rounded to 0, it would turn the setting off.
 pub fn parse_setting(text: &str) -> Option<Duration> {
     let text = text.trim();
     let duration = text

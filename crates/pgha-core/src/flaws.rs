@@ -1,4 +1,5 @@
-//! What is wrong with a member's data although it is on the cluster's line (P13).
+//! Integrity problems (corruption, collation mismatch) of data that belongs to the cluster's
+//! history (P13).
 
 use std::collections::BTreeSet;
 
@@ -6,23 +7,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::Reason;
 
-/// What a member has found out about its data.
+/// The results of a member's integrity checks.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Flaws {
-    /// This host sorts text in another order than the indexes have.
+    /// This host's collation differs from the one that the indexes were built with.
     pub sorts_differently: bool,
-    /// An operator lets it become primary all the same.
+    /// An operator allows promotion despite the collation mismatch.
     pub sorting_accepted: bool,
-    /// It has damaged pages.
+    /// Set while the member has corrupt pages.
     pub damage: Option<Damage>,
-    /// A re-clone has no place: the disk lacks free space for it, or a tablespace may be unmounted.
+    /// A re-clone is not possible: the disk lacks free space, or a tablespace may be unmounted.
     pub lacks_room_for_copy: bool,
-    /// It has read all of its pages after it heard of this damage on other members, and found none damaged.
+    /// Corruption on other members, after learning of which this member completed a clean scrub.
     pub clean_after: BTreeSet<Damage>,
 }
 
-/// Names one case of damage, from its first page until none is left. A proof names it, so it needs no common clock.
+/// Identifies one corruption incident, from the first corrupt page until none is left. A clean
+/// scrub refers to this id, so no shared clock is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Damage(pub u64);
@@ -39,12 +41,12 @@ impl Flaws {
         damaged.or_else(|| self.sorts_differently.then_some(Reason::SortsDifferently))
     }
 
-    /// Whether writes here would damage indexes, and no operator has accepted that.
+    /// Whether writes here would corrupt indexes, and no operator has accepted that.
     pub const fn bars_writes(&self) -> bool {
         self.sorts_differently && !self.sorting_accepted
     }
 
-    /// Whether this member's pages may take the place of those with `damage`.
+    /// Whether this member's pages may replace those affected by the given corruption.
     pub fn is_clean_after(&self, damage: Damage) -> bool {
         self.damage.is_none() && self.clean_after.contains(&damage)
     }

@@ -1,23 +1,26 @@
-//! The gate: whether a read-write byte may pass.
+//! The gate: fences read-write traffic when the lease is not renewed.
 
 use crate::{Epoch, Mono};
 
-/// What the gate is set to. It is closed by default.
+/// The gate's deadlines. The default is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct GateSetting {
     /// The epoch whose primary is served.
     pub epoch: Epoch,
-    /// Sessions and new connections are held from here on: no byte passes in either direction until the gate is extended.
+    /// Sessions and new connections are held from here on: no byte passes in either direction until
+    /// the gate is extended.
     pub hold_at: Mono,
-    /// The lease lapses, and the gate counts as closed for health checks and the virtual address. Zero: closed for good.
+    /// When the lease lapses and the gate counts as closed for health checks and the virtual IP.
+    /// Zero means always closed.
     pub close_at: Mono,
 }
 
-/// Whether a byte may pass through a gate that closes at `close_at`: the rule behind every write of a session.
+/// Whether a byte may pass a gate that closes at `close_at`. Checked before every write of a
+/// session.
 ///
-/// The clock is read here and last, so that nothing but the write itself comes after it: a process that was stopped in
-/// between must find the gate shut (P1). It is not read where no reading can change the answer: [`Mono::ZERO`] is
-/// closed for good, [`Mono::NEVER`] is open until the setting changes.
+/// The clock is read last, immediately before the write, so that a process that was paused earlier
+/// finds the gate closed (P1). The read is skipped if it cannot matter: [`Mono::ZERO`] is always
+/// closed, and [`Mono::NEVER`] is open until the setting changes.
 #[inline]
 pub fn may_pass(close_at: Mono, now: impl FnOnce() -> Mono) -> bool {
     match close_at {
@@ -40,7 +43,7 @@ impl GateSetting {
         may_pass(self.hold_at.min(self.close_at), || now)
     }
 
-    /// Whether the gate counts as open at `now`. It may hold traffic all the same.
+    /// Whether the gate counts as open at `now`. An open gate may still hold traffic.
     pub fn is_open(&self, now: Mono) -> bool {
         may_pass(self.close_at, || now)
     }

@@ -1,6 +1,8 @@
-//! Judges whether clients can log in and commit, and whether recovery advances (decision 0048).
+//! Health checks: whether clients can log in and commit, and whether recovery advances
+//! (decision 0048).
 //!
-//! Time in which the sidecar did not run, or PostgreSQL was suspended, counts against nothing.
+//! Time in which the sidecar did not run, or PostgreSQL was suspended, does not count towards any
+//! timeout.
 
 #[cfg(test)]
 mod tests;
@@ -15,7 +17,7 @@ use crate::{Lsn, Mono};
 const GAP: Duration = Duration::from_millis(1500);
 /// A start or a shutdown of PostgreSQL flushes about this many files, one after the other.
 const FLUSHES: u32 = 30;
-/// A longer flush was a stall, and says nothing about the next one.
+/// A longer flush was a stall, and does not predict the next one.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The state of the disks that hold PostgreSQL's files.
@@ -27,7 +29,8 @@ pub enum DiskState {
     Unknown,
     /// Every write of the last `primary_hang_ms` was flushed within half of that time.
     Working,
-    /// Between the two. A stall of all members begins and ends in this state, so it causes no failover.
+    /// Neither working nor hung. A stall of all members begins and ends in this state, so it causes
+    /// no failover.
     Unsteady,
     /// I/O has not completed for `primary_hang_ms`.
     Hung,
@@ -38,7 +41,7 @@ pub enum DiskState {
 pub struct DiskIo {
     /// How long the slowest write of the last round took. `None` if none is made, or one failed.
     pub flushed_in: Option<Duration>,
-    /// Since when a write has not succeeded, and what is wrong if that lasts.
+    /// When the pending write began, and the problem to report if it stays pending.
     pub pending: Option<(Mono, String)>,
 }
 
@@ -49,7 +52,8 @@ pub struct HealthReport {
     /// Its disks.
     #[serde(deserialize_with = "crate::report::known_word")]
     pub disk: DiskState,
-    /// The last test login failed with a system error, or a replica was restarted for that and is not tested yet.
+    /// The last test login failed with a system error, or a replica was restarted for that and is
+    /// not tested yet.
     pub logins_fail: bool,
     /// It is becoming primary, and has made progress within the time allowed.
     pub advances: bool,
@@ -88,7 +92,7 @@ pub struct Health {
     unsteady_until: Mono,
     /// When a stalled disk or failing logins last explained that PostgreSQL does not answer.
     explained_at: Mono,
-    /// Processes wait for a WAL flush, and the flush position stands here.
+    /// Set while processes wait for a WAL flush, with the LSN at which flushing is stuck.
     wal_waits: Option<(Streak, Lsn)>,
     /// Logins fail, most recently with this error.
     logins: Option<(Streak, String)>,
@@ -126,7 +130,7 @@ impl Health {
         (timeout / 5).min(Duration::from_secs(2))
     }
 
-    /// Judges the observations so far. Call this before each decision.
+    /// Evaluates the observations so far. Call this before each decision.
     pub fn tick(&mut self, now: Mono, suspended: bool, io: &DiskIo) {
         let paused = self.ticked.replace(now).is_some_and(|at| now > at + GAP);
         if paused || suspended {
@@ -164,18 +168,21 @@ impl Health {
         limit + self.flush_time.min(FLUSH_TIME_MAX) * FLUSHES
     }
 
-    /// Returns true if a test write has been pending for half of `primary_hang_ms`. Any other I/O would block too.
+    /// Returns true if a test write has been pending for half of `primary_hang_ms`. Any other I/O
+    /// would block too.
     pub const fn io_stalls(&self) -> bool {
         self.io_stalls
     }
 
-    /// The time from which a wait that began at `since` counts: not before the end of the last pause or suspension.
+    /// The time from which a wait that began at `since` counts: not before the end of the last
+    /// pause or suspension.
     pub fn awake(&self, since: Mono) -> Mono {
         since.max(self.running_since)
     }
 
-    /// Returns true if PostgreSQL has been silent for too long. A primary's silence does not count while its disk stalls or
-    /// its logins fail: the rules for those replace it only if a replica is better off.
+    /// Returns true if PostgreSQL has been silent for too long. A primary's silence does not count
+    /// while its disk stalls or its logins fail: the rules for those replace it only if a replica
+    /// is better off.
     pub fn is_silent_too_long(&self, since: Mono, is_primary: bool, now: Mono) -> bool {
         let since = match is_primary {
             true => since.max(self.explained_at),
@@ -202,7 +209,8 @@ impl Health {
         now >= since + Self::interval(self.timeout) * 4
     }
 
-    /// Notes that recovery or a promotion has advanced. `step` says how, unless the replay position does.
+    /// Records that recovery or a promotion has advanced. `step` describes how, unless the replay
+    /// position shows it.
     pub fn advances(&mut self, step: Option<String>, at: Mono) {
         self.progress = Some((at, step));
     }

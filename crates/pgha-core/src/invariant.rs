@@ -1,5 +1,5 @@
-//! pgha's promises, as functions over plain views. The simulator checks them after every step, and any other code that
-//! sees the same facts may do so too.
+//! pgha's invariants, as functions over plain views. The simulator checks them after every step,
+//! and any other code that has the same facts may do so too.
 
 mod data;
 mod loss;
@@ -21,21 +21,21 @@ pub use order::{
 };
 pub use version::{each_commit_once, given_up_unused, replica_kept, twin_spared, versions_equal};
 
-/// A promise that was broken.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
-    /// P1.
+    /// P1: two gates are open (split brain).
     #[error(
         "P1 one gate: the gates of {first} (epoch {first_epoch}) and {second} (epoch {second_epoch}) are open"
     )]
     TwoGates {
-        /// One of them.
+        /// The first member with an open gate.
         first: MemberName,
-        /// For which epoch.
+        /// The epoch of the first gate.
         first_epoch: Epoch,
-        /// The other.
+        /// The second member with an open gate.
         second: MemberName,
-        /// For which epoch.
+        /// The epoch of the second gate.
         second_epoch: Epoch,
     },
     /// P2.
@@ -45,7 +45,7 @@ pub enum Violation {
     SynchronousLoss {
         /// The epoch.
         epoch: Epoch,
-        /// How many.
+        /// The number of lost writes.
         lost: usize,
     },
     /// P2.
@@ -55,7 +55,7 @@ pub enum Violation {
     SynchronousDataLost {
         /// The member.
         member: MemberName,
-        /// How many.
+        /// The number of lost writes.
         lost: usize,
     },
     /// P5.
@@ -67,7 +67,7 @@ pub enum Violation {
         holder: MemberName,
         /// Its epoch.
         held: Epoch,
-        /// The member that has not let go.
+        /// The member that still acts for an earlier epoch.
         other: MemberName,
         /// What it still does.
         does: &'static str,
@@ -94,9 +94,9 @@ pub enum Violation {
     OldOrder {
         /// Whose PostgreSQL it is.
         member: MemberName,
-        /// The epoch of the order.
+        /// The epoch of the stop command.
         ordered: Epoch,
-        /// The epoch of the order by which it runs.
+        /// The epoch of the command that started PostgreSQL.
         runs_by: Epoch,
     },
     /// P15.
@@ -112,9 +112,9 @@ pub enum Violation {
         "P7 forks: {receiver} at {at} attached to {upstream}, whose history differs before that"
     )]
     Mixed {
-        /// Whose data it is.
+        /// The member that receives WAL.
         receiver: MemberName,
-        /// Where it is.
+        /// The receiver's WAL position.
         at: Lsn,
         /// The member that it receives from.
         upstream: MemberName,
@@ -140,7 +140,7 @@ pub enum Violation {
         written: Epoch,
         /// The epoch that does not have it.
         epoch: Epoch,
-        /// What the journal says.
+        /// What the journal records.
         journaled: String,
     },
     /// P3.
@@ -174,7 +174,7 @@ pub enum Violation {
     RuledOutVotes {
         /// Whose vote it was.
         raft_id: RaftId,
-        /// The generation that goes on without it.
+        /// The generation that excluded the voter.
         generation: Generation,
     },
     /// P8.
@@ -190,9 +190,9 @@ pub enum Violation {
     EndlessWait {
         /// What is waited for, and why it has not come.
         what: String,
-        /// For so long.
+        /// How long the wait has lasted.
         waited: Duration,
-        /// No longer than this.
+        /// The longest wait allowed.
         most: Duration,
     },
     /// P12.
@@ -206,7 +206,7 @@ pub enum Violation {
     OldRead {
         /// The member.
         member: MemberName,
-        /// Since when nothing has arrived there that the primary wrote.
+        /// The time since the member last received any of the primary's writes.
         age: Duration,
     },
     /// P13.
@@ -214,7 +214,7 @@ pub enum Violation {
     FlawServed {
         /// The member.
         member: MemberName,
-        /// What it does in spite of a flaw.
+        /// What the member does despite an integrity problem.
         does: &'static str,
     },
     /// P14.
@@ -224,9 +224,9 @@ pub enum Violation {
     CommitsChanged {
         /// The epoch.
         epoch: Epoch,
-        /// How many it lacks.
+        /// The number of missing commits.
         lost: usize,
-        /// How many it has more than once.
+        /// The number of duplicated commits.
         twice: usize,
     },
     /// P14.
@@ -248,13 +248,13 @@ pub enum Violation {
     /// P14.
     #[error("P14 version: the new version took over in epoch {epoch} without a replica")]
     NoReplica {
-        /// The epoch of the exchange.
+        /// The epoch of the cutover.
         epoch: Epoch,
     },
     /// P14.
     #[error("P14 version: the other version took over in epoch {epoch} although it differed")]
     VersionsDiffer {
-        /// The epoch of the exchange.
+        /// The epoch of the cutover.
         epoch: Epoch,
     },
     /// P11.

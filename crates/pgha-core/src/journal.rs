@@ -1,4 +1,5 @@
-//! What happened and why, replicated, so that any member can explain it later.
+//! The replicated journal of failovers, switchovers and restarts, from which any member can explain
+//! a change of primary.
 
 use std::fmt;
 
@@ -6,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Epoch, Generation, Lsn, MemberName, TimelineId};
 
-/// The number of entries that are kept. Of more, the oldest that the next one repeats is dropped, or else the oldest.
+/// The number of entries kept. On overflow, the oldest entry that its successor repeats is dropped,
+/// or else the oldest.
 pub const JOURNAL_ENTRIES_MAX: usize = 200;
 
 /// Why an epoch ended.
@@ -20,19 +22,20 @@ pub enum Cause {
         /// What made it stop.
         why: String,
     },
-    /// A quorum of voters heard no renewal.
+    /// A quorum of voters received no renewal.
     Expired {
         /// The voters that reported it.
         reporters: Vec<MemberName>,
-        /// Why the holder stopped renewing, if it said so itself. Written from [`crate::Level::FOURTH`] on.
+        /// Why the holder stopped renewing, if it reported a reason. Written from
+        /// [`crate::Level::FOURTH`] on.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         why: Option<String>,
     },
-    /// The holder's sidecar is another process now.
+    /// The holder's sidecar was restarted.
     HolderRestarted,
     /// A planned change of primary.
     Switchover,
-    /// An operator ordered a failover.
+    /// An operator requested a failover.
     OperatorFailover {
         /// The member that is to be promoted.
         target: MemberName,
@@ -41,31 +44,31 @@ pub enum Cause {
     },
     /// The member that was named primary did not open in time.
     PromotionFailed {
-        /// What is known.
+        /// The known details of the failure.
         why: String,
     },
-    /// An operator went on with one member after the quorum was lost for ever.
+    /// An operator recovered the cluster from one member after a permanent loss of quorum.
     QuorumRecovered {
-        /// The member that went on.
+        /// The surviving member.
         survivor: MemberName,
         /// The generation that began.
         generation: Generation,
     },
-    /// An operator ordered that the cluster follows another one.
+    /// An operator demoted the cluster to a standby cluster.
     ClusterDemoted,
-    /// An operator ordered that the cluster follows no other one any more.
+    /// An operator promoted the standby cluster.
     ClusterPromoted,
-    /// The cluster went on with another major version of PostgreSQL.
+    /// The cluster cut over to another major version of PostgreSQL.
     VersionChanged {
         /// The version before.
         from: u32,
-        /// The version since.
+        /// The version after.
         to: u32,
     },
 }
 
 impl Cause {
-    /// The word that programs see.
+    /// The machine-readable code.
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Formation => "formation",
@@ -82,7 +85,7 @@ impl Cause {
         }
     }
 
-    /// Whether an operator ordered the change.
+    /// Whether an operator requested the change.
     pub const fn is_ordered(&self) -> bool {
         matches!(
             self,
@@ -163,7 +166,8 @@ impl fmt::Display for Cause {
 /// A step of a change of primary, with the time from the fault to its end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
-    /// One of seen, fenced, released, sealed, revoked, reported, committed, leased, promoted, routed.
+    /// One of seen, fenced, released, sealed, revoked, reported, committed, leased, promoted,
+    /// routed.
     pub name: String,
     /// Milliseconds since the fault was seen. Added up from spans measured on one clock each.
     pub ms: u64,
@@ -178,7 +182,7 @@ pub struct Revoke {
     pub cause: Cause,
     /// The Raft leader that proposed it.
     pub leader: MemberName,
-    /// Wall clock of the Raft leader, RFC 3339; for people only.
+    /// Wall clock of the Raft leader, RFC 3339; for display only.
     pub at: String,
     /// What happened before, with times since the fault was seen.
     pub steps: Vec<Step>,
@@ -194,7 +198,7 @@ pub enum StartKind {
     Promotion,
     /// The old primary is started again on its own timeline.
     Restart,
-    /// The old primary goes on without a stop.
+    /// The old primary continues without a restart.
     Reinstatement,
 }
 
@@ -209,19 +213,19 @@ pub struct Evidence {
     pub end_of_wal: Lsn,
     /// Whether it was the fenced primary of the old epoch.
     pub former_primary: bool,
-    /// What spoke against it, if anything.
+    /// Why the member was rejected, if it was.
     pub refused: Option<String>,
 }
 
-/// WAL of the old line that the new one does not have.
+/// WAL of the old timeline history that the new one lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostRange {
-    /// Where the new line leaves the old one.
+    /// The LSN at which the new history forks from the old one.
     pub from: Lsn,
-    /// End of the old line as far as known.
+    /// The known end of the old history.
     pub to: Lsn,
-    /// Whether it was read from the data of the primary that served last. Otherwise more may be lost, or less where
-    /// that member's timeline history is damaged.
+    /// Whether the range was read from the data of the last serving primary. Otherwise more may be
+    /// lost, or less if that member's timeline history is corrupt.
     pub is_final: bool,
 }
 
@@ -236,9 +240,9 @@ impl LostRange {
         other.bytes() == 0 || (self.from.0 <= other.from.0 && other.to.0 <= self.to.0)
     }
 
-    /// The range that covers both: the loss that the journal has of an epoch, and the loss that a member reports later.
-    /// Their sizes are not added up, as two members may have lost the same stretch of WAL positions, each on a timeline
-    /// of its own.
+    /// The range that covers both the journaled loss of an epoch and a loss that a member reports
+    /// later. The sizes are not summed, because two members may have lost the same LSN range on
+    /// different timelines.
     #[must_use]
     pub fn with(self, other: Self) -> Self {
         let is_final = self.is_final || other.is_final;
@@ -264,7 +268,7 @@ pub struct JournalEntry {
     pub cause: Cause,
     /// The Raft leader that decided.
     pub leader: Option<MemberName>,
-    /// Who ordered it, as far as that is known.
+    /// Who requested the change, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
     /// The primary before.
@@ -277,11 +281,11 @@ pub struct JournalEntry {
     pub timeline: Option<TimelineId>,
     /// How it became primary.
     pub kind: Option<StartKind>,
-    /// Where its timeline leaves its parent.
+    /// The LSN at which the new timeline forks from its parent.
     pub fork_lsn: Option<Lsn>,
     /// What was lost.
     pub lost: Option<LostRange>,
-    /// How many commits that were, once the old primary's WAL has been read.
+    /// The number of lost commits, once the old primary's WAL has been read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_commits: Option<u64>,
     /// How many of its commits no standby had confirmed when the wait for them was cancelled.
@@ -296,7 +300,8 @@ pub struct JournalEntry {
 }
 
 impl JournalEntry {
-    /// An epoch that has just begun, at the Raft leader's wall clock: it has no primary yet.
+    /// Creates the entry of a new epoch that has no primary yet. `at` is the Raft leader's wall
+    /// clock.
     pub const fn begun(epoch: Epoch, cause: Cause, at: String) -> Self {
         Self {
             epoch,
@@ -318,13 +323,13 @@ impl JournalEntry {
         }
     }
 
-    /// Whether the entry says no more than that a primary was started in place and did not come to serve.
+    /// Whether the entry only records an in-place restart that never came to serve.
     pub fn is_futile(&self) -> bool {
         self.kind == Some(StartKind::Restart) && !self.opened && self.lost.is_none()
     }
 
-    /// Whether `next` says the same of the same member. Then it is known without this entry which members may have
-    /// served.
+    /// Whether `next` is another failed restart of the same member. This entry is then not needed
+    /// to know which members may have served.
     pub fn is_repeated_by(&self, next: &Self) -> bool {
         self.is_futile() && next.is_futile() && self.primary == next.primary
     }

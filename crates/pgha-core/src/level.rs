@@ -1,9 +1,9 @@
-//! The feature level: what every program of a cluster understands.
+//! The feature level: what every pgha binary in a cluster supports.
 //!
-//! Members of several versions run in one cluster while it is upgraded. A command, or a field or value of the
-//! replicated state, that an older program does not know would stop that program, or get lost in its snapshots.
-//! So each belongs to a level, and is neither proposed nor written below it. The level is committed and rises by
-//! itself once the program of every member knows a higher one.
+//! During a rollout, a cluster runs several versions. A command, or a field or value of the
+//! replicated state, that an older binary does not know would stop it or be lost from its
+//! snapshots. So each belongs to a level, and is neither proposed nor written below it. The level
+//! is committed, and rises automatically once every member supports a higher one.
 
 use std::fmt;
 
@@ -15,26 +15,28 @@ use serde::{Deserialize, Serialize};
 pub struct Level(pub u32);
 
 impl Level {
-    /// What release 0.1.0 understands, which reports no level.
+    /// The level of release 0.1.0, which reports none.
     pub const FIRST: Self = Self(1);
-    /// What release 0.2.0 understands: settings resolved by the Raft leader, members that join and leave, orders, synchronous
-    /// replication, standby clusters, notices. It names this level 7: no release had those between.
+    /// The level of release 0.2.0: settings resolved by the Raft leader, members that join and
+    /// leave, operations, synchronous replication, standby clusters and notifications. It is
+    /// numbered 7; the levels in between were never released.
     pub const SECOND: Self = Self(7);
-    /// What release 0.3.0 understands: rules for logins judge the clients of the ports by their own addresses
-    /// ([`crate::stand_in`]), the settings for pages, vacuum and locks, and a change of PostgreSQL's major version.
+    /// The level of release 0.3.0: `pg_hba.conf` rules match proxied clients by their own addresses
+    /// ([`crate::stand_in`]), the settings for pages, vacuum and locks, and major upgrades.
     pub const THIRD: Self = Self(8);
-    /// What release 0.4.0 understands: `failover_delay_ms`, the reason for which a primary gave up its lease,
-    /// openings that a Revoke overtook, and the comparison and rehearsal of a major upgrade.
+    /// The level of release 0.4.0: `failover_delay_ms`, the reason for which a primary gave up its
+    /// lease, openings that a Revoke overtook, and the comparison and rehearsal of a major upgrade.
     pub const FOURTH: Self = Self(9);
-    /// The highest that this program understands.
+    /// The highest level that this binary supports.
     pub const KNOWN: Self = Self::FOURTH;
 
-    /// Whether release 0.1.0 understands it: then it is not written, as that release has no field for it.
+    /// Whether this is the level of release 0.1.0. It is not serialized, because that release has
+    /// no field for it.
     pub fn is_first(&self) -> bool {
         *self == Self::FIRST
     }
 
-    /// As it came over the wire, where 0 stands for a program that does not send it.
+    /// Converts a wire value. 0 means that the sender's binary reports no level.
     pub fn from_wire(level: u32) -> Self {
         Self(level).max(Self::FIRST)
     }

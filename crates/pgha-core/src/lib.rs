@@ -1,5 +1,6 @@
-//! What pgha decides, and nothing else: replicated state, commands, decisions, lease arithmetic,
-//! invariants. Knows no clock, no randomness, no IO and no runtime; all of it is given as arguments.
+//! The pure decision logic of pgha: replicated state, commands, failover decisions, lease
+//! arithmetic and invariants. It uses no clock, randomness, I/O or runtime; callers pass those
+//! inputs as arguments.
 
 pub mod command;
 pub mod decide;

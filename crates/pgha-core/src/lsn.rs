@@ -46,7 +46,7 @@ impl FromStr for Lsn {
     fn from_str(text: &str) -> Result<Self, LsnError> {
         let wrong = || LsnError(text.to_owned());
         let (high, low) = text.split_once('/').ok_or_else(wrong)?;
-        // `from_str_radix` takes a sign, and more digits where they are zeros; PostgreSQL neither.
+        // `from_str_radix` accepts a sign and extra leading zeros; PostgreSQL accepts neither.
         if [high, low]
             .iter()
             .any(|part| part.len() > DIGITS_MAX || !part.bytes().all(|b| b.is_ascii_hexdigit()))
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The rule of PostgreSQL's `pg_lsn_in`, written down once more.
+    /// An independent implementation of PostgreSQL's `pg_lsn_in`.
     fn as_postgresql_reads(text: &str) -> Option<u64> {
         let part = |part: &str| {
             let digits: Option<Vec<_>> = part.chars().map(|digit| digit.to_digit(16)).collect();
@@ -81,7 +81,7 @@ mod tests {
         }
     }
 
-    /// Mostly almost a position.
+    /// Generates strings, most of which are valid or nearly valid LSNs.
     fn any_text() -> impl Strategy<Value = String> {
         prop_oneof![
             3 => "0{0,3}[0-9a-fA-F]{0,8}/0{0,3}[0-9a-fA-F]{0,8}",
@@ -105,7 +105,7 @@ mod tests {
             }
         }
 
-        /// The ends of the range too: a lag that wraps round would be the largest or none at all.
+        /// Covers the ends of the range, where an overflowing lag would be maximal or zero.
         #[test]
         fn of_two_positions_at_most_one_is_behind(
             one in prop_oneof![0..9_u64, u64::MAX - 9..=u64::MAX, any::<u64>()],

@@ -1,10 +1,10 @@
-//! Members as the cluster knows them.
+//! Member records of the replicated state, and the names of their replication slots.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{MemberName, RaftId, StoreId, TimelineId};
 
-/// What a member has.
+/// Whether a member is a data member or a witness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberKind {
@@ -23,7 +23,7 @@ pub struct Addresses {
     pub postgres: String,
     /// Health checks and metrics.
     pub http: String,
-    /// The port that always is the primary.
+    /// The port that always routes to the primary.
     pub proxy_read_write: String,
     /// The port that spreads reads over replicas.
     pub proxy_read_only: String,
@@ -34,7 +34,7 @@ pub struct Addresses {
 pub struct Member {
     /// Data or witness.
     pub kind: MemberKind,
-    /// Its place in the Raft group; a member whose store was lost gets a new one.
+    /// Its id in the Raft group. A member whose store was lost gets a new one.
     pub raft_id: RaftId,
     /// The store that holds its vote.
     pub store_id: StoreId,
@@ -46,37 +46,38 @@ pub struct Member {
     /// Never promoted automatically.
     #[serde(default)]
     pub excluded: bool,
-    /// What an operator chose for it.
+    /// The tags set by an operator.
     #[serde(default, skip_serializing_if = "Tags::is_default")]
     pub tags: Tags,
 }
 
-/// What an operator chooses for a member.
+/// Per-member options set by an operator.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Tags {
-    /// The read-only port of other members does not lead here.
+    /// The read-only ports of other members do not route here.
     #[serde(skip_serializing_if = "is_false")]
     pub no_load_balance: bool,
-    /// The member that it copies its data from; absent: the best one.
+    /// The member to clone from. Defaults to the best one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clone_from: Option<MemberName>,
-    /// The replica that it streams from; absent: the primary.
+    /// The replica to stream from (cascading replication). Defaults to the primary.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replicate_from: Option<MemberName>,
-    /// It streams from no other member while that replica is away.
+    /// Do not fall back to another upstream while `replicate_from` is unavailable.
     #[serde(skip_serializing_if = "is_false")]
     pub no_fallback: bool,
-    /// How much later it replays, in milliseconds.
+    /// The replay delay, in milliseconds.
     #[serde(skip_serializing_if = "is_zero")]
     pub apply_delay_ms: u64,
-    /// Where it stands; for people, and for synchronous replication to another site.
+    /// The availability zone, for display and for cross-site synchronous replication.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub site: String,
-    /// No commit waits for it.
+    /// Never a synchronous standby.
     #[serde(skip_serializing_if = "is_false")]
     pub no_sync: bool,
-    /// Its host is about to go: it serves nothing that another member can serve.
+    /// The host is about to be taken down, so the member serves nothing that another member can
+    /// serve.
     #[serde(skip_serializing_if = "is_false")]
     pub drained: bool,
     /// Its PostgreSQL is stopped until an operator starts it again.
@@ -124,7 +125,7 @@ impl Member {
         }
     }
 
-    /// Why it is not to become primary by itself, if an operator chose so.
+    /// Why the member must not be promoted automatically, if an operator configured that.
     pub fn kept_from_leading(&self) -> Option<&'static str> {
         let tags = &self.tags;
         let why = [
@@ -138,8 +139,8 @@ impl Member {
             .find_map(|(holds, why)| holds.then_some(why))
     }
 
-    /// Whether commits may wait for it as a synchronous standby. The primary does not hear of one that streams from a
-    /// replica.
+    /// Whether the member can be a synchronous standby. A cascading replica cannot, because the
+    /// primary gets no feedback from it.
     pub const fn counts(&self) -> bool {
         let tags = &self.tags;
         let is_near = tags.replicate_from.is_none() && tags.apply_delay_ms == 0;
@@ -152,7 +153,8 @@ impl Member {
     }
 }
 
-/// The name of `member`'s slot on the primary of `timeline`. An earlier primary has no slot of that name.
+/// The name of `member`'s slot on the primary of `timeline`. An earlier primary has no slot of that
+/// name.
 pub fn slot_name(timeline: TimelineId, member: &MemberName) -> String {
     // A slot's name has lower-case letters, digits and `_` only (manual, 27.2.6).
     let safe: String = member
@@ -169,7 +171,7 @@ pub fn slot_name(timeline: TimelineId, member: &MemberName) -> String {
     format!("pgha_t{timeline}_{safe}")
 }
 
-/// Whether a slot of this name is for a member, whatever its timeline. All others are the users'.
+/// Whether this is the name of a member's slot, on any timeline. All other slots belong to users.
 pub fn is_member_slot(name: &str) -> bool {
     let rest = name
         .strip_prefix("pgha_t")

@@ -1,8 +1,8 @@
-//! Which change the membership of the Raft group needs next, so that it follows the replicated state.
+//! Reconciles the Raft membership with the replicated state, one change at a time.
 //!
-//! The number of voters is odd, but for the time between two steps: an even number needs a larger majority and
-//! tolerates no more failures. So learners get their votes in pairs, and one that is left over stays a learner
-//! until another member joins, or until it takes the vote of a member that is gone.
+//! The number of voters is odd, except between two steps: an even number needs a larger majority
+//! and tolerates no more failures. So learners are promoted in pairs. A leftover learner waits
+//! until another member joins, or takes the vote of a member that is gone.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,10 +14,10 @@ use crate::{ClusterState, Level, Member, MemberName, RaftId};
 
 /// More voters make every entry slower and nothing safer.
 pub const VOTERS_MAX: usize = 7;
-/// A member that has not answered for so long is away.
+/// A member that has not answered for this long counts as unreachable.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 
-/// The membership, while no change of it is under way.
+/// The Raft membership, while no change is in progress.
 #[derive(Clone, Copy, Debug)]
 pub struct Group<'a> {
     /// The Raft leader, which makes the changes. It cannot take its own vote away.
@@ -26,21 +26,21 @@ pub struct Group<'a> {
     pub voters: &'a BTreeSet<RaftId>,
     /// Every member, learners included.
     pub names: &'a BTreeMap<RaftId, MemberName>,
-    /// Whether the Raft leader has applied all that is committed. Before that, an entry may still name a member that
-    /// looks unknown.
+    /// Whether the Raft leader has applied all that is committed. Before that, an entry may still
+    /// name a member that looks unknown.
     pub caught_up: bool,
 }
 
 /// What the Raft leader sees of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Presence {
-    /// A learner that can vote at once: it has promised its support to the primary.
+    /// The learner can vote at once, because it has granted the primary's lease.
     pub ready: bool,
-    /// It has not answered for so long that another member may have its vote.
+    /// The member has been unreachable for long enough that its vote may be reassigned.
     pub gone: bool,
 }
 
-/// One change.
+/// One change of the Raft membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// A new member follows without a vote.
@@ -51,24 +51,24 @@ pub enum Step {
     Replace {
         /// The old id.
         old: RaftId,
-        /// The new one.
+        /// The new id.
         new: RaftId,
     },
-    /// A learner gets the vote of a voter, which follows without one from then on.
+    /// Promotes a learner and demotes a voter.
     Swap {
         /// The voter.
         out: RaftId,
         /// The learner.
         into: RaftId,
     },
-    /// A voter goes on without a vote.
+    /// A voter becomes a learner.
     Demote(RaftId),
     /// A member leaves.
     Remove(RaftId),
 }
 
-/// The change for the next member that needs one, by name after `passed`, round and round: a change that fails must
-/// not keep the other members from theirs.
+/// The change for the next member that needs one. Members are visited round-robin by name, starting
+/// after `passed`, so that a failing change does not starve the others.
 pub fn next(
     state: &ClusterState,
     group: &Group<'_>,
@@ -80,7 +80,7 @@ pub fn next(
         return None;
     }
     let (steps, learners) = arrivals(state, group);
-    // One that is gone would get its vote in vain, again and again.
+    // Skip unreachable learners, which would be promoted repeatedly to no effect.
     let ready = learners.iter().filter(|(_, id)| {
         let presence = presence(*id);
         presence.ready && !presence.gone
@@ -105,7 +105,7 @@ pub fn next(
         .or_else(|| departure(state, group))
 }
 
-/// Whether members that answer still wait for a vote that they are to get.
+/// Whether any reachable learner is still due to become a voter.
 pub fn votes_are_missing(
     state: &ClusterState,
     voters: &BTreeSet<RaftId>,
@@ -124,14 +124,14 @@ pub fn votes_are_missing(
     }
 }
 
-/// Whether learners make the number of voters odd, and not too high.
+/// Whether promoting learners yields an odd number of voters within the limit.
 pub fn is_worth_a_vote(voters: usize, learners: usize) -> bool {
     let missing = if voters.is_multiple_of(2) { 1 } else { 2 };
     learners >= missing && voters + missing <= VOTERS_MAX
 }
 
-/// Whether a member that was taken out may leave its Raft store. While it has a vote in one of these sets, the others may
-/// need that vote to let it go: without it they could lose their quorum for ever.
+/// Whether a removed member may abandon its Raft store. While it is a voter in any of these sets,
+/// the others may need its vote to remove it, and could otherwise lose their quorum permanently.
 pub fn may_leave<'a>(
     state: &ClusterState,
     id: RaftId,
@@ -140,9 +140,9 @@ pub fn may_leave<'a>(
     state.removal(id).is_some() && !voters.into_iter().any(|set| set.contains(&id))
 }
 
-/// The member that was away for the longest time, and for longer than the settings allow, while most members answer. One at
-/// a time, and never so many that fewer than three could vote: a service that is scaled down must not keep dead voters, and
-/// an outage must not dissolve the cluster.
+/// The removal of the longest-unreachable member, once it exceeds `member_ttl_ms` and while a
+/// majority answers. Removes one member at a time and keeps at least three: a scaled-down service
+/// must not keep dead voters, and an outage must not dissolve the cluster.
 pub fn overdue(state: &ClusterState, away_for: impl Fn(&MemberName) -> Duration) -> Option<Change> {
     let ttl = Duration::from_millis(state.settings.member_ttl_ms);
     let record = state.primary().filter(|record| record.opened)?;
@@ -155,7 +155,7 @@ pub fn overdue(state: &ClusterState, away_for: impl Fn(&MemberName) -> Duration)
     };
     let most_answer = 2 * away().count() < state.members.len();
     let (name, member) = away().max_by_key(|(name, _)| (away_for(name), Reverse(*name)))?;
-    // Commits go on waiting for a replica that is away, so that its name stays known.
+    // Commits keep waiting for an unreachable replica, so its name must stay known.
     let is_awaited = state.settings.sync_mode == SyncMode::Strict && state.sync_set().lists(name);
     let leaves = most_answer && away_for(name) >= ttl && record.node != *name && !is_awaited;
     leaves.then(|| Change::Remove {
@@ -167,7 +167,7 @@ pub fn overdue(state: &ClusterState, away_for: impl Fn(&MemberName) -> Duration)
 
 type Named<T> = (MemberName, T);
 
-/// The steps of members that are not in the group yet, and the learners that are.
+/// Returns the changes for members that are not in the Raft group yet, and the existing learners.
 fn arrivals(state: &ClusterState, group: &Group<'_>) -> (Vec<Named<Step>>, Vec<Named<RaftId>>) {
     let wanted: BTreeSet<RaftId> = state
         .members
@@ -190,7 +190,7 @@ fn arrivals(state: &ClusterState, group: &Group<'_>) -> (Vec<Named<Step>>, Vec<N
     (steps, learners)
 }
 
-/// Gives a vote, moves one, or takes one away, so that their number is odd and their members answer.
+/// Promotes, swaps or demotes a voter, so that the voters are reachable and odd in number.
 fn vote(
     state: &ClusterState,
     group: &Group<'_>,
@@ -200,8 +200,9 @@ fn vote(
 ) -> Option<Named<Step>> {
     let served = state.last_primary.is_some();
     if served && !state.primary().is_some_and(|record| record.opened) {
-        // The voters of the epoch that ended know how far its primary came. With others among them there may be no
-        // quorum that knows, and no replica could be promoted without a loss that an operator accepts (P3).
+        // The voters of the ended epoch know its primary's last flush LSN. After a voter change no
+        // quorum might know it, and no replica could be promoted unless an operator accepts data
+        // loss (P3).
         return None;
     }
     let voters = group.voters.len();
@@ -222,7 +223,7 @@ fn vote(
         let promotes = is_worth_a_vote(voters, ready.len());
         return promotes.then(|| (name.clone(), Step::Promote(*into)));
     }
-    // With two voters one vote less would make one member alone decide.
+    // Demoting one of two voters would let a single member decide.
     if leaving.is_none() && no_learners && voters.is_multiple_of(2) && voters > 2 {
         let serves = |id: &RaftId| {
             let primary = state
@@ -237,10 +238,10 @@ fn vote(
     None
 }
 
-/// A member of the group that the cluster does not have any more.
+/// The removal of a Raft group member that is no longer in the cluster.
 fn departure(state: &ClusterState, group: &Group<'_>) -> Option<Named<Step>> {
     let gone = |id: &&RaftId| group.caught_up && !is_member(state, **id) && **id != group.leader;
-    // A member that a recovery of the quorum ruled out was a voter of a group that is no more.
+    // A member excluded by a quorum recovery was a voter of a group that no longer exists.
     let id = group.names.keys().find(gone)?;
     Some((group.names.get(id)?.clone(), Step::Remove(*id)))
 }

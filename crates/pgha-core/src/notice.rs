@@ -1,5 +1,5 @@
-//! What people hear of without asking. Any member may become the Raft leader, which sends it: so what there is to say, and how
-//! far each target has heard it, is replicated.
+//! Notifications for operators. The Raft leader sends them, and any member may become leader, so
+//! both the queue and each target's progress are replicated.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,32 +11,32 @@ use crate::Epoch;
 use crate::journal::JournalEntry;
 use crate::order::Event;
 
-/// So many notices are kept, and those of problems that last.
+/// How many notifications are retained. Those of unresolved problems are never pruned.
 const KEPT_MAX: usize = 200;
-/// So many problems may last at a time. Every snapshot has them.
+/// The maximum number of unresolved problems. Every snapshot contains them.
 pub const PROBLEMS_MAX: usize = 50;
-/// So many targets are remembered.
+/// The maximum number of targets tracked.
 const TARGETS_MAX: usize = 50;
 
-/// The kind of a notice, by which a target chooses.
+/// The kind of a notification, by which targets filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NoticeKind {
-    /// The cluster has another primary.
+    /// The primary changed.
     Primary,
     /// Data was lost.
     Loss,
-    /// Something is wrong, or is well again.
+    /// A problem began or was resolved.
     Problem,
-    /// An operator ordered something.
+    /// An operator requested an operation.
     Order,
 }
 
 impl NoticeKind {
-    /// All of them.
+    /// Every kind.
     pub const ALL: [Self; 4] = [Self::Primary, Self::Loss, Self::Problem, Self::Order];
 
-    /// The word for people and programs.
+    /// The name used in output and configuration.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Primary => "primary",
@@ -65,7 +65,7 @@ impl FromStr for NoticeKind {
     }
 }
 
-/// What a notice is about.
+/// What a notification is about.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum About {
@@ -75,9 +75,9 @@ pub enum About {
     Loss(Epoch),
     /// The problem of this name began.
     Problem(String),
-    /// It is over.
+    /// The problem of this name was resolved.
     Solved(String),
-    /// The order of this Raft index.
+    /// The operation at this Raft index.
     Order(u64),
 }
 
@@ -93,8 +93,8 @@ impl About {
     }
 }
 
-/// Something that people are to hear of, in words: the Raft leader that proposed it chose them, so that members of different
-/// versions have the same state.
+/// A message for operators. The proposing Raft leader formats the text, so that members of
+/// different versions have the same state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notice {
     /// What it is about.
@@ -108,27 +108,27 @@ pub struct Notice {
     pub way_out: String,
 }
 
-/// The notices of a cluster.
+/// The notifications of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Notices {
     /// Oldest first, each with its Raft index.
     pub kept: Vec<(u64, Notice)>,
-    /// The newest change of primary that has a notice.
+    /// The newest change of primary that has a notification.
     pub epoch: Epoch,
-    /// The newest order that has one, by its Raft index.
+    /// The Raft index of the newest operation that has a notification.
     pub order: u64,
-    /// The newest notice that each target got or did not want, by its Raft index.
+    /// Per target, the Raft index of the newest notification that was delivered or filtered out.
     pub sent: BTreeMap<String, u64>,
 }
 
 impl Notices {
-    /// Whether nothing was ever noticed.
+    /// Whether nothing was ever recorded.
     pub fn is_unused(&self) -> bool {
         *self == Self::default()
     }
 
-    /// The problems that last, oldest first.
+    /// The unresolved problems, oldest first.
     pub fn problems(&self) -> impl Iterator<Item = (&str, &Notice)> {
         self.kept.iter().filter_map(|(index, notice)| {
             let About::Problem(name) = &notice.about else {
@@ -138,13 +138,13 @@ impl Notices {
         })
     }
 
-    /// The notices that `target` has not got, oldest first. Until it is known, there is none.
+    /// The notifications not yet sent to `target`, oldest first. Empty for an unknown target.
     pub fn unsent(&self, target: &str) -> impl Iterator<Item = &(u64, Notice)> {
         let sent = self.sent.get(target).copied().unwrap_or(u64::MAX);
         self.kept.iter().filter(move |(index, _)| *index > sent)
     }
 
-    /// The changes of primary that have come to an end and have no notice yet.
+    /// The completed changes of primary that have no notification yet.
     pub fn changes<'a>(
         &self,
         journal: &'a [JournalEntry],
@@ -155,13 +155,13 @@ impl Notices {
             .filter(move |entry| entry.opened && entry.epoch > epoch)
     }
 
-    /// The orders that have no notice yet.
+    /// The operations that have no notification yet.
     pub fn orders<'a>(&self, events: &'a [Event]) -> impl Iterator<Item = &'a Event> {
         let order = self.order;
         events.iter().filter(move |event| event.index > order)
     }
 
-    /// Adds a notice. False where it says nothing new, as that of a late or repeated proposal.
+    /// Adds a notification. Returns false for a duplicate, such as a late or repeated proposal.
     pub(crate) fn add(&mut self, index: u64, notice: &Notice) -> bool {
         let same = |about: &About| {
             self.kept
@@ -198,14 +198,14 @@ impl Notices {
         true
     }
 
-    /// Notes how far a target has heard. A new one begins with what comes next.
+    /// Records a target's delivery progress. A new target starts with the next notification.
     pub(crate) fn sent_to(&mut self, target: &str, upto: u64) -> bool {
         if self.sent.get(target).is_some_and(|known| *known >= upto) {
             return false;
         }
         self.sent.insert(target.to_owned(), upto);
         if self.sent.len() > TARGETS_MAX {
-            // Most likely it was taken out of the configuration long ago.
+            // The target furthest behind was most likely removed from the configuration long ago.
             let longest_silent = self.sent.iter().min_by_key(|(_, sent)| **sent);
             let name = longest_silent.map(|(name, _)| name.clone());
             name.and_then(|name| self.sent.remove(&name));
@@ -228,7 +228,7 @@ impl Notices {
                 .kept
                 .iter()
                 .position(|(index, notice)| !lasting(*index, &notice.about));
-            // There are fewer lasting problems than notices.
+            // There are fewer unresolved problems than notifications.
             self.kept.remove(oldest.unwrap_or_default());
         }
     }

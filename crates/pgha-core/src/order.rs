@@ -1,4 +1,4 @@
-//! What operators order of the whole cluster, with who ordered it and when.
+//! Cluster-wide operations requested by operators, with who requested them and when.
 
 use std::collections::BTreeSet;
 
@@ -10,55 +10,56 @@ use crate::settings::SettingsChange;
 use crate::upgrade::Step;
 use crate::{Epoch, Lsn, MemberName, RaftId, Source, Tags};
 
-/// An operator's order.
+/// An operation requested by an operator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
-    /// Who ordered it, as far as that is known; for people only.
+    /// Who requested it, if known; for display only.
     pub by: String,
-    /// Wall clock of the Raft leader, RFC 3339; for people only.
+    /// Wall clock of the Raft leader, RFC 3339; for display only.
     pub at: String,
-    /// What.
+    /// The requested change.
     pub change: Change,
 }
 
-/// What an order changes.
+/// What an operation changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Change {
     /// A new member of this name may join.
     Admit(MemberName),
-    /// Takes a member out.
+    /// Removes a member.
     Remove {
         /// The member.
         name: MemberName,
         /// The Raft id that it had.
         raft_id: RaftId,
-        /// Whether it may join again without another order: it was away for long, and not sent away.
+        /// Whether it may rejoin without being admitted again, because it expired and was not
+        /// removed by an operator.
         may_return: bool,
     },
-    /// Sets what an operator chooses for a member.
+    /// Sets a member's priority and tags.
     Tag {
         /// The member.
         name: MemberName,
         /// See [`crate::Member::priority`].
         priority: u32,
-        /// The rest.
+        /// The other tags.
         tags: Tags,
     },
     /// Stops PostgreSQL on these members, until it is started again.
     Stop(BTreeSet<MemberName>),
-    /// Starts it again.
+    /// Starts PostgreSQL on these members.
     Start(BTreeSet<MemberName>),
     /// Turns automatic changes of primary off.
     Pause {
-        /// Until when, in seconds since 1970; without an end where absent.
+        /// When the pause expires, in Unix seconds. Indefinite if absent.
         until: Option<u64>,
     },
-    /// Turns them on again.
+    /// Turns automatic changes of primary back on.
     Resume,
-    /// Plans a switchover.
+    /// Schedules a switchover.
     Schedule(Scheduled),
-    /// Gives the planned switchover up.
+    /// Cancels the scheduled switchover.
     Unschedule {
         /// Why.
         why: String,
@@ -74,37 +75,37 @@ pub enum Change {
     },
     /// Ends an epoch whether its primary answers or not.
     Failover(Box<Revoke>),
-    /// Begins the planned switchover.
+    /// Begins the scheduled switchover.
     BeginScheduled {
         /// The epoch that is to end.
         epoch: Epoch,
         /// How long it may take, in milliseconds.
         deadline_ms: u64,
     },
-    /// The primary made a logical slot that the users declared.
+    /// The primary created a declared logical slot.
     SlotMade(SlotMade),
     /// Changes settings.
     Settings(Box<SettingsChange>),
-    /// Begins to replace the cluster's secret by the one with this mark.
+    /// Begins to rotate the cluster secret to the one with this fingerprint.
     RotateSecret {
         /// See [`crate::ClusterState::next_secret`].
         to: String,
     },
-    /// The identities of this name are worth nothing any more.
+    /// Revokes the identities of this name.
     RevokeIdentity(String),
-    /// They count again.
+    /// Makes the revoked identities of this name valid again.
     RestoreIdentity(String),
-    /// The cluster follows another one, or a plain server.
+    /// Makes the cluster a standby of another cluster or of a plain server.
     DemoteCluster(Box<Source>),
-    /// It follows no other one any more, and chooses a primary.
+    /// Promotes a standby cluster, which then elects a primary.
     PromoteCluster,
-    /// A step of a change of PostgreSQL's major version.
+    /// A step of a major upgrade.
     Upgrade(Step),
-    /// A rehearsal of the failover begins, or has ended.
+    /// A failover drill begins or has finished.
     Rehearsal(Box<Rehearsal>),
 }
 
-/// A switchover at a time.
+/// A scheduled switchover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scheduled {
     /// When, in seconds since 1970.
@@ -113,7 +114,7 @@ pub struct Scheduled {
     pub to: Option<MemberName>,
 }
 
-/// A logical slot that the primary made. Its consumer gets no changes from before.
+/// A logical slot that the primary created. Its consumer gets no earlier changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotMade {
     /// Its name.
@@ -124,7 +125,7 @@ pub struct SlotMade {
     pub from: Lsn,
 }
 
-/// A member that was taken out.
+/// A removed member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removed {
     /// Its name.
@@ -135,11 +136,11 @@ pub struct Removed {
     pub may_return: bool,
 }
 
-/// An order that was carried out.
+/// An applied operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// Its Raft index.
     pub index: u64,
-    /// The order.
+    /// The operation.
     pub order: Order,
 }

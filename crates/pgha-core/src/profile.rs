@@ -1,4 +1,5 @@
-//! What has to be alike on all members for a takeover, and how members are compared (decision 0049).
+//! Configuration drift: what must match on all members for a failover, and how members are compared
+//! (decision 0049).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,11 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::MemberName;
 
-/// How well a member would replace the primary, best first. It orders candidates, and never rules one out.
+/// How well a member would replace the primary, best first. It ranks candidates, and never rules
+/// one out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Readiness {
-    /// Nothing is known against it.
+    /// No known problems.
     #[default]
     Ready,
     /// A check has no result, or its binaries were replaced while it runs.
@@ -27,22 +29,24 @@ impl Readiness {
     }
 }
 
-/// What is compared of one member.
+/// The properties of a member that are compared.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Profile {
-    /// The version of pgha. Another version may describe the same host differently, and is not compared.
+    /// The version of pgha. Another version may describe the same host differently, and is not
+    /// compared.
     pub pgha: String,
     /// The major and minor version of the running PostgreSQL.
     pub postgres: Option<(u32, u32)>,
-    /// Settings and files by name. An empty value is one that the member lacks; a name that does not apply is left out.
+    /// Settings and files by name. An empty value is one that the member lacks; a name that does
+    /// not apply is left out.
     pub items: BTreeMap<String, String>,
     /// The host names in the certificate that clients verify.
     pub certificate_names: BTreeSet<String>,
 }
 
-/// How `member` falls short of the others, one phrase for each difference. A member that has a setting or file is right against
-/// one that lacks it. Between values the majority is right, and in a tie the `primary`.
+/// Describes each way in which `member` falls short of the others. Having a setting or file wins
+/// over lacking it. Between values the majority wins, and the `primary` breaks ties.
 pub fn differences(
     member: &MemberName,
     profiles: &BTreeMap<MemberName, Profile>,
@@ -84,7 +88,8 @@ pub fn differences(
     items.chain(version).chain(name).collect()
 }
 
-/// A name that only one certificate has may be its host's own, so it takes two to show a name of the cluster.
+/// Finds a name that all other certificates have and this one lacks. At least two are needed,
+/// because a name in only one may be that host's own.
 fn missing_host_name<'a>(
     own: &Profile,
     others: impl Iterator<Item = &'a Profile>,

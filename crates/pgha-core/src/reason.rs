@@ -1,4 +1,4 @@
-//! The one list of reasons that pgha gives for what it does and for what it waits.
+//! The reason codes with which pgha explains what it is doing or waiting for.
 
 use std::fmt;
 
@@ -9,17 +9,18 @@ use crate::Level;
 /// How much a reason matters to operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// A step that ends by itself.
+    /// A step that completes without intervention.
     Normal,
-    /// Ordinary for a moment, as during a failover. If it lasts, something is wrong.
+    /// Normal for a short time, as during a failover, but a problem if it persists.
     Notice,
-    /// Something is wrong, or was until pgha mended it.
+    /// Something is wrong, or was until pgha repaired it.
     Trouble,
 }
 
 macro_rules! reasons {
     ($($(#[$doc:meta])* $variant:ident => $code:literal, $sentence:literal;)+) => {
-        /// Why a member or the cluster is as it is. The code is for programs, the sentence for people.
+        /// Why a member or the cluster is in its current state. Each reason has a machine-readable
+        /// code and a message for operators.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         #[serde(rename_all = "snake_case")]
         pub enum Reason {
@@ -30,7 +31,7 @@ macro_rules! reasons {
             /// Every reason, in the order of the documentation.
             pub const ALL: &[Self] = &[$(Self::$variant),+];
 
-            /// The word that programs see.
+            /// The machine-readable code.
             pub const fn code(self) -> &'static str {
                 match self { $(Self::$variant => $code,)+ }
             }
@@ -58,17 +59,17 @@ reasons! {
     NameTaken => "name_taken", "another sidecar has this name: give each member a name of its own, and list each where it is reached";
     /// The Raft store was quarantined.
     StoreDamaged => "store_damaged", "the raft store is damaged and was moved aside: the member returns under a new raft id";
-    /// The program does not know the cluster's feature level.
+    /// The binary does not support the cluster's feature level.
     VersionTooOld => "version_too_old", "the cluster has features that this member's program does not know: install the version that the other members run";
     /// No quorum answers.
     NoQuorum => "no_quorum", "no quorum of members answers: start the missing ones, fix the network, or list their new addresses in `peers` and restart pgha; only if most of them are lost for ever: `pgha-ctl quorum recover` on the member that is to go on";
-    /// The cluster went on without this member.
+    /// A quorum recovery excluded this member.
     RuledOut => "ruled_out", "the quorum was lost and recovered without this member: it has no vote, and comes back by itself under a new raft id once it is started and reaches the others";
     /// No member is known to hold the lease.
     NoPrimary => "no_primary", "no member holds the lease: a primary is being chosen";
-    /// Commits wait for standbys that are not there.
+    /// Commits wait for unavailable standbys.
     AwaitsStandbys => "awaits_standbys", "commits wait for synchronous standbys, and too few of them are there: start them, or lower sync.count";
-    /// The members that may have the last commits are away.
+    /// The members that may have the last commits are unreachable.
     StandbysMissing => "standbys_missing", "an acknowledged commit may be on a member that does not answer: start the old primary or the missing standbys, or accept the loss";
     /// The cluster follows another one.
     StandbyCluster => "standby_cluster", "the cluster follows another one and has no primary of its own: `pgha-ctl promote-cluster` gives it one";
@@ -84,7 +85,7 @@ reasons! {
     Suspended => "suspended", "the primary has lost contact with a quorum: PostgreSQL is suspended, and resumes with its sessions unless another member is promoted";
     /// A newer epoch is known.
     Superseded => "superseded", "a newer epoch was decided: this member is no longer primary";
-    /// PostgreSQL was promoted by hand.
+    /// PostgreSQL was promoted manually.
     ManualPromotion => "manual_promotion", "PostgreSQL was promoted by hand: it was stopped and will rejoin";
     /// PostgreSQL starts.
     Starting => "starting", "PostgreSQL is starting";
@@ -92,13 +93,13 @@ reasons! {
     Initializing => "initializing", "initdb is running";
     /// Clone in progress.
     Cloning => "cloning", "the data is being copied from another member";
-    /// Another member copies data.
+    /// Waiting for another member's clone to finish.
     WaitingToClone => "waiting_to_clone", "the data will be copied from another member: one copy runs in the cluster at a time, and another member has its turn";
     /// Rewind in progress.
     Rewinding => "rewinding", "data that the primary does not have is being rewound";
     /// Promotion in progress.
     Promoting => "promoting", "PostgreSQL is being promoted";
-    /// The receiver is being ended.
+    /// The WAL receiver is being stopped.
     Revoking => "revoking", "the old epoch was revoked: receivers are being cut and positions reported";
     /// Waiting for a checkpoint.
     WaitingForCheckpoint => "waiting_for_checkpoint", "waiting until the new primary has checkpointed on its timeline: only then can diverged data be rewound";
@@ -118,9 +119,9 @@ reasons! {
     DataForeign => "data_foreign", "the data directory belongs to another cluster: move it away or correct postgres.data_dir";
     /// The major version differs.
     MajorVersionDiffers => "major_version_differs", "the data directory is of another major version than the PostgreSQL found: install that version or set postgres.bin_dir";
-    /// The data of another major version takes over.
+    /// The cutover to another major version is in progress.
     VersionChanges => "version_changes", "another major version of PostgreSQL takes over: new connections are held";
-    /// The host sorts text differently.
+    /// The host has a collation mismatch.
     SortsDifferently => "sorts_differently", "this host sorts text in another order than the indexes have, so it serves no clients: `pgha-ctl doctor` names the indexes and the ways out";
     /// Pages have wrong checksums.
     DamagedPages => "damaged_pages", "pages are damaged here, so it serves no readers: the data is copied anew once the primary has proved clean";
@@ -142,7 +143,7 @@ reasons! {
     StoppedByOperator => "stopped_by_operator", "an operator stopped PostgreSQL here: `pgha-ctl start NAME` starts it again";
     /// An operator restarts PostgreSQL.
     RestartOrdered => "restart_ordered", "an operator ordered a restart of PostgreSQL";
-    /// A restart for copies of slots.
+    /// A restart to install copies of logical slots.
     TakesSlots => "takes_slots", "PostgreSQL restarts to take over a copy of a logical slot, so that its consumer can go on after a failover";
     /// The cluster is paused.
     Paused => "paused", "PostgreSQL ended while the cluster is paused, so it is left as it is: `pgha-ctl restart NAME` starts a replica, `pgha-ctl failover --to NAME` a primary, and `pgha-ctl resume` ends the pause";
@@ -151,7 +152,7 @@ reasons! {
 }
 
 impl Reason {
-    /// How much it matters. Logs, `doctor` and whatever else alarms people go by this.
+    /// The severity used by logs, `doctor` and all other alerts.
     pub const fn severity(self) -> Severity {
         match self {
             Self::LeaseWait
@@ -209,7 +210,7 @@ impl Reason {
         }
     }
 
-    /// The feature level from which on reports may carry the reason.
+    /// The lowest feature level at which reports may carry the reason.
     pub const fn level(self) -> Level {
         match self {
             Self::VersionTooOld
@@ -242,7 +243,7 @@ impl fmt::Display for Reason {
 mod tests {
     use super::*;
 
-    /// An alarm without a cause and a way out is of no use at night.
+    /// An alert without a cause and a hint does not help the on-call operator.
     #[test]
     fn what_is_more_than_a_step_says_what_to_do_or_what_pgha_does() {
         for reason in Reason::ALL {
@@ -251,7 +252,8 @@ mod tests {
         }
     }
 
-    /// A new reason without a level of its own would make release 0.1.0 refuse the reports that carry it.
+    /// A new reason without a level of its own would make release 0.1.0 refuse the reports that
+    /// carry it.
     #[test]
     fn the_first_release_knows_no_more_than_its_own() {
         let first = Reason::ALL

@@ -1,4 +1,4 @@
-//! What a rehearsal of the failover has found: the primary went to each replica, and back.
+//! The results of a failover drill, which switches the primary over to each replica and back.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,22 +7,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::{MemberName, Nonce};
 
-/// The report.
+/// The report of one failover drill.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Rehearsal {
     /// When it began, in seconds since 1970.
     pub at: u64,
-    /// The primary then. Its sidecar leads the rehearsal.
+    /// The primary at the start. Its sidecar runs the drill.
     pub primary: MemberName,
-    /// That sidecar, until the rehearsal has ended.
+    /// The nonce of the sidecar that runs the drill, until it has finished.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runs_in: Option<Nonce>,
-    /// The members that could not lead, and why.
+    /// The members that could not become primary, and why.
     pub unfit: BTreeMap<MemberName, String>,
-    /// In their order.
+    /// The switchovers, in sequence.
     pub switchovers: Vec<Switchover>,
-    /// Why it ended early.
+    /// Why the drill was aborted.
     pub stopped: Option<String>,
 }
 
@@ -34,13 +34,14 @@ pub struct Switchover {
     pub to: MemberName,
     /// How long no member took writes.
     pub gap_ms: u64,
-    /// By the logs of both servers. Absent where a log does not show them.
+    /// The number of failed statements in the logs of both servers. Absent if a log does not show
+    /// them.
     pub failed_statements: Option<u64>,
-    /// The programs that did not connect again.
+    /// The applications that did not reconnect.
     pub missing: Vec<Program>,
 }
 
-/// The sessions of one program on one host.
+/// The sessions of one application on one host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Program {
@@ -50,9 +51,9 @@ pub struct Program {
     pub user: String,
     /// Its address.
     pub host: String,
-    /// How many.
+    /// The number of sessions.
     pub sessions: u64,
-    /// It had sent nothing for a while, so it may connect again only when it has to.
+    /// The application had been idle for a while, so it may reconnect only on demand.
     pub was_idle: bool,
 }
 
@@ -61,8 +62,9 @@ impl Program {
         self.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
     }
 
-    /// Those of `before` that the next primary does not have among `there`. A program's own host sees it at the loopback address, and
-    /// the other members at another one, so each program that is there stands for one at most.
+    /// The applications in `before` that are not connected to the new primary. An application
+    /// appears at the loopback address on its own host and at another address elsewhere, so each
+    /// connected one matches at most one earlier entry.
     pub fn missing(before: &[Self], there: &[Self]) -> Vec<Self> {
         let fits: [fn(&Self, &Self) -> bool; 3] = [
             |one, other| one.host == other.host && !one.is_local(),
@@ -92,7 +94,8 @@ impl std::fmt::Display for Program {
 }
 
 impl Rehearsal {
-    /// The report as it counts now. `sidecar` is that of its primary, if one answers: a rehearsal ends with the one that leads it.
+    /// Marks the drill as aborted if the sidecar that ran it is gone. `sidecar` is the current
+    /// nonce of the drill's primary, if it answers.
     pub fn beside(mut self, sidecar: Option<Nonce>) -> Self {
         if self.runs_in.take_if(|it| Some(*it) != sidecar).is_some() {
             self.stopped = Some(format!("it has ended with the sidecar of {}", self.primary));
@@ -100,7 +103,7 @@ impl Rehearsal {
         self
     }
 
-    /// What needs people, each as a sentence.
+    /// The problems that need an operator, one sentence each.
     pub fn faults(&self) -> Vec<String> {
         let unfit = self.unfit.iter();
         let unfit = unfit.map(|(name, why)| format!("{name} could not lead: {why}"));
@@ -116,7 +119,7 @@ impl Rehearsal {
         self.switchovers.iter().map(|it| it.gap_ms).max()
     }
 
-    /// All of it in one line.
+    /// A one-line summary.
     pub fn sentence(&self) -> String {
         if self.runs_in.is_some() {
             return format!("{} begins a rehearsal of the failover", self.primary);

@@ -28,7 +28,7 @@ pub use facts::{
 };
 pub use words::{MemberState, Reading, Role};
 
-/// A member's answer to a Revoke, given only when the member can receive no more WAL.
+/// A member's final WAL position, reported in answer to a Revoke once it can receive no more WAL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
     /// The epoch that the Revoke began, adopted on disk.
@@ -39,15 +39,16 @@ pub struct Standing {
     pub position: Position,
     /// Whether it was the primary of the epoch that ended, with nothing lost.
     pub former_primary: bool,
-    /// Whether its PostgreSQL runs. A former primary can then go on without a stop.
+    /// Whether its PostgreSQL is running. A former primary can then continue without a restart.
     pub running: bool,
     /// WAL to replay at a restart, in bytes, where known.
     pub redo_bytes: Option<u64>,
-    /// Whether the end of WAL was read from the files. Of a former primary: a member that has as much WAL then has
-    /// everything.
+    /// Whether the end of WAL was read from the files. If so for a former primary, any member with
+    /// as much WAL has everything.
     #[serde(default)]
     pub end_is_exact: bool,
-    /// A former primary that is back after a planned stop. It goes first, as only it has the rows of unlogged tables.
+    /// A former primary that is back after a planned stop. It is preferred, because only it has the
+    /// rows of unlogged tables.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopped_cleanly: bool,
 }
@@ -57,17 +58,17 @@ pub struct Standing {
 pub struct GrantReport {
     /// The epoch that this is about.
     pub epoch: Epoch,
-    /// The voter has not heard the holder for longer than the cluster waits for it.
+    /// The voter has received no renewal within the failover timeout.
     pub silent: bool,
     /// The holder proved that no process of its epoch is left.
     pub released: Option<ReleaseNote>,
     /// The highest flush position that the holder reported.
     pub flush_lsn: Option<Lsn>,
-    /// Whether that is all that the holder ever reported to this voter. If it is nothing then, the voter never granted
-    /// the epoch.
+    /// Whether `flush_lsn` covers everything that the holder ever reported to this voter. If so and
+    /// it is absent, the voter never granted the epoch.
     #[serde(default)]
     pub remembers: bool,
-    /// Whether this voter's newest promise is for the epoch, lapsed or not.
+    /// Whether this voter's newest grant is for the epoch, lapsed or not.
     #[serde(default)]
     pub promised: bool,
 }
@@ -79,7 +80,7 @@ pub struct ReleaseNote {
     pub why: String,
     /// End of WAL of a clean shutdown.
     pub shutdown_lsn: Option<Lsn>,
-    /// seen, fenced, released.
+    /// The timings of the steps `seen`, `fenced` and `released`.
     pub steps: Vec<Step>,
 }
 
@@ -94,14 +95,15 @@ pub struct SlotReport {
     pub lost: bool,
 }
 
-/// An order of the Raft leader: before it can become primary, a member fetches WAL that only another one has.
+/// A request from the Raft leader that a candidate fetch WAL from another member before its
+/// promotion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fetch {
     /// Raft index of the Revoke.
     pub index: u64,
     /// The member that fetches.
     pub member: MemberName,
-    /// The member that has the WAL, and is not to lead.
+    /// The member that has the WAL but must not become primary.
     pub from: MemberName,
 }
 
@@ -109,8 +111,8 @@ pub struct Fetch {
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Standbys {
-    /// The change of the set that it acts on ([`crate::state::Synchronous::index`]), once the standbys of the new set have all
-    /// that was there before.
+    /// The change of the synchronous set that the primary has applied
+    /// ([`crate::state::Synchronous::index`]), once the new set's standbys have all earlier WAL.
     pub done: Option<u64>,
     /// The standbys that keep up.
     #[serde(rename = "level")]
@@ -125,7 +127,7 @@ pub struct Standbys {
 pub struct MemberReport {
     /// Its name.
     pub name: MemberName,
-    /// Its place in the Raft group.
+    /// Its id in the Raft group.
     pub raft_id: RaftId,
     /// Its store.
     pub store_id: StoreId,
@@ -133,43 +135,44 @@ pub struct MemberReport {
     pub nonce: Nonce,
     /// Data or witness.
     pub kind: MemberKind,
-    /// The highest feature level that its program understands.
+    /// The highest feature level that its binary supports.
     #[serde(default)]
     pub knows: Level,
-    /// The version of its program; empty from release 0.1.0.
+    /// Its pgha version. Release 0.1.0 leaves it empty.
     #[serde(default)]
     pub version: String,
     /// Where it is reached.
     pub addresses: Addresses,
     /// The highest epoch on its disk.
     pub adopted: Epoch,
-    /// How far its state machine is.
+    /// The last Raft index that its state machine has applied.
     pub applied_index: u64,
-    /// How often its Raft store was written, durably. It never decreases, unless an old copy of the store was put back.
+    /// The number of durable writes to its Raft store. Decreases only if an old copy of the store
+    /// was restored.
     #[serde(default)]
     pub store_sequence: u64,
     /// The role of its PostgreSQL.
     #[serde(deserialize_with = "known_word")]
     pub role: Role,
-    /// What it does.
+    /// Its current state.
     #[serde(deserialize_with = "known_word")]
     pub state: MemberState,
-    /// Why.
+    /// The reason for the state.
     #[serde(default, deserialize_with = "known_word")]
     pub reason: Option<Reason>,
-    /// A sentence with numbers.
+    /// A message with details of the reason.
     pub detail: Option<String>,
     /// Its timeline.
     pub timeline: Option<TimelineId>,
-    /// WAL on its disk; of a primary the current position.
+    /// The end of the WAL on its disk. On a primary, the current LSN.
     pub received: Option<Lsn>,
-    /// WAL replayed; of a primary the current position.
+    /// The replay LSN. On a primary, the current LSN.
     pub replayed: Option<Lsn>,
-    /// Of a streaming replica: how much of its primary's WAL it had not replayed, by what both had at one moment.
-    /// Absent from release 0.1.0.
+    /// A streaming replica's replay lag in bytes, from both positions at the same instant. Absent
+    /// from release 0.1.0.
     #[serde(default)]
     pub lag: Option<u64>,
-    /// Of a replica that has just started: it has not caught up yet, so its lag is not worth showing.
+    /// The replica has just started and is still catching up, so its lag is not worth showing.
     #[serde(default)]
     pub catches_up: bool,
     /// The system identifier of its data directory, where there is a usable one.
@@ -192,28 +195,30 @@ pub struct MemberReport {
     /// A primary: the slots that the users declared and of which the replicas are to keep a copy.
     #[serde(default)]
     pub declared: Vec<SlotReport>,
-    /// A primary: the database, by its identifier, and the plugin of logical slots that were declared.
+    /// A primary: the database, by its identifier, and the plugin of logical slots that were
+    /// declared.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub logical: BTreeMap<String, (u32, String)>,
-    /// A primary: the logical slots that it made for users.
+    /// A primary: the declared logical slots that it created.
     #[serde(default)]
     pub slots_made: Vec<SlotMade>,
     /// The WAL that it found to be lost, and the epoch that lacks it.
     pub lost: Option<(Epoch, LostRange)>,
-    /// How many commits it gave up as the primary before this epoch.
+    /// An epoch, and how many commits this member discarded as the primary before it.
     #[serde(default)]
     pub lost_commits: Option<(Epoch, u64)>,
     /// It was asked to stop.
     pub shutting_down: bool,
-    /// What readers find on its replica; absent from release 0.1.0.
+    /// Whether its replica may serve reads. Absent from release 0.1.0.
     #[serde(default, deserialize_with = "known_word")]
     pub reading: Option<Reading>,
     /// PostgreSQL parameters that wait for a restart.
     pub restart_pending: Vec<String>,
-    /// The same with their values; absent from release 0.1.0.
+    /// The parameters that wait for a restart, with their values. Absent from release 0.1.0.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub restart_values: BTreeMap<String, WaitingValue>,
-    /// PostgreSQL parameters from its own configuration, which go before those of the cluster. Commands are redacted.
+    /// PostgreSQL parameters from its local configuration, which override the cluster's. Commands
+    /// are redacted.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub own_parameters: BTreeMap<String, String>,
     /// What `ALTER SYSTEM` has set there. The values may be secrets, so these are hashes.
@@ -222,25 +227,25 @@ pub struct MemberReport {
     /// The parameters of the cluster that its PostgreSQL does not start with, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub left_out: BTreeMap<String, LeftOut>,
-    /// Marks of the cluster's secrets that it accepts, its own first.
+    /// Fingerprints of the cluster secrets that it accepts, its own first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<String>,
-    /// The member whose data it is copying.
+    /// The member that it is cloning from.
     #[serde(default)]
     pub clones_from: Option<MemberName>,
     /// A replica: the member that it streams from.
     #[serde(default)]
     pub upstream: Option<MemberName>,
-    /// It copies data, or waits for its turn to do so.
+    /// The member is cloning, or waiting for its turn to.
     #[serde(default)]
     pub wants_clone: bool,
-    /// It waits for its turn to restart, so that it takes over copies of slots.
+    /// The member is waiting for its turn to restart and install copies of logical slots.
     #[serde(default)]
     pub wants_restart: bool,
-    /// A primary: the member whose turn it is to copy data or to restart.
+    /// A primary: the member whose turn it is to clone or restart.
     #[serde(default)]
     pub clone_turn: Option<MemberName>,
-    /// It runs the users' scripts on the first data directory of the cluster.
+    /// The member is running the user's init scripts on the cluster's first data directory.
     #[serde(default)]
     pub fills_data: bool,
     /// A primary: its standbys.
@@ -249,7 +254,7 @@ pub struct MemberReport {
     /// The Raft leader: which member fetches WAL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fetch: Option<Fetch>,
-    /// What it last heard from the source that the cluster follows.
+    /// The last known status of the standby cluster's source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<HeardSource>,
     /// Its poolers.
@@ -261,14 +266,14 @@ pub struct MemberReport {
     /// Its backups; absent where it has no repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupReport>,
-    /// What does not work there and needs people, by names that stay the same.
+    /// Problems on the member that need an operator, keyed by stable names.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub troubles: BTreeMap<String, Trouble>,
-    /// The room that its PostgreSQL has.
+    /// The free space available to its PostgreSQL.
     #[serde(default, deserialize_with = "known_word")]
     #[serde(skip_serializing_if = "Room::is_enough")]
     pub room: Room,
-    /// What is wrong with its data.
+    /// The integrity problems of its data.
     #[serde(default, skip_serializing_if = "Flaws::is_empty")]
     pub flaws: Flaws,
     /// How well it would replace the primary.
@@ -281,17 +286,17 @@ pub struct MemberReport {
     /// Whether its disks and logins work.
     #[serde(default, skip_serializing_if = "is_unmeasured")]
     pub health: HealthReport,
-    /// Its data under another major version of PostgreSQL.
+    /// Its shadow instance during a major upgrade.
     #[serde(default, deserialize_with = "known_word")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub twin: Option<TwinReport>,
-    /// It has begun what was ordered, and is not done with it.
+    /// A requested operation is in progress.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_busy: bool,
-    /// The last orders for its own PostgreSQL, oldest first.
+    /// The most recent operations on its local PostgreSQL, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub own_orders: Vec<OwnOrder>,
-    /// What people read as it is.
+    /// Information that is displayed to operators as is.
     #[serde(flatten)]
     pub facts: Facts,
 }
@@ -300,8 +305,8 @@ fn is_unmeasured(health: &HealthReport) -> bool {
     *health == HealthReport::default()
 }
 
-/// A word of a newer program that this one does not know counts as none. Otherwise the whole report would be refused,
-/// and the member would pass for dead.
+/// Deserializes an unknown value from a newer version as the default. Otherwise the whole report
+/// would be rejected, and the member would appear dead.
 pub(crate) fn known_word<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
@@ -320,21 +325,23 @@ where
 }
 
 impl MemberReport {
-    /// The report as members that know `level` can read it: release 0.1.0 refuses a whole report for one reason that it
-    /// does not know.
+    /// Removes what members at `level` cannot parse. Release 0.1.0 rejects a whole report over one
+    /// unknown reason.
     #[must_use]
     pub fn readable_at(mut self, level: Level) -> Self {
         self.reason = self.reason.filter(|reason| reason.level() <= level);
         self
     }
 
-    /// Whether it has no data to lead with, and knows that. One that reads its data at this moment does not say so.
+    /// Whether the member reports that it has no data to become primary with. False while it is
+    /// still inspecting its data.
     #[must_use]
     pub fn says_it_has_no_data(&self) -> bool {
         self.wants_clone || self.reason == Some(Reason::DataMissing)
     }
 
-    /// Returns true if a disk of its PostgreSQL hangs. It answers no election then, so none should wait for it.
+    /// Returns true if a disk of its PostgreSQL hangs. It answers no election then, so none should
+    /// wait for it.
     pub fn disk_hangs(&self) -> bool {
         self.health.disk == DiskState::Hung
     }
@@ -368,12 +375,12 @@ impl MemberReport {
         all.into_iter().find_map(|(is, why)| is.then_some(why))
     }
 
-    /// Whether neither its disk nor its data speak against it as the primary.
+    /// Whether its disk and data are fit for a primary.
     pub fn is_sound(&self) -> bool {
         self.impairment().is_none() && !self.flaws.bars_writes()
     }
 
-    /// The report of a process that has just begun, and knows nothing yet.
+    /// The report of a sidecar that has just started and knows nothing yet.
     pub fn begun(name: MemberName, member: &Member, nonce: Nonce) -> Self {
         Self {
             name,

@@ -1,13 +1,14 @@
-//! Room on a disk: the reserve, and how much WAL each reader may keep there (decision 0042).
+//! Disk-full protection: the free-space reserve, and the limits on WAL retention (decision 0042).
 
 use serde::{Deserialize, Serialize};
 
 const MIB: u64 = 1 << 20;
 
-/// PostgreSQL leaves this much free beside one WAL file: the Raft store and the files of a checkpoint need it.
+/// PostgreSQL leaves this much free in addition to one WAL file, for the Raft store and a
+/// checkpoint's files.
 pub const LAST_BYTES: u64 = 4 * MIB;
 
-/// How much room a member's PostgreSQL has on the fullest of its disks.
+/// The free space on the fullest disk of a member's PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Room {
@@ -27,22 +28,23 @@ impl Room {
     }
 }
 
-/// The reserve on each disk. It has two equal halves: the floor, which is free space that tables may not take, and a file that
-/// the sidecar holds against other programs.
+/// The reserve on each disk. It has two equal halves: free space that tables may not use, and a
+/// reserve file with which the sidecar holds space against other applications.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reserve {
-    /// The lowest floor, in bytes.
+    /// The minimum free-space reserve, in bytes.
     pub floor_min: u64,
-    /// The highest one.
+    /// The maximum free-space reserve, in bytes.
     pub floor_max: u64,
 }
 
 impl Reserve {
-    /// The floor is this part of a disk, within the limits.
+    /// The free-space reserve is the disk size divided by this, within the limits.
     pub const FLOOR_PART: u64 = 64;
-    /// It is never more than this part, so that a small disk stays usable.
+    /// The free-space reserve never exceeds the disk size divided by this, so that a small disk
+    /// stays usable.
     pub const FLOOR_PART_MAX: u64 = 8;
-    /// The reserve that follows the size of the disk.
+    /// A reserve that scales with the size of the disk.
     pub const AUTO: Self = Self {
         floor_min: 64 * MIB,
         floor_max: 512 * MIB,
@@ -56,32 +58,33 @@ impl Reserve {
         }
     }
 
-    /// The floor of a disk of this size.
+    /// The free-space reserve for a disk of `total` bytes.
     pub fn floor(self, total: u64) -> u64 {
         let floor = (total / Self::FLOOR_PART).clamp(self.floor_min, self.floor_max);
         floor.min(total / Self::FLOOR_PART_MAX)
     }
 }
 
-/// What keeps WAL on a disk, in the order in which pgha gives it up.
+/// What retains WAL on a disk. pgha drops the earlier variants first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Keeper {
-    /// A member that is away or stopped. It copies the data anew, and loses nothing.
+    /// An unreachable or stopped member. It re-clones, and loses nothing.
     AbsentMember,
     /// The archive. Backups have a gap until the next full one.
     Archive,
-    /// A slot without a reader. Its consumer has to begin anew.
+    /// A slot without a reader. Its consumer has to start over.
     IdleSlot,
     /// A slot whose reader is slow.
     SlowReader,
 }
 
-/// The room for WAL on its disk. The sum of `used` and `spare` stays the same while WAL grows, and so do the limits.
+/// The space for WAL on its disk. The sum of `used` and `spare` stays constant while WAL grows, and
+/// so do the limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct WalRoom {
-    /// What the WAL files take.
+    /// Bytes used by WAL files.
     pub used: u64,
-    /// What is free above the floor.
+    /// Free bytes above the reserve.
     pub spare: u64,
     /// The size of one WAL file.
     pub segment: u64,
@@ -90,21 +93,23 @@ pub struct WalRoom {
 }
 
 impl WalRoom {
-    /// Ordinary work keeps a few files for a moment, and to give these up would free next to nothing.
+    /// Normal operation briefly retains a few segments, and dropping them would free almost
+    /// nothing.
     const KEPT_SEGMENTS_MIN: u64 = 4;
 
-    /// All that WAL may take.
+    /// The total space that WAL may use.
     pub const fn size(self) -> u64 {
         self.used.saturating_add(self.spare)
     }
 
-    /// How many bytes `keeper` may keep, in whole files. `None` where this disk sets it no limit.
+    /// How many bytes of WAL this retainer may keep, in whole segments. `None` if this disk imposes
+    /// no limit.
     pub fn limit(self, keeper: Keeper) -> Option<u64> {
         let eighths = match keeper {
             Keeper::AbsentMember => 4,
             Keeper::Archive => 5,
             Keeper::IdleSlot => 6,
-            // A reader frees the WAL by itself, if it gets the time.
+            // Given time, a reader frees the WAL itself.
             Keeper::SlowReader if self.is_urgent => 6,
             Keeper::SlowReader => return None,
         };
@@ -112,19 +117,20 @@ impl WalRoom {
         Some(segments.max(Self::KEPT_SEGMENTS_MIN) * self.segment)
     }
 
-    /// `max_wal_size` for this room, if `usual` is too much.
+    /// The `max_wal_size` that fits this space, if `usual` is too large.
     pub fn between_checkpoints(self, usual: u64) -> Option<u64> {
-        // With fewer files PostgreSQL deletes them and makes new ones, where it could recycle them.
+        // With fewer segments, PostgreSQL deletes and recreates them instead of recycling them.
         let bytes = self.part(4).max(Self::KEPT_SEGMENTS_MIN * self.segment);
         (bytes < usual).then_some(bytes)
     }
 
-    /// `wal_keep_size` for this room, if `usual` is too much.
+    /// The `wal_keep_size` that fits this space, if `usual` is too large.
     pub fn kept_without_slot(self, usual: u64) -> Option<u64> {
         Some(self.part(8)).filter(|bytes| *bytes < usual)
     }
 
-    /// A power of two, so that PostgreSQL seldom has to reload.
+    /// A fraction of the space, rounded down to a power of two so that PostgreSQL seldom has to
+    /// reload.
     fn part(self, divisor: u64) -> u64 {
         let power = (self.size() / divisor).checked_ilog2();
         power.map_or(0, |power| 1 << power)

@@ -12,26 +12,27 @@ const SLOT_LENGTH_MAX: usize = 63;
 /// The source of a standby cluster. While there is one, no member of the cluster becomes primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
-    /// Where it is reached, each `host:port`: the one that takes writes counts.
+    /// Its addresses, each `host:port`. The one that accepts writes is used.
     pub addresses: Vec<String>,
-    /// The role that the members log in as. It may replicate, and read the files that `pg_rewind` reads.
+    /// The role that the members log in as. It may replicate, and read the files that `pg_rewind`
+    /// reads.
     pub user: String,
     /// Its password.
     pub password: Secret,
-    /// Whether the source keeps the WAL that a member has not received yet, by a slot for each.
+    /// Whether the source has a replication slot for each member.
     pub slots: bool,
-    /// Members log in there by TLS alone.
+    /// Members connect to the source only over TLS.
     #[serde(default)]
     pub require_tls: bool,
-    /// Of its data. Any other server at these addresses is not followed.
+    /// The source's system identifier. No other server at these addresses is followed.
     pub system_identifier: SystemIdentifier,
-    /// Raft index of the order.
+    /// Raft index of the operation that set the source.
     #[serde(default)]
     pub index: u64,
 }
 
 impl Source {
-    /// As people may see it.
+    /// A copy without the password, for display.
     pub fn for_people(&self) -> Self {
         Self {
             password: Secret::default(),
@@ -39,10 +40,10 @@ impl Source {
         }
     }
 
-    /// The slot that it keeps for a member of a cluster of this name.
+    /// The name of the slot that the source keeps for `member` of `cluster`.
     pub fn slot(&self, cluster: &str, member: &MemberName) -> Option<String> {
-        // A slot's name has lower-case letters, digits and `_` only (manual, 27.2.6), and no more than 63 of them. That of the
-        // member stays whole: two members cannot stream by one slot.
+        // A slot name has at most 63 lower-case letters, digits and `_` (manual, 27.2.6). The
+        // member name is never truncated, because two members cannot share a slot.
         let left = SLOT_LENGTH_MAX.saturating_sub("standby__".len() + member.0.len());
         let cluster: String = cluster.chars().take(left).collect();
         let text = format!("standby_{cluster}_{member}").to_ascii_lowercase();
@@ -50,36 +51,37 @@ impl Source {
         self.slots.then(|| text.chars().map(safe).collect())
     }
 
-    /// Its addresses in one line.
+    /// The addresses, separated by commas.
     pub fn name(&self) -> String {
         self.addresses.join(", ")
     }
 }
 
-/// What a member last heard from the source.
+/// The status that a member last received from the source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeardSource {
-    /// The line of its data.
+    /// The source's timeline history.
     pub line: SourceLine,
     /// The end of its WAL.
     pub end: Lsn,
 }
 
-/// The line of a source's data, as the source shows it.
+/// The timeline history that a source reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceLine {
-    /// Of its data.
+    /// The source's system identifier.
     pub system_identifier: SystemIdentifier,
     /// The timeline that it is on.
     pub timeline: TimelineId,
-    /// Where it left each earlier timeline.
+    /// The switch point of each earlier timeline.
     pub left: BTreeMap<TimelineId, Lsn>,
-    /// The fork ids that it has, where pgha made its timelines.
+    /// The fork ids of the timelines that pgha created.
     pub fork_ids: BTreeMap<TimelineId, ForkId>,
 }
 
 impl SourceLine {
-    /// The same as the line of this cluster. The numbers that were assigned here stay used up.
+    /// Converts the history to this cluster's lineage. Timeline ids that were assigned here stay
+    /// reserved.
     pub fn lineage(&self, before: &Lineage) -> Lineage {
         let mut ancestors = self.left.iter().map(|(timeline, at)| (*timeline, *at));
         let children = self.left.keys().skip(1).chain([&self.timeline]);
@@ -178,7 +180,7 @@ mod tests {
             Verdict::Diverged { at: Lsn(0x200) }
         );
         assert_eq!(judge(at(6, 0x300, &[(6, "b")])), Verdict::OnLine);
-        // Both places assigned the same number.
+        // Both sites assigned the same timeline id.
         assert!(matches!(
             judge(at(6, 0x280, &[(6, "a")])),
             Verdict::Impostor { .. }

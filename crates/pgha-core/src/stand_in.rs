@@ -1,8 +1,9 @@
-//! Addresses that stand in for the clients of the ports.
+//! Alias addresses, which let `pg_hba.conf` rules apply to proxied clients.
 //!
-//! To PostgreSQL every client of the ports is on its own host. So the sidecar comes from an address of 127.0.0.0/8 that
-//! stands for all clients that the same rules mean, and the rules are written for these addresses. PostgreSQL goes on
-//! judging who may log in, and the rules of the users mean their clients.
+//! To PostgreSQL, every proxied client is local. So the sidecar connects from an alias address in
+//! 127.0.0.0/8 that represents all clients matched by the same rules, and the rules are rewritten
+//! for these addresses. PostgreSQL still decides who may log in, and the user's rules match the
+//! real clients.
 
 mod nested;
 
@@ -13,29 +14,30 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use nested::{HostName, Nested};
 
-/// Clients of a pooler have this address. The member that runs the pooler has judged them by their own.
+/// The alias of a pooler's clients. The member that runs the pooler has already checked their real
+/// addresses.
 pub const POOLED: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 63, 0, 1));
-/// The addresses of one [`Turn`] differ in so many bits.
+/// The number of host bits in one [`Turn`].
 const TURN_BITS: u32 = 22;
-/// All ones is the broadcast address of the last turn.
+/// All ones is the broadcast address of the last range.
 const BITS_MAX: u32 = TURN_BITS - 1;
 const TURN_MASK: u32 = u32::MAX << TURN_BITS;
-/// In the place of a network: its member has not told where the client is.
+/// The network ordinal of a client whose address the forwarding member did not report.
 const UNKNOWN: u32 = 0;
 
-/// The clients that the address of a rule means.
+/// The clients that a rule's address matches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Clients {
     /// Every client.
     All,
-    /// Those in one of these networks.
+    /// Clients in one of these networks.
     In(Vec<IpNet>),
-    /// Those whose host has this name or, where it begins with a dot, a name that ends so.
+    /// Clients with this host name or, if it begins with a dot, this suffix.
     Named(String),
 }
 
 impl Clients {
-    /// Whether the client of an address is one of them. What names stand for is not known here.
+    /// Whether the client at `address` matches. Host names are not resolved here, and never match.
     pub fn has(&self, address: IpAddr) -> bool {
         match self {
             Self::All => true,
@@ -45,7 +47,8 @@ impl Clients {
     }
 }
 
-/// Where a stand-in reaches this PostgreSQL: it has an IPv4 address, also where PostgreSQL has none.
+/// The address at which to reach PostgreSQL from an alias. Always IPv4, even if PostgreSQL's own
+/// address is not.
 pub fn reach(postgres: SocketAddr) -> SocketAddr {
     match postgres.is_ipv4() {
         true => postgres,
@@ -53,19 +56,19 @@ pub fn reach(postgres: SocketAddr) -> SocketAddr {
     }
 }
 
-/// A third of the addresses. New rules are written for those of another turn, so that no address changes its meaning while
-/// PostgreSQL reads them.
+/// One of three ranges of alias addresses. New rules use another range, so that no address changes
+/// its meaning while PostgreSQL reloads them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Turn(u8);
 
 impl Turn {
-    /// The turn after this one.
+    /// The next range in the rotation.
     #[must_use]
     pub fn next(self) -> Self {
         Self((self.0 + 1) % 3)
     }
 
-    /// That of a stand-in.
+    /// The range that contains an alias address.
     pub fn of(address: Ipv4Addr) -> Option<Self> {
         let turns = [Self(0), Self(1), Self(2)];
         turns.into_iter().find(|turn| turn.network().has(address))
@@ -78,12 +81,12 @@ impl Turn {
     }
 }
 
-/// Stand-ins as a rule has them: an address, and the mask of what counts of it.
+/// A block of alias addresses as written in a rule: address and mask.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Block(pub Ipv4Addr, pub Ipv4Addr);
 
 impl Block {
-    /// Whether an address is one of them.
+    /// Whether `address` is in the block.
     pub fn has(self, address: Ipv4Addr) -> bool {
         address.to_bits() & self.1.to_bits() == self.0.to_bits()
     }
@@ -97,23 +100,24 @@ pub struct TooMany {
     names: usize,
 }
 
-/// Who stands in for whom.
+/// Maps clients to alias addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StandIns {
     turn: Turn,
     networks: Nested<IpNet>,
     names: Nested<HostName>,
-    /// An address has the place of a name before that of a network, which takes so many bits.
+    /// The width of the network ordinal in an alias address. The host name ordinal takes the bits
+    /// above it.
     network_bits: u32,
 }
 
 impl StandIns {
-    /// Finds addresses for all clients that these rules tell apart.
+    /// Assigns aliases to all groups of clients that these rules distinguish.
     pub fn new<'a>(
         turn: Turn,
         rules: impl IntoIterator<Item = &'a Clients>,
     ) -> Result<Self, TooMany> {
-        // Clients that no rule means are told from those of whom nothing is known.
+        // Distinguish clients that match no rule from clients whose address is unknown.
         let mut networks = vec![Ipv4Net::default().into(), Ipv6Net::default().into()];
         let mut names = Vec::new();
         for clients in rules {
@@ -139,17 +143,18 @@ impl StandIns {
         })
     }
 
-    /// The turn that the addresses belong to.
+    /// The range that the addresses belong to.
     pub const fn turn(&self) -> Turn {
         self.turn
     }
 
-    /// Whether a rule means hosts by their names.
+    /// Whether any rule matches by host name.
     pub fn need_names(&self) -> bool {
         self.names.len() > 0
     }
 
-    /// The address for a client. None of `client`: it is not known where it is. `name` is the proved name of its host.
+    /// The alias for a client. `client` is `None` if its address is unknown, and `name` is its
+    /// verified host name.
     pub fn of(&self, client: Option<IpAddr>, name: Option<&str>) -> Ipv4Addr {
         let network = client.and_then(|client| self.networks.around(&client.to_canonical().into()));
         let name = name.and_then(|name| self.names.around(&HostName::of(name)));
@@ -157,7 +162,7 @@ impl StandIns {
         self.address(place(name) << self.network_bits | place(network))
     }
 
-    /// The stand-ins of these clients, who were given to [`Self::new`].
+    /// The alias blocks for `clients`, which must have been passed to [`Self::new`].
     pub fn written(&self, clients: &Clients) -> Vec<Block> {
         let blocks = |at: Option<Range<usize>>, bits: u32, shift: u32| {
             let places = at.map_or(0..0, |at| place(at.start)..place(at.end));
@@ -185,7 +190,7 @@ impl StandIns {
         }
     }
 
-    /// Clients of whom a member has not told where they are.
+    /// The alias block for clients whose address is unknown.
     pub fn unknown(&self) -> Block {
         let field = !(u32::MAX << self.network_bits);
         Block(
@@ -199,17 +204,17 @@ impl StandIns {
     }
 }
 
-/// Places count from 1, as the first stands for what is not known.
+/// Converts an index to an ordinal. Ordinals start at 1, because 0 means unknown.
 fn place(at: usize) -> u32 {
     u32::try_from(at + 1).unwrap_or(u32::MAX)
 }
 
-/// For so many places, and the one for what is not known.
+/// The number of bits needed for `count` ordinals plus the unknown one.
 fn bits_for(count: usize) -> u32 {
     usize::BITS - count.leading_zeros()
 }
 
-/// The blocks that make up these numbers: each begins at a multiple of its size, which is a power of two.
+/// Splits a range into blocks. Each has a power-of-two size and begins at a multiple of it.
 fn aligned(mut numbers: Range<u32>) -> impl Iterator<Item = (u32, u32)> {
     std::iter::from_fn(move || {
         let left = numbers

@@ -1,4 +1,4 @@
-//! What an operator chooses for one member, as text.
+//! Parses and formats member tags.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,11 +8,11 @@ use crate::{Member, MemberName};
 
 /// The highest priority.
 const PRIORITY_MAX: u32 = 1000;
-/// A standby that is a month behind is a backup, and no replica.
+/// A standby that is a month behind is a backup, not a replica.
 const DELAY_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 const SITE_CHARS_MAX: usize = 63;
 
-/// A key, its other names in tools that users come from, and what it is for.
+/// The definition of a tag: its name, its alias in other tools, and its help text.
 pub struct Tag {
     /// The name.
     pub name: &'static str,
@@ -67,7 +67,8 @@ pub const TAGS: [Tag; 8] = [
 ];
 
 impl Member {
-    /// Sets one tag, by its name or by that of another tool; nothing takes it away. The error says what is accepted.
+    /// Sets one tag by its name or alias. An empty value resets it. The error lists the accepted
+    /// values.
     pub fn set_tag(&mut self, key: &str, value: &str) -> Result<(), String> {
         let value = value.trim();
         let parse_bool = |value| match value {
@@ -122,7 +123,8 @@ impl Member {
         Ok(())
     }
 
-    /// The tags that differ from their defaults, and what operators ordered for the member.
+    /// The tags that differ from their defaults, including whether the member is drained or
+    /// stopped.
     pub fn shown_tags(&self) -> BTreeMap<String, String> {
         let tags = &self.tags;
         let delay = format!("{}ms", tags.apply_delay_ms);

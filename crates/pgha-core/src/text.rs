@@ -1,12 +1,12 @@
-//! Text as it comes from people's editors, as programs print it in one line, and text that must not be printed.
+//! Text helpers: decoding user files, one-line formatting, and secrets that must not be printed.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroize;
 
-/// Reads UTF-8, or the UTF-16 that Windows calls Unicode; a mark at the beginning says which, and is no text. `None` for
-/// anything else.
+/// Decodes UTF-8 or UTF-16 ("Unicode" on Windows) according to the byte order mark, which is
+/// stripped. Returns `None` for anything else.
 pub fn decode(bytes: &[u8]) -> Option<String> {
     match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
@@ -25,8 +25,8 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
     rest.is_empty().then_some(text)
 }
 
-/// Puts what clap says of a mistake on the command line into one line, like every other refusal: its paragraphs without the
-/// usage and the hint at `--help`.
+/// Formats a clap error as one line, like every other error, without the usage and the `--help`
+/// hint.
 pub fn usage_mistake(parser_error: &str) -> String {
     parser_error
         .trim_start_matches("error: ")
@@ -37,8 +37,8 @@ pub fn usage_mistake(parser_error: &str) -> String {
         .join("; ")
 }
 
-/// A secret of the cluster. Serialised into the Raft log, never into a message for people. Wiped from memory when it is
-/// dropped: each copy of the replicated state has one.
+/// A cluster secret. Serialised into the Raft log, but never displayed. Zeroed on drop, because
+/// every copy of the replicated state holds one.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(String);
@@ -72,7 +72,7 @@ pub fn human_seconds(ms: u64) -> String {
     format!("{}.{} s", ms / 1000, ms % 1000 / 100)
 }
 
-/// Bytes for people: three digits are enough to act on.
+/// Formats a size with a binary unit and about three digits.
 pub fn human_bytes(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut unit = 0;
@@ -85,7 +85,8 @@ pub fn human_bytes(bytes: u64) -> String {
     format!("{scaled:.digits$} {}", UNITS[unit])
 }
 
-/// Replaces control characters with spaces, so that names from users cannot forge lines in logs or terminals.
+/// Replaces control characters with spaces, so that names from users cannot forge lines in logs or
+/// terminals.
 pub fn single_line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }

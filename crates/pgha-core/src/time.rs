@@ -20,12 +20,12 @@ impl Mono {
     /// Later than any reading.
     pub const NEVER: Self = Self(u64::MAX);
 
-    /// A reading of so many nanoseconds.
+    /// Creates a reading from nanoseconds.
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
 
-    /// A reading of so many milliseconds.
+    /// Creates a reading from milliseconds.
     pub const fn from_millis(millis: u64) -> Self {
         Self(millis * 1_000_000)
     }

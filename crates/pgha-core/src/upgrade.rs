@@ -1,9 +1,11 @@
-//! A change of PostgreSQL's major version.
+//! The replicated state of a PostgreSQL major upgrade, including cutover and rollback.
 //!
-//! Each data member keeps a **twin** beside its data: the same rows under the other version. The twin of one member, the
-//! **lead**, follows the primary by logical replication, and the other twins are its standbys. Once the primary has stopped
-//! and the lead has proved that its twin lacks nothing (a [`Seal`]), one entry makes the twins the cluster's data. The former
-//! data are the twins from then on, and follow in the same way: that is the way back.
+//! Each data member keeps a **shadow instance** beside its data: the same rows under the other
+//! version. The shadow of one member, the **subscriber**, follows the primary by logical
+//! replication, and the other shadows are its standbys. Once the primary has stopped and the
+//! subscriber has proved that its shadow has every commit (a [`Seal`]), one entry makes the shadows
+//! the cluster's data. The former data directories then become the shadows and follow in the same
+//! way, which allows a rollback.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,31 +15,32 @@ use crate::{Epoch, Level, Lsn, MemberName, SystemIdentifier, TimelineId};
 /// How long clients wait, and the cluster with them, while `pg_upgrade` converts the data in place.
 pub const IN_PLACE_MAX_MS: u64 = 600_000;
 
-/// A change of version that is under way.
+/// A major upgrade in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upgrade {
-    /// Raft index of the entry since which these twins are meant.
+    /// Raft index of the entry that began the current set of shadows, which it identifies.
     pub index: u64,
     /// The major version that serves.
     pub serves: u32,
-    /// That of the twins.
+    /// The major version of the shadows.
     pub other: u32,
-    /// The member whose slots feed the lead. No other one has them.
+    /// The only member with the slots that feed the subscriber.
     pub primary: MemberName,
-    /// The member whose twin takes the changes.
+    /// The member whose shadow applies the primary's changes.
     pub lead: MemberName,
-    /// The twins are physical standbys of the primary, and are converted while clients wait.
+    /// The shadows are physical standbys of the primary, and are converted while clients wait.
     pub in_place: bool,
-    /// How far it is.
+    /// The current stage.
     pub stage: Stage,
-    /// How often the primary was asked to stop for it in vain.
+    /// The number of failed cutover attempts.
     pub tries: u32,
-    /// What the twins are, where they served before.
+    /// Describes the shadows if they are the data that served before.
     pub former: Option<Former>,
-    /// The comparison that has to succeed before the cutover. None in place, and below feature level 9.
+    /// The comparison that must succeed before the cutover. `None` for in-place upgrades and below
+    /// feature level 9.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comparison: Option<ComparisonRequest>,
-    /// Only the lead builds a twin, and there is no cutover.
+    /// Only the subscriber builds a shadow, and there is no cutover.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rehearsal: bool,
 }
@@ -51,7 +54,7 @@ pub struct ComparisonRequest {
     pub rows: RowCheck,
 }
 
-/// The lead's answer to a [`ComparisonRequest`].
+/// The subscriber's answer to a [`ComparisonRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
     /// See [`ComparisonRequest::index`].
@@ -136,17 +139,17 @@ pub struct LostRollback {
     pub why: String,
 }
 
-/// How far a change of version is.
+/// The stage of a major upgrade.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
-    /// The twins are built and catch up. They take over when they are ready.
+    /// The shadows are being built or catching up. The cutover begins when they are ready.
     Preparing,
-    /// The primary stops, and the lead seals its twin.
+    /// The cutover: the primary stops, and the subscriber produces its proof.
     Switching,
-    /// The twins have taken over. The former data follows, where there is a way back.
+    /// The cutover is done. The former data follows, if a rollback is possible.
     Switched,
-    /// The members delete their twins, and the primary what fed them.
+    /// The members delete their shadows, and the primary removes what fed them.
     Ending {
         /// Why.
         why: String,
@@ -162,34 +165,34 @@ pub struct Former {
     pub lineage: Lineage,
     /// Where its primary stopped.
     pub end: Lsn,
-    /// It has every change of the present data before this position.
+    /// The former data has every change of the current data before this LSN.
     pub since: Lsn,
 }
 
-/// The lead's proof that its twin has stopped with every commit of the primary (P14).
+/// The subscriber's proof that its shadow has stopped with every commit of the primary (P14).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seal {
     /// Raft index of the Revoke that it answers.
     pub revoke: u64,
-    /// The twin has every commit of the cluster's data before this position.
+    /// The shadow has every commit of the cluster's data before this position.
     pub has: (TimelineId, Lsn),
-    /// The twin's system identifier.
+    /// The shadow's system identifier.
     pub system_identifier: SystemIdentifier,
-    /// The twin's timeline, and the end of its WAL.
+    /// The shadow's timeline and end of WAL.
     pub end: (TimelineId, Lsn),
 }
 
-/// One step of a change of version. All but the first name the [`Upgrade::index`] that they are for.
+/// One step of a major upgrade. All but the first name the [`Upgrade::index`] that they apply to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
-    /// An operator orders it.
+    /// An operator starts the upgrade.
     Begin {
         /// The epoch whose primary was checked.
         epoch: Epoch,
         /// The major version that serves.
         from: u32,
-        /// The next one.
+        /// The target major version.
         to: u32,
         /// See [`Upgrade::lead`].
         lead: MemberName,
@@ -202,32 +205,32 @@ pub enum Step {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         rehearsal: bool,
     },
-    /// The twins are ready: the primary is to stop.
+    /// The shadows are ready, so the primary is asked to stop for the cutover.
     Switch {
-        /// Which twins.
+        /// See [`Upgrade::index`].
         index: u64,
         /// The epoch that is to end.
         epoch: Epoch,
         /// How long it may take until the primary stops, in milliseconds.
         deadline_ms: u64,
-        /// What the lead has compared.
+        /// What the subscriber has compared.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         compared: Option<String>,
     },
-    /// The twins become the cluster's data.
+    /// The shadows become the cluster's data.
     Exchange {
-        /// Which twins.
+        /// See [`Upgrade::index`].
         index: u64,
-        /// Their major version.
+        /// The major version of the shadows.
         to: u32,
-        /// The lead's proof.
+        /// The subscriber's proof.
         seal: Seal,
-        /// How long the cluster has waited for it, in milliseconds.
+        /// How long the cluster waited for the proof, in milliseconds.
         waited_ms: u64,
     },
-    /// An operator orders the way back.
+    /// An operator requests a rollback.
     Back {
-        /// Which twins.
+        /// See [`Upgrade::index`].
         index: u64,
         /// See [`Upgrade::comparison`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -235,28 +238,28 @@ pub enum Step {
     },
     /// An operator gives up the rollback path, or acknowledges its loss.
     Accept {
-        /// Which twins.
+        /// See [`Upgrade::index`].
         index: u64,
     },
-    /// The way back is not taken now, and stays open.
+    /// Cancels this rollback attempt. A later one remains possible.
     Stay {
-        /// Which twins.
+        /// See [`Upgrade::index`].
         index: u64,
         /// Why.
         why: String,
     },
-    /// The twins are given up.
+    /// The shadows are discarded.
     End {
-        /// Which twins.
+        /// See [`Upgrade::index`].
         index: u64,
         /// Why.
         why: String,
     },
-    /// The primary has removed what fed them.
+    /// The primary has removed what fed the shadows.
     Done {
-        /// Which twins.
+        /// See [`Upgrade::index`].
         index: u64,
-        /// Why they were given up.
+        /// Why the shadows were discarded.
         why: String,
     },
 }
@@ -279,58 +282,59 @@ impl Step {
     }
 }
 
-/// What a member reports of its twin.
+/// What a member reports about its shadow instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TwinReport {
     /// The [`Upgrade::index`] that it is about.
     pub index: u64,
-    /// What it does.
+    /// The shadow's state.
     pub state: TwinState,
     /// Its system identifier, once it has one.
     pub system_identifier: Option<SystemIdentifier>,
-    /// The same for people.
+    /// A description of the state, for operators.
     pub text: String,
-    /// The result of the lead's last comparison.
+    /// The result of the subscriber's last comparison.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verdict: Option<Verdict>,
 }
 
-/// What a twin does.
+/// The state of a shadow instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TwinState {
-    /// It is copied or converted, or catches up.
+    /// Being cloned or converted, or catching up.
     Building,
-    /// It keeps up.
+    /// Caught up and replicating.
     Following,
-    /// It keeps up, and could stop at once for this handover, by its Raft index.
+    /// Caught up, and able to stop at once for the handover at this Raft index.
     Ready(u64),
-    /// A standby twin whose lead has stopped: its WAL ends here.
+    /// A standby shadow whose subscriber has stopped, with its end of WAL.
     Holds(Lsn),
-    /// The lead's twin has stopped, and lacks nothing.
+    /// The subscriber's shadow has stopped with every commit.
     Sealed(Seal),
-    /// The lead cannot seal its twin for this Revoke, by its Raft index.
+    /// The subscriber cannot produce a cutover proof for the Revoke at this Raft index.
     Unsealed(u64),
-    /// It cannot follow.
+    /// Unable to replicate.
     Failed,
-    /// It is deleted, and on the primary so is all that fed it.
+    /// Deleted. On the primary, so is everything that fed it.
     Gone,
 }
 
 impl TwinState {
-    /// Whether the exchange waits for a standby twin in this state. Without a primary no other one can catch up.
+    /// Whether the cutover waits for a standby shadow in this state. In any other state it cannot
+    /// catch up without a primary.
     pub const fn keeps_up(self) -> bool {
         matches!(self, Self::Following | Self::Ready(_) | Self::Holds(_))
     }
 }
 
 impl Upgrade {
-    /// Whether the twins are still wanted.
+    /// Whether the shadows are still wanted.
     pub const fn is_live(&self) -> bool {
         !matches!(self.stage, Stage::Ending { .. })
     }
 
-    /// The lead's verdict, if it answers the current request.
+    /// The subscriber's verdict, if it answers the current request.
     pub fn verdict<'a>(&self, lead: &'a TwinReport) -> Option<&'a Verdict> {
         let request = self.comparison?.index;
         lead.verdict.as_ref().filter(|it| it.request == request)
@@ -346,21 +350,21 @@ impl Upgrade {
         self.comparison.is_some_and(|it| it.rows == RowCheck::SKIP)
     }
 
-    /// Whether the members are to keep twins.
+    /// Whether the members should keep shadows.
     pub fn has_twins(&self) -> bool {
         self.is_live() && (self.stage != Stage::Switched || self.former.is_some())
     }
 }
 
-/// What a member may do with the directory of its twin.
+/// What a member may do with its shadow directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TwinTask {
-    /// Nothing new: the directory may hold the cluster's data, now or in a moment.
+    /// Start nothing, because the directory may hold the cluster's data, now or soon.
     Wait,
-    /// Build and run the twin that takes the changes.
+    /// Build and run the shadow that applies the primary's changes.
     Lead,
-    /// Build and run a standby of the lead's twin.
+    /// Build and run a standby of the subscriber's shadow.
     Follow,
-    /// Delete it.
+    /// Delete the shadow.
     Remove,
 }

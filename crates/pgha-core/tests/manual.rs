@@ -1,4 +1,4 @@
-//! The tables of settings and of reasons in the manual are those that the program uses.
+//! Checks that the manual's tables of settings and reasons match the code.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -10,7 +10,7 @@ use pgha_core::{Reason, Settings};
 
 const BEGIN: &str = "<!-- settings: begin -->\n";
 const END: &str = "<!-- settings: end -->\n";
-/// Each heading, and how the names of its keys begin. The last one has all others.
+/// Each heading with the prefixes of its keys. The last takes all remaining keys.
 const SECTIONS: [(&str, &[&str]); 6] = [
     (
         "Failover",
@@ -37,7 +37,7 @@ const SECTIONS: [(&str, &[&str]); 6] = [
     ("Security and others", &[]),
 ];
 
-/// Compares; `PGHA_UPDATE_GOLDEN=1` writes the table anew, to be reviewed as a diff.
+/// `PGHA_UPDATE_GOLDEN=1` regenerates the table instead of comparing it; review the diff.
 #[test]
 fn the_manual_has_the_table_of_settings() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/settings.md");

@@ -1,4 +1,4 @@
-//! What a decision orders.
+//! The output of a decision: actions and their explanation.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::report::{Fetch, MemberState, Role};
 use crate::sync::SyncSet;
 use crate::{Command, Epoch, Level, Lsn, MemberName, Mono, Reason, TimelineId};
 
-/// One order. Idempotent: the same one again while it is being carried out changes nothing.
+/// One action. Idempotent: repeating it while it is in progress changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Write this epoch to disk as adopted.
@@ -18,8 +18,9 @@ pub enum Action {
     DropLease,
     /// Let bytes pass while the lease of this epoch is held.
     OpenGate(Epoch),
-    /// Hold new connections, and end each session at its next point outside a transaction. A fast stop that follows
-    /// waits a moment for the sessions, so that a client that is just logging in is not refused.
+    /// Hold new connections, and disconnect each session once it is outside a transaction. A
+    /// subsequent fast stop waits briefly for the sessions, so that a client that is just logging
+    /// in is not refused.
     DrainGate(Epoch),
     /// Let nothing pass.
     CloseGate,
@@ -28,8 +29,8 @@ pub enum Action {
         /// Keep it on this timeline.
         pinned: Option<TimelineId>,
     },
-    /// Start PostgreSQL as a standby of this upstream. Only after a rewind to it: the data is consistent only once it
-    /// has the upstream's WAL up to the end of the rewind.
+    /// Start PostgreSQL as a standby of this upstream. Only after a rewind to it: the data is
+    /// consistent only once it has the upstream's WAL up to the end of the rewind.
     StartAttached(Upstream),
     /// Start PostgreSQL as the primary of this epoch, whose lease is held.
     StartPrimary(Epoch),
@@ -41,42 +42,43 @@ pub enum Action {
     Follow(Upstream),
     /// Begin this job.
     Begin(JobKind),
-    /// End the running job, however far it is.
+    /// Cancel the running job, whatever its progress.
     CancelJob,
-    /// Declare the primary's PostgreSQL hung because its disk hangs: the lease is not renewed, and it is killed.
+    /// Declare the primary's PostgreSQL hung because its disk hangs: the lease is not renewed, and
+    /// it is killed.
     Abandon,
     /// Keep exactly these of pgha's slots on the PostgreSQL of this member.
     KeepSlots(Vec<String>),
-    /// Let go of the WAL before these points: the members of these slots stream from another member.
+    /// Advance these slots to release WAL, because their members stream from another member.
     AdvanceSlots(Vec<(String, Lsn)>),
     /// Keep slots that the users declared.
     KeepDeclared {
-        /// Those to make, or to move to where the primary's are.
+        /// The slots to create, or to advance to the primary's position.
         keep: BTreeMap<String, Option<Lsn>>,
-        /// Those to drop first, unless they are in use.
+        /// The slots to drop first, unless they are in use.
         drop: Vec<String>,
     },
     /// Compare copies of logical slots with those of the primary.
     CompareCopies {
         /// The primary.
         upstream: Upstream,
-        /// Those to move to where the primary's are.
+        /// The copies to advance to the primary's position.
         copies: Vec<String>,
-        /// Those to read, for the next start of PostgreSQL.
+        /// The slots to load for the next start of PostgreSQL.
         load: Vec<String>,
     },
-    /// Let commits wait for these standbys.
+    /// Make commits wait for these standbys.
     Synchronize {
         /// The standbys.
         set: SyncSet<MemberName>,
-        /// PostgreSQL's backends may not wait yet: make certain that they do.
+        /// Backends might not be waiting for standbys yet, so ensure that they do.
         barrier: bool,
     },
-    /// End the walsenders of these standbys, which come back at once.
+    /// Terminate the walsenders of these standbys, which reconnect at once.
     ReconnectStandbys(Vec<MemberName>),
-    /// Let this member copy data or restart for copies of slots, and no other.
+    /// Allow only this member to clone, or to restart for slot copies.
     GiveTurn(Option<MemberName>),
-    /// Copy the data anew, as it has this damage.
+    /// Re-clone to repair this corruption.
     Repair(crate::flaws::Damage),
     /// Let a member fetch WAL that another one has, before it can become primary.
     OrderFetch(Fetch),
@@ -86,7 +88,7 @@ pub enum Action {
     Release {
         /// The epoch.
         epoch: Epoch,
-        /// Why PostgreSQL ended.
+        /// Why PostgreSQL exited.
         why: String,
     },
     /// Propose to the Raft group.
@@ -95,33 +97,33 @@ pub enum Action {
     TransferLeadership(MemberName),
 }
 
-/// What a member is and does, and why, from the facts of the decision.
+/// A member's role and state as of a decision, with the reason.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Why {
     /// The role of its PostgreSQL.
     pub role: Role,
-    /// What it does.
+    /// Its current state.
     pub state: MemberState,
-    /// Why.
+    /// The reason for the state.
     pub reason: Option<Reason>,
     /// Details of the reason, with numbers.
     pub detail: Option<String>,
-    /// It copies data, or waits for its turn to do so.
+    /// The member is cloning, or waiting for its turn to.
     pub wants_clone: bool,
-    /// It waits for its turn to restart, or restarts, to take over copies of slots.
+    /// The member is restarting to install slot copies, or waiting for its turn to.
     pub wants_restart: bool,
     /// For the cluster as a whole: what the Raft leader waits for or refuses.
     pub cluster: Option<(Reason, String)>,
 }
 
-/// Orders, when to look again, and why.
+/// The actions to take, when to decide again, and the explanation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// The orders, to be carried out in this order.
+    /// The actions, to be executed in sequence.
     pub actions: Vec<Action>,
-    /// Look again then at the latest, whatever happens.
+    /// The latest time for the next decision.
     pub wake_at: Mono,
-    /// Why.
+    /// The state and reason to report.
     pub why: Why,
 }
 
@@ -135,7 +137,7 @@ impl Decision {
         }
     }
 
-    /// Orders `action`.
+    /// Appends `action`.
     pub fn act(&mut self, action: Action) {
         self.actions.push(action);
     }
@@ -145,9 +147,10 @@ impl Decision {
         self.act(Action::Propose(Box::new(command)));
     }
 
-    /// Keeps the first proposal that every program understands: the others are due again once that one is applied.
+    /// Keeps only the first proposal that every member supports. The others come up again once it
+    /// is applied.
     pub(super) fn proposes_one(&mut self, level: Level) {
-        // A level is raised once every program knows the next one.
+        // A level is raised only once every member supports the next one.
         let is_known = |command: &Command| {
             command.level() <= level || matches!(command, Command::RaiseLevel { .. })
         };
@@ -160,15 +163,15 @@ impl Decision {
         });
     }
 
-    /// Looks again at `at` or sooner. A time that has passed is ignored: this decision covers it, and to wake for it
-    /// would repeat the decision without end.
+    /// Schedules the next decision for `at` or sooner. A past time is ignored: this decision covers
+    /// it, and waking for it would cause a busy loop.
     pub fn wake(&mut self, now: Mono, at: Mono) {
         if at > now {
             self.wake_at = self.wake_at.min(at);
         }
     }
 
-    /// Says what the member is and does.
+    /// Sets the role, state and reason that the member reports.
     pub fn is(&mut self, role: Role, state: MemberState, reason: impl Into<Option<Reason>>) {
         self.why.role = role;
         self.why.state = state;

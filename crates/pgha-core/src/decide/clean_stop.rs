@@ -1,5 +1,6 @@
-//! A primary that was shut down with its sidecar, or by `pgha-ctl stop`, starts as a primary again unless another member was
-//! promoted meanwhile. A start as a standby would empty its unlogged tables (P8).
+//! A primary that was shut down with its sidecar, or by `pgha-ctl stop`, starts as a primary again
+//! unless another member was promoted meanwhile. A start as a standby would empty its unlogged
+//! tables (P8).
 
 use std::time::Duration;
 
@@ -13,8 +14,9 @@ use crate::{ClusterState, Epoch, MemberName, Phase, Reason};
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Local {
-    /// Call this when PostgreSQL has exited, before [`Self::ends`]. If it was a primary that was to stay down, returns the epoch
-    /// to store with its shutdown checkpoint. The data may be replaced while it is down, so only that record proves it later.
+    /// Call this when PostgreSQL has exited, before [`Self::ends`]. If it was a primary that was to
+    /// stay down, returns the epoch to store with its shutdown checkpoint. The data may be replaced
+    /// while it is down, so only that record proves it later.
     pub fn note_planned_stop(&mut self, state: &ClusterState, me: &MemberName) -> Option<Epoch> {
         let is_stopped = state.members.get(me).is_some_and(|it| it.tags.stopped);
         self.planned_stop = match self.tree {
@@ -24,7 +26,7 @@ impl Local {
         self.planned_stop
     }
 
-    /// The data, while it is as a planned stop left it.
+    /// The data directory, if it is unchanged since a planned stop.
     pub(super) fn cleanly_stopped(&self) -> Option<&DataCluster> {
         match (&self.tree, &self.data) {
             (Tree::Empty, Data::Cluster(data)) => data.stopped_epoch.map(|_| data),

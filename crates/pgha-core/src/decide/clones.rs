@@ -1,6 +1,7 @@
-//! One copy at a time: the primary says whose turn it is. Several members that come back together would otherwise load
-//! the disks and the network that the applications need, and each would take longer. Replicas that restart to take over
-//! copies of slots take the same turns, so that no two are away at once.
+//! Allows one base backup at a time; the primary assigns the turns. Members that return together
+//! would otherwise load the disks and network that applications need, and each would take longer.
+//! Replicas that restart to install slot copies take the same turns, so that no two are down at
+//! once.
 
 use std::time::Duration;
 
@@ -10,15 +11,15 @@ use crate::report::{MemberReport, MemberState};
 use crate::state::PrimaryRecord;
 use crate::{Level, Lsn, MemberName, StartKind};
 
-/// A member that has just got its turn stops its PostgreSQL, and reads the data once more or starts again. It keeps the
-/// turn for this long meanwhile.
+/// How long a member keeps a new turn while it stops PostgreSQL, and then re-inspects its data or
+/// starts again.
 const PREPARES_MAX: Duration = Duration::from_secs(5);
 
-/// A member that does not begin for this long lets others go first. Without a way to the Raft leader it may want a copy for a
-/// reason that is no more, and would keep the turn for ever.
+/// A member that does not begin within this time yields to others. If it cannot reach the Raft
+/// leader, it may want a clone for an obsolete reason and would keep the turn forever.
 const BEGINS_MAX: Duration = Duration::from_secs(10);
 
-/// `initdb` ends at 0/1500000 or so.
+/// A cluster counts as nearly empty below this LSN. `initdb` finishes at about 0/1500000.
 const NEW_MAX: Lsn = Lsn(64 << 20);
 
 /// Whose turn it is, as the primary sees it.
@@ -59,17 +60,18 @@ pub(super) fn turn(input: &Input<'_>) -> Option<MemberName> {
     if copies_freely {
         return find(|report| report.wants_restart);
     }
-    // A copy may run that an earlier primary allowed, or that a member began before there were turns.
+    // A clone may be running that an earlier primary allowed, or that began before turns were in
+    // use.
     find(|report| report.clones_from.is_some())
         .or_else(|| find(|report| report.wants_clone || report.wants_restart))
 }
 
-/// Whether the cluster has just begun and holds next to nothing: its members copy that together.
+/// Whether the cluster is new and nearly empty, so that its members may clone in parallel.
 fn is_new(record: &PrimaryRecord, end: Option<Lsn>) -> bool {
     record.kind == StartKind::Initial && end.is_some_and(|end| end < NEW_MAX)
 }
 
-/// Asks the primary, whose report is `primary`, for this member's turn to copy. True once it has it.
+/// Requests this member's turn to clone. Returns true once the report `primary` grants it.
 pub(super) fn has_turn(input: &Input<'_>, primary: &MemberReport, decision: &mut Decision) -> bool {
     decision.why.wants_clone = true;
     let has = primary.clone_turn.as_ref() == Some(&input.me.name);

@@ -1,8 +1,8 @@
-//! Copies of the primary's logical slots on its replicas, so that their consumers go on after a failover. PostgreSQL 17
-//! and later keep them themselves.
+//! Logical slot failover: replicas keep copies of the primary's logical slots, so that consumers
+//! can continue after a failover. PostgreSQL 17 and later do this themselves.
 //!
-//! PostgreSQL reads its slots at its start only, so a new copy takes one restart of the replica. Until then a physical
-//! slot of the same name keeps the WAL that the copy needs.
+//! PostgreSQL reads slots only at startup, so a new copy requires one restart of the replica. Until
+//! then, a physical slot of the same name retains the WAL that the copy needs.
 
 use std::time::Duration;
 
@@ -12,10 +12,11 @@ use crate::report::{MemberReport, MemberState, Role};
 use crate::settings::{DeclaredSlot, switch};
 use crate::{MemberName, Reason};
 
-/// A copy that a restart did not bring is tried again after this time: each try ends the sessions of readers.
+/// The delay before retrying a copy that a restart failed to install. Each attempt disconnects
+/// readers.
 const AGAIN_AFTER: Duration = Duration::from_secs(600);
-/// Whether this replica is to have copies: it streams from the primary, and may become primary itself. Without feedback
-/// the primary would remove rows that the copies need.
+/// Whether this replica should keep slot copies: it streams from the primary, and may be promoted.
+/// Without `hot_standby_feedback`, the primary would remove rows that the copies need.
 pub(super) fn are_kept(input: &Input<'_>, primary: &MemberName, probe: &Probe) -> bool {
     let upstream = input.local.upstream.as_ref();
     let own = input.state.members.get(&input.me.name);
@@ -29,7 +30,7 @@ pub(super) fn are_kept(input: &Input<'_>, primary: &MemberName, probe: &Probe) -
         && upstream.is_some_and(|upstream| upstream.node == *primary)
 }
 
-/// Moves the copies to where the primary's slots are, and gets new ones.
+/// Advances the copies to the positions of the primary's slots, and fetches new ones.
 pub(super) fn follow(
     input: &Input<'_>,
     primary: &MemberReport,
@@ -64,9 +65,9 @@ pub(super) fn follow(
     }
 }
 
-/// Restarts PostgreSQL where that brings new copies. True while it stops. The primary gives one replica at a time its
-/// turn. No turn is taken while a change of primary is planned, or another replica does not stream: this one may be
-/// needed.
+/// Restarts PostgreSQL if that installs new slot copies. Returns true while it stops. The primary
+/// allows one replica at a time. No turn is taken while a handover is planned or another replica is
+/// not streaming, because this one may be needed.
 pub(super) fn restarts(input: &Input<'_>, primary: &MemberReport, decision: &mut Decision) -> bool {
     let copies = &input.local.copies;
     let tried = copies.restarted.as_ref();

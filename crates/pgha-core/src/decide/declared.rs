@@ -1,5 +1,5 @@
-//! Slots that the users declared. They exist on every member, so that they follow a change of primary. All others are left
-//! alone.
+//! Replication slots declared in the settings. They exist on every member, so that they survive a
+//! change of primary. Other slots are left alone.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +8,13 @@ use crate::ClusterState;
 use crate::report::{MemberReport, SlotReport, Trouble};
 use crate::settings::{DeclaredSlot, PARAMETER_PREFIX, SLOT_PREFIX, switch};
 
-/// So much more WAL than the slot on the primary may its copy on a replica keep: to move the copy costs a query.
+/// How many bytes a replica's copy may lag behind the primary's slot. Advancing it costs a query.
 const BEHIND_MAX: u64 = 16 << 20;
-/// Without one of these no replica has copies of logical slots.
+/// If either parameter is off, no replica has copies of logical slots.
 const COPIES_NEED: [&str; 2] = ["hot_standby_feedback", "sync_replication_slots"];
 
 impl UserSlot {
-    /// What it would be declared as.
+    /// The declaration that describes this slot.
     fn declaration(&self) -> DeclaredSlot {
         match self.logical {
             true => DeclaredSlot::Logical {
@@ -40,7 +40,8 @@ impl UserSlot {
         (self.database_oid, self.plugin.clone())
     }
 
-    /// Whether pgha made it for a declaration that was changed since. All others belong to people.
+    /// Whether pgha created the slot for a declaration that has since changed. All others belong to
+    /// users.
     fn was_declared(&self, state: &ClusterState) -> bool {
         let key = format!("{SLOT_PREFIX}{}", self.name);
         state.had_value(&key, &self.declaration().to_string())
@@ -48,8 +49,9 @@ impl UserSlot {
     }
 }
 
-/// Makes the slots that the primary lacks, and those anew that are of an earlier declaration. So it does where the WAL of a
-/// reader is gone, who notices that. A consumer of changes would not: it keeps the lost slot, which gives it an error.
+/// Creates missing slots on the primary, and recreates those of an earlier declaration. A lost
+/// physical slot is recreated too, because its reader notices the gap. A logical consumer would
+/// not, so its lost slot is kept and gives it an error.
 pub(super) fn on_primary(input: &Input<'_>, probe: &Probe, decision: &mut Decision) {
     let (mut keep, mut drop) = (BTreeMap::new(), Vec::new());
     for (name, declared) in input.state.settings.declared_slots() {
@@ -79,7 +81,8 @@ pub struct SlotError {
     pub text: String,
 }
 
-/// What keeps the slots of a primary from being as they are declared. `refused` is why the last one was not made.
+/// Describes why the primary's slots do not match their declarations. `refused` is the last error
+/// from creating one.
 pub fn troubled_slots(
     state: &ClusterState,
     probe: &Probe,
@@ -155,7 +158,8 @@ pub fn troubled_slots(
     })
 }
 
-/// What the logical slots of a primary are, whatever their databases are called now.
+/// The database OID and plugin of each declared logical slot on the primary. OIDs survive the
+/// rename of a database.
 pub(super) fn told_kinds(input: &Input<'_>) -> BTreeMap<String, (u32, String)> {
     let there = primary(input)
         .into_iter()
@@ -173,7 +177,7 @@ fn primary<'a>(input: &'a Input<'_>) -> Option<&'a Probe> {
     probe.filter(|probe| !probe.in_recovery)
 }
 
-/// Where those are on the primary that the replicas are to keep.
+/// The positions of the primary's slots that replicas should copy.
 pub(super) fn told(input: &Input<'_>) -> Vec<SlotReport> {
     let slots = &input.state.settings.slots;
     let probe = primary(input);
@@ -192,8 +196,8 @@ pub(super) fn told(input: &Input<'_>) -> Vec<SlotReport> {
     kept.map(report).collect()
 }
 
-/// Has a replica keep WAL from where the slots on the primary are. For a logical slot a physical one of its name does
-/// that, until the copy is there.
+/// Makes a replica retain WAL from the positions of the primary's slots. For a logical slot, a
+/// physical slot of the same name does so until the copy exists.
 pub(super) fn on_replica(
     input: &Input<'_>,
     primary: &MemberReport,
@@ -209,7 +213,7 @@ pub(super) fn on_replica(
         let own = probe.user_slots.iter().find(|slot| slot.name == *name);
         let keeps = |own: &UserSlot| {
             let behind = own.restart_lsn.map(|lsn| lsn.bytes_behind(needed));
-            // A copy is moved as far as its consumer has come, and not by its WAL alone.
+            // A logical copy is advanced by its consumer's progress, not by its WAL alone.
             !own.lost && (own.logical || behind.is_some_and(|bytes| bytes <= BEHIND_MAX))
         };
         (!own.is_some_and(keeps)).then(|| (name.clone(), Some(needed)))
@@ -228,7 +232,8 @@ pub(super) fn on_replica(
     }
 }
 
-/// Whether it is the slot of the primary, or of a primary that does not tell what that is, as it was declared.
+/// Whether the slot matches the primary's, or the declaration if the primary does not report its
+/// slot's kind.
 fn is_copy(slot: &UserSlot, primary: &MemberReport, declared: &DeclaredSlot) -> bool {
     match primary.logical.get(&slot.name) {
         Some(kind) => *kind == slot.kind(),
@@ -236,13 +241,15 @@ fn is_copy(slot: &UserSlot, primary: &MemberReport, declared: &DeclaredSlot) -> 
     }
 }
 
-/// Whether no consumer may use the slot of this replica any more. It was left from a time as primary. The rows of the
-/// catalog that it needs may be gone, so it would give wrong changes after another promotion; and PostgreSQL 17 does not
-/// put its own copy of the primary's slot in its place. Where this replica keeps `copies`, the slot is one of them.
+/// Whether this replica's slot is left over from a time as primary and must not be used again. The
+/// catalog rows that it needs may be gone, so it would yield wrong changes after another promotion,
+/// and PostgreSQL 17 does not replace it with a synced slot. If this replica keeps `copies`, the
+/// slot counts as one of them.
 fn is_stale(input: &Input<'_>, primary: &MemberReport, slot: &UserSlot, copies: bool) -> bool {
     let declared = input.state.settings.slots.get(&slot.name);
     let gone = match declared {
-        // A copy of another slot than the primary's. For a logical slot a physical one keeps the place.
+        // A copy of a different slot than the primary's. A physical slot is just the placeholder
+        // for a logical one.
         Some(Some(declared)) if slot.logical && !is_copy(slot, primary, declared) => true,
         Some(Some(DeclaredSlot::Physical | DeclaredSlot::Synchronous)) => false,
         Some(Some(DeclaredSlot::Logical { .. })) => !copies,

@@ -1,4 +1,4 @@
-//! Fencing: from local facts alone.
+//! Fencing, which prevents split brain. It uses local facts only.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use crate::report::{MemberState, Role};
 use crate::state::{PrimaryRecord, Revoked};
 use crate::{Epoch, Level, Phase, Reason, StartKind};
 
-/// The files of a stopped PostgreSQL have to be read within this time. Otherwise the release is sent without the end of
-/// WAL, as there is no primary meanwhile.
+/// The files of a stopped PostgreSQL have to be read within this time. Otherwise the release is
+/// sent without the end of WAL, as there is no primary meanwhile.
 const SHUTDOWN_READ_MAX: Duration = Duration::from_secs(2);
 
-/// Stops a PostgreSQL that may not serve. True where nothing else is to be decided.
+/// Stops a PostgreSQL that must not serve. Returns true if nothing else is to be decided.
 pub(super) fn fence(input: &Input<'_>, decision: &mut Decision) -> bool {
     release(input, decision);
     match &input.local.tree {
@@ -30,7 +30,8 @@ pub(super) fn fence(input: &Input<'_>, decision: &mut Decision) -> bool {
     }
 }
 
-/// The data directory was removed: PostgreSQL would go on acknowledging writes into files that no restart will find.
+/// Stops a PostgreSQL whose data directory was removed. It would keep acknowledging writes to files
+/// that no restart will find.
 fn without_data(input: &Input<'_>, decision: &mut Decision) -> bool {
     close(input, decision);
     stop(input, StopMode::Immediate, decision);
@@ -71,8 +72,8 @@ fn release(input: &Input<'_>, decision: &mut Decision) {
     });
 }
 
-/// If a tree that was started as a standby has left recovery, PostgreSQL was promoted by hand. Before pgha promotes a
-/// standby, the guard takes over its tree as a primary's.
+/// Stops a standby that has left recovery, which means that it was promoted manually. Before pgha
+/// itself promotes a standby, the guard takes over its tree as a primary's.
 fn by_hand(input: &Input<'_>, decision: &mut Decision) -> bool {
     close(input, decision);
     if input
@@ -88,8 +89,8 @@ fn by_hand(input: &Input<'_>, decision: &mut Decision) -> bool {
     true
 }
 
-/// Fences the primary of `epoch` unless it holds its lease. The gate and the guard suspend it by their own clocks. This
-/// only decides whether it stays suspended or is stopped.
+/// Fences the primary of `epoch` unless it holds its lease. The gate and the guard suspend it by
+/// their own clocks. This only decides whether it stays suspended or is stopped.
 fn fence_without_lease(input: &Input<'_>, epoch: Epoch, decision: &mut Decision) -> bool {
     let lease = &input.local.lease;
     let deadlines = lease.deadlines.filter(|_| lease.epoch == epoch);
@@ -128,8 +129,8 @@ fn fence_without_lease(input: &Input<'_>, epoch: Epoch, decision: &mut Decision)
     true
 }
 
-/// Whether the primary of `epoch` may serve again with its sessions: because a quorum renews its lease, or because the next
-/// epoch reinstates it.
+/// Whether the primary of `epoch` may serve again with its sessions: because a quorum renews its
+/// lease, or because the next epoch reinstates it.
 pub(super) fn may_resume(input: &Input<'_>, epoch: Epoch) -> bool {
     let local = input.local;
     let is_ending = local.hung || local.shutting_down || local.stopping.is_some();
@@ -154,8 +155,8 @@ pub(super) fn may_resume(input: &Input<'_>, epoch: Epoch) -> bool {
     }
 }
 
-/// Whether this member began to serve the revoked epoch while the Revoke was on its way into the log. Its reinstatement
-/// brings the opening along (P11).
+/// Whether this member began to serve the revoked epoch while the Revoke was being committed. Its
+/// reinstatement then records the opening (P11).
 pub(super) fn opens_late(input: &Input<'_>, revoked: &Revoked) -> bool {
     let serves = |previous: &PrimaryRecord| {
         input.local.gate_open == Some(previous.epoch) || synchronous::awaits(input, previous)

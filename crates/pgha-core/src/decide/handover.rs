@@ -1,5 +1,6 @@
-//! A planned change of primary, as the primary carries it out. Poolers hold their clients meanwhile, so that no statement fails: a
-//! pooler may send one in the very moment in which the primary closes an idle session.
+//! The primary's side of a switchover or other planned handover. Poolers hold their clients
+//! meanwhile, so that no statement fails: a pooler might send one just as the primary closes an
+//! idle session.
 
 use std::time::Duration;
 
@@ -10,10 +11,10 @@ use crate::state::{Handover, PrimaryRecord};
 use crate::upgrade::TwinState;
 use crate::{MemberName, Reason};
 
-/// The primary waits no longer for transactions that go on. They are cut.
+/// How long the primary waits for running transactions before it disconnects them.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// Carries out a planned change of primary. False where it is too late to begin.
+/// Carries out a planned change of primary. Returns false if it is too late to begin.
 pub(super) fn hands_over(
     input: &Input<'_>,
     record: &PrimaryRecord,
@@ -58,14 +59,14 @@ pub(super) fn hands_over(
     true
 }
 
-/// Whether this member hears a replica that may take over. Without this check the primary could stop although no
-/// replica answers the election in time, and would be elected again after a gap.
+/// Whether a reachable replica could take over. Without this check, the primary could stop although
+/// no replica answers the election in time, and be re-elected after an outage.
 fn has_successor(input: &Input<'_>, record: &PrimaryRecord, handover: &Handover) -> bool {
     if let Some(upgrade) = input.state.switching() {
         return twins::all_are(input, upgrade, TwinState::Ready(handover.index));
     }
     if handover.target.as_ref() == Some(&input.me.name) || input.state.source.is_some() {
-        // An operator ordered a restart in place, or the cluster is to have no primary.
+        // An operator requested a restart in place, or the cluster is to have no primary.
         return true;
     }
     let may = |name: &MemberName| handover.target.as_ref().is_none_or(|target| target == name);
@@ -78,21 +79,21 @@ fn has_successor(input: &Input<'_>, record: &PrimaryRecord, handover: &Handover)
 }
 
 impl Local {
-    /// The pooler of one port runs, and does this.
+    /// Records the state of one port's running pooler.
     pub fn pool_reports(&mut self, report: PoolReport) {
         self.pool_ended(report.read_only);
         self.pools.push(report);
     }
 
-    /// The pooler of one port does not run.
+    /// Records that one port's pooler is not running.
     pub fn pool_ended(&mut self, read_only: bool) {
         self.pools.retain(|pool| pool.read_only != read_only);
     }
 }
 
-/// Whether the primary still waits for a pooler that has not paused for this handover.
+/// Asks the poolers to pause for this handover. Returns true while the primary still waits for one.
 fn are_busy(input: &Input<'_>, handover: &Handover, decision: &mut Decision) -> bool {
-    // A member that does not live has no clients to hold.
+    // A dead member has no clients to hold.
     let living = input.peers.keys().filter_map(|name| input.living(name));
     let mut pools = living
         .flat_map(|report| &report.pools)
@@ -111,8 +112,9 @@ fn are_busy(input: &Input<'_>, handover: &Handover, decision: &mut Decision) -> 
     input.now < until
 }
 
-/// The handover for which the poolers are to hold their clients, as the primary reports it. A member that is cut off from
-/// the Raft leader never applies the end of the handover, and has to take that from the reports too.
+/// The handover for which the poolers are to hold their clients, as the primary reports it. A
+/// member that is cut off from the Raft leader never applies the end of the handover, and has to
+/// take that from the reports too.
 pub fn paused_for<'a>(
     state: &crate::ClusterState,
     mut reports: impl Iterator<Item = &'a MemberReport> + Clone,

@@ -1,4 +1,5 @@
-//! What a member does when clients cannot commit or log in, and what it reports about that (decision 0048).
+//! What a member does when clients cannot commit or log in, and what it reports about that
+//! (decision 0048).
 
 use std::time::Duration;
 
@@ -14,13 +15,15 @@ use crate::{Epoch, Lsn, Reason, StartKind};
 
 /// A replica that was named primary may go this long without progress before it has opened.
 const OPENING_MAX: Duration = Duration::from_secs(60);
-/// The same for a restart in place, if a replica could take over instead. A restart loses nothing, so it gets more time.
+/// How long a restart in place may go without progress, if a replica could take over instead. A
+/// restart loses nothing, so it gets more time than a promotion.
 const RESTART_MAX: Duration = Duration::from_secs(120);
 
 /// The cause in the journal. The backoff finds earlier epochs by this text.
 const NO_LOGINS: &str = "new clients could not log in";
-/// How long a primary serves before it stops for failing logins, by the number of consecutive epochs that ended so. The
-/// cause may follow the clients from one primary to the next.
+/// How long a primary serves before it stops for failing logins, indexed by the number of
+/// consecutive epochs that ended for that reason. The cause may follow the clients from one primary
+/// to the next.
 const LOGIN_BACKOFF: [Duration; 4] = [
     Duration::ZERO,
     Duration::from_secs(30),
@@ -38,8 +41,8 @@ pub(super) const fn stall_max(record: &PrimaryRecord) -> Duration {
     }
 }
 
-/// Ends the epoch of a primary that cannot serve clients, if that is likely to help. Returns true while PostgreSQL is being
-/// stopped.
+/// Ends the epoch of a primary that cannot serve clients, if that is likely to help. Returns true
+/// while PostgreSQL is being stopped.
 pub(super) fn steps_down(
     input: &Input<'_>,
     record: &PrimaryRecord,
@@ -58,7 +61,8 @@ pub(super) fn steps_down(
             let ended_so = |entry: &&JournalEntry| matches!(&entry.cause, Cause::Released { why } if why == NO_LOGINS);
             let in_a_row = input.state.journal.iter().rev().take_while(ended_so);
             let backoff = LOGIN_BACKOFF[in_a_row.count().min(LOGIN_BACKOFF.len() - 1)];
-            // A restart ends the sessions that still work, and does not repair what other members have too.
+            // A restart disconnects the sessions that still work, and does not repair a fault that
+            // other members share.
             let is_shared = living(input).any(|report| report.health.logins_fail);
             input.now >= input.since.phase + backoff && (has_successor(input, record) || !is_shared)
         };
@@ -72,8 +76,8 @@ pub(super) fn steps_down(
     true
 }
 
-/// Returns true if a replica that was measured to work could be promoted without this member. It need not stream: a WAL
-/// sender may hang with the disk.
+/// Returns true if a replica that was measured to work could be promoted without this member. It
+/// need not stream: a WAL sender may hang with the disk.
 fn has_successor(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let on_line =
         |timeline| timeline == record.timeline || !record.opened && timeline == record.parent;
@@ -89,7 +93,8 @@ fn has_successor(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let end = end.unwrap_or_default().max(record.lsn);
     let has_enough = |report: &MemberReport| match input.state.promised() {
         Some(in_force) => {
-            // Only the number of answers matters: the candidate can fetch WAL that another replica has.
+            // Only the number of answers matters: the candidate can fetch WAL that another replica
+            // has.
             let answer = |report: &&MemberReport| SyncReport {
                 member: report.name.clone(),
                 end: Lsn::ZERO,
@@ -112,8 +117,8 @@ fn has_successor(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     })
 }
 
-/// Leaves a stopped PostgreSQL alone while its disk stalls, and returns true then. Starts would time out, and count as a
-/// fault of the data.
+/// Leaves a stopped PostgreSQL alone while its disk stalls, and returns true then. Starts would
+/// time out, and count as a fault of the data.
 pub(super) fn awaits_disk(input: &Input<'_>, decision: &mut Decision) -> bool {
     if input.local.tree != Tree::Empty || !input.local.health.io_stalls() {
         return false;
@@ -125,8 +130,9 @@ pub(super) fn awaits_disk(input: &Input<'_>, decision: &mut Decision) -> bool {
     true
 }
 
-/// Restarts a replica whose logins fail. Replicas go one at a time, by name, and wait while another one is not streaming:
-/// if a restart does not help, it takes away only one. Returns true while PostgreSQL is being stopped.
+/// Restarts a replica whose logins fail. Replicas go one at a time, by name, and wait while another
+/// one is not streaming: if a restart does not help, it takes away only one. Returns true while
+/// PostgreSQL is being stopped.
 pub(super) fn restarts_replica(
     input: &Input<'_>,
     record: &PrimaryRecord,
@@ -203,7 +209,8 @@ pub(super) fn report(input: &Input<'_>) -> HealthReport {
 }
 
 impl Local {
-    /// Carries out [`Action::Abandon`]: PostgreSQL counts as hung until it has exited, even if its disk comes back.
+    /// Carries out [`Action::Abandon`]: PostgreSQL counts as hung until it has exited, even if its
+    /// disk comes back.
     pub fn abandon(&mut self) {
         if matches!(self.tree, Tree::Primary { .. }) {
             self.abandoned = self.health.disk_problem().map(str::to_owned);

@@ -1,4 +1,4 @@
-//! What a decision is made from.
+//! The inputs of a decision.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::report::{MemberReport, MemberState};
 use crate::state::{Fitness, PrimaryRecord};
 use crate::{ClusterState, ForkId, Level, Lsn, MemberKind, MemberName, Mono, Nonce};
 
-/// A member that was not heard for this long does not live.
+/// A member that has been silent for this long counts as dead.
 const LIVES_FOR: Duration = Duration::from_secs(3);
 
 /// Everything that [`super::decide`] sees.
@@ -31,21 +31,21 @@ pub struct Input<'a> {
     pub local: &'a Local,
     /// The newest report of each other member.
     pub peers: &'a BTreeMap<MemberName, Heard>,
-    /// Values made for this decision.
+    /// Random and wall-clock values for this decision.
     pub fresh: &'a Fresh,
 }
 
 impl<'a> Input<'a> {
-    /// The report of another member, if it answers by the measure of the lease. Who leads, and what happens to data,
-    /// depends on these.
+    /// Another member's report, if it answered within half a lease. Elections and decisions about
+    /// data use these.
     pub(super) fn fresh(&self, name: &MemberName) -> Option<&'a MemberReport> {
         let heard = self.peers.get(name)?;
         let within = self.state.settings.lease().lease() / 2;
         heard.answers(self.now, within).then_some(&heard.report)
     }
 
-    /// The report of another member, if it lives. What members do for each other depends on these: a slow one goes on
-    /// to count.
+    /// Another member's report, if it is alive. Cooperation between members uses these, so that a
+    /// slow member still counts.
     pub(super) fn living(&self, name: &MemberName) -> Option<&'a MemberReport> {
         let heard = self.peers.get(name)?;
         heard.lives(self.now).then_some(&heard.report)
@@ -58,8 +58,8 @@ impl<'a> Input<'a> {
         self.local.grant.silent_at.map(|at| at + delay)
     }
 
-    /// Whether the member of `report` could take over from the primary of `record`, whose WAL ends at `end`, and would be
-    /// a good primary.
+    /// Whether the member of `report` could take over from the primary of `record`, whose WAL ends
+    /// at `end`, and would be a good primary.
     pub(super) fn is_successor(
         &self,
         report: &MemberReport,
@@ -78,8 +78,9 @@ impl<'a> Input<'a> {
             && lag.is_some_and(|lag| lag <= self.state.settings.max_lag_on_failover)
     }
 
-    /// What the data holds, once that is certain. Until replay has come to its end, the received WAL may have a newer
-    /// timeline or a fork id that does not show yet. Judged now, the data would count as having left the line.
+    /// The position of the local data, once it is certain. Until replay finishes, the received WAL
+    /// may hold a newer timeline or fork id that is not visible yet, and the data would wrongly
+    /// count as diverged.
     pub(super) fn settled(&self) -> Option<&Position> {
         let settled = self.local.settled.as_ref()?;
         let may_change = |unreplayed: Unreplayed| match self.state.fitness(&self.me.name, settled) {
@@ -99,7 +100,7 @@ pub struct Me {
     pub nonce: Nonce,
     /// Data or witness.
     pub kind: MemberKind,
-    /// The highest feature level that this program understands.
+    /// The highest feature level that this binary supports.
     pub knows: Level,
 }
 
@@ -116,14 +117,14 @@ pub struct Since {
     pub handover: Mono,
 }
 
-/// Values that the core cannot make itself.
+/// Values that the pure core cannot generate itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fresh {
     /// The fork id, for a promotion.
     pub fork_id: ForkId,
-    /// Wall clock for people, RFC 3339.
+    /// The wall clock for display, RFC 3339.
     pub at: String,
-    /// The same in seconds since 1970, for what operators planned for a time.
+    /// The wall clock in Unix seconds, for scheduled operations.
     pub wall_seconds: u64,
 }
 
@@ -132,30 +133,31 @@ pub struct Fresh {
 pub struct Heard {
     /// The report itself.
     pub report: MemberReport,
-    /// When the member was last heard.
+    /// The time of the last contact with the member.
     pub at: Mono,
-    /// Since when it has been heard without a gap.
+    /// The start of the current uninterrupted contact.
     pub since: Mono,
     /// Since when its address refuses connections, if it does.
     pub refused_at: Option<Mono>,
 }
 
 impl Heard {
-    /// A member that is heard again after a longer silence has come back.
+    /// After a longer silence, contact counts as interrupted.
     const GAP: Duration = Duration::from_millis(750);
 
-    /// Whether the member lives: what members do for each other, and whom they speak for, depends on this.
+    /// Whether the member is alive. This decides which members the others cooperate with and answer
+    /// for.
     pub fn lives(&self, now: Mono) -> bool {
         self.answers(now, LIVES_FOR)
     }
 
-    /// Whether the member was heard `within` this time, and does not refuse connections since.
+    /// Whether the member answered `within` this time, and has not refused connections since.
     fn answers(&self, now: Mono, within: Duration) -> bool {
         now < self.at + within && self.refused_at.is_none_or(|at| at < self.at)
     }
 
-    /// The new [`Heard::since`] of a member that is heard at `now`. It was last heard `at`; `refused` says whether its
-    /// address refused connections since.
+    /// The new [`Heard::since`] of a member that answers at `now`. `at` is the previous contact,
+    /// and `refused` is whether its address has refused connections since.
     pub fn since_after(since: Mono, at: Mono, refused: bool, now: Mono) -> Mono {
         if refused || now.since(at) > Self::GAP {
             now

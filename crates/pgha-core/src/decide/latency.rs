@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use crate::report::Facts;
 
-/// A step, such as the answer to a Revoke, takes about four round trips and two writes to a Raft store.
+/// A step, such as the answer to a Revoke, takes about four round trips and two writes to a Raft
+/// store.
 const ROUND_TRIPS: u32 = 4;
 const FSYNCS: u32 = 4;
 
 /// The value for [`super::Local::latency`], from the measurements of the members that answer.
 ///
-/// The farthest member counts, as it may have the most WAL. Of the disks the median counts: one that hangs must not
-/// delay its own replacement.
+/// The farthest member counts, as it may have the most WAL. Of the disks the median counts: one
+/// that hangs must not delay its own replacement.
 pub fn latency<'a>(members: impl IntoIterator<Item = &'a Facts>) -> Duration {
     let (mut round_trip_us, mut fsync_us) = (0, Vec::new());
     for facts in members {

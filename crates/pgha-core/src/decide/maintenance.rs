@@ -1,5 +1,4 @@
-//! What an operator ordered for this member's PostgreSQL: stopped until it is started again, restarted once, or copied
-//! anew.
+//! Maintenance that an operator requested for the local PostgreSQL: stop, restart or re-clone.
 
 use std::time::Duration;
 
@@ -8,10 +7,11 @@ use super::{Action, Data, Decision, Input, Tree, stop};
 use crate::report::{MemberState, Role};
 use crate::{Mono, Phase, Reason};
 
-/// A WAL receiver that can start is streaming by then.
+/// A WAL receiver that can start is streaming within this time.
 const RECEIVER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Keeps PostgreSQL stopped where an operator stopped it, or where this member was removed. True where that is so.
+/// Keeps PostgreSQL stopped, and returns true, if an operator stopped it or this member was
+/// removed.
 pub(super) fn stays_stopped(input: &Input<'_>, decision: &mut Decision) -> bool {
     let member = input.state.members.get(&input.me.name);
     let reason = match member {
@@ -28,7 +28,7 @@ pub(super) fn stays_stopped(input: &Input<'_>, decision: &mut Decision) -> bool 
             decision.is(Role::None, MemberState::Stopping, reason);
         }
         Tree::Primary { epoch, .. } => {
-            // The sessions get the message of a shutdown before they are closed.
+            // Sessions receive the shutdown message before they are closed.
             decision.act(Action::DrainGate(*epoch));
             stop(input, StopMode::Fast, decision);
             decision.is(Role::Primary, MemberState::Stopping, reason);
@@ -41,8 +41,8 @@ pub(super) fn stays_stopped(input: &Input<'_>, decision: &mut Decision) -> bool 
     true
 }
 
-/// Whether the primary is being stopped as well, and has not ended: a replica that stops first would lack the last
-/// WAL.
+/// Whether the primary is being stopped too and has not exited yet. A replica that stopped first
+/// would miss the last WAL.
 fn receives_the_rest(input: &Input<'_>) -> bool {
     let Phase::Primary(record) = &input.state.phase else {
         return false;
@@ -53,7 +53,7 @@ fn receives_the_rest(input: &Input<'_>) -> bool {
     stops.is_some_and(|member| member.tags.stopped) && ends
 }
 
-/// Restarts a standby that runs, where an operator ordered that. True while it stops.
+/// Restarts a running standby if an operator requested it. Returns true while it stops.
 pub(super) fn restarts(input: &Input<'_>, decision: &mut Decision) -> bool {
     let ordered = input.local.maintenance == Some(Maintenance::Restart);
     if ordered {
@@ -63,8 +63,9 @@ pub(super) fn restarts(input: &Input<'_>, decision: &mut Decision) -> bool {
     ordered
 }
 
-/// Restarts a standby whose binary was replaced and that has not streamed since `detached`. Each new WAL receiver loads the new
-/// `libpqwalreceiver.so`, which the old server may refuse. Returns true while it stops.
+/// Restarts a standby whose binary was replaced and that has not streamed since `detached`. Each
+/// new WAL receiver loads the new `libpqwalreceiver.so`, which the old server may refuse. Returns
+/// true while it stops.
 pub(super) fn restart_replaced(input: &Input<'_>, detached: Mono, decision: &mut Decision) -> bool {
     if !input.local.binary_replaced || !input.raft.quorum || input.state.paused {
         return false;
@@ -80,8 +81,8 @@ pub(super) fn restart_replaced(input: &Input<'_>, detached: Mono, decision: &mut
     true
 }
 
-/// Whether a PostgreSQL that ended without an order stays as it is: while the cluster is paused, an operator may have
-/// stopped it by hand to work on it.
+/// Returns true if a PostgreSQL that pgha did not stop must stay down. While the cluster is paused,
+/// an operator may have stopped it manually for maintenance.
 pub(super) fn was_left_stopped(input: &Input<'_>, decision: &mut Decision) -> bool {
     let is_left = input.state.paused && input.local.left_stopped;
     if is_left && matches!(input.local.data, Data::Cluster(_)) {

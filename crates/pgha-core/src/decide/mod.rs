@@ -1,4 +1,5 @@
-//! The one decision function: the same in the daemon, in the simulator and in the tests.
+//! The reconciliation and failover logic: one pure function, shared by the daemon, the simulator
+//! and the tests.
 //!
 //! Fencing comes first and from local facts alone, so it works without a quorum. Then every member
 //! reconciles its PostgreSQL with the replicated state, and the Raft leader plans what to propose.
@@ -57,13 +58,14 @@ use crate::report::{MemberState, Role};
 use crate::state::PrimaryRecord;
 use crate::{MemberKind, Mono, Phase, Reason, TimelineId};
 
-/// Without any event, look again after this long.
+/// The longest time between two decisions if no event occurs.
 const HOUSEKEEPING: Duration = Duration::from_secs(1);
-/// A fast stop that takes longer becomes an immediate one. On slow disks its checkpoint gets more time.
+/// A fast stop that takes longer becomes an immediate one. On slow disks its checkpoint gets more
+/// time.
 const FAST_STOP_MAX: Duration = Duration::from_secs(5);
 /// An immediate stop that takes longer becomes a kill.
 const IMMEDIATE_STOP_MAX: Duration = Duration::from_millis(500);
-/// The longest pause between two tries of something that fails.
+/// The longest delay between two retries.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// Decides what this member does now, and why.
@@ -78,7 +80,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
         reconcile(input, &mut decision);
         let is_standby = matches!(input.local.tree, Tree::Standby { .. });
         if input.local.hung && is_standby && decision.why.role == Role::Replica {
-            // What it answered last says nothing about now.
+            // The last probe result is stale.
             decision.is(Role::None, MemberState::Failed, Reason::Hung);
         }
     }
@@ -121,8 +123,8 @@ fn reconcile(input: &Input<'_>, decision: &mut Decision) {
     }
 }
 
-/// True while a job replaces the data: no other decision about the data is allowed then, whatever the phase (P4, P8). A
-/// copy or a rewind is cancelled once a later epoch has a primary.
+/// Returns true while a job replaces the data. No other decision about the data is allowed then, in
+/// any phase (P4, P8). A clone or rewind is cancelled once a later epoch has a primary.
 fn replacing(input: &Input<'_>, decision: &mut Decision) -> bool {
     let Some(job) = input.local.replacing() else {
         return false;
@@ -158,14 +160,14 @@ fn is_abandoned(input: &Input<'_>, kind: &JobKind) -> bool {
     *epoch != record.epoch
 }
 
-/// Whether `record` names this process. If it names an earlier process of this member, that epoch has no primary any
-/// more.
+/// Whether `record` names this process. If it names an earlier process of this member, that epoch
+/// has no primary any more.
 fn is_mine(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     record.node == input.me.name && record.nonce == input.me.nonce
 }
 
-/// Refuses data that is not this cluster's, in every phase: even a start as a standby would write into it. True where
-/// the data is refused.
+/// Refuses data of another cluster, in every phase, because even a start as a standby would write
+/// to it. Returns true if the data is refused.
 fn refuse_data(input: &Input<'_>, decision: &mut Decision) -> bool {
     let reason = match &input.local.data {
         Data::Unusable(reason) => *reason,
@@ -187,8 +189,9 @@ fn refuse_data(input: &Input<'_>, decision: &mut Decision) -> bool {
     true
 }
 
-/// Data that this member made while the cluster formed, and that never served, is not foreign: a copy may replace it.
-/// Nor is what the cluster had before it followed another one.
+/// Whether the data belongs to another cluster. Data that this member created during formation and
+/// that never served does not, so a clone may replace it. Nor does the data that the cluster had
+/// before it became a standby cluster.
 fn is_foreign(input: &Input<'_>, cluster: &DataCluster) -> bool {
     let mine = input.state.system_identifier;
     let found = cluster.system_identifier;
@@ -209,8 +212,8 @@ fn stops(input: &Input<'_>, decision: &mut Decision) -> bool {
             decision.is(Role::None, MemberState::Stopping, Reason::ShuttingDown);
         }
         Tree::Unknown | Tree::Empty => {
-            // A copy can be cancelled, as the old data is untouched. A cancelled rewind would leave no data to start
-            // from.
+            // A clone can be cancelled, because the old data is untouched. A cancelled rewind would
+            // leave no data to start from.
             let copying = |job: &&Job| matches!(job.kind, JobKind::Clone { .. }) && !job.cancelled;
             if input.local.replacing().filter(copying).is_some() {
                 decision.act(Action::CancelJob);
@@ -221,7 +224,7 @@ fn stops(input: &Input<'_>, decision: &mut Decision) -> bool {
     true
 }
 
-/// Orders a stop, and a harder one where the last has taken too long.
+/// Requests a stop, escalating the mode if the previous request has timed out.
 fn stop(input: &Input<'_>, mode: StopMode, decision: &mut Decision) {
     let mut mode = mode;
     if let Some((ordered, at)) = input.local.stopping {
@@ -240,8 +243,8 @@ fn stop(input: &Input<'_>, mode: StopMode, decision: &mut Decision) {
     decision.act(Action::Stop(mode));
 }
 
-/// Begins a job, unless one runs or the same one failed a moment ago. A `DetachAndReadEnd` must not wait, and cancels another
-/// job.
+/// Begins a job, unless one is running or the same one failed recently. A `DetachAndReadEnd` must
+/// not wait, and cancels any other job.
 fn begin(input: &Input<'_>, kind: JobKind, decision: &mut Decision) {
     if let Some(job) = &input.local.job {
         if job.kind != kind && kind == JobKind::DetachAndReadEnd {
@@ -254,9 +257,10 @@ fn begin(input: &Input<'_>, kind: JobKind, decision: &mut Decision) {
     }
 }
 
-/// Whether the job waits, as it failed a moment ago.
+/// Returns true, and schedules the retry, if the job is backing off after a failure.
 fn pauses(input: &Input<'_>, kind: &JobKind, decision: &mut Decision) -> bool {
-    // A copy after a failed rewind, or the reverse, begins without a pause. After three failures in a row both wait.
+    // A clone after a failed rewind, or the reverse, begins at once. After three consecutive
+    // failures both back off.
     let copies = |failure: &JobFailure| {
         failure.count > 2 && failure.kind.replaces_data() && kind.replaces_data()
     };
@@ -274,15 +278,15 @@ fn pauses(input: &Input<'_>, kind: &JobKind, decision: &mut Decision) -> bool {
     true
 }
 
-/// Starts PostgreSQL as a standby without upstream, unless that failed a moment ago.
+/// Starts PostgreSQL as a standby without an upstream, unless that failed recently.
 fn start_standby(input: &Input<'_>, pinned: Option<TimelineId>, decision: &mut Decision) {
     let made_in_vain = |data: &DataCluster| {
         let mine = input.state.system_identifier;
         mine.is_some_and(|mine| mine != data.system_identifier)
     };
     if matches!(&input.local.data, Data::Cluster(data) if made_in_vain(data)) {
-        // The cluster began with another member's data. The data here will be replaced by a copy, and is not served
-        // before.
+        // The cluster began with another member's data. The local data must be replaced by a clone
+        // before it is served.
         return decision.is(Role::None, MemberState::Stopped, Reason::WaitingForPrimary);
     }
     if let Some(until) = start_pause(input) {
@@ -294,7 +298,7 @@ fn start_standby(input: &Input<'_>, pinned: Option<TimelineId>, decision: &mut D
     decision.act(Action::StartStandby { pinned });
 }
 
-/// Until when the next start of PostgreSQL waits, as the last ones failed.
+/// When the backoff after failed starts of PostgreSQL expires, if it is still running.
 fn start_pause(input: &Input<'_>) -> Option<Mono> {
     let failures = &input.local.start_failures;
     let until = failures.at + backoff(failures.count);

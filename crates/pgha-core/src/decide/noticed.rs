@@ -1,10 +1,10 @@
-//! Notes when this member applied the states that a decision counts from. The daemon and the simulator both use this
-//! code.
+//! Tracks when this member applied the states from which decisions measure timeouts. Shared by the
+//! daemon and the simulator.
 
 use crate::decide::Since;
 use crate::{ClusterState, Command, Epoch, Mono, Phase};
 
-/// The applied state when it was last looked at, and since when it holds.
+/// The last observed epoch, phase and handover, and when each was applied.
 #[derive(Clone, Debug, Default)]
 pub struct Noticed {
     since: Since,
@@ -16,19 +16,19 @@ pub struct Noticed {
 }
 
 impl Noticed {
-    /// The times that a decision counts from.
+    /// The times from which a decision measures timeouts.
     pub const fn since(&self) -> Since {
         self.since
     }
 
-    /// `command` is proposed by this member.
+    /// Records that this member proposes `command`.
     pub fn proposes(&mut self, command: &Command, now: Mono) {
         if let Some(revoke) = command.revoke() {
             self.revoke = Some((revoke.expected, now));
         }
     }
 
-    /// Looks at the applied state. True where another phase has begun.
+    /// Observes the applied state. Returns true if a new phase has begun.
     pub fn look(&mut self, state: &ClusterState, now: Mono) -> bool {
         if self.epoch != state.epoch {
             self.epoch = state.epoch;
@@ -51,7 +51,7 @@ impl Noticed {
     }
 }
 
-/// A number for each phase. When it changes, [`Since::phase`] begins anew.
+/// A unique number for each phase. [`Since::phase`] is reset when it changes.
 const fn phase_number(phase: &Phase) -> u64 {
     match phase {
         Phase::Empty => 0,

@@ -1,4 +1,5 @@
-//! This process is named primary, or is to make the first data: collect the lease, start or promote, serve.
+//! Decisions of the member that is named primary or bootstraps the cluster: acquire the lease,
+//! start or promote, and serve.
 
 use std::time::Duration;
 
@@ -16,14 +17,14 @@ use crate::state::PrimaryRecord;
 use crate::{MemberName, Reason, StartKind};
 
 const DATA_GONE: &str = "its data directory is gone, or cannot be used";
-/// Time for a checkpoint to free WAL, or for a program to delete what it could not finish.
+/// Time for a checkpoint to free WAL, or for an application to delete its unfinished files.
 const EXHAUSTED_MAX: Duration = Duration::from_secs(10);
 
 pub(super) fn primary(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     let local = input.local;
     if record.epoch <= local.given_up {
-        // This process never serves that epoch again, and the Raft leader is about to end it. Without a quorum there is
-        // no Raft leader, and the data here can serve reads meanwhile.
+        // This process never serves that epoch again, and the Raft leader is about to end it.
+        // Without a quorum there is no Raft leader, and the data here can serve reads meanwhile.
         if !input.raft.quorum {
             return former_life(input, decision);
         }
@@ -74,8 +75,9 @@ fn waits_for_lease(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Dec
 fn start(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     decision.is(Role::None, MemberState::Starting, Reason::Starting);
     if input.local.served == Some(record.epoch) {
-        // PostgreSQL ran in this epoch and ended, or its start failed. The epoch ends with a release, or without one
-        // when its lease runs out. To renew the lease would keep the cluster without a primary for ever.
+        // PostgreSQL ran in this epoch and exited, or failed to start. The epoch ends with a
+        // release, or when its lease expires. Renewing the lease would leave the cluster without a
+        // primary forever.
         return decision.act(Action::DropLease);
     }
     match record.kind {
@@ -107,7 +109,8 @@ fn start(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
         }
         StartKind::Promotion => match &input.local.data {
             Data::Cluster(cluster) => start_standby(input, pin(input, cluster), decision),
-            // The data is being read, to find out whether the standby has to be pinned to its timeline.
+            // The data is being read, to find out whether the standby has to be pinned to its
+            // timeline.
             Data::Unknown => {}
             Data::Missing | Data::Unfinished | Data::Unusable(_) => {
                 give_up(input, record, DATA_GONE, decision);
@@ -116,15 +119,15 @@ fn start(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     }
 }
 
-/// Whether the data is no longer what the election chose. It may have less WAL: a record that was not received to its
-/// end is gone after a restart.
+/// Whether the data is no longer what the election chose. Less WAL is acceptable, because a
+/// partially received record is gone after a restart.
 fn has_departed(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let settled = input.local.settled.as_ref();
     settled.is_some_and(|now| now.timeline != record.parent || now.end > record.lsn)
 }
 
-/// The timeline to pin the standby to. Otherwise PostgreSQL would recover to the timeline of a history file that begins
-/// beyond the end of this data.
+/// The timeline to pin the standby to. Otherwise PostgreSQL would recover to the timeline of a
+/// history file that begins beyond the end of this data.
 fn pin(input: &Input<'_>, cluster: &DataCluster) -> Option<crate::TimelineId> {
     let settled = input.local.settled.as_ref();
     let own = settled.map_or(cluster.timeline, |position| position.timeline);
@@ -137,7 +140,8 @@ fn standby(input: &Input<'_>, record: &PrimaryRecord, pinned: bool, decision: &m
         return decision.is(Role::None, MemberState::Stopping, Reason::Starting);
     }
     if input.local.probe.is_none() {
-        // What the data holds may be known from before, but a promotion needs a PostgreSQL that answers.
+        // What the data holds may be known from before, but a promotion needs a PostgreSQL that
+        // answers.
         return decision.is(Role::None, MemberState::Promoting, Reason::Starting);
     }
     if input.local.settled.is_none() || input.local.upstream.is_some() {
@@ -207,7 +211,7 @@ fn running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
         .filter(|h| h.epoch == record.epoch);
     match handover {
         Some(handover) if handover::hands_over(input, record, handover, decision) => {}
-        // The time for a checkpoint before it is over.
+        // The deadline for a checkpoint before the demotion has passed.
         _ if input.state.source.is_some() => {
             decision.act(Action::DrainGate(record.epoch));
             stop(input, StopMode::Fast, decision);
@@ -219,20 +223,22 @@ fn running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     }
 }
 
-/// This host sorts differently, and found that out after it was named (P13). A first primary has the only data, and stays up
-/// so that an operator can rebuild the indexes. Any other one ends its epoch, as another member may sort alike.
+/// Keeps clients out after a collation mismatch that was found only after the election (P13). The
+/// first primary has the only data, and stays up so that an operator can rebuild the indexes. Any
+/// other ends its epoch, because another member's collation may match.
 fn keeps_clients_out(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     decision.is(Role::None, MemberState::Fenced, Reason::SortsDifferently);
-    // Until PostgreSQL answers, the finding is one of its last run.
+    // Until PostgreSQL answers, the finding dates from its previous run.
     let is_certain = input.local.probe.is_some();
     if (record.kind != StartKind::Initial && is_certain) || input.local.shutting_down {
         stop(input, StopMode::Fast, decision);
     }
 }
 
-/// Stops PostgreSQL cleanly while the lease lasts, if this member was asked to stop and no quorum renews the lease any
-/// more. There is no member to hand over to, and at the end of the lease PostgreSQL would be stopped in the middle of
-/// its work. Writes that it acknowledges until then are on this member alone.
+/// Stops PostgreSQL cleanly while the lease lasts, if this member was asked to stop and no quorum
+/// renews the lease any more. There is no member to hand over to, and at the end of the lease
+/// PostgreSQL would be stopped in the middle of its work. Writes that it acknowledges until then
+/// are on this member alone.
 fn leaves_nobody(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) -> bool {
     let Hold::Held(deadlines) = input.local.lease.hold else {
         return false;
@@ -250,8 +256,9 @@ fn leaves_nobody(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decis
     true
 }
 
-/// Stops a primary whose disk has been without its reserve for a while, if a replica with room keeps up. Commits wait
-/// here as soon as they need a new WAL file. Without such a replica the primary stays: it still serves reads.
+/// Stops a primary whose disk reserve has been exhausted for a while, if a replica with free space
+/// is caught up. Commits here block as soon as they need a new WAL file. Without such a replica the
+/// primary stays, because it still serves reads.
 fn makes_way(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) -> bool {
     let local = input.local;
     let lasts = input.now >= local.room_since + EXHAUSTED_MAX;
@@ -263,7 +270,7 @@ fn makes_way(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision)
     if !others.any(|report| input.is_successor(report, record, end)) {
         return false;
     }
-    // A fast stop sends the replicas the rest of the WAL, even if its checkpoint never ends.
+    // A fast stop sends the replicas the remaining WAL, even if its checkpoint never finishes.
     decision.act(Action::DrainGate(record.epoch));
     stop(input, StopMode::Fast, decision);
     decision.is(Role::Primary, MemberState::Stopping, Reason::Handover);
@@ -275,7 +282,7 @@ fn serve(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     let local = input.local;
     decision.is(Role::Primary, MemberState::Running, None);
     if local.stopping.is_some() {
-        // An order to stop cannot be taken back.
+        // A stop request cannot be withdrawn.
         return stop(input, StopMode::Fast, decision);
     }
     synchronous::tell(input, decision);
@@ -283,7 +290,7 @@ fn serve(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
         if synchronous::opens(input, record) {
             decision.act(Action::OpenGate(record.epoch));
         } else {
-            // Its standbys need all that follows to reach it.
+            // Do not return: the standbys need the steps below to connect.
             decision.is(Role::None, MemberState::Promoting, Reason::AwaitsStandbys);
         }
     }
@@ -332,8 +339,8 @@ pub(super) fn bootstrap(
         {
             decision.is(Role::None, MemberState::Starting, Reason::LeaseWait);
         }
-        // The data was taken away since the cluster was formed. No other member has it, and a new directory would
-        // make that look as if it had been empty.
+        // The data was removed after formation. No other member has it, and a new directory would
+        // pass the cluster off as empty.
         (Data::Missing | Data::Unfinished | Data::Cluster(_), Some(wanted)) => {
             decision.why.detail = Some(format!(
                 "the data that the cluster begins with, of system identifier {}, is not in postgres.data_dir any more: \

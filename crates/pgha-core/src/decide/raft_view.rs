@@ -10,15 +10,16 @@ use crate::{MemberName, Mono, RaftId};
 pub struct RaftFacts<'a> {
     /// The Raft leader, as far as it is known.
     pub leader: Option<MemberName>,
-    /// Whether that is this node.
+    /// Whether this node is the Raft leader.
     pub is_leader: bool,
-    /// Of the leader: a quorum answered lately. Of others: the leader was heard lately.
+    /// On the leader, whether a quorum answered recently. Elsewhere, whether the leader was in
+    /// contact recently.
     pub quorum_fresh: bool,
     /// Whether this node has applied everything that a Raft leader last reported as committed.
     pub caught_up: bool,
     /// The sets of voters of the membership that this node has applied.
     pub applied_voters: &'a [BTreeSet<RaftId>],
-    /// Those of the newest membership that it has stored, committed or not.
+    /// The voter sets of the newest stored membership, committed or not.
     pub effective_voters: &'a [BTreeSet<RaftId>],
     /// When this node last offered the leadership to another.
     pub transfer_tried: Option<Mono>,
@@ -29,11 +30,12 @@ pub struct RaftFacts<'a> {
 pub struct RaftView {
     /// The Raft leader.
     pub leader: Option<MemberName>,
-    /// Whether this member is the Raft leader, with a quorum that answered within the lease, and has applied everything
-    /// that is committed. With an old state it would propose changes that are out of date.
+    /// Whether this member is the Raft leader, with a quorum that answered within the lease, and
+    /// has applied everything that is committed. With an old state it would propose changes that
+    /// are out of date.
     pub leads: bool,
-    /// Whether the group works as far as this member can tell: it leads with a fresh quorum, or has
-    /// heard a leader lately.
+    /// Whether the group appears to work: this member leads with a fresh quorum, or had recent
+    /// contact with a leader.
     pub quorum: bool,
     /// The quorums of the voters.
     pub quorums: Quorums,
@@ -44,7 +46,7 @@ pub struct RaftView {
 }
 
 impl RaftView {
-    /// From the facts, and the names of the members that have one.
+    /// Builds the view. `name` resolves Raft ids to member names.
     pub fn new(facts: RaftFacts<'_>, name: impl Fn(RaftId) -> Option<MemberName>) -> Self {
         let voters: BTreeSet<_> = facts.effective_voters.iter().flatten().copied().collect();
         let sets = facts.applied_voters.iter().chain(facts.effective_voters);

@@ -1,5 +1,5 @@
-//! Whether the replica here may be read: a reader never finds rows that the cluster's line does not have, as far as
-//! this member can know.
+//! Whether the local replica may serve reads. As far as this member can know, readers never see
+//! rows outside the cluster's timeline history.
 
 use std::time::Duration;
 
@@ -9,10 +9,11 @@ use crate::report::Reading;
 use crate::state::PrimaryRecord;
 use crate::{Epoch, Lsn, Mono, Phase, TimelineId};
 
-/// Readers may stay for this long on a replica that does not follow the primary that serves. Then its data is too old.
+/// How long readers may stay on a replica that does not follow the serving primary. After that its
+/// data is too stale.
 pub const READ_ON_MAX: Duration = Duration::from_secs(20);
 
-/// What readers find on this replica.
+/// Whether this replica is current, behind, or must not be read.
 pub fn reading(input: &Input<'_>) -> Reading {
     let has_left = !is_on_line(input) || twins::is_outdated(input);
     if !replays(input.local) || has_left || may_have_a_tail(input) {
@@ -25,25 +26,27 @@ pub fn reading(input: &Input<'_>) -> Reading {
     }
 }
 
-/// What arrives at the readers of a replica of what is written.
+/// How much of the primary's writes is visible to a replica's readers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrives {
-    /// Nothing, as far as this member knows. Without a quorum it may be cut off, and the others write on.
+    /// Nothing is known to arrive. Without a quorum, this member may be partitioned while the
+    /// others keep writing.
     Nothing,
-    /// What is up to this position, of more that the primary has. The receiver of a replica whose WAL is gone streams too, for a
-    /// moment, and brings nothing.
+    /// Replayed up to this LSN, and the primary has more. The receiver of a replica whose WAL is
+    /// gone also streams briefly, without progress.
     UpTo(Lsn),
-    /// It has all that the primary has reported.
+    /// Everything that the primary has reported is replayed.
     All,
-    /// A quorum knows of no primary, so nothing is written. A member that was away may know of none for a moment.
+    /// A quorum knows of no primary, so nothing is written. A returning member may also briefly
+    /// know of none.
     NothingWritten,
 }
 
-/// What arrives here.
+/// The replay progress of the local replica.
 pub fn arrives(input: &Input<'_>) -> Arrives {
     let (epoch, end) = match (serving(input), &input.state.source) {
         (Some(record), _) => {
-            // By an older report a replica that was cut off would have everything.
+            // Against a stale report, a partitioned replica would seem caught up.
             let primary = input.living(&record.node);
             (record.epoch, primary.and_then(|primary| primary.received))
         }
@@ -56,7 +59,7 @@ pub fn arrives(input: &Input<'_>) -> Arrives {
     };
     let probe = input.local.probe.as_ref();
     let probe = probe.filter(|_| streams(input.local, epoch));
-    // Readers find what is replayed.
+    // Readers see only replayed WAL.
     match probe.map(|probe| probe.replayed) {
         Some(replayed) if end.is_some_and(|end| replayed >= end) => Arrives::All,
         Some(replayed) => Arrives::UpTo(replayed),
@@ -74,15 +77,17 @@ fn streams(local: &Local, epoch: Epoch) -> bool {
     local.detached_since.is_none() && upstream.is_some_and(|upstream| upstream.epoch == epoch)
 }
 
-/// Whether PostgreSQL answers as a standby, and nothing shows that it stops, is being promoted or has lost its data.
+/// Whether PostgreSQL answers as a standby, and nothing shows that it stops, is being promoted or
+/// has lost its data.
 fn replays(local: &Local) -> bool {
     let answers = local.probe.as_ref().is_some_and(|probe| probe.in_recovery) && !local.hung;
     let stays = local.stopping.is_none() && local.left_recovery.is_none() && !local.removed;
     answers && stays && matches!(local.tree, Tree::Standby { .. })
 }
 
-/// Whether this member was the last primary by its own state, and another member is in a later epoch already. The next primary
-/// may lack the last rows here, and the entry that says so has not arrived yet.
+/// Whether this member was the last primary according to its own state, while another member is
+/// already in a later epoch. The next primary may lack the last local rows, and the entry that
+/// shows this has not arrived yet.
 fn may_have_a_tail(input: &Input<'_>) -> bool {
     let state = input.state;
     let named = state.primary().map(|record| &record.node);
@@ -100,8 +105,9 @@ fn is_on_line(input: &Input<'_>) -> bool {
     let Some(position) = input.settled() else {
         return may_be_on_line(input.local, lineage, followed.unwrap_or(lineage.head));
     };
-    // Fitness to lead is not enough: it accepts this member's own interrupted promotion without the fork row, and a
-    // promotion by hand to the same timeline number looks the same.
+    // Fitness for promotion is not enough: it accepts this member's own interrupted promotion
+    // without the fork row, which is indistinguishable from a manual promotion to the same timeline
+    // id.
     let verdict = match followed {
         Some(timeline) => lineage.judge(position, timeline),
         None => lineage.may_lead(position),
@@ -109,9 +115,9 @@ fn is_on_line(input: &Input<'_>) -> bool {
     verdict == Verdict::OnLine
 }
 
-/// While the data is being read anew, the verdict from before it followed its last primary holds, unless that primary
-/// was promoted by hand meanwhile: then the WAL that it sent is of another timeline. If the data has WAL that is not
-/// replayed yet, rows of that timeline may still appear.
+/// While the data is being re-inspected, the verdict from before it followed its last primary
+/// holds, unless that primary was promoted manually meanwhile and sent WAL of another timeline. If
+/// WAL is not replayed yet, rows of that timeline may still appear.
 fn may_be_on_line(local: &Local, lineage: &Lineage, target: TimelineId) -> bool {
     let path = lineage.path_to(target).unwrap_or_default();
     let probed = local.probe.as_ref().map(|probe| probe.timeline);
@@ -119,19 +125,20 @@ fn may_be_on_line(local: &Local, lineage: &Lineage, target: TimelineId) -> bool 
     local.compared && local.settled.is_none() && known
 }
 
-/// The sessions that read on this replica.
+/// Tracks whether this replica admits read sessions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Readers {
     admitted: bool,
     current_at: Mono,
     /// When the replica was last up to date, unless its data was refused since.
     up_to_date_at: Option<Mono>,
-    /// What the present stream had brought last.
+    /// The last replay LSN seen on the current stream.
     arrived: Option<Lsn>,
 }
 
 impl Readers {
-    /// Whether the sessions may read now. While the replica falls behind, those that read already go on for a while.
+    /// Whether sessions may read now. When the replica falls behind, admitted readers get a grace
+    /// period.
     pub fn are_admitted(&mut self, reading: Reading, now: Mono) -> bool {
         if reading == Reading::Current {
             self.current_at = now;
@@ -144,8 +151,8 @@ impl Readers {
         self.admitted
     }
 
-    /// Until when load balancers may lead readers here: they have other replicas to choose from. The ports serve on, as
-    /// this may be the last replica that is left.
+    /// Until when load balancers, which have other replicas to choose from, may route readers here.
+    /// The ports keep serving, because this may be the last replica.
     pub fn are_welcome_until(
         &mut self,
         reading: Reading,

@@ -1,4 +1,5 @@
-//! Damaged pages: a primary hands over, and a replica is copied anew. Each takes a member that has proved clean (P13).
+//! Repairs page corruption: a primary switches over, and a replica re-clones. Both require a member
+//! with a clean scrub (P13).
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::{Command, Level};
 const RETRY_PAUSE: Duration = Duration::from_secs(300);
 const DEADLINE_MS: u64 = 20_000;
 
-/// The Raft leader orders a primary with damaged pages to hand over.
+/// On the Raft leader, proposes a switchover away from a primary with corrupt pages.
 pub(super) fn hand_over(
     input: &Input<'_>,
     reports: &Reports<'_>,
@@ -58,7 +59,8 @@ fn is_futile_switchover(entry: &JournalEntry) -> bool {
     entry.cause == Cause::Switchover && entry.primary == entry.previous_primary
 }
 
-/// A streaming replica with damaged pages orders a copy for itself. A delayed one does not: its past is what it is kept for.
+/// Re-clones a streaming replica with corrupt pages. A delayed replica is exempt, because its old
+/// data is its purpose.
 pub(super) fn copy_anew(input: &Input<'_>, primary: &MemberReport, decision: &mut Decision) {
     let local = input.local;
     let Some(damage) = local.flaws.damage.filter(|it| local.repaired != Some(*it)) else {
@@ -72,7 +74,7 @@ pub(super) fn copy_anew(input: &Input<'_>, primary: &MemberReport, decision: &mu
     }
 }
 
-/// Whether commits would wait for as long as the copy takes.
+/// Whether commits would block for the duration of the clone.
 fn holds_commits(input: &Input<'_>) -> bool {
     let settings = &input.state.settings;
     let others = input.state.data_members().filter(|(name, member)| {

@@ -16,7 +16,7 @@ use crate::profile::Readiness;
 use crate::report::{Facts, GrantReport, MemberReport};
 use crate::{Addresses, Epoch, Phase};
 
-/// From the start of a standby until it has caught up with its primary, where nothing is in the way.
+/// The time that a healthy standby needs after its start to catch up with its primary.
 pub const CATCHES_UP_WITHIN: Duration = Duration::from_secs(2);
 
 /// This member's report. `None` where the cluster does not know the member.
@@ -34,7 +34,8 @@ pub fn report(input: &Input<'_>, why: &Why) -> Option<MemberReport> {
         version: String::new(),
         addresses: Addresses::clone(&member.addresses),
         adopted: local.adopted,
-        // These are filled in where log and program are known. No decision uses them.
+        // The caller, which knows the Raft log and the binary, fills these in. No decision uses
+        // them.
         applied_index: 0,
         store_sequence: 0,
         is_busy: false,
@@ -53,8 +54,8 @@ pub fn report(input: &Input<'_>, why: &Why) -> Option<MemberReport> {
         state: why.state,
         reason: why.reason,
         detail: why.detail.clone(),
-        // Stopped data has a timeline as well. Without it the number of a member that was promoted by hand and stopped
-        // could be assigned again.
+        // Report the timeline of stopped data too. Otherwise the timeline id of a manually promoted
+        // and stopped member could be assigned again.
         timeline: probe
             .map(|probe| probe.timeline)
             .or_else(|| Some(local.settled.as_ref()?.timeline))
@@ -116,8 +117,9 @@ pub fn report(input: &Input<'_>, why: &Why) -> Option<MemberReport> {
     })
 }
 
-/// Whether a standby has just started, and still shows where its copy or its last run ended. Reported as lag, that
-/// would be 16 MiB on a cluster without any data: each copy makes its source begin another segment.
+/// Whether a standby has just started and still shows the position of its clone or last run. That
+/// would appear as 16 MiB of lag on an empty cluster, because each base backup forces a segment
+/// switch.
 fn has_just_started(input: &Input<'_>) -> bool {
     matches!(input.local.tree, Tree::Standby { since, .. } if input.now < since + CATCHES_UP_WITHIN)
 }
@@ -150,7 +152,8 @@ fn opened(input: &Input<'_>) -> Option<Opened> {
         Phase::Empty | Phase::Bootstrap { .. } => None,
     };
     let record = record.filter(|record| is_mine(input, record))?;
-    // The standbys follow a primary once the cluster knows where its timeline begins, and it may have to wait for them.
+    // The standbys follow a primary once the cluster knows where its timeline begins, and it may
+    // have to wait for them.
     let is_open = input.local.gate_open == Some(record.epoch);
     if record.opened || !(is_open || synchronous::awaits(input, record)) {
         return None;

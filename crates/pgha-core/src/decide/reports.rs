@@ -55,9 +55,9 @@ impl<'a> Reports<'a> {
             .max()
     }
 
-    /// Whether a quorum of the voters know all that the holder of `epoch` reported to them. Whichever quorum granted it
-    /// last, one of these voters was in it. If none of these has a report, there was no such quorum, and the holder
-    /// never served. Fewer voters than a quorum may have heard of it last long ago.
+    /// Whether a quorum of voters remembers everything that the holder of `epoch` reported to them.
+    /// This quorum overlaps the last one that granted the lease, so if none of them has a report,
+    /// the holder never served. A minority may have only stale information.
     pub(super) fn quorum_remembers(&self, epoch: Epoch) -> bool {
         let remembers = |name: &MemberName| {
             self.fresh(name)
@@ -68,8 +68,8 @@ impl<'a> Reports<'a> {
         quorums.reached(|id| voters.get(&id).is_some_and(remembers))
     }
 
-    /// Whether a voter that answers has not adopted the newest epoch yet: until then the old holder may still report to
-    /// it.
+    /// Whether a voter that answers has not adopted the newest epoch yet: until then the old holder
+    /// may still report to it.
     pub(super) fn a_voter_may_tell(&self) -> bool {
         let newest = self.input.state.epoch;
         let mut voters = self.input.raft.voters.values();

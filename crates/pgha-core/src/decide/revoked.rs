@@ -1,4 +1,4 @@
-//! Between two primaries: end the WAL receiver, then report the end of WAL.
+//! A member's part in a failover: stop the WAL receiver, then report the end of WAL.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use crate::Reason;
 use crate::report::{MemberState, Role};
 use crate::state::{Fitness, Revoked};
 
-/// A fenced primary waits this long for the election before it starts as a standby, as a restart in place would have to
-/// stop that standby first. The Raft leader's wait begins with the same Revoke. This one has to be longer than the Raft
-/// leader's longest, by the time that its decision takes to be committed and applied here. Otherwise the standby would
-/// start in the very moment in which the restart is decided.
+/// How long a fenced primary waits for the election before it starts as a standby, which a restart
+/// in place would have to stop again. It must exceed the Raft leader's longest wait, which begins
+/// with the same Revoke, by the time to commit and apply the decision. Otherwise the standby would
+/// start just as the restart is decided.
 const FORMER_PRIMARY_PATIENCE: Duration = TARGET_MAX.saturating_add(Duration::from_secs(2));
 
-/// Between two looks at data whose replay is held up.
+/// The interval between inspections of data whose replay is blocked.
 const REPLAY_PAUSE: Duration = Duration::from_secs(1);
 const REPLAY_HELD: &str = "what it received is not replayed yet, and may hold a newer timeline: \
     a session that reads, or recovery_min_apply_delay, holds replay up";
@@ -29,7 +29,8 @@ pub(super) fn revoked(input: &Input<'_>, revoked: &Revoked, decision: &mut Decis
     match &input.local.data {
         Data::Cluster(_) => {}
         Data::Missing => return decision.is(Role::None, MemberState::Stopped, Reason::DataMissing),
-        // There is no position to report. If the data can be repaired, it takes the next primary to do it.
+        // There is no position to report. If the data can be repaired, it takes the next primary to
+        // do it.
         Data::Unknown | Data::Unfinished | Data::Unusable(_) => return,
     }
     match &input.local.tree {
@@ -42,8 +43,9 @@ pub(super) fn revoked(input: &Input<'_>, revoked: &Revoked, decision: &mut Decis
     }
 }
 
-/// The entry names an earlier process of this member. So there is no primary, and this member must not follow itself.
-/// The Raft leader is about to end that epoch. This member prepares the report that it has to give then.
+/// Handles an entry that names an earlier process of this member. There is no primary then, and the
+/// member must not follow itself. The Raft leader is about to revoke the epoch, so the member
+/// prepares its report.
 pub(super) fn former_life(input: &Input<'_>, decision: &mut Decision) {
     decision.is(Role::None, MemberState::Stopped, Reason::NoPrimary);
     if refuse_data(input, decision) {
@@ -82,12 +84,12 @@ pub(super) fn settle(input: &Input<'_>, decision: &mut Decision) {
     leave_unfollowed(input, decision);
 }
 
-/// Stops a standby whose settings are too low, so that it starts with higher ones. Otherwise its replay never comes to
-/// its end, and it could neither follow nor be promoted. Without a quorum it has to do neither, and goes on serving
-/// reads.
+/// Stops a standby whose settings are too low, so that it restarts with higher ones. Otherwise
+/// replay never finishes, and it could neither follow nor be promoted. Without a quorum it needs
+/// neither, and keeps serving reads.
 pub(super) fn starts_with_higher_settings(input: &Input<'_>, decision: &mut Decision) -> bool {
     let probe = input.local.probe.as_ref();
-    // A restart by itself is what a pause is to prevent.
+    // A paused cluster must not restart PostgreSQL automatically.
     let may = input.raft.quorum && !input.state.paused;
     let starts = may && probe.is_some_and(|probe| probe.settings_too_low);
     if starts {
@@ -97,14 +99,14 @@ pub(super) fn starts_with_higher_settings(input: &Input<'_>, decision: &mut Deci
     starts
 }
 
-/// Stops a standby that has not left its primary after more than one order to do so. PostgreSQL starts without a receiver, whatever
-/// kept it from taking other settings. After that there is nothing left to leave, so this costs one restart.
+/// Stops a standby that has repeatedly failed to detach from its primary. PostgreSQL starts without
+/// a WAL receiver, whatever kept it from reloading its settings, so one restart is enough.
 pub(super) fn lets_go_by_a_start(input: &Input<'_>, decision: &mut Decision) -> bool {
     const TRIES_MIN: u32 = 2;
     let Tree::Standby { since, .. } = input.local.tree else {
         return false;
     };
-    // One that is not consistent yet would begin its replay anew.
+    // A standby that is not consistent yet would have to repeat its replay.
     let follows = input.local.upstream.is_some() && input.local.probe.is_some();
     let may = input.raft.quorum && !input.state.paused && follows;
     let in_vain = input.local.failed.as_ref().filter(|failure| {
@@ -121,7 +123,7 @@ pub(super) fn lets_go_by_a_start(input: &Input<'_>, decision: &mut Decision) -> 
     true
 }
 
-/// Whether the data was read a moment ago, and had WAL that was not replayed yet.
+/// Returns true, and schedules the next check, if a recent inspection found unreplayed WAL.
 fn awaits_replay(input: &Input<'_>, decision: &mut Decision) -> bool {
     let local = input.local;
     let read = local.settled.as_ref().and(local.unreplayed);
@@ -134,10 +136,10 @@ fn awaits_replay(input: &Input<'_>, decision: &mut Decision) -> bool {
     input.now < until
 }
 
-/// Drops the slots of a member that cannot become primary, as its data left the line or was promoted by hand. A replica
-/// that still takes this member for the primary would leave the line as well, and after a promotion by hand there might
-/// be no member left that can prove its data. Without a slot here the replica cannot attach. Until this member knows
-/// that its data left the line, the replica still can.
+/// Drops the slots of a member whose data has diverged or was promoted manually. A replica that
+/// still takes it for the primary would diverge too, and after a manual promotion no member might
+/// be left that can prove its data. Without a slot the replica cannot attach, though it still can
+/// until this member detects the divergence.
 pub(super) fn leave_unfollowed(input: &Input<'_>, decision: &mut Decision) {
     let settled = input.settled();
     let fitness = settled.map(|position| input.state.fitness(&input.me.name, position));
@@ -146,7 +148,8 @@ pub(super) fn leave_unfollowed(input: &Input<'_>, decision: &mut Decision) {
     }
 }
 
-/// Drops the slots of an earlier primary: no replica may read them again, and they keep WAL for as long as they exist.
+/// Drops the slots of an earlier primary: no replica may read them again, and they keep WAL for as
+/// long as they exist.
 pub(super) fn drop_slots(input: &Input<'_>, decision: &mut Decision) {
     let probe = input.local.probe.as_ref();
     if probe.is_some_and(|probe| !probe.slots.is_empty()) {
@@ -156,9 +159,8 @@ pub(super) fn drop_slots(input: &Input<'_>, decision: &mut Decision) {
 
 fn awaits_restart(input: &Input<'_>, revoked: &Revoked, decision: &mut Decision) -> bool {
     let until = input.since.phase + FORMER_PRIMARY_PATIENCE + input.local.latency * 2;
-    // A member that cannot report as the fenced primary has to report as a standby, and the election waits for it
-    // meanwhile.
-    // The lead seals its twin by what its own standby shows.
+    // A member that cannot report as the fenced primary must report as a standby, and the election
+    // waits for it. The subscriber needs its own standby for the cutover proof.
     let seals = input
         .state
         .switching()

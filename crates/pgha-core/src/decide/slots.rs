@@ -1,5 +1,5 @@
-//! Which slots a member keeps for those that replicate from it, or may do so. A slot keeps WAL, and with
-//! `hot_standby_feedback` dead rows too, for as long as it exists.
+//! Which slots a member keeps for those that replicate from it, or may do so. A slot keeps WAL, and
+//! with `hot_standby_feedback` dead rows too, for as long as it exists.
 
 use std::time::Duration;
 
@@ -8,13 +8,14 @@ use crate::report::{MemberReport, MemberState, SlotReport};
 use crate::state::PrimaryRecord;
 use crate::{Lsn, Member, MemberName};
 
-/// A member that has not answered for this long is away: no slot is made for it until it answers again.
+/// A member that has not answered for this long is absent. No slot is created for it until it
+/// answers again.
 const AWAY_AFTER: Duration = Duration::from_secs(10);
 
-/// So much more WAL than its member needs may a slot keep that the member does not read: to move it costs a query.
+/// How many bytes an unused slot may lag behind its member. Advancing it costs a query.
 const BEHIND_MAX: u64 = 16 << 20;
 
-/// The slots of the primary: one for each other member.
+/// Keeps one slot on the primary for each other member.
 pub(super) fn on_primary(
     input: &Input<'_>,
     record: &PrimaryRecord,
@@ -24,8 +25,8 @@ pub(super) fn on_primary(
     keep(input, record, probe, |_| true, decision);
 }
 
-/// The slots of a replica: for the members that an operator told to stream from it. Those of an earlier primary are
-/// dropped: no replica may read them again, and they keep WAL for as long as they exist.
+/// Keeps slots on a replica for the members that cascade from it. Slots from its time as primary
+/// are dropped: no replica may use them again, and they retain WAL.
 pub(super) fn on_replica(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     let follows = |member: &Member| member.tags.replicate_from.as_ref() == Some(&input.me.name);
     if let Some(probe) = &input.local.probe {
@@ -33,7 +34,7 @@ pub(super) fn on_replica(input: &Input<'_>, record: &PrimaryRecord, decision: &m
     }
 }
 
-/// Makes the slots that are missing, and drops those that no member can use or that are kept for no longer.
+/// Creates missing slots, and drops those that are unusable or have expired.
 fn keep(
     input: &Input<'_>,
     record: &PrimaryRecord,
@@ -58,7 +59,7 @@ fn keep(
     let mut present: Vec<&String> = probe.slots.iter().map(|slot| &slot.name).collect();
     present.sort_unstable();
     if wanted.iter().any(lost) {
-        // No replica can use a lost slot again: it has to be dropped before it can be made anew.
+        // A lost slot is unusable, and must be dropped before it can be recreated.
         wanted.retain(|name| !lost(name));
         decision.act(Action::KeepSlots(wanted));
     } else if present.iter().copied().ne(wanted.iter()) {
@@ -68,9 +69,9 @@ fn keep(
     }
 }
 
-/// Moves the slots that are to keep no WAL: those of members that stream from another member, and with `use_slots` off
-/// those of members that are away. These slots stay all the same. An earlier primary has none of their names, so no
-/// replica can follow it by mistake.
+/// Advances the slots that should retain no WAL: those of members that stream from elsewhere and,
+/// with `use_slots` off, those of absent members. The slots are still kept, because an earlier
+/// primary lacks their names, which stops replicas from following it by mistake.
 fn advance(input: &Input<'_>, record: &PrimaryRecord, probe: &Probe, decision: &mut Decision) {
     let elsewhere = input
         .peers
@@ -118,11 +119,12 @@ fn unread<'a>(
         .map(move |slot| (slot.name.clone(), end))
 }
 
-/// Whether `member` is to have a slot. One that is away keeps the slot that it has for `slot_ttl`. It gets no new one:
-/// the WAL before it is gone, so the member copies the data anyway, and the slot would fill the disk for nothing.
+/// Whether `member` should have a slot. An absent member keeps its slot for `slot_ttl` but gets no
+/// new one: the earlier WAL is gone, so it must re-clone anyway, and the slot would only fill the
+/// disk.
 fn is_kept(input: &Input<'_>, member: &MemberName, exists: bool) -> bool {
     let heard = input.peers.get(member).map(|heard| heard.at);
-    // A primary that has just begun does not know how long the others were away before.
+    // A new primary does not know how long the others had been absent.
     let away = input
         .now
         .since(heard.unwrap_or_default().max(input.since.phase));
@@ -134,7 +136,7 @@ fn is_kept(input: &Input<'_>, member: &MemberName, exists: bool) -> bool {
     }
 }
 
-/// Whether the slot keeps more WAL than the disk has room for, while its member does not read it.
+/// Whether the slot of an absent or stopped member retains more WAL than the disk can spare.
 fn overfills(input: &Input<'_>, probe: &Probe, member: &MemberName, slot: &SlotReport) -> bool {
     let kept = slot.restart_lsn.map(|lsn| lsn.bytes_behind(probe.received));
     let is_stopped = |report: &MemberReport| report.state == MemberState::Stopped;

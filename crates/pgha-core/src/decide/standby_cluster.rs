@@ -1,5 +1,5 @@
-//! A cluster that follows another one: one data member is a replica of the source, and the others of that
-//! member. Data that left the source's line is rewound to it, or copied anew.
+//! A standby cluster, for disaster recovery: one data member replicates from the source, and the
+//! others from that member. Data that diverged from the source's history is rewound or re-cloned.
 
 use std::time::Duration;
 
@@ -16,14 +16,15 @@ use crate::lineage::Verdict;
 use crate::report::{MemberReport, MemberState, Role};
 use crate::{MemberName, Reason, Source};
 
-/// A source that has not answered for this long is away: no member begins anything with it.
+/// A source that has not answered for this long is unreachable, and no member starts any work with
+/// it.
 const SOURCE_HEARD_MAX: Duration = Duration::from_secs(10);
 /// If the receiver has not streamed for this long, the data is read again to find out why.
 const DETACHED_MAX: Duration = Duration::from_secs(15);
-/// Rewinds that fail in a row before the data is copied anew, and starts that fail.
+/// Consecutive failed rewinds, or failed starts, before the data is re-cloned.
 const FAILURES_MAX: u32 = 3;
 
-/// A member keeps no slot for the others, and has this much WAL all the same.
+/// How much WAL a relay is assumed to retain. It keeps no slots for the other members.
 const RELAY_APART_MAX: u64 = 64 << 20;
 
 pub(super) fn follow(input: &Input<'_>, source: &Source, decision: &mut Decision) {
@@ -54,13 +55,13 @@ fn is_given_up(input: &Input<'_>, data: &DataCluster) -> bool {
     ours.is_some_and(|ours| ours != data.system_identifier)
 }
 
-/// The source as it answered a moment ago.
+/// The source's last answer, if it is recent.
 pub(super) fn heard<'a>(input: &'a Input<'_>) -> Option<&'a SourceSeen> {
     let seen = input.local.source.as_ref()?;
     (input.now < seen.at + SOURCE_HEARD_MAX).then_some(seen)
 }
 
-/// The same, if the members have taken its line over.
+/// The source's recent answer, if the cluster has adopted its timeline history.
 fn present<'a>(input: &'a Input<'_>, source: &Source) -> Option<&'a SourceSeen> {
     let seen = heard(input)?;
     let is_named = source.addresses.contains(&seen.address);
@@ -79,7 +80,7 @@ fn stopped(input: &Input<'_>, source: &Source, decision: &mut Decision) {
         return copy(input, source, Reason::StartFailed, decision);
     }
     if input.local.rewound.is_some() {
-        // It is consistent once it has the source's WAL up to the end of the rewind.
+        // Rewound data is consistent once it has the source's WAL up to the end of the rewind.
         match from_source(input, source) {
             Some(upstream) => decision.act(Action::StartAttached(upstream)),
             None => awaits(input, source, decision),
@@ -176,7 +177,8 @@ fn upstream(input: &Input<'_>, source: &Source) -> Option<Upstream> {
     from_source(input, source).filter(|_| named.is_none() || !own.tags.no_fallback)
 }
 
-/// The first member by name that streams from the source: so the WAL crosses the distance once.
+/// The first member by name that streams from the source. The others stream from it, so WAL crosses
+/// between sites only once.
 fn relay<'a>(input: &Input<'a>) -> Option<&'a MemberName> {
     let (state, local) = (input.state, input.local);
     let earlier = state
@@ -195,7 +197,8 @@ fn relay<'a>(input: &Input<'a>) -> Option<&'a MemberName> {
     })
 }
 
-/// Whether the last upstream was a member that no operator has named. The source may still have the WAL that it lacked.
+/// Whether the last upstream was a member that no operator has named. The source may still have the
+/// WAL that it lacked.
 fn has_left_relay(input: &Input<'_>) -> bool {
     let (members, left) = (&input.state.members, input.local.left_upstream.as_ref());
     let named = members
@@ -214,12 +217,12 @@ fn from_source(input: &Input<'_>, source: &Source) -> Option<Upstream> {
     })
 }
 
-/// The source among the members: no member's name has a port.
+/// Names the source by its address. This cannot collide, because no member name has a port.
 fn node(seen: &SourceSeen) -> MemberName {
     MemberName(seen.address.clone())
 }
 
-/// The report of a member that streams the cluster's line.
+/// The report of a member that is streaming the cluster's data.
 fn streams<'a>(input: &'a Input<'_>, name: &MemberName) -> Option<&'a MemberReport> {
     input.living(name).filter(|report| {
         report.state == MemberState::Streaming
@@ -254,8 +257,8 @@ fn rewind(input: &Input<'_>, source: &Source, decision: &mut Decision) {
     begin(input, kind, decision);
 }
 
-/// Copies the data, one member after the other in the order of their names: the first from the source, the others from a
-/// member that streams, so that the data comes only once from the other place.
+/// Clones the data, one member at a time by name. The first clones from the source and the others
+/// from a streaming member, so the data crosses between sites only once.
 fn copy(input: &Input<'_>, source: &Source, why: Reason, decision: &mut Decision) {
     let seen = present(input, source);
     let wants = |name: &MemberName| input.living(name).is_some_and(|report| report.wants_clone);
@@ -297,7 +300,8 @@ fn copy(input: &Input<'_>, source: &Source, why: Reason, decision: &mut Decision
     }
 }
 
-/// What the Raft leader proposes: no election, and the line of the source as soon as a member has seen it.
+/// On the Raft leader: instead of an election, proposes the source's timeline history as soon as a
+/// member has seen it.
 pub(super) fn take_over(
     input: &Input<'_>,
     reports: &Reports<'_>,

@@ -1,4 +1,5 @@
-//! What the data of this member has: its answer to a Revoke, and the WAL that it gives up to go back to the line.
+//! This member's WAL position for an election, and the WAL that it discards to rejoin the cluster's
+//! timeline history.
 
 use std::collections::BTreeMap;
 
@@ -18,15 +19,15 @@ pub(super) fn lost(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
     untold(input).or_else(|| known().filter(|lost| !told(input, lost)))
 }
 
-/// The first loss that the journal does not have yet, of those that only this member knows of, from data that it is
-/// about to give up.
+/// The first unjournaled loss that only this member knows of, from data that it is about to
+/// discard.
 pub(super) fn untold(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
     let all = [about_to_be_lost(input), lost_with_data(input)];
     let exchanges = (input.local.job.as_ref()).is_some_and(|job| job.kind == JobKind::Exchange);
     let mut all = all
         .into_iter()
         .flatten()
-        // The positions of the former data are not those of the cluster's line.
+        // LSNs of the pre-upgrade data do not belong to the cluster's history.
         .filter(|_| !is_outdated(input) && !exchanges)
         .map(|lost| to_the_page(input, lost));
     all.find(|lost| !told(input, lost))
@@ -36,7 +37,7 @@ fn told(input: &Input<'_>, (epoch, range): &(Epoch, LostRange)) -> bool {
     input.state.has_journaled(*epoch, range, &input.me.name)
 }
 
-/// The WAL that this member has beyond the line that it is about to go back to.
+/// The WAL that this member has beyond the history that it is about to rejoin.
 fn about_to_be_lost(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
     let record = input.state.primary().filter(|record| record.opened)?;
     input
@@ -45,8 +46,8 @@ fn about_to_be_lost(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
         .given_up(input.settled()?, record.timeline)
 }
 
-/// The WAL that this member had beyond the line as primary, if only the WAL files could still be read. No other member
-/// can report it (P3).
+/// The WAL that this member wrote as primary beyond the cluster's history, if only its WAL files
+/// were still readable. No other member can report it (P3).
 fn lost_with_data(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
     let record = input.state.primary().filter(|record| record.opened)?;
     let (timeline, end) = input.local.gone?;
@@ -54,9 +55,10 @@ fn lost_with_data(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
     input.state.lineage.given_up(&position, record.timeline)
 }
 
-/// Extends the range to the end of its last page, which the primary may have reported as flushed. PostgreSQL flushes a
-/// full page even if the last record on it continues on the next page. If the primary crashes before it has written the
-/// rest of that record, its WAL ends before the record, short of the position that it reported.
+/// Extends the range to the end of its last page, which the primary may have reported as flushed.
+/// PostgreSQL flushes a full page even if the last record on it continues on the next page. If the
+/// primary crashes before it has written the rest of that record, its WAL ends before the record,
+/// short of the position that it reported.
 fn to_the_page(input: &Input<'_>, (epoch, range): (Epoch, LostRange)) -> (Epoch, LostRange) {
     let page = input.local.wal_page_bytes;
     let to = match range.to.0.checked_next_multiple_of(page) {
@@ -66,8 +68,8 @@ fn to_the_page(input: &Input<'_>, (epoch, range): (Epoch, LostRange)) -> (Epoch,
     (epoch, LostRange { to, ..range })
 }
 
-/// This member's answer to the current Revoke, once it can give one: the new epoch is on disk, and no WAL can be
-/// received any more. Before that its end of WAL could grow after the report.
+/// This member's answer to the current Revoke, once it can give one: the new epoch is on disk, and
+/// no WAL can be received any more. Before that its end of WAL could grow after the report.
 pub fn standing(input: &Input<'_>) -> Option<Standing> {
     let Phase::Revoked(revoked) = &input.state.phase else {
         return None;
@@ -99,8 +101,8 @@ pub fn standing(input: &Input<'_>) -> Option<Standing> {
     };
     match &local.tree {
         Tree::Unknown => None,
-        // As primary, a member whose PostgreSQL hangs would not get its lease, and the next election would choose it
-        // again.
+        // As primary, a member whose PostgreSQL hangs would not get its lease, and the next
+        // election would choose it again.
         Tree::Standby { .. } if local.hung => None,
         // It is being stopped, and reports what is left after that.
         Tree::Primary { epoch, .. } if !may_resume(input, *epoch) => None,
@@ -133,9 +135,9 @@ pub fn standing(input: &Input<'_>) -> Option<Standing> {
     }
 }
 
-/// The epoch that was revoked, if the data here served it on a timeline of the cluster's line. A promotion that never
-/// opened does not count: its data may still be on the parent timeline, and to start that as primary would make a
-/// second line with the same timeline number.
+/// The record of the revoked epoch, if the local data served it on a timeline of the cluster's
+/// history. A promotion that never opened does not count: its data may still be on the parent
+/// timeline, and starting it as primary would fork the history under the same timeline id.
 pub(super) fn former<'a>(input: &Input<'_>, revoked: &'a Revoked) -> Option<&'a PrimaryRecord> {
     revoked.previous.as_ref().filter(|previous| {
         let has_served = is_mine(input, previous)
@@ -146,7 +148,7 @@ pub(super) fn former<'a>(input: &Input<'_>, revoked: &'a Revoked) -> Option<&'a 
     })
 }
 
-/// A position on the cluster's own timeline of that number.
+/// Builds a position on the cluster's own timeline with this id.
 fn line_until(input: &Input<'_>, timeline: TimelineId, end: Lsn) -> Position {
     let lineage = &input.state.lineage;
     let path = lineage.path_to(timeline).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Synchronous replication: tells PostgreSQL which standbys to wait for, and says when a primary may open.
+//! Synchronous replication: configures which standbys PostgreSQL waits for, and decides when a
+//! primary may open.
 
 use std::time::Duration;
 
@@ -8,12 +9,12 @@ use crate::report::Standbys;
 use crate::state::PrimaryRecord;
 use crate::sync::may_open;
 
-/// A walsender that may act on an older set this long after the newest was given has to begin anew: a changed count does
-/// not show in it.
+/// A walsender that may still use an older set this long after a change is restarted, because a
+/// changed count is not visible in its status.
 const UNPROVEN_MAX: Duration = Duration::from_millis(300);
 
-/// Tells PostgreSQL which standbys to wait for. A standby only has to know that there will be some: its backends must
-/// wait from the moment in which it is promoted.
+/// Configures which standbys PostgreSQL waits for. A standby only needs to know that there will be
+/// some, so that its backends wait as soon as it is promoted.
 pub(super) fn tell(input: &Input<'_>, decision: &mut Decision) {
     let local = &input.local.synchronous;
     let Some(probe) = &input.local.probe else {
@@ -40,13 +41,15 @@ pub(super) fn tell(input: &Input<'_>, decision: &mut Decision) {
     }
 }
 
-/// Whether a primary may open. What it has from before may not be on any standby, and clients could read it.
+/// Whether a primary may open its gate. Its existing commits may not be on any standby yet, and
+/// clients could read them.
 pub(super) fn opens(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let local = &input.local.synchronous;
     let set = input.state.sync_set();
     let is_told = local.waits_for(&set);
     if record.kind == StartKind::Reinstatement && input.local.gate_open.is_some() {
-        // It has served and did not stop: what waited for a standby waits on, and shows to no client.
+        // It has served without a restart, so unconfirmed commits are still waiting and invisible
+        // to clients.
         return is_told;
     }
     let (Some(probe), Some(begun_at)) = (&input.local.probe, local.begun_at) else {
@@ -82,7 +85,8 @@ pub(super) fn standbys(input: &Input<'_>) -> Option<Standbys> {
             |written| in_force.is_done(&local.walsenders(probe), &local.checkpointer(), written);
         local.waits_for(in_force.newest()) && local.written.is_some_and(is_done)
     });
-    // Until the gate opens, the number is still that of the epoch before, and would be journaled for this one.
+    // Until the gate opens, the number is still that of the epoch before, and would be journaled
+    // for this one.
     let is_open = input.local.gate_open == Some(input.state.epoch);
     Some(Standbys {
         done: done.map(|synchronous| synchronous.index),

@@ -1,4 +1,4 @@
-//! What a member does about a change of PostgreSQL's major version, and what it knows of the twins.
+//! A member's part in a major upgrade, and what it knows about the shadow instances.
 
 use super::local::{JobKind, StopMode};
 use super::{Data, Decision, Input, Tree, begin, stop};
@@ -7,14 +7,15 @@ use crate::settings::SyncMode;
 use crate::upgrade::{TwinReport, TwinState, Upgrade};
 use crate::{MemberName, Reason};
 
-/// Whether the data here is what the cluster had before it changed its version.
+/// Whether the local data predates the cluster's cutover to another major version.
 pub(super) fn is_outdated(input: &Input<'_>) -> bool {
     let state = input.state;
     let given_up = matches!(&input.local.data, Data::Cluster(data) if state.given_up.contains(&data.system_identifier));
     given_up && state.major.is_some()
 }
 
-/// Puts the twin in the place of outdated data. True until that is done; without a twin the data is copied afterwards.
+/// Replaces outdated data with the shadow. Returns true until that is done. Without a shadow, the
+/// data is cloned afterwards.
 pub(super) fn exchanges(input: &Input<'_>, decision: &mut Decision) -> bool {
     let (local, state) = (input.local, input.state);
     if !is_outdated(input) || local.exchanged == state.system_identifier {
@@ -22,7 +23,8 @@ pub(super) fn exchanges(input: &Input<'_>, decision: &mut Decision) -> bool {
     }
     decision.is(Role::None, MemberState::Stopping, Reason::VersionChanges);
     match local.tree {
-        // A state that is being replayed may name data that the cluster has left again.
+        // While the Raft log is being replayed, the state may name data that the cluster has since
+        // retired.
         _ if local.adopted > state.epoch => {}
         // No election waits for this data, and a checkpoint would keep the clients waiting.
         Tree::Standby { .. } | Tree::Primary { .. } => stop(input, StopMode::Immediate, decision),
@@ -32,7 +34,7 @@ pub(super) fn exchanges(input: &Input<'_>, decision: &mut Decision) -> bool {
     true
 }
 
-/// What a member that lives reports of its twin.
+/// A live member's report of its shadow.
 pub(super) fn twin_of<'a>(
     input: &Input<'a>,
     upgrade: &Upgrade,
@@ -45,8 +47,8 @@ pub(super) fn twin_of<'a>(
     twin.filter(|twin| twin.index == upgrade.index)
 }
 
-/// What the members report whose twins are waited for, beside the lead. None where the new version would have no replica although
-/// the old one has. The way back is for a bad day, and does without.
+/// The reports of the standby shadows that the cutover waits for. `None` if the new version would
+/// have no replica although the old one has. A rollback is an emergency, and needs none.
 pub(super) fn standbys<'a>(
     input: &Input<'a>,
     upgrade: &Upgrade,
@@ -69,7 +71,8 @@ pub(super) fn standbys<'a>(
     (may_be_alone || !twins.is_empty()).then_some(twins)
 }
 
-/// Whether the [`standbys`] have the data of the lead's twin, and are as `is_so` asks.
+/// Whether all [`standbys`] have the data of the subscriber's shadow, in a state that satisfies the
+/// predicate.
 pub(super) fn standbys_are(
     input: &Input<'_>,
     upgrade: &Upgrade,
@@ -80,7 +83,7 @@ pub(super) fn standbys_are(
     standbys(input, upgrade).is_some_and(|twins| twins.iter().all(|twin| twin.is_some_and(fits)))
 }
 
-/// Whether the lead's twin and its standbys are all in this state.
+/// Whether the subscriber's shadow and its standbys are all in this state.
 pub(super) fn all_are(input: &Input<'_>, upgrade: &Upgrade, state: TwinState) -> bool {
     let lead = twin_of(input, upgrade, &upgrade.lead);
     lead.is_some_and(|lead| lead.state == state) && standbys_are(input, upgrade, |it| it == state)

@@ -1,4 +1,5 @@
-//! How sidecars with one peer list become a cluster, by what they report of themselves, and how one that lost its store finds back.
+//! Cluster formation: how sidecars with the same peer list become a cluster, and how one that lost
+//! its store rejoins.
 
 mod next;
 #[cfg(test)]
@@ -43,15 +44,14 @@ pub struct Hello {
     pub peers: BTreeMap<MemberName, String>,
     /// What it reports of its store and its data directory.
     pub standing: Standing,
-    /// The generation of the cluster that it is bound to. Where a recovery of the quorum ruled its store out, the
-    /// generation that it was told of; 0 otherwise.
+    /// The generation of the cluster that it is bound to. If a quorum recovery excluded its store,
+    /// the generation that it learned of; otherwise 0.
     pub generation: Generation,
     /// The data that it has.
     pub data: Option<Found>,
-    /// The feature level that its program knows.
+    /// The feature level that its binary supports.
     pub knows: Level,
-    /// Of the member that decides: the setting among those that it would begin a cluster with that needs the highest
-    /// feature level.
+    /// On the deciding member: the initial setting that needs the highest feature level.
     pub newest_setting: Option<(Level, String)>,
 }
 

@@ -1,4 +1,4 @@
-//! The next step of a formation: what is in its way, and which data the cluster begins with.
+//! The next step of cluster formation: what blocks it, and which data the cluster begins with.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,11 +10,11 @@ use crate::{ClusterId, Generation, Level, MemberName, Reason};
 /// What to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Ask again in a moment.
+    /// Poll the peers again shortly.
     Wait(Reason, String),
     /// Bind all members on the list to one new cluster: this member is the first by name.
     Form {
-        /// The one that this member is bound to already, if it is.
+        /// The cluster that this member is already bound to, if any.
         cluster_id: Option<ClusterId>,
         /// The data that the cluster begins with, where there is any.
         adopted: Option<Adopted>,
@@ -24,19 +24,20 @@ pub enum Next {
         /// Whether this member writes the first entry.
         initialize: bool,
     },
-    /// Ask this cluster for a place under a new Raft id.
+    /// Ask to rejoin this cluster under a new Raft id.
     Rejoin {
         /// The member that confirmed that the cluster lives.
         via: MemberName,
         /// Its id.
         cluster_id: ClusterId,
     },
-    /// Forget the binding: the member that made it has lost it, and no member has an entry of that cluster.
+    /// Forget the binding: the member that made it has lost it, and no member has an entry of that
+    /// cluster.
     Unbind,
 }
 
-/// Decides from this member's facts, the peers' answers, and the answer that comes from this member's own address.
-/// `None` stands for no answer.
+/// Decides from this member's facts, the peers' answers, and the answer that comes from this
+/// member's own address. `None` stands for no answer.
 pub fn next(me: &Hello, own: Option<&Hello>, peers: &BTreeMap<MemberName, Option<Hello>>) -> Next {
     let answers: Vec<&Hello> = peers.values().flatten().collect();
     if let Some((reason, text)) = impostor(me, own).or_else(|| contradiction(me, peers)) {
@@ -82,8 +83,8 @@ pub fn next(me: &Hello, own: Option<&Hello>, peers: &BTreeMap<MemberName, Option
 fn living_cluster(me: &Hello, answers: &[&Hello]) -> Option<Next> {
     let mut unconfirmed = None;
     let mut outdated = None;
-    // The newest generation first: members that were lost with the quorum may still be a cluster of their own
-    // generation.
+    // The newest generation first: members that were lost with the quorum may still be a cluster of
+    // their own generation.
     let mut answers = answers.to_vec();
     answers.sort_by_key(|answer| Reverse(answer.generation));
     for answer in answers {
@@ -95,7 +96,7 @@ fn living_cluster(me: &Hello, answers: &[&Hello]) -> Option<Next> {
             continue;
         };
         if let Standing::Bound(bound) = &me.standing {
-            // The first entry is there: the Raft group brings the rest.
+            // The first entry exists, and Raft replicates the rest.
             return Some(if bound == cluster_id {
                 Next::Start { initialize: false }
             } else if *confirmed {
@@ -168,8 +169,8 @@ fn bind(me: &Hello, answers: &[&Hello], adopted: Option<Adopted>) -> Next {
     }
 }
 
-/// Chooses the data of the most advanced former primary. `None` where no member has any: then the cluster makes its
-/// own. An error says what has to be done first.
+/// Chooses the data of the most advanced former primary. `None` if no member has data, so the
+/// cluster runs `initdb`. An error explains what must be done first.
 pub(super) fn first_data(
     me: &Hello,
     answers: &[&Hello],
@@ -200,7 +201,7 @@ pub(super) fn first_data(
         );
         return Err((Reason::VersionTooOld, text));
     }
-    // Where two are equal, a former primary is taken, and the first by name.
+    // Ties go to a former primary, then to the first by name.
     let reach = |found: &Found| Reverse((found.timeline, found.end, found.is_primary));
     with_data.sort_by_key(|(_, found)| reach(found));
     let (best, found) = with_data[0];
@@ -219,7 +220,8 @@ pub(super) fn first_data(
     }))
 }
 
-/// Whether this member's own address leads to another sidecar: all other members would be sent to that one.
+/// Whether this member's own address leads to another sidecar: all other members would be sent to
+/// that one.
 pub(super) fn impostor(me: &Hello, own: Option<&Hello>) -> Option<(Reason, String)> {
     let other = own.filter(|answer| answer.store_id != me.store_id)?;
     let address = me.peers.get(&me.name).map_or("", String::as_str);
@@ -274,7 +276,7 @@ pub(super) fn lost_store(answers: &[&Hello]) -> Option<(Reason, String)> {
     Some((Reason::StoreDamaged, text))
 }
 
-/// A program that does not know a setting would lose it from its state.
+/// Detects a peer whose binary does not know an initial setting, and would drop it from its state.
 pub(super) fn too_new(me: &Hello, answers: &[&Hello]) -> Option<(Reason, String)> {
     let (level, key) = me.newest_setting.as_ref()?;
     let old = answers.iter().find(|answer| answer.knows < *level)?;

@@ -142,7 +142,7 @@ fn who_was_ruled_out_joins_the_generation_that_it_was_told_of_or_a_later_one() {
         generation: Generation(2),
         ..hello("a", Standing::Damaged)
     };
-    // Those who were lost as well may have a quorum of their own.
+    // The other excluded members may have a quorum of their own.
     let old = answers([member("b", 1), None], ["b", "c"]);
     assert!(matches!(
         next(&me, None, &old),
@@ -156,7 +156,7 @@ fn who_was_ruled_out_joins_the_generation_that_it_was_told_of_or_a_later_one() {
         let newest = if generation == 2 { "b" } else { via };
         assert_eq!(chosen, newest.into(), "{generation}");
     }
-    // A member whose store was damaged knows of no generation, and joins the newest as well.
+    // A member whose store was corrupt knows no generation, and joins the newest too.
     let damaged = Hello {
         generation: Generation(0),
         ..me
@@ -244,7 +244,7 @@ fn with_data(name: &str, identifier: u64, at: (u32, u64), is_primary: bool) -> H
     }
 }
 
-/// What a does after these answers, a's own among them.
+/// The next step of member `a`, given its own answer and those of its peers.
 fn leads_to(hellos: [Hello; 3]) -> Next {
     let [me, b, c] = hellos;
     next(&me, None, &answers([Some(b), Some(c)], ["b", "c"]))

@@ -1,4 +1,5 @@
-//! Data directories: which one was promoted and what it had to have (P2, P4), and which may be started and read (P7, P8, P12).
+//! Invariants about data directories: which one is promoted and what it must contain (P2, P4), and
+//! which may be started and read (P7, P8, P12).
 
 use std::time::Duration;
 
@@ -6,8 +7,8 @@ use super::Violation;
 use crate::journal::{Evidence, JournalEntry};
 use crate::{Epoch, Lsn, MemberName, StartKind};
 
-/// P7: a member that receives from `upstream`, or rewinds to it, really shares the history that it takes for shared.
-/// `believed` is how far it takes that to go, `truly` how far it goes.
+/// P7: a member that streams from `upstream`, or rewinds to it, really shares the history that it
+/// assumes. Compares the believed end of the shared history with the actual one.
 pub fn one_history(
     receiver: &MemberName,
     upstream: &MemberName,
@@ -24,7 +25,8 @@ pub fn one_history(
     })
 }
 
-/// P8: PostgreSQL is started on whole data; `marker` says that a clone, a rewind or an initdb has not ended.
+/// P8: PostgreSQL starts only on complete data. `marker` means that a clone, rewind or initdb is
+/// unfinished.
 pub fn started_whole(member: &MemberName, marker: bool) -> Result<(), Violation> {
     if !marker {
         return Ok(());
@@ -33,7 +35,8 @@ pub fn started_whole(member: &MemberName, marker: bool) -> Result<(), Violation>
     Err(Violation::Marker { member })
 }
 
-/// P12: readers find the cluster's line and no other; `foreign` says that this member's port shows them another.
+/// P12: readers see only the cluster's timeline history. `foreign` means that this member's port
+/// shows them another.
 pub fn one_line_read(member: &MemberName, foreign: bool) -> Result<(), Violation> {
     if !foreign {
         return Ok(());
@@ -42,8 +45,8 @@ pub fn one_line_read(member: &MemberName, foreign: bool) -> Result<(), Violation
     Err(Violation::ForkRead { member })
 }
 
-/// P13: no client is served, and no data is replaced, by data with a known flaw. `is_flawed` is about the data that `member`
-/// relies on for what it `does`.
+/// P13: data with a known integrity problem serves no client and replaces no other data. The flag
+/// describes the data that `member` relies on for what it `does`.
 pub fn flaw_heeded(
     member: &MemberName,
     does: &'static str,
@@ -56,8 +59,8 @@ pub fn flaw_heeded(
     Err(Violation::FlawServed { member, does })
 }
 
-/// P12: load balancers are led to a replica only while it gets what the primary writes, and for `most` after that. `age`
-/// says for how long nothing has arrived there.
+/// P12: load balancers route to a replica only while it receives the primary's writes, and for a
+/// limited time after. `age` is the time since anything last arrived.
 pub fn new_enough(member: &MemberName, age: Duration, most: Duration) -> Result<(), Violation> {
     if age <= most {
         return Ok(());
@@ -66,8 +69,8 @@ pub fn new_enough(member: &MemberName, age: Duration, most: Duration) -> Result<
     Err(Violation::OldRead { member, age })
 }
 
-/// P4: a member that an automatic election promoted was fit, and no fit member that reported was ahead of it. `target`
-/// is the member that an operator asked for.
+/// P4: a member that an automatic election promoted was fit, and no fit member that reported was
+/// ahead of it. `target` is the member that an operator asked for.
 pub fn promoted(entry: &JournalEntry, target: Option<&MemberName>) -> Result<(), Violation> {
     let (Some(node), Some(StartKind::Promotion)) = (&entry.primary, entry.kind) else {
         return Ok(());
@@ -97,8 +100,8 @@ pub fn promoted(entry: &JournalEntry, target: Option<&MemberName>) -> Result<(),
     }
 }
 
-/// P2: an epoch opens with every write that was acknowledged while elections went by the standbys that confirm. `lost` is
-/// how many of these it lacks, beside those that an operator gave up.
+/// P2: an epoch opens with every write that was acknowledged under synchronous replication. `lost`
+/// is how many it lacks, excluding those whose loss an operator accepted.
 pub const fn synchronous_kept(epoch: Epoch, lost: usize) -> Result<(), Violation> {
     match lost {
         0 => Ok(()),
@@ -106,8 +109,9 @@ pub const fn synchronous_kept(epoch: Epoch, lost: usize) -> Result<(), Violation
     }
 }
 
-/// P2, where commits wait for every data member: no data member accepts connections without all acknowledged writes.
-/// `lost` is how many of these it lacks. Neither a restart nor a clone nor a rewind may cost it one.
+/// P2, where commits wait for every data member: no data member accepts connections without all
+/// acknowledged writes. `lost` is how many of these it lacks. Neither a restart nor a clone nor a
+/// rewind may cost it one.
 pub fn synchronous_kept_by(member: &MemberName, lost: usize) -> Result<(), Violation> {
     if lost == 0 {
         return Ok(());

@@ -7,7 +7,7 @@ use crate::journal::{Cause, Evidence, JournalEntry, LostRange};
 use crate::lease::LeaseTiming;
 use crate::{Epoch, Lsn, StartKind, TimelineId};
 
-/// An acknowledged write that the cluster's line does not have.
+/// An acknowledged write that is missing from the cluster's timeline history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MissingWrite {
     /// End of its commit record.
@@ -20,9 +20,9 @@ pub struct MissingWrite {
     pub epoch: Epoch,
 }
 
-/// P3: a missing write is in the range that the journal has for the epoch that lost it. `final_only` says that the old
-/// primary has been back, so that only the whole range will do. Otherwise it is enough that the write is not below the
-/// range.
+/// P3: a missing write lies in the journaled range of the epoch that lost it. `final_only` means
+/// that the old primary has returned, so the range must cover the write. Otherwise the write only
+/// must not be below the range.
 pub fn loss_reported(
     missing: &MissingWrite,
     journal: &[JournalEntry],
@@ -34,8 +34,8 @@ pub fn loss_reported(
     let losing = journal.iter().find(|entry| entry.epoch == missing.epoch);
     let left_at = losing.and_then(|entry| entry.fork_lsn);
     let tells = |entry: &&JournalEntry| {
-        // A primary that was named and never opened may have lost the write. And if two epochs lack the same tail, from
-        // that point or before, the journal has it for the later one.
+        // A primary that was named and never opened may have lost the write. And if two epochs lack
+        // the same tail, from that point or before, the journal has it for the later one.
         let before = entry.epoch <= missing.epoch;
         let same = entry
             .lost
@@ -44,7 +44,8 @@ pub fn loss_reported(
     };
     let told: Vec<_> = journal.iter().filter(tells).collect();
     let mut ranges = told.iter().filter_map(|entry| entry.lost);
-    // If only a later epoch has a range, the journal is silent about this write, and does not contradict it.
+    // If only a later epoch has a range, the journal is silent about this write, and does not
+    // contradict it.
     let silent = !told
         .iter()
         .any(|entry| entry.lost.is_some() && entry.epoch <= missing.epoch);
@@ -69,7 +70,8 @@ pub fn kept_in_place(entry: &JournalEntry, missing: &[MissingWrite]) -> Result<(
         entry.kind,
         Some(StartKind::Restart | StartKind::Reinstatement)
     );
-    // If the old primary did not report, or its disk has filled meanwhile, the switchover has become a failover.
+    // If the old primary did not report, or its disk has filled meanwhile, the switchover has
+    // become a failover.
     let may_go_on = |e: &Evidence| e.former_primary && e.refused.is_none();
     let planned = matches!(entry.cause, Cause::Switchover) && entry.evidence.iter().any(may_go_on);
     match missing.first() {
@@ -82,7 +84,7 @@ pub fn kept_in_place(entry: &JournalEntry, missing: &[MissingWrite]) -> Result<(
     }
 }
 
-/// The bound for an acknowledged write that is lost in a failover without an operator's order.
+/// The bound on acknowledged writes that an automatic failover may lose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LossBound {
     /// `max_lag_on_failover` when the next primary was chosen.
@@ -95,10 +97,11 @@ pub struct LossBound {
     pub timing: LeaseTiming,
 }
 
-/// P3: how much an asynchronous failover may lose. Unless an operator accepted the loss, a lost write was one of the
-/// last `max_lag` bytes before the highest flush position that a quorum of the voters knew; or it came after that, and
-/// was acknowledged within two thirds of the lease, one renewal interval and [`LeaseTiming::figure_age`] from when that
-/// position was read. Both hold for the clocks that P1 allows.
+/// P3: how much an asynchronous failover may lose. Unless an operator accepted the loss, a lost
+/// write was one of the last `max_lag` bytes before the highest flush position that a quorum of the
+/// voters knew; or it came after that, and was acknowledged within two thirds of the lease, one
+/// renewal interval and [`LeaseTiming::figure_age`] from when that position was read. Both hold for
+/// the clocks that P1 allows.
 pub fn loss_bounded(missing: &MissingWrite, bound: &LossBound) -> Result<(), Violation> {
     let behind = missing.end.bytes_behind(bound.told);
     let timing = bound.timing;
@@ -107,7 +110,7 @@ pub fn loss_bounded(missing: &MissingWrite, bound: &LossBound) -> Result<(), Vio
         + timing.figure_age()
         + (timing.promise() - timing.lease());
     let why = if missing.end <= bound.told {
-        // The line ends where the first missing write begins.
+        // The surviving history ends where the first missing write begins.
         if behind < bound.max_lag {
             return Ok(());
         }

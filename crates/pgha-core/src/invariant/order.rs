@@ -1,5 +1,5 @@
-//! Epochs: one gate and one promise at a time (P1, P5), numbers that only grow and voters that belong (P6, P9), waits that end and
-//! epochs that do not begin (P10, P11).
+//! Invariants about epochs: no split brain (P1, P5), monotonic numbers and valid voters (P6, P9),
+//! bounded waits and no spurious failover (P10, P11).
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub fn order(before: &ClusterState, after: &ClusterState) -> Result<(), Violatio
         let (was, is) = (before.lineage.highest, after.lineage.highest);
         return broken(format!("highest timeline {is} after {was}"));
     }
-    // The way back from a change of version brings back the timelines of the former data.
+    // The rollback of a major upgrade restores the timelines of the former data.
     let former = before.upgrade.as_ref().and_then(|it| it.former.as_ref());
     let former = former.filter(|former| after.system_identifier == Some(former.system_identifier));
     let known = former.map_or(&before.lineage, |former| &former.lineage);
@@ -66,7 +66,8 @@ pub fn start(view: &StartView<'_>) -> Result<(), Violation> {
     })
 }
 
-/// P6: an order of one epoch has no effect on a PostgreSQL that an order of a later epoch started or made primary.
+/// P6: a command of one epoch has no effect on a PostgreSQL that a later epoch's command started or
+/// made primary.
 pub fn obeyed(member: &MemberName, ordered: Epoch, runs_by: Epoch) -> Result<(), Violation> {
     if ordered >= runs_by {
         return Ok(());
@@ -105,7 +106,7 @@ pub struct GateView<'a> {
 }
 
 impl GateView<'_> {
-    /// Whether the gate is open, even if it holds traffic for the moment.
+    /// Whether the gate is open, even if it is holding traffic.
     pub fn is_open(&self) -> bool {
         self.setting.epoch > Epoch::NONE && self.setting.is_open(self.now)
     }
@@ -125,7 +126,8 @@ pub fn one_gate<'a>(gates: impl IntoIterator<Item = GateView<'a>>) -> Result<(),
     })
 }
 
-/// P5: while a quorum has granted `held` to `holder`, no other member's gate is open for an earlier epoch.
+/// P5: while a quorum has granted `held` to `holder`, no other member's gate is open for an earlier
+/// epoch.
 pub fn one_promise<'a>(
     holder: &MemberName,
     held: Epoch,
@@ -145,7 +147,7 @@ pub fn one_promise<'a>(
         })
 }
 
-/// P10: no wait lasts longer than `most`. `what` says what has not come, if anything.
+/// P10: no wait lasts longer than `most`. `what` names what is still awaited, if anything.
 pub fn no_endless_wait(
     what: Option<&str>,
     waited: Duration,
@@ -161,8 +163,8 @@ pub fn no_endless_wait(
     }
 }
 
-/// P11: while the Raft leader changes, dies or is slow, and nothing is taken from the primary, no epoch begins. `begun`
-/// are the epochs that did.
+/// P11: while the Raft leader changes, dies or is slow, and nothing is taken from the primary, no
+/// epoch begins. `begun` are the epochs that did.
 pub fn role_kept(begun: impl IntoIterator<Item = Epoch>) -> Result<(), Violation> {
     match begun.into_iter().next() {
         Some(epoch) => Err(Violation::RoleChanged { epoch }),
@@ -170,8 +172,8 @@ pub fn role_kept(begun: impl IntoIterator<Item = Epoch>) -> Result<(), Violation
     }
 }
 
-/// P15: while all members share an outage, or a Revoke is committed late, the primary keeps its PostgreSQL and its
-/// sessions. `does` is what `member` does to them.
+/// P15: while all members share an outage, or a Revoke is committed late, the primary keeps its
+/// PostgreSQL and its sessions. `does` is what `member` does to them.
 pub fn sessions_kept(member: &MemberName, does: Option<&'static str>) -> Result<(), Violation> {
     let ended = |does| Violation::SessionsEnded {
         member: member.clone(),

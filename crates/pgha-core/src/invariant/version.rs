@@ -1,12 +1,13 @@
-//! P14: a change of PostgreSQL's major version keeps every commit, and takes neither directory of a member for the other.
+//! P14: a major upgrade keeps every commit, and never confuses a member's data directory with its
+//! shadow.
 
 use std::collections::BTreeMap;
 
 use super::Violation;
 use crate::{ClusterState, Epoch, MemberName, SystemIdentifier};
 
-/// P14: the data with which `epoch` goes on has each `acknowledged` commit of the former data, and no commit twice. `found` are
-/// its commits, by anything that names a commit under both versions.
+/// P14: the data of `epoch` has every `acknowledged` commit of the former data, and none twice.
+/// `found` lists its commits, by any key that identifies a commit under both versions.
 pub fn each_commit_once<T: Ord>(
     epoch: Epoch,
     acknowledged: impl IntoIterator<Item = T>,
@@ -25,8 +26,9 @@ pub fn each_commit_once<T: Ord>(
     }
 }
 
-/// P14: the new version begins with a replica, if the cluster has two data members. `before` is the state before the exchange, and
-/// `whole` the number of members that had all WAL of the new data. The way back may begin without.
+/// P14: the new version begins with a replica, if the cluster has two data members. `before` is the
+/// state before the cutover, and `whole` the number of members with all WAL of the new data. A
+/// rollback needs no replica.
 pub fn replica_kept(before: &ClusterState, whole: usize) -> Result<(), Violation> {
     let is_back = (before.upgrade.as_ref()).is_some_and(|it| it.former.is_some());
     match is_back || whole >= before.data_members().count().min(2) {
@@ -37,8 +39,8 @@ pub fn replica_kept(before: &ClusterState, whole: usize) -> Result<(), Violation
     }
 }
 
-/// P14: a twin that `differed` from the primary when the cutover was requested does not take over. `before` is the state before
-/// the exchange.
+/// P14: a shadow that `differed` from the primary when the cutover was requested does not take
+/// over. `before` is the state before the cutover.
 pub fn versions_equal(before: &ClusterState, differed: bool) -> Result<(), Violation> {
     let is_compared = (before.upgrade.as_ref()).is_some_and(|it| it.comparison.is_some());
     match is_compared && differed {
@@ -49,8 +51,8 @@ pub fn versions_equal(before: &ClusterState, differed: bool) -> Result<(), Viola
     }
 }
 
-/// P14: a member that has applied a change of version neither serves nor reports the former data as the cluster's. `state` is
-/// what it has applied, and `data` what it relies on for what it `does`.
+/// P14: a member that has applied a cutover neither serves nor reports the former data as the
+/// cluster's. `state` is what it has applied, and `data` what it relies on for what it `does`.
 pub fn given_up_unused(
     member: &MemberName,
     does: &'static str,
@@ -64,8 +66,8 @@ pub fn given_up_unused(
     Err(Violation::GivenUpUsed { member, does })
 }
 
-/// P14: no member deletes its twin, or writes to it as a twin, while that directory is its only one with the cluster's data.
-/// `state` is that after every committed entry.
+/// P14: no member deletes its shadow, or writes to it as a shadow, while that is its only directory
+/// with the cluster's data. `state` includes every committed entry.
 pub fn twin_spared(
     member: &MemberName,
     does: &'static str,

@@ -16,10 +16,11 @@ pub enum Hold {
     Collecting,
     /// The lease is held until these deadlines.
     Held(Deadlines),
-    /// The lease was held and was not renewed in time. It is held again once a quorum grants a renewal: a quorum that
-    /// still grants this epoch proves that no later one has had a lease.
+    /// The lease was held and was not renewed in time. It is held again once a quorum grants a
+    /// renewal: a quorum that still grants this epoch proves that no later one has had a lease.
     Lapsed,
-    /// A later epoch is known, so this one is never renewed again. The later one may reinstate this process.
+    /// A later epoch is known, so this one is never renewed again. The later one may reinstate this
+    /// process.
     Superseded,
     /// The holder has given up, and never renews this epoch again.
     Over,
@@ -30,21 +31,23 @@ pub enum Hold {
 pub struct Gap {
     /// When a quorum answered again.
     pub ended: Mono,
-    /// The time since its answer before.
+    /// The time since the previous answer of a quorum.
     pub length: Duration,
 }
 
-/// The lease of one epoch, as its holder counts it. The holder counts from the *sending* of a renewal, a voter from its
-/// receipt, which is never earlier: so the holder stops first. `M` names an effective membership (its log id).
+/// The lease of one epoch, as its holder counts it. The holder counts from the *sending* of a
+/// renewal, a voter from its receipt, which is never earlier: so the holder stops first. `M` names
+/// an effective membership (its log id).
 ///
-/// An answer counts only in the membership under which the renewal was sent. A voter that stored the next membership
-/// early has finished its wait while the other voters still granted by the old one. Its grants then prove nothing about
-/// a quorum of the membership after that, for which no voter had to wait (docs/decisions/0014). A lease that was held
-/// when the membership changed stays valid until it ends.
+/// An answer counts only in the membership under which the renewal was sent. A voter that stored
+/// the next membership early has finished its wait while the other voters still granted by the old
+/// one. Its grants then prove nothing about a quorum of the membership after that, for which no
+/// voter had to wait (docs/decisions/0014). A lease that was held when the membership changed stays
+/// valid until it ends.
 ///
-/// The lease of the only voter has no end: only this member's own log can name another primary, and it has to name
-/// another voter first (docs/decisions/0034). Deadlines that are kept elsewhere have to be replaced before that
-/// membership is acknowledged.
+/// The lease of a sole voter is unlimited: only its own log can name another primary, and that log
+/// must add another voter first (docs/decisions/0034). Deadlines that are kept elsewhere must be
+/// replaced before that membership is acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LeaseHolder<M> {
     me: RaftId,
@@ -56,7 +59,7 @@ pub struct LeaseHolder<M> {
     next_send: u64,
     /// The renewals sent under this membership: number and time of sending.
     sends: VecDeque<(u64, Mono)>,
-    /// When the newest renewal was sent that each voter granted, of those under this membership.
+    /// Per voter, the send time of the newest renewal that it granted under this membership.
     newest: BTreeMap<RaftId, Mono>,
     /// What a quorum had granted before the last change of the membership or of the lease time.
     earned: Option<Deadlines>,
@@ -68,8 +71,8 @@ pub struct LeaseHolder<M> {
 }
 
 impl<M: PartialEq + Clone> LeaseHolder<M> {
-    /// Begins to collect the lease of `epoch` for the process with `nonce` of the member `me`. `quorums` are those of
-    /// `membership`, and of earlier memberships that may still count.
+    /// Begins to collect the lease of `epoch` for the process with `nonce` of the member `me`.
+    /// `quorums` are those of `membership`, and of earlier memberships that may still count.
     pub fn new(
         me: RaftId,
         epoch: Epoch,
@@ -85,7 +88,8 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
             timing,
             membership,
             quorums,
-            // Numbers of different epochs differ, so a late answer to a renewal of another epoch counts for nothing.
+            // Numbers of different epochs differ, so a late answer to a renewal of another epoch
+            // counts for nothing.
             next_send: (epoch.0 << 32) + 1,
             sends: VecDeque::new(),
             newest: BTreeMap::new(),
@@ -112,8 +116,8 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
         self.timing
     }
 
-    /// Renews with `timing` from `now` on. What was granted keeps the lease time that the voters have promised, unless
-    /// the new one ends sooner.
+    /// Renews with `timing` from `now` on. What was granted keeps the lease time that the voters
+    /// have promised, unless the new one ends sooner.
     pub fn set_timing(&mut self, timing: LeaseTiming, now: Mono) {
         if self.timing != timing && !self.has_no_end() {
             let from_now = timing.deadlines(now);
@@ -151,13 +155,15 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
         self.quorums.voters()
     }
 
-    /// The members to send renewals to: the voters, and once the lease is held also the learners in `members`. A
-    /// learner's grant does not count yet. But a learner that becomes a voter at first grants only to the holder that
-    /// it supports already. Where the quorum is two of two voters, the lease would end without that grant.
+    /// The members to send renewals to: the voters, and once the lease is held also the learners in
+    /// `members`. A learner's grant does not count yet. But a learner that becomes a voter at first
+    /// grants only to the holder that it supports already. Where the quorum is two of two voters,
+    /// the lease would end without that grant.
     ///
-    /// A holder that still collects must not ask learners. It may never get its lease, because the voters have not yet
-    /// been released from their promises to the previous holder. With the support of a learner that becomes a voter, it
-    /// would not need those voters, and there would be two primaries.
+    /// A holder that still collects must not ask learners. It may never get its lease, because the
+    /// voters have not yet been released from their promises to the previous holder. With the
+    /// support of a learner that becomes a voter, it would not need those voters, and there would
+    /// be two primaries.
     pub fn asks(
         &mut self,
         members: impl IntoIterator<Item = RaftId>,
@@ -175,9 +181,9 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
         matches!(self.hold(now), Hold::Held(_))
     }
 
-    /// The effective membership is `membership` since `now`, or other quorums count beside it. Answers to renewals that
-    /// were sent under another membership no longer count. The lease time that they had earned stays, because the voters
-    /// have promised it. A lease without an end lasts for one lease time from `now`.
+    /// Sets the effective membership and quorums as of `now`. Answers to renewals sent under
+    /// another membership no longer count, but the lease time that they earned stays, because the
+    /// voters have promised it. An unlimited lease is cut to one lease time from `now`.
     pub fn set_membership(&mut self, membership: M, quorums: Quorums, now: Mono) {
         if self.has_no_end() {
             self.end_from(now);
@@ -192,12 +198,12 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
         self.quorums = quorums;
     }
 
-    /// Whether the lease, if it is held, has no end.
+    /// Whether the lease, if held, never expires.
     pub fn has_no_end(&self) -> bool {
         self.quorums.are_only(self.me) && self.newest.contains_key(&self.me)
     }
 
-    /// Lets a lease without an end last for one lease time from `now`.
+    /// Limits an unlimited lease to one lease time from `now`.
     fn end_from(&mut self, now: Mono) {
         self.newest.clear();
         self.earned = Some(self.timing.deadlines(now));
@@ -223,7 +229,7 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
         Some(number)
     }
 
-    /// The voter `by` granted the renewal with the number `send`, however late its answer is.
+    /// Records that the voter `by` granted renewal number `send`, however late the answer is.
     pub fn granted(&mut self, by: RaftId, send: u64, now: Mono) {
         if matches!(self.hold(now), Hold::Superseded | Hold::Over) {
             return;
@@ -243,7 +249,8 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
         }
     }
 
-    /// A member has adopted the epoch `adopted`. If that is newer than the holder's, the lease ends at once.
+    /// Records that a member has adopted `adopted`. If that epoch is newer than the holder's, the
+    /// lease ends at once.
     pub fn heard_epoch(&mut self, adopted: Epoch) {
         self.superseded |= adopted > self.epoch;
     }
@@ -269,9 +276,10 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
         }
     }
 
-    /// This holder with its clock moved from `now` to `to`, without the answers that are too old to count, and as if no
-    /// renewal were under way. It holds the lease exactly when the original would, but never gives up by time. So a model
-    /// check that visits all states can treat the two as one.
+    /// This holder with its clock moved from `now` to `to`, without the answers that are too old to
+    /// count, and as if no renewal were under way. It holds the lease exactly when the original
+    /// would, but never gives up by time. So a model check that visits all states can treat the two
+    /// as one.
     pub fn rebased(&self, now: Mono, to: Mono) -> Self {
         let no_end = self.has_no_end();
         let counts = |sent: Mono| sent + self.timing.end_after() > now;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use crate::{Mono, RaftId};
 
-/// Sets of voters. A quorum is a majority of each set: of each half of the last committed membership, and of each half
-/// of the effective one.
+/// Sets of voters. A quorum is a majority of each set: of each half of the last committed
+/// membership, and of each half of the effective one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
 pub struct Quorums(Vec<BTreeSet<RaftId>>);
 
@@ -21,10 +21,10 @@ impl Quorums {
         Self(unique)
     }
 
-    /// The quorums that a holder needs, from three memberships that its node knows: the newest that it stored,
-    /// committed or not (Raft, section 6), the one before that, and the one that it has applied. `settled` says that it
-    /// has applied the newest. If not, the applied one may be far behind what is committed, so the one before the
-    /// newest, which is certainly committed, counts as well. An additional set only makes the quorum stricter.
+    /// The quorums that a holder needs, from three memberships: the newest stored one, committed or
+    /// not (Raft, section 6), its predecessor, and the applied one. `settled` means that the newest
+    /// is applied. Otherwise the applied one may be far behind, so the predecessor, which is
+    /// certainly committed, counts too. An additional set only makes the quorum stricter.
     pub fn to_ask<'a>(
         settled: bool,
         before: impl IntoIterator<Item = &'a BTreeSet<RaftId>>,

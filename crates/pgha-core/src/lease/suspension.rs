@@ -59,7 +59,8 @@ impl TreeDeadlines {
 
     /// What to do at `now`.
     pub fn judge(&self, now: Mono, suspension: Option<Suspension>) -> TreeVerdict {
-        // A guard that was paused together with its tree begins late, while the tree may still be waking up.
+        // A guard that was paused together with its tree begins late, while the tree may still be
+        // waking up.
         let is_overdue = |it: Suspension| it.escaped && now >= self.kill.max(it.since + STOP);
         if now < self.suspend {
             TreeVerdict::Run

@@ -61,9 +61,9 @@ impl Voters {
     }
 }
 
-/// The voters change from 1, 2, 3 to 1, 2, 4; 1 holds, acknowledges the change to the raft leader 2,
-/// and is cut off with 3 from the two others. Returns when both held, if they did, and whether the
-/// new holder ever did.
+/// The voters change from 1, 2, 3 to 1, 2, 4. The holder 1 acknowledges the change to the Raft
+/// leader 2, and is then partitioned off with 3. Returns when both holders held the lease, if ever,
+/// and whether the new holder ever did.
 fn change_of_voters(told: &[u64]) -> (Option<Mono>, bool) {
     let timing = LeaseTiming::from_millis(1500).expect("valid");
     let mut voters = Voters::new();
@@ -92,7 +92,7 @@ fn change_of_voters(told: &[u64]) -> (Option<Mono>, bool) {
                 grantor.set_membership(NEW, now, timing.promise());
             }
         }
-        // The old holder has not heard of the change, and still asks by the old membership.
+        // The old holder does not know of the change, and still renews under the old membership.
         let reached: &[u64] = if ms < 200 { &[1, 2, 3] } else { &[1, 3] };
         voters.renew(now, &mut old, OLD, reached);
         if ms >= 1000 {
@@ -111,13 +111,13 @@ fn change_of_voters(told: &[u64]) -> (Option<Mono>, bool) {
 #[test]
 fn who_acknowledges_a_membership_grants_by_no_older_one() {
     assert_eq!(change_of_voters(&[1, 2, 4]), (None, true));
-    // What it rests on: a grantor that learns of the change later than the Raft leader grants to both.
+    // Control: a grantor that learns of the change later than the Raft leader grants to both.
     let (both, _) = change_of_voters(&[2, 4]);
     assert!(both.is_some(), "the test does not see two holders");
 }
 
-/// Of five voters 3 holds, by a lease that was doubled when 1 and 5 were cut off with the old raft
-/// leader 1. Then 5 starts, and 1 tells it that its log is complete: it believes in the shorter lease.
+/// Of five voters, 3 holds a lease that was doubled while 1 (the old Raft leader) and 5 were
+/// partitioned off. Then 5 restarts and catches up from 1, so it assumes the shorter lease.
 #[test]
 fn a_started_voter_waits_as_long_as_the_next_holder_has_read() {
     let [short, long] = [1500, 3000].map(|ms| LeaseTiming::from_millis(ms).expect("valid"));
@@ -159,7 +159,7 @@ fn a_started_voter_waits_as_long_as_the_next_holder_has_read() {
     }
     let mut started = Grantor::started(Epoch(1), None, Some(OLD), begin, short.promise());
     started.set_caught_up(short.promise());
-    // The three who never promised, or have forgotten it, are asked by the holder of the next epoch.
+    // The next epoch's holder asks the three voters that never granted, or have forgotten it.
     let late = Mono::from_millis(11_600);
     assert!(matches!(old.hold(late), Hold::Held(_)));
     let asked = |start_wait| {
@@ -169,6 +169,6 @@ fn a_started_voter_waits_as_long_as_the_next_holder_has_read() {
     };
     let wait = Answer::Refused(RenewalRefusal::StartWait);
     assert_eq!(asked(long.promise()), wait);
-    // What it rests on: by its own settings it would make the third vote beside 1 and 2.
+    // Control: by its own settings, 5 would cast the third vote beside 1 and 2.
     assert_eq!(asked(Duration::ZERO), Answer::Granted);
 }

@@ -6,7 +6,7 @@ use crate::Mono;
 
 /// The clock rate error that every bound allows for, in parts per million.
 pub const CLOCK_RATE_ERROR_PPM: u64 = 1000;
-/// The shortest lease that leaves room for the stalls listed at [`LeaseTiming::from_millis`].
+/// The shortest lease that allows for the stalls listed at [`LeaseTiming::from_millis`].
 pub const LEASE_MS_MIN: u64 = 1010;
 /// The longest lease that is accepted.
 pub const LEASE_MS_MAX: u64 = 60_000;
@@ -27,7 +27,7 @@ pub struct LeaseTiming {
     failover_delay_ms: u64,
 }
 
-/// The lease time is out of range, or leaves no room for a stage of fencing.
+/// The lease time is out of range, or too short for a stage of fencing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "lease_ms {lease_ms} is refused: {why}; accepted is {LEASE_MS_MIN} to {LEASE_MS_MAX} milliseconds"
@@ -47,7 +47,8 @@ impl LeaseTimingError {
 /// The holder's deadlines, counted from when it sent the last renewal that a quorum granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Deadlines {
-    /// Renewals are overdue: the gate holds new connections, and the bytes of sessions in both directions.
+    /// Renewals are overdue: the gate holds new connections, and the bytes of sessions in both
+    /// directions.
     pub hold: Mono,
     /// The lease lapses: the gate counts as closed, and the guard suspends PostgreSQL.
     pub close: Mono,
@@ -60,7 +61,7 @@ pub struct Deadlines {
 }
 
 impl Deadlines {
-    /// Those of a lease without an end.
+    /// The deadlines of an unlimited lease.
     pub const NEVER: Self = Self {
         hold: Mono::NEVER,
         close: Mono::NEVER,
@@ -69,7 +70,8 @@ impl Deadlines {
         expire: Mono::NEVER,
     };
 
-    /// These deadlines on a clock that shows `to` instead of `now`. Those that have passed become zero.
+    /// These deadlines on a clock that shows `to` instead of `now`. Those that have passed become
+    /// zero.
     pub(super) fn rebased(self, now: Mono, to: Mono) -> Self {
         let moved = |at: Mono| match at {
             Mono::NEVER => Mono::NEVER,
@@ -87,8 +89,8 @@ impl Deadlines {
 }
 
 impl LeaseTiming {
-    /// Checks that each stage leaves room for what happens in it: three renewals and two stalls
-    /// before the gate closes, the stop before the kill, the kill before the end.
+    /// Checks that each stage is long enough: three renewals and two stalls before the gate closes,
+    /// the stop before the kill, and the kill before the lease expires.
     pub fn from_millis(lease_ms: u64) -> Result<Self, LeaseTimingError> {
         let refused = |why| Err(LeaseTimingError { lease_ms, why });
         if lease_ms > LEASE_MS_MAX {
@@ -113,7 +115,7 @@ impl LeaseTiming {
         Ok(timing)
     }
 
-    /// The same lease in a cluster whose members wait this long for a silent primary.
+    /// Sets how long the members wait for a silent primary.
     pub const fn with_failover_delay(self, failover_delay_ms: u64) -> Self {
         Self {
             failover_delay_ms,
@@ -136,7 +138,8 @@ impl LeaseTiming {
         self.lease() / 10
     }
 
-    /// Between two renewals while the holder waits for a quorum. Clients wait as well, so this does not grow with L.
+    /// Between two renewals while the holder waits for a quorum. Clients wait as well, so this does
+    /// not grow with L.
     pub const fn retry_interval(self) -> Duration {
         Duration::from_millis(50)
     }
@@ -166,18 +169,20 @@ impl LeaseTiming {
         self.lease() - self.clock_error()
     }
 
-    /// From the receipt of a renewal until the voter may support another holder, on a clock that runs fast: L(1+rho).
+    /// From the receipt of a renewal until the voter may support another holder, on a clock that
+    /// runs fast: L(1+rho).
     pub fn promise(self) -> Duration {
         self.lease() + self.clock_error()
     }
 
-    /// From the last receipt until a voter takes the holder for silent. The holder has stopped serving by then. The Revoke
-    /// that follows does not permit the next primary: only the end of the promises does (P5).
+    /// From the last receipt until a voter takes the holder for silent. The holder has stopped
+    /// serving by then. The Revoke that follows does not permit the next primary: only the end of
+    /// the promises does (P5).
     pub fn silent_after(self) -> Duration {
         self.lease() * 3 / 4
     }
 
-    /// From the last receipt until a voter reports that silence, and the holder is replaced.
+    /// From the last receipt until a voter reports the holder as silent, which starts a failover.
     pub fn failover_after(self) -> Duration {
         Duration::from_millis(self.failover_delay_ms).max(self.silent_after())
     }

@@ -1,4 +1,4 @@
-//! Compares a position with the line.
+//! Compares a position with the cluster's timeline history.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +16,9 @@ pub struct Position {
     pub end: Lsn,
     /// Fork ids found in the database.
     pub fork_ids: BTreeMap<TimelineId, ForkId>,
-    /// Where it left each earlier timeline, by its own history file. Empty where it never left one or that file is
-    /// damaged, and in the reports of other members: only the member itself reports what it gives up.
+    /// The switch point of each earlier timeline, from its own history file. Empty if there is none
+    /// or the file is corrupt, and in the reports of other members, because only the member itself
+    /// reports what it discards.
     #[serde(skip)]
     pub left: BTreeMap<TimelineId, Lsn>,
 }
@@ -25,15 +26,15 @@ pub struct Position {
 /// The verdict on a position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// On the line to the target: it may follow, or be promoted.
+    /// On the target's history, so it may follow or be promoted.
     OnLine,
-    /// It left the line at this point and can be rewound to it.
+    /// Diverged at this point, and can be rewound to it.
     Diverged {
         /// The last common position.
         at: Lsn,
     },
-    /// It claims an assigned timeline and cannot prove it. Only a clone helps: `pg_rewind` compares timeline numbers,
-    /// and would find nothing to rewind.
+    /// It claims an assigned timeline and cannot prove it. Only a clone helps: `pg_rewind` compares
+    /// timeline numbers, and would find nothing to rewind.
     Impostor {
         /// What did not match.
         why: String,
@@ -41,7 +42,7 @@ pub enum Verdict {
 }
 
 impl Lineage {
-    /// Judges a position against the line that ends in `target`.
+    /// Checks a position against the history that ends in `target`.
     pub fn judge(&self, position: &Position, target: TimelineId) -> Verdict {
         if let Some(why) = self.impostor(position) {
             return Verdict::Impostor { why };
@@ -65,18 +66,19 @@ impl Lineage {
         }
     }
 
-    /// Whether the data of a replica that is to be promoted may be at `position`: on the line to the head, or on a
-    /// timeline that was assigned after the head opened. Such a timeline was a committed decision. It may have grown
-    /// out of an ancestor of the head, if no member had more, and it may have served although the log does not say so.
+    /// Checks whether a replica at `position` may be promoted: it must be on the head's history, or
+    /// on a timeline assigned after the head opened. Such a timeline was a committed decision. It
+    /// may have forked from an ancestor of the head, if no member had more, and may have served
+    /// although the log does not record it.
     pub fn may_lead(&self, position: &Position) -> Verdict {
         let newer = position.timeline > self.head && self.forks.contains_key(&position.timeline);
         let target = if newer { position.timeline } else { self.head };
         self.judge(position, target)
     }
 
-    /// Whether the only thing that speaks against a position is that the row of its last timeline is missing, and that
-    /// timeline is not known to have opened. This is the state of a member that was promoted to it and died before the
-    /// row was stored.
+    /// Whether the position's only defect is the missing fork row of its last timeline, which is
+    /// not known to have opened. This is the state of a member that was promoted and crashed before
+    /// the row was stored.
     pub fn lacks_only_own_row(&self, position: &Position) -> bool {
         let Some(fork) = self.forks.get(&position.timeline) else {
             return false;
@@ -91,8 +93,8 @@ impl Lineage {
             && matches!(self.may_lead(&with_row), Verdict::OnLine)
     }
 
-    /// Why a position cannot prove its timelines, if so. An ancestor that is not known to have opened may never have
-    /// got its row; a timeline that grew out of it has a row of its own.
+    /// Why a position cannot prove its timelines, if so. An ancestor that is not known to have
+    /// opened may never have got its row; a timeline that grew out of it has a row of its own.
     fn impostor(&self, position: &Position) -> Option<String> {
         let path = self.path_to(position.timeline)?;
         path.iter()
@@ -117,7 +119,8 @@ impl Lineage {
             })
     }
 
-    /// How much of the line that ends in `timeline` a position has: its end, or where the two part.
+    /// How much of the history ending in `timeline` a position has: its end, or the point of
+    /// divergence.
     pub fn shared(&self, position: &Position, timeline: TimelineId) -> Lsn {
         let paths = self.path_to(timeline).zip(self.path_to(position.timeline));
         let parted = paths.and_then(|(path, own)| {
@@ -132,8 +135,8 @@ impl Lineage {
 
     fn last_common(&self, timeline: TimelineId, path: &[(TimelineId, Option<Lsn>)]) -> Lsn {
         let Some(own) = self.path_to(timeline) else {
-            // The timeline was promoted by hand. Where it left the line is in its own history file, which `pg_rewind`
-            // reads.
+            // The timeline comes from a manual promotion. Its fork point is in its own history
+            // file, which `pg_rewind` reads.
             return Lsn::ZERO;
         };
         own.iter()

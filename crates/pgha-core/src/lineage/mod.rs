@@ -1,9 +1,10 @@
-//! Whether a data directory is on the cluster's line, and what it gives up to come back there.
+//! Timeline divergence: whether a data directory is on the cluster's history, and what it must
+//! discard to rejoin it.
 //!
-//! PostgreSQL alone does not show it: two promotions from one point give the same timeline number and byte-identical
-//! history files, and a replica of one streams from the other where record boundaries agree. So pgha assigns the
-//! timelines, each promotion stores a fork id of its own in the database, and both are compared before a receiver
-//! attaches (P7).
+//! PostgreSQL alone does not show it: two promotions from one point give the same timeline number
+//! and byte-identical history files, and a replica of one streams from the other where record
+//! boundaries agree. So pgha assigns the timelines, each promotion stores a fork id of its own in
+//! the database, and both are compared before a receiver attaches (P7).
 
 mod judge;
 #[cfg(test)]
@@ -26,22 +27,22 @@ pub struct Fork {
     /// The member that it was assigned to. It is never assigned to another.
     #[serde(default)]
     pub node: Option<MemberName>,
-    /// The timeline that it leaves.
+    /// The timeline that it forks from.
     pub parent: TimelineId,
-    /// Where it leaves its parent: what the candidate reported, then what its history file says.
+    /// The fork point: first as the candidate reported it, later from its history file.
     pub fork_lsn: Lsn,
     /// Stored in the promoted PostgreSQL by its first transaction.
     pub fork_id: ForkId,
-    /// End of the record that stored it; absent until the gate opened.
+    /// End of the record that stored the fork id. Absent until the gate has opened.
     pub fork_row_lsn: Option<Lsn>,
 }
 
-/// Every timeline ever assigned, and the one that is the cluster's line.
+/// Every timeline ever assigned, and the head of the cluster's history.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Lineage {
     /// The root timeline: of `initdb`, or of an adopted directory.
     pub root: TimelineId,
-    /// The timeline whose primary opened last: the end of the line.
+    /// The timeline whose primary opened last.
     pub head: TimelineId,
     /// Assigned timelines. The root has no entry.
     pub forks: BTreeMap<TimelineId, Fork>,
@@ -50,7 +51,7 @@ pub struct Lineage {
 }
 
 impl Lineage {
-    /// A line with its root only.
+    /// A history with only its root timeline.
     pub const fn new(root: TimelineId) -> Self {
         Self {
             root,
@@ -67,7 +68,7 @@ impl Lineage {
         let mut at = timeline;
         while at != self.root {
             let fork = self.forks.get(&at)?;
-            // Numbers grow along a line; anything else would loop.
+            // Timeline ids grow along a history; anything else would loop.
             if fork.parent >= at {
                 return None;
             }
@@ -78,16 +79,16 @@ impl Lineage {
         Some(path)
     }
 
-    /// The next timeline to assign: one more than any that was assigned, or seen on a member, which may have been
-    /// promoted by hand.
+    /// The next timeline to assign: one more than any that was assigned, or seen on a member, which
+    /// may have been promoted manually.
     pub fn next(&self, seen: impl IntoIterator<Item = TimelineId>) -> TimelineId {
         seen.into_iter().fold(self.highest, TimelineId::max).next()
     }
 }
 
 impl Lineage {
-    /// The WAL that a position has beyond the line that ends in `target`, and the epoch with which the line left it.
-    /// The member reports both before it gives that WAL up.
+    /// The WAL that a position has beyond the history ending in `target`, and the epoch in which
+    /// that history diverged from it. The member reports both before it discards the WAL.
     pub fn given_up(&self, position: &Position, target: TimelineId) -> Option<(Epoch, LostRange)> {
         let at = match self.judge(position, target) {
             Verdict::OnLine => return None,
@@ -103,8 +104,8 @@ impl Lineage {
         let own = self.path_to(position.timeline)?;
         let on_path = |timeline: &TimelineId| path.iter().any(|(t, _)| t == timeline);
         let common = own.iter().rev().map(|(t, _)| *t).find(on_path)?;
-        // An operator may have gone back to a line that was left before this timeline began. The epoch that left it
-        // then did not give up this WAL.
+        // An operator may have returned to a history that was abandoned before this timeline began.
+        // The epoch that forked then did not lose this WAL.
         let began = self.forks.get(&position.timeline).map(|fork| fork.epoch);
         let forks = path.iter().filter(|(timeline, _)| *timeline > common);
         let mut epochs = forks.filter_map(|(timeline, _)| Some(self.forks.get(timeline)?.epoch));
@@ -117,11 +118,12 @@ impl Lineage {
         (range.bytes() > 0).then_some((epoch, range))
     }
 
-    /// The position before a promotion that cannot prove itself. It was made by hand, perhaps to the very number that
-    /// was assigned to another member meanwhile, or the member died before the row with the fork id was stored. The
-    /// member was no primary there, and what it had as one is on the parent timeline. Only its own history file says
-    /// where it left that. If the file does not, or ends before a timeline whose row is in the data, as half a file
-    /// does, the member may have left anywhere until its end: report too much rather than nothing.
+    /// The position before an unproven promotion: a manual one, perhaps to a timeline id since
+    /// assigned to another member, or one that crashed before its fork id was stored. The member
+    /// never served there, so its writes as primary are on the parent timeline. Only its own
+    /// history file has the fork point. If that is missing, or the file is truncated before a
+    /// timeline whose row is in the data, the fork may be anywhere up to the end of WAL, so the
+    /// loss is overestimated rather than omitted.
     fn before(&self, position: &Position) -> Option<(Position, bool)> {
         let proven = self.proven_before(position);
         let mut left = position.left.clone();
@@ -138,8 +140,8 @@ impl Lineage {
         (timeline < position.timeline).then_some((before, known.is_some()))
     }
 
-    /// The last assigned timeline before its own whose row a position has. A member that served writes on a timeline
-    /// has its row.
+    /// The last assigned timeline before the position's own whose fork row it has. A member that
+    /// served writes on a timeline has that row.
     fn proven_before(&self, position: &Position) -> TimelineId {
         let earlier = position.fork_ids.range(..position.timeline).rev();
         let committed = |timeline| Some(&self.forks.get(timeline)?.fork_id);

@@ -1,4 +1,4 @@
-//! Positions on, off and beside the line.
+//! Positions on and off the cluster's timeline history.
 
 use super::*;
 use crate::journal::LostRange;
@@ -156,15 +156,15 @@ fn what_a_promotion_by_hand_left_behind_is_told() {
         let left = [(1, 100), (2, 230)];
         assert_eq!(told(number, &[(2, "b")], &left), Some((3, 200, 230)));
     }
-    // Twice by hand, and with a row that somebody else's promotion stored there.
+    // Promoted manually twice, and with a row from another member's promotion.
     let twice = [(1, 100), (2, 230), (3, 300)];
     assert_eq!(told(4, &[(2, "b"), (4, "x")], &twice), Some((3, 200, 230)));
-    // It had nothing that the line lacks.
+    // The member had nothing that the cluster's history lacks.
     assert_eq!(told(7, &[(2, "b")], &[(1, 100), (2, 200)]), None);
     assert_eq!(told(7, &[], &[(1, 90)]), None);
 }
 
-/// Its history file is missing or damaged, or lines are missing at its end.
+/// The member's history file is missing, corrupt or truncated.
 #[test]
 fn where_nobody_knows_when_a_promotion_left_all_of_it_may_be_lost() {
     let lineage = lineage();
@@ -183,7 +183,7 @@ fn where_nobody_knows_when_a_promotion_left_all_of_it_may_be_lost() {
         let known = [(1, 100), (2, 230)];
         assert_eq!(told(number, &[(2, "b")], &known), Some((3, 200, 230, true)));
     }
-    // Another's row proves nothing.
+    // A row with another fork id proves nothing.
     assert_eq!(told(7, &[(2, "x")], &[]), Some((2, 100, 900, false)));
     assert_eq!(told(7, &[], &[]), Some((2, 100, 900, false)));
 }
@@ -199,15 +199,15 @@ fn what_two_lines_share() {
     assert_eq!(shared(2, 230, TimelineId(4)), Lsn(200));
     assert_eq!(shared(3, 500, TimelineId(4)), Lsn(150));
     assert_eq!(shared(4, 500, TimelineId(3)), Lsn(150));
-    // Of what was never assigned nothing is known but its end.
+    // For an unassigned timeline, only its end is known.
     assert_eq!(shared(7, 500, TimelineId(4)), Lsn(500));
 }
 
 #[test]
 fn a_decision_for_an_ancestor_of_the_head_holds() {
     let mut lineage = lineage();
-    // Nobody but a member at the fork of timeline 4 was left, and it died before it was known to
-    // have opened.
+    // Only a member at the fork point of timeline 4 was left, and it crashed before its opening was
+    // recorded.
     lineage.forks.insert(TimelineId(5), fork(2, 200, "y"));
     lineage.highest = TimelineId(5);
     let attempt = position(5, 260, &[(2, "b"), (5, "y")]);

@@ -141,7 +141,7 @@ fn an_even_number_of_voters_becomes_odd() {
     let mut four = Scene::new(4, 4);
     assert_eq!(four.settle(), [3]);
     assert!(four.voters.contains(&1), "the Raft leader keeps its vote");
-    // One of two voters less would let one member decide alone.
+    // Demoting one of two voters would let a single member decide.
     assert_eq!(Scene::new(2, 2).next(None), None);
     let mut dead = Scene::new(4, 4);
     dead.gone = vec![2];
@@ -303,8 +303,8 @@ fn serve(state: &mut ClusterState) {
     });
 }
 
-/// Two members of three are taken out, and the host of the second one is turned off at once: the last member needs its vote to
-/// let it go.
+/// Two of three members are removed, and the second one's host is turned off at once. The last
+/// member needs that vote to complete the removal.
 #[test]
 fn a_member_that_was_taken_out_keeps_its_store_while_it_has_a_vote() {
     let mut state = cluster(Level::SECOND, &[(1, 1)]);

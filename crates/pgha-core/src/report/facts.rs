@@ -1,4 +1,5 @@
-//! What operators read of a member and of its backups. Of these, only the measured times affect decisions: timeouts follow them.
+//! Status of a member and its backups, for display. Only the measured times affect decisions, by
+//! extending timeouts.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct WaitingValue {
     /// What PostgreSQL runs with.
     pub running: String,
-    /// What it is to have.
+    /// The value after the next start.
     pub configured: String,
 }
 
@@ -18,12 +19,13 @@ impl WaitingValue {
     pub const SERVER_VERSION: &str = "server_version";
 }
 
-/// A value of the cluster's with which a member's PostgreSQL does not start, and without which it runs.
+/// A cluster-wide parameter value with which a member's PostgreSQL does not start, so it runs
+/// without it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeftOut {
     /// The value.
     pub value: String,
-    /// What PostgreSQL said.
+    /// PostgreSQL's error message.
     pub why: String,
 }
 
@@ -33,31 +35,31 @@ pub struct LeftOut {
 pub struct PoolReport {
     /// Where it listens.
     pub port: u16,
-    /// It leads to the replicas, and a handover does not concern it.
+    /// The pooler routes to replicas, so a handover does not affect it.
     pub read_only: bool,
     /// The handover, by its Raft index, for which it holds its clients.
     pub paused: Option<u64>,
     /// Its clients.
     pub clients: u64,
-    /// Those that wait for a session of PostgreSQL.
+    /// The clients that wait for a server connection.
     pub waiting: u64,
-    /// Its sessions of PostgreSQL.
+    /// Its server connections.
     pub servers: u64,
 }
 
-/// What a member says of itself and people read as it is: `pgha-ctl status --output json` has these fields of each member, by
-/// these names.
+/// Member status that is displayed as is. `pgha-ctl status --output json` has these fields under
+/// the same names.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Facts {
-    /// Its disks. None of a member of an earlier release.
+    /// Its disks. Empty for a member of an earlier release.
     pub disks: Vec<Disk>,
-    /// What works today and will need people soon, by names that stay the same.
+    /// What still works but will soon need an operator, keyed by stable names.
     pub warnings: BTreeMap<String, Trouble>,
     /// Recent round-trip time to each other member that answers, by name, in microseconds.
     pub round_trip_us: BTreeMap<String, u64>,
-    /// Recent duration of an fsync in the Raft store, in microseconds. While an fsync hangs, this is how long it has lasted so far.
-    /// One write to the store takes two fsyncs.
+    /// Recent duration of an fsync in the Raft store, in microseconds. While an fsync hangs, this
+    /// is how long it has lasted so far. One write to the store takes two fsyncs.
     pub fsync_us: Option<u64>,
     /// Its running PostgreSQL was verified to have pgha's `LD_PRELOAD` library loaded and active.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -65,9 +67,10 @@ pub struct Facts {
     /// The version of its running PostgreSQL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub postgres_version: Option<String>,
-    /// The word of the sidecar's [`Residence`].
+    /// The sidecar's [`Residence`], as a string.
     pub memory: Option<String>,
-    /// The last times that this sidecar lost contact with a quorum while it was primary, oldest first.
+    /// The last times that this sidecar lost contact with a quorum while it was primary, oldest
+    /// first.
     pub hiccups: Vec<Hiccup>,
 }
 
@@ -90,12 +93,12 @@ pub enum Residence {
     Locked,
     /// In anonymous pages, on a host without swap.
     Copied,
-    /// It cannot.
+    /// The code may be paged out.
     Unlocked,
 }
 
 impl Residence {
-    /// The word in reports.
+    /// The name used in reports.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Locked => "locked",
@@ -126,36 +129,36 @@ pub struct Disk {
     pub free_bytes: u64,
     /// Its size.
     pub total_bytes: u64,
-    /// What is free beside the reserve. At 0 the disk counts as full.
+    /// Free space beyond the reserve. At 0 the disk counts as full.
     pub spare_bytes: u64,
     /// The part of the reserve that the sidecar holds now. `df` shows it as used.
     pub held_bytes: u64,
-    /// When it will be full, if it goes on filling as it did.
+    /// The time until the disk is full at the recent rate.
     pub full_in_seconds: Option<u64>,
 }
 
-/// Work on a member's own PostgreSQL that an operator ordered. It changes nothing that the members agree on, so no entry of the
-/// Raft log has it.
+/// An operator's operation on a member's local PostgreSQL. It changes no replicated state, so it is
+/// not in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnOrder {
     /// The last entry of the log that the member had applied by then.
     pub index: u64,
     /// When, by the member's clock (RFC 3339).
     pub at: String,
-    /// Who ordered it.
+    /// Who requested it.
     pub by: String,
-    /// The order as a word.
+    /// The name of the operation.
     pub kind: String,
-    /// The same as a sentence.
+    /// A one-sentence description.
     pub text: String,
 }
 
-/// Something that does not work, for people.
+/// A problem to show to operators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trouble {
     /// What is wrong, with names and values.
     pub text: String,
-    /// What mends it; commands are between backquotes.
+    /// How to fix it. Commands are in backquotes.
     pub way_out: String,
 }
 
@@ -169,13 +172,13 @@ pub struct BackupReport {
     pub archived_at: Option<u64>,
     /// A primary: the backups in the repository.
     pub kept: Option<KeptBackups>,
-    /// What runs here now, in words.
+    /// A description of the backup job that is running here.
     pub runs: Option<String>,
-    /// Its last trial of a restore.
+    /// Its last restore test.
     pub proof: Option<Proof>,
-    /// Data from a backup that waits for an operator's word.
+    /// Restored data that awaits an operator's confirmation.
     pub restored: Option<Restored>,
-    /// What is wrong, by a name, and what to do.
+    /// Problems by name, each with its description and hint.
     pub troubles: BTreeMap<String, (String, String)>,
 }
 
@@ -185,19 +188,19 @@ pub struct BackupReport {
 pub struct KeptBackups {
     /// How many there are.
     pub count: u64,
-    /// From then on the data can be brought back as it was at any time.
+    /// The earliest possible target of a point-in-time recovery.
     pub oldest: u64,
-    /// Begin of the newest one.
+    /// When the newest backup started.
     pub started: u64,
-    /// Its end.
+    /// When the newest backup finished.
     pub ended: u64,
-    /// How much data it has.
+    /// The data size of the newest backup.
     pub bytes: u64,
-    /// What all of them take in the repository, without WAL.
+    /// The size of all backups in the repository, without WAL.
     pub stored_bytes: u64,
-    /// The label of the newest one, if it has damaged pages.
+    /// The label of the newest backup, if it has corrupt pages.
     pub damaged: Option<String>,
-    /// The label of the newest one without damaged pages.
+    /// The label of the newest backup without corrupt pages.
     pub sound: Option<String>,
 }
 
@@ -211,7 +214,7 @@ pub struct Restored {
     pub is_placed: bool,
 }
 
-/// A restore that was made to see whether it works.
+/// The result of a test restore.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Proof {
@@ -219,6 +222,6 @@ pub struct Proof {
     pub at: u64,
     /// How long it took.
     pub seconds: u64,
-    /// Why the data could not be brought back.
+    /// Why the restore failed.
     pub failed: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! What a member is and does, in words that programs read.
+//! The machine-readable role and state of a member.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ pub enum Role {
     Replica,
     /// Has no PostgreSQL.
     Witness,
-    /// Neither.
+    /// Currently neither primary nor replica.
     #[default]
     None,
 }
@@ -30,7 +30,7 @@ pub enum MemberState {
     /// PostgreSQL or the member starts.
     #[default]
     Starting,
-    /// Copies the data directory.
+    /// Takes a base backup.
     Cloning,
     /// Rewinds the data directory.
     Rewinding,
@@ -48,14 +48,15 @@ pub enum MemberState {
     Unreachable,
 }
 
-/// What readers find on a member's replica.
+/// Whether a member's replica may serve reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reading {
-    /// No replica runs, or its data was not compared with the cluster's line yet, or has left it.
+    /// No replica runs, or its data has diverged or has not been checked against the cluster's
+    /// history yet.
     #[default]
     Refused,
-    /// The cluster's data, which gets older: a primary serves, and the replica does not follow it.
+    /// Valid but increasingly stale data: a primary serves, and the replica does not follow it.
     Behind,
     /// The cluster's data, as new as the replica can have it.
     Current,

@@ -1,4 +1,5 @@
-//! A change of settings on its way into the log: checked and resolved once, by the member that proposes it.
+//! Changes of settings, which the proposing member validates and resolves once before they enter
+//! the log.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +8,14 @@ use serde::{Deserialize, Serialize};
 use super::{KEYS, Key, SLOT_PREFIX, SettingError, Settings, released};
 use crate::Level;
 
-/// A change of settings as the log carries it. Members apply it as it stands: a rule that one version has and
-/// another has not must not decide what the state becomes.
+/// A change of settings as stored in the log. Members apply it unchecked, because validation rules
+/// that differ between versions must not affect the state.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct SettingsChange {
     /// The version that the change was made from.
     pub expected_version: u64,
-    /// Every setting of pgha as it is to be; without PostgreSQL's parameters and lines, of which there may be many.
+    /// The new values of all pgha settings, without PostgreSQL's parameters and lines, of which
+    /// there may be many.
     pub settings: Settings,
     /// PostgreSQL's parameters that change, by name; null for one that goes back to its default.
     #[serde(default)]
@@ -24,12 +26,12 @@ pub struct SettingsChange {
     /// Parameters of one member or one role that change, by key; null removes one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub scoped: BTreeMap<String, Option<String>>,
-    /// What changes, by key as it is typed; for people only.
+    /// The changes by user-facing key; for display only.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub told: BTreeMap<String, ValueChange>,
 }
 
-/// What a setting was and becomes, as it is typed; absent where it has no value.
+/// The old and new value of a setting, as typed. Absent if unset.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ValueChange {
@@ -39,13 +41,13 @@ pub struct ValueChange {
     /// Its value after.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// What PostgreSQL said of the value before, where pgha itself took that value back.
+    /// PostgreSQL's error about the old value, if pgha itself reverted it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
 }
 
 impl SettingsChange {
-    /// What the cluster's events keep of it: it is applied, and the settings may be many.
+    /// The part that the cluster's events keep. The rest is already applied, and may be large.
     #[must_use]
     pub(crate) fn for_people(&self) -> Self {
         Self {
@@ -55,7 +57,7 @@ impl SettingsChange {
         }
     }
 
-    /// How much text for people it has.
+    /// The size of the summary, in bytes.
     pub(crate) fn told_bytes(&self) -> usize {
         let length = |text: &Option<String>| text.as_ref().map_or(0, String::len);
         let told = self.told.iter();
@@ -67,7 +69,8 @@ impl SettingsChange {
 }
 
 impl Settings {
-    /// What these settings become, by today's rules. The caller raises the version.
+    /// These settings with the changes applied, by the current rules. The caller raises the
+    /// version.
     pub fn changed(
         &self,
         set: &BTreeMap<String, String>,
@@ -80,7 +83,7 @@ impl Settings {
         Ok(changed)
     }
 
-    /// The change that makes these settings those of `changed`.
+    /// The change that turns these settings into `changed`.
     pub(crate) fn resolved(&self, changed: &Self) -> SettingsChange {
         SettingsChange {
             expected_version: self.version,
@@ -97,7 +100,8 @@ impl Settings {
         }
     }
 
-    /// Refuses a key that the program of some member may not know: it would be missing in the state of that member.
+    /// Refuses a key that some member's binary may not know, because it would be missing from that
+    /// member's state.
     pub(crate) fn check_level(&self, level: Level) -> Result<(), SettingError> {
         match self.newest().filter(|(needs, _)| *needs > level) {
             Some((_, key)) => Err(SettingError {
@@ -163,12 +167,12 @@ impl Settings {
             .into_iter()
             .filter(|(key, value)| old.get(key) != Some(value));
         let set = set.collect();
-        // Members of the first release judge the entry again, by rules of their own.
+        // Members of the first release validate the entry again, by their own rules.
         released::change(self, &set, &unset)?;
         Ok((set, unset))
     }
 
-    /// Takes the change over as it stands.
+    /// Applies the change without validation.
     pub(crate) fn take(&mut self, change: &SettingsChange) {
         let mut parameters = std::mem::take(&mut self.postgres_parameters);
         let mut lines = std::mem::take(&mut self.lines);
@@ -189,7 +193,7 @@ impl Settings {
 type Texts = BTreeMap<String, String>;
 type Delta = BTreeMap<String, Option<String>>;
 
-/// What makes `new` of `old`.
+/// The difference that turns `old` into `new`.
 fn delta(old: &Texts, new: &Texts) -> Delta {
     let gone = old.keys().filter(|name| !new.contains_key(*name));
     let set = new

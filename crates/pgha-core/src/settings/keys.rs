@@ -1,4 +1,4 @@
-//! Settings by key, as they are typed: set, unset, shown.
+//! Sets, unsets and shows settings by their user-facing keys.
 
 use std::collections::BTreeMap;
 
@@ -25,9 +25,9 @@ pub struct SettingError {
 /// Prefix of the keys that are PostgreSQL's own parameters.
 pub const PARAMETER_PREFIX: &str = "postgres.parameters.";
 
-/// Takes `KEY=VALUE` apart. The value stays as it was typed, to its last space: a parameter of PostgreSQL may need that.
-/// Where there is a space before `=`, the one after it is for the eye as well. A single word or number needs none behind it, and
-/// PostgreSQL refuses `off `.
+/// Splits `KEY=VALUE`. Whitespace in the value is kept, because a PostgreSQL parameter may need it.
+/// A space before `=` marks the space after it as formatting too. A single word or number is
+/// trimmed, because PostgreSQL refuses `off `.
 pub fn split_pair(text: &str) -> Option<(&str, &str)> {
     let (key, value) = text.split_once('=')?;
     let is_spaced = key.ends_with(char::is_whitespace);
@@ -73,7 +73,8 @@ impl Settings {
     /// Sets one key back to its default.
     pub fn unset(&mut self, key: &str) -> Result<(), SettingError> {
         if let Some(name) = key.strip_prefix(PARAMETER_PREFIX) {
-            // The name is stored in lower case, as PostgreSQL does not distinguish upper from lower case in it.
+            // The name is stored in lower case, as PostgreSQL does not distinguish upper from lower
+            // case in it.
             self.postgres_parameters.remove(&name.to_ascii_lowercase());
             return Ok(());
         }

@@ -1,5 +1,6 @@
-//! How the values of settings are read, checked and shown. People read sizes with units, and words for numbers that stand for
-//! something else: 0 is no time for one setting, and for ever for another. The state, the log and programs have the numbers.
+//! Parses, validates and formats setting values. Operators see sizes with units, and keywords for
+//! special numbers, because 0 means no time for one setting and forever for another. The state, the
+//! log and machine-readable output have the numbers.
 
 use crate::duration::parse_setting;
 use crate::lease::{LEASE_MS_MAX, LEASE_MS_MIN, LeaseTiming};
@@ -9,16 +10,16 @@ pub(super) trait Kind {
     /// What the replicated state holds.
     type Value: Copy;
 
-    /// What is accepted, in words.
+    /// Describes the accepted values.
     fn accepted(&self) -> String;
 
-    /// The value that a text stands for, or why the text is refused.
+    /// Parses a value, or explains why it is refused.
     fn read(&self, text: &str) -> Result<Self::Value, String>;
 
     /// The text that [`Kind::read`] takes for this value.
     fn show(&self, value: Self::Value) -> String;
 
-    /// Why a text is refused that is none of the accepted values.
+    /// The error message for an invalid value.
     fn refusal(&self) -> String {
         format!("accepted is {}", self.accepted())
     }
@@ -90,7 +91,7 @@ impl Kind for Number {
     }
 }
 
-/// A span of time in milliseconds: none, or a minute and more.
+/// A duration in milliseconds: 0, or at least a minute.
 pub(super) struct LongSpan;
 
 impl Kind for LongSpan {
@@ -111,7 +112,7 @@ impl Kind for LongSpan {
     }
 }
 
-/// A span of time in milliseconds: none, or between two seconds and a day.
+/// A duration in milliseconds: 0, or between two seconds and a day.
 pub(super) struct ShortSpan;
 
 impl Kind for ShortSpan {
@@ -260,7 +261,7 @@ impl<T: Copy + PartialEq> Kind for Word<T> {
 
 const NO_LIMIT: &str = "18446744073709551615";
 
-/// Key, word and number.
+/// Keywords for special values: setting key, keyword and number.
 const WORDS: [(&str, &str, &str); 9] = [
     ("clone.max_rate", "any", "0"),
     ("max_lag_on_failover", "any", NO_LIMIT),
@@ -273,7 +274,7 @@ const WORDS: [(&str, &str, &str); 9] = [
     ("slot_ttl", "forever", "0"),
 ];
 
-/// The number that the word stands for in the setting `key`; any other text as it is.
+/// Replaces a keyword of the setting `key` with its number. Other text is returned unchanged.
 pub(super) fn number<'a>(key: &str, text: &'a str) -> &'a str {
     let is_it = |(known, word, _): &&(&str, &str, &str)| *known == key && *word == text;
     WORDS
@@ -282,13 +283,13 @@ pub(super) fn number<'a>(key: &str, text: &'a str) -> &'a str {
         .map_or(text, |(_, _, number)| *number)
 }
 
-/// The value of the setting `key` as people read it.
+/// The value of the setting `key` for display, as a keyword if it has one.
 pub fn for_people<'a>(key: &str, value: &'a str) -> &'a str {
     let is_it = |(known, _, number): &&(&str, &str, &str)| *known == key && *number == value;
     WORDS.iter().find(is_it).map_or(value, |(_, word, _)| *word)
 }
 
-/// The words that the setting `key` takes beside numbers.
+/// The keywords that the setting `key` accepts besides numbers.
 pub(super) fn of(key: &str) -> Vec<&'static str> {
     let own = WORDS.iter().filter(|(known, ..)| *known == key);
     own.map(|(_, word, _)| *word).collect()
@@ -301,7 +302,7 @@ const UNITS: [(&str, u64); 4] = [
     ("KiB", 1 << 10),
 ];
 
-/// As PostgreSQL writes them, whose units are powers of two too (manual, 20.1.1).
+/// PostgreSQL's size units, which are powers of two as well (manual, 20.1.1).
 const POSTGRESQL_UNITS: [(&str, u64); 4] = [
     ("TB", 1 << 40),
     ("GB", 1 << 30),

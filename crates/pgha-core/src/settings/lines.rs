@@ -1,5 +1,5 @@
-//! Lines for the files that decide who may log in. Each has a name, so that one is changed without typing the others again,
-//! and so that two people who change different ones do not undo each other's work.
+//! Lines for `pg_hba.conf` and `pg_ident.conf`. Each has a name, so that it can be changed alone,
+//! and operators who edit different lines do not undo each other's work.
 
 use super::Settings;
 
@@ -18,7 +18,7 @@ pub(super) fn is_line(key: &str) -> bool {
 }
 
 impl Settings {
-    /// Whether the line is one of its file is for `pgha-postgres` to judge, and for PostgreSQL itself.
+    /// Sets a line. Its syntax is checked by `pgha-postgres` and by PostgreSQL itself.
     pub(super) fn set_line(&mut self, key: &str, line: &str) -> Result<(), String> {
         let name = key.strip_prefix(HBA_PREFIX);
         let name = name.or_else(|| key.strip_prefix(IDENT_PREFIX));
@@ -36,7 +36,7 @@ impl Settings {
         if line.chars().any(|c| c.is_control() && c != '\t') {
             return Err("a line has no line breaks or other control characters".to_owned());
         }
-        // PostgreSQL would take it for a part of a name.
+        // PostgreSQL would treat other whitespace as part of a name.
         let odd = |c: &char| c.is_whitespace() && !matches!(c, ' ' | '\t');
         if let Some(odd) = line.chars().find(odd) {
             let number = u32::from(odd);

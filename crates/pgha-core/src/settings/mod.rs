@@ -27,7 +27,7 @@ pub use scoped::{MEMBER_PREFIX, ROLE_PREFIX, members_meant};
 pub use slots::SLOT_PREFIX;
 pub use table::{KEYS, Key, Settings};
 
-/// What to do when the primary's PostgreSQL ends by itself while its node lives.
+/// What to do when the primary's PostgreSQL crashes while its node stays up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnPrimaryCrash {
@@ -47,7 +47,7 @@ impl OnPrimaryCrash {
     ];
 }
 
-/// What counts first among replicas with the same WAL.
+/// The first tie-breaker among replicas with the same WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Preferred {
@@ -62,7 +62,7 @@ impl Preferred {
     const WORDS: &[(&str, Self)] = &[("site", Self::Site), ("priority", Self::Priority)];
 }
 
-/// Where the sizes of memory come from that are set nowhere.
+/// Where memory parameters that are not set explicitly get their values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Sizes {
@@ -77,11 +77,11 @@ impl Sizes {
     const WORDS: &[(&str, Self)] = &[("postgres", Self::Postgres), ("host", Self::Host)];
 }
 
-/// How often the cluster rehearses a failover.
+/// How often the cluster runs a failover drill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Every {
-    /// Only by an order.
+    /// Only on request.
     #[default]
     Never,
     /// Each day.
@@ -100,7 +100,7 @@ impl Every {
         ("monthly", Self::Monthly),
     ];
 
-    /// The time from one to the next.
+    /// The interval in seconds.
     pub const fn seconds(self) -> Option<u64> {
         const DAY: u64 = 24 * 60 * 60;
         match self {
@@ -116,12 +116,12 @@ impl Every {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SyncMode {
-    /// It does not.
+    /// Commits never wait.
     #[default]
     Async,
-    /// It does, while there is a replica.
+    /// Commits wait while a replica is available.
     Sync,
-    /// It does, even where none is left.
+    /// Commits wait even if no replica is left.
     Strict,
 }
 
@@ -132,7 +132,7 @@ impl SyncMode {
         ("strict", Self::Strict),
     ];
 
-    /// The word that stands for it.
+    /// The value as written in the settings.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Async => "async",
@@ -142,7 +142,7 @@ impl SyncMode {
     }
 }
 
-/// Where the replicas stand that a commit waits for.
+/// The site in which synchronous standbys must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SyncSite {
@@ -161,10 +161,10 @@ impl SyncSite {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReadMode {
-    /// Each replica that is near enough.
+    /// Every replica within the lag limits.
     #[default]
     Any,
-    /// Those that every commit waits for.
+    /// The replicas that every commit waits for.
     Sync,
     /// The primary.
     Primary,
@@ -178,7 +178,7 @@ impl ReadMode {
     ];
 }
 
-/// What holds vacuum back, from the least costly to end.
+/// What holds back vacuum, from the least to the most costly to remove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HolderKind {
@@ -187,7 +187,7 @@ pub enum HolderKind {
     Session,
     /// A prepared transaction: its coordinator may have committed it elsewhere.
     Prepared,
-    /// A slot: its consumer has to begin anew.
+    /// A slot: its consumer has to start over.
     Slot,
 }
 
@@ -203,11 +203,11 @@ impl HolderKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DeclaredSlot {
-    /// For a reader of WAL.
+    /// A physical slot.
     Physical,
-    /// For a reader of WAL that commits wait for. It calls itself by the name of the slot.
+    /// A physical slot for a synchronous WAL receiver, which identifies itself by the slot's name.
     Synchronous,
-    /// For a consumer of changes.
+    /// A logical slot.
     Logical {
         /// The database whose changes it has.
         database: String,
@@ -226,8 +226,8 @@ impl Settings {
             .with_failover_delay(self.failover_delay_ms)
     }
 
-    /// How long a voter grants to no new holder after a start or a change of membership: the longest promise that it
-    /// may have given and forgotten.
+    /// How long a voter grants to no new holder after a start or a change of membership: the
+    /// longest promise that it may have given and forgotten.
     pub fn start_wait(&self) -> Duration {
         LeaseTiming::from_millis(self.lease_ceiling_ms.max(self.lease_ms)).map_or(
             Duration::from_millis(LEASE_MS_MAX * 2),

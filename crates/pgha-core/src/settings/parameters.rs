@@ -7,8 +7,8 @@ const LISTEN: &str = "set postgres.listen in the configuration of the member ins
 const EACH_BY_NAME: &str = "set each parameter by its own name instead";
 const IN_A_SESSION: &str = "a superuser can SET it in a session";
 
-/// pgha owns these, because safety depends on them or because pgha needs them to reach PostgreSQL. Beside each is the
-/// way to what an operator wants who sets it, where there is one.
+/// The parameters that pgha owns, for safety or to reach PostgreSQL. Each has a hint on what the
+/// operator can do instead.
 const OWNED: [(&str, &str); 28] = [
     ("allow_system_table_mods", IN_A_SESSION),
     ("archive_cleanup_command", LEAVE_OUT),
@@ -52,7 +52,7 @@ const OWNED: [(&str, &str); 28] = [
     ("zero_damaged_pages", IN_A_SESSION),
 ];
 
-/// Reads a switch as PostgreSQL does: by any beginning of a word that is no beginning of another.
+/// Parses a boolean as PostgreSQL does, accepting any unambiguous prefix.
 pub fn switch(value: &str) -> Option<bool> {
     let value = value.trim().to_ascii_lowercase();
     let begins = |word: &str| !value.is_empty() && word.starts_with(&value);
@@ -65,15 +65,16 @@ pub fn switch(value: &str) -> Option<bool> {
     }
 }
 
-/// Whether a commit with this value of `synchronous_commit` waits for what `sync.mode` promises.
+/// Whether a commit with this value of `synchronous_commit` gets the guarantee of `sync.mode`.
 pub fn waits_for_replicas(value: &str) -> bool {
     switch(value) != Some(false) && !value.trim().eq_ignore_ascii_case("local")
 }
 
-/// pgha owns whole families: where recovery ends, and what pgha itself notes in PostgreSQL's configuration.
+/// Whole families that pgha owns: the recovery target, and pgha's own entries in PostgreSQL's
+/// configuration.
 const OWNED_PREFIXES: [&str; 2] = ["recovery_", "pgha."];
 
-/// How recovery reads, not where it ends.
+/// Exceptions that tune recovery without changing its target.
 const NOT_OWNED: [&str; 2] = ["recovery_init_sync_method", "recovery_prefetch"];
 
 /// A parameter is refused by its name, whatever the value.
@@ -90,8 +91,8 @@ pub enum ParameterNameError {
     },
 }
 
-/// Checks that an operator may set the parameter. Returns its name in lower case, as PostgreSQL does not distinguish
-/// upper from lower case in it.
+/// Checks that an operator may set the parameter. Returns its name in lower case, as PostgreSQL
+/// does not distinguish upper from lower case in it.
 pub fn parameter_name(name: &str) -> Result<String, ParameterNameError> {
     let part_is_good = |part: &str| {
         part.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
@@ -107,7 +108,7 @@ pub fn parameter_name(name: &str) -> Result<String, ParameterNameError> {
     }
 }
 
-/// The way out if pgha owns the parameter.
+/// The hint, if pgha owns the parameter.
 fn way_out(name: &str) -> Option<&'static str> {
     if let Some((_, way_out)) = OWNED.iter().find(|(owned, _)| *owned == name) {
         return Some(way_out);
@@ -117,7 +118,7 @@ fn way_out(name: &str) -> Option<&'static str> {
 }
 
 impl Settings {
-    /// Whether the value fits the parameter is for `pgha-postgres` to judge, and for PostgreSQL itself.
+    /// Sets a parameter. Its value is validated by `pgha-postgres` and by PostgreSQL itself.
     pub(super) fn set_parameter(&mut self, name: &str, value: &str) -> Result<(), String> {
         let name = parameter_name(name).map_err(|error| error.to_string())?;
         if value.chars().any(char::is_control) {

@@ -1,8 +1,9 @@
 //! How an entry of the first feature level changes settings.
 //!
-//! Frozen: members of release 0.1.0 judge the same entries by the same rules when they apply them, and logs written
-//! then are applied by every later version. A rule, a default or a spelling that changed here would give two states
-//! from one log. Today's rules are in `table` and `parameters`, and judge a change once, before it is proposed.
+//! Frozen: members of release 0.1.0 validate these entries by the same rules when they apply them,
+//! and every later version replays their logs. Changing a rule, default or spelling here would give
+//! two states from one log. The current rules are in `table` and `parameters`, and validate a
+//! change once, before it is proposed.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,8 @@ const DEFAULTS: [(&str, &str); 7] = [
     ("sync.mode", "async"),
 ];
 
-/// What release 0.1.0 refuses. The list of `parameters` is longer and may grow; this one never changes.
+/// What release 0.1.0 refuses. The list of `parameters` is longer and may grow; this one never
+/// changes.
 const OWNED_PARAMETERS: [&str; 18] = [
     "data_directory",
     "external_pid_file",

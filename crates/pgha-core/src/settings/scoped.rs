@@ -1,4 +1,4 @@
-//! Parameters of PostgreSQL for one member or for one role. They go before those of the whole cluster.
+//! PostgreSQL parameters for one member or one role. They override the cluster-wide ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,10 +7,11 @@ use crate::MemberName;
 
 /// Prefix of the keys that are parameters of one member: its name and the parameter's follow.
 pub const MEMBER_PREFIX: &str = "postgres.member.";
-/// Prefix of the keys that are parameters of one role: `primary` or `replica` and the parameter's name follow.
+/// Prefix of the keys that are parameters of one role: `primary` or `replica` and the parameter's
+/// name follow.
 pub const ROLE_PREFIX: &str = "postgres.role.";
 
-/// More than clusters have: every snapshot carries all of them.
+/// A generous limit on scoped parameters, all of which are in every snapshot.
 const SCOPED_MAX: usize = 1000;
 
 /// Whether the key names a parameter of one member or of one role.
@@ -18,7 +19,7 @@ pub(super) fn is_scoped(key: &str) -> bool {
     key.starts_with(MEMBER_PREFIX) || key.starts_with(ROLE_PREFIX)
 }
 
-/// The key as it is stored: PostgreSQL does not distinguish upper from lower case in a name, members do.
+/// The key as stored. Parameter names are case-insensitive, but member names are not.
 fn stored(key: &str) -> String {
     key.rsplit_once('.')
         .map_or_else(String::new, |(scope, name)| {
@@ -26,8 +27,8 @@ fn stored(key: &str) -> String {
         })
 }
 
-/// Checks what follows the prefix. Which member is meant is for those to judge who know the members: both names may have
-/// dots.
+/// Checks what follows the prefix. Member and parameter names may both contain dots, so only
+/// callers that know the members can resolve the member.
 fn check(key: &str) -> Result<(), String> {
     if let Some(rest) = key.strip_prefix(ROLE_PREFIX) {
         return match rest.split_once('.') {
@@ -56,7 +57,7 @@ fn check(key: &str) -> Result<(), String> {
 }
 
 impl Settings {
-    /// Whether the value fits the parameter is for `pgha-postgres` to judge, and for PostgreSQL itself.
+    /// Sets a scoped parameter. Its value is validated by `pgha-postgres` and by PostgreSQL itself.
     pub(super) fn set_scoped(&mut self, key: &str, value: &str) -> Result<(), String> {
         check(key)?;
         if value.chars().any(char::is_control) {
@@ -77,7 +78,7 @@ impl Settings {
         self.scoped_parameters.remove(&stored(key));
     }
 
-    /// The names of the parameters that a role has now, and had not or with another value `before`.
+    /// The names of the role parameters that were added or changed since `before`.
     pub fn new_of_roles(&self, before: &Self) -> BTreeSet<String> {
         let of_roles = |settings: &Self| -> BTreeSet<(String, String)> {
             let scopes = ["primary", "replica"].map(|role| format!("{ROLE_PREFIX}{role}."));
@@ -102,7 +103,8 @@ impl Settings {
     }
 }
 
-/// The members whose parameter the key may name. More than one where the name of one begins with another's and a dot.
+/// The members whose parameter the key may name. More than one where the name of one begins with
+/// another's and a dot.
 pub fn members_meant<'a>(
     key: &str,
     members: impl IntoIterator<Item = &'a MemberName>,

@@ -1,4 +1,5 @@
-//! Replication slots of the users that the cluster keeps: `slots.NAME=physical`, `synchronous` or `logical:DATABASE:PLUGIN`.
+//! Replication slots of the users that the cluster keeps: `slots.NAME=physical`, `synchronous` or
+//! `logical:DATABASE:PLUGIN`.
 
 use std::fmt;
 
@@ -8,15 +9,15 @@ use crate::member::is_member_slot;
 /// Prefix of the keys that declare slots.
 pub const SLOT_PREFIX: &str = "slots.";
 
-/// PostgreSQL cuts longer names (manual, 4.1.1 "Identifiers and Key Words").
+/// PostgreSQL truncates longer names (manual, 4.1.1 "Identifiers and Key Words").
 const NAME_MAX: usize = 63;
-/// More slots than any PostgreSQL that people run has room for.
+/// More slots than any real PostgreSQL server is configured for.
 const SLOTS_MAX: usize = 100;
 const ACCEPTED: &str =
     "physical, synchronous, or logical:DATABASE:PLUGIN, for example logical:shop:pgoutput";
 
 impl DeclaredSlot {
-    /// Whether it is for a reader of WAL, and not for a consumer of changes.
+    /// Whether the slot is physical rather than logical.
     pub const fn is_physical(&self) -> bool {
         match self {
             Self::Physical | Self::Synchronous => true,
@@ -34,7 +35,8 @@ impl DeclaredSlot {
         let is_name = !database.is_empty()
             && database.len() <= NAME_MAX
             && !database.chars().any(char::is_control);
-        // PostgreSQL loads the plugin as a library: no path, so that only an installed one is loaded.
+        // PostgreSQL loads the plugin as a library: no path, so that only an installed one is
+        // loaded.
         let is_library = !plugin.is_empty()
             && plugin.len() <= NAME_MAX
             && plugin
@@ -87,7 +89,8 @@ impl Settings {
         Ok(())
     }
 
-    /// Remembers that the slot was declared: the replicas still have it, and would keep WAL for it for ever.
+    /// Leaves a tombstone, because the replicas still have the slot and would retain WAL for it
+    /// forever.
     pub(super) fn undeclare_slot(&mut self, name: &str) {
         if let Some(slot) = self.slots.get_mut(name) {
             *slot = None;

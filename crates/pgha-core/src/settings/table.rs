@@ -1,5 +1,6 @@
-//! The one table of the cluster's settings. Their place in the replicated state, their defaults, what is accepted, the
-//! texts about them and the reference in `docs/reference/settings.md` all come from it.
+//! The one table of the cluster's settings. Their place in the replicated state, their defaults,
+//! what is accepted, the texts about them and the reference in `docs/reference/settings.md` all
+//! come from it.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +19,11 @@ use crate::lease::FAILOVER_DELAY_MS_MAX;
 use crate::member::{is_false, is_zero};
 use crate::sync::Method;
 
-/// A long weekend: a member that is away for longer is hardly expected back, and what it holds up costs every day.
+/// One week. A member that is absent for longer is unlikely to return, and what its slot retains
+/// costs more every day.
 const SLOT_TTL_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 const METHODS: &[(&str, Method)] = &[("quorum", Method::Quorum), ("priority", Method::Priority)];
-/// As release 0.1.0 has it.
+/// The same limit as in release 0.1.0.
 const MAX_SLOT_WAL: u64 = 16 << 30;
 const VERIFY_EVERY_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 const VERIFY_RATE: u64 = 8 << 20;
@@ -55,19 +57,19 @@ const fn is_true(is_on: &bool) -> bool {
 pub struct Key {
     /// Its name.
     pub name: &'static str,
-    /// The feature level from which on every member knows it. In a cluster of a lower level it keeps its default.
+    /// The lowest feature level that supports the key. Below it, the key keeps its default.
     pub level: Level,
     /// What it is for.
     pub help: &'static str,
     accepted: fn() -> String,
     /// Its value as it would be typed.
     pub(super) show: fn(&Settings) -> String,
-    /// Takes over a value as it was typed, or says why it is refused.
+    /// Parses and stores a value, or explains why it is refused.
     pub(super) read: fn(&mut Settings, &str) -> Result<(), String>,
 }
 
 impl Key {
-    /// The feature level from which on every member knows values beside the default.
+    /// The lowest feature level that supports non-default values.
     pub(super) fn level_of_others(&self) -> Level {
         match self.name {
             // Release 0.1.0 has the key, and shows it, but accepts nothing but `async`.
@@ -76,7 +78,7 @@ impl Key {
         }
     }
 
-    /// The accepted values, in words.
+    /// Describes the accepted values.
     pub fn accepted(&self) -> String {
         let words = kind::of(self.name).into_iter().map(str::to_owned);
         words
@@ -120,15 +122,17 @@ macro_rules! settings {
     };
 }
 
-// The order is that of the serialised form. A key above the first level needs `#[serde(skip_serializing_if = ...)]`
-// for its default: members of a lower level have no field for it, so it would be missing in their snapshots only.
+// The order is that of the serialised form. A key above the first level needs
+// `#[serde(skip_serializing_if = ...)]` for its default: members of a lower level have no field for
+// it, so it would be missing in their snapshots only.
 settings! {
     /// Raised by each change.
     version: u64 = 0;
     lease_ms: u64 = 1500,
         "lease_ms", LeaseTime, Level::FIRST,
         "How long the right to be primary lasts without renewal";
-    /// The longest lease for which a promise may have been given that has not lapsed yet, in milliseconds.
+    /// The longest lease for which a promise may have been given that has not lapsed yet, in
+    /// milliseconds.
     lease_ceiling_ms: u64 = 1500;
     max_lag_on_failover: u64 = 16 << 20,
         "max_lag_on_failover", Size, Level::FIRST,
@@ -159,7 +163,8 @@ settings! {
     max_slot_wal: u64 = MAX_SLOT_WAL,
         "max_slot_wal", SizeOrNone { min: 64 << 20, max: 1 << 50 }, Level::SECOND,
         "How much WAL a slot keeps at most, 0 for any amount; a member that needs more copies the data anew. With the default a small disk lowers it";
-    /// Slots that the users declared, by name. None: it was declared once, and the replicas have to drop it.
+    /// Slots that the users declared, by name. None: it was declared once, and the replicas have to
+    /// drop it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     slots: BTreeMap<String, Option<DeclaredSlot>> = BTreeMap::new();
     #[serde(skip_serializing_if = "is_zero")]

@@ -79,7 +79,7 @@ proptest! {
     }
 }
 
-/// Keys that there are, spelled in any way, and keys that there are not.
+/// Generates known keys in any spelling, and unknown keys.
 fn key() -> impl Strategy<Value = String> {
     prop_oneof![
         prop::sample::select(KEYS).prop_map(|key| key.name.to_owned()),
@@ -97,7 +97,7 @@ fn value() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    /// Nothing is taken in half, and what is taken can be shown, set again and unset.
+    /// No change is applied partially, and every accepted value can be shown, set again and unset.
     #[test]
     fn any_key_and_value_are_taken_whole_or_not_at_all(
         changes in prop::collection::vec((key(), value(), any::<bool>()), 1..6),

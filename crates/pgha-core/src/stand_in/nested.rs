@@ -1,10 +1,10 @@
-//! Sets of clients, of which two are apart or one is in the other.
+//! A hierarchy of client sets, any two of which are disjoint or nested.
 
 use std::ops::Range;
 
 use ipnet::IpNet;
 
-/// Sets in an order in which each is followed by those that it has inside.
+/// A set that sorts directly before its subsets.
 pub(super) trait Set: Ord {
     /// Whether all of `other` is in it.
     fn has(&self, other: &Self) -> bool;
@@ -16,7 +16,7 @@ impl Set for IpNet {
     }
 }
 
-/// The name of a host from its end on, and with that what names have at their end.
+/// A reversed host name, so that a domain suffix becomes a prefix.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct HostName(String);
 
@@ -24,11 +24,11 @@ impl HostName {
     /// The name of one host.
     pub(super) fn of(name: &str) -> Self {
         let reversed = name.chars().rev().map(|c| c.to_ascii_lowercase());
-        // No name goes on behind its end.
+        // The terminator keeps longer names from matching.
         Self(reversed.chain(['\0']).collect())
     }
 
-    /// What a rule means: with a dot in front it is the end of names.
+    /// The host name pattern of a rule. A leading dot makes it a suffix.
     pub(super) fn meant(name: &str) -> Self {
         let mut meant = Self::of(name);
         if name.starts_with('.') {
@@ -47,9 +47,9 @@ impl Set for HostName {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Nested<T> {
     sets: Vec<T>,
-    /// The smallest set around each.
+    /// The index of each set's smallest superset.
     around: Vec<Option<usize>>,
-    /// Where those inside each end.
+    /// The index after each set's last subset.
     ends: Vec<usize>,
 }
 
@@ -73,7 +73,7 @@ impl<T: Set> Nested<T> {
         self.sets.len()
     }
 
-    /// The smallest set that has `one`.
+    /// The smallest set that includes `one`.
     pub(super) fn around(&self, one: &T) -> Option<usize> {
         let before = self.sets.partition_point(|set| set <= one);
         let mut at = before.checked_sub(1);
@@ -83,7 +83,7 @@ impl<T: Set> Nested<T> {
         at
     }
 
-    /// Where a set is, and all that it has inside.
+    /// The index range of a set and all its subsets.
     pub(super) fn inside(&self, set: &T) -> Option<Range<usize>> {
         let at = self.sets.binary_search(set).ok()?;
         Some(at..self.ends[at])

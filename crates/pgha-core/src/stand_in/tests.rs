@@ -6,7 +6,7 @@ fn network(text: &str) -> IpNet {
     text.parse().expect("a network")
 }
 
-/// Whether the rule means a client, by what is written for it.
+/// Whether the rule's alias blocks match the client's alias.
 fn means(stand_ins: &StandIns, rule: &Clients, client: Option<IpAddr>, name: Option<&str>) -> bool {
     let address = stand_ins.of(client, name);
     let written = stand_ins.written(rule);
@@ -75,7 +75,7 @@ fn more_than_there_are_addresses_for_is_refused() {
     assert!(refused.to_string().contains("5000 names"), "{refused}");
 }
 
-/// Few bits, so that many networks lie in each other.
+/// Uses few bits, so that many networks are nested.
 fn any_network() -> impl Strategy<Value = IpNet> {
     let v4 = (0_u32..64, 26_u8..=32)
         .prop_map(|(low, length)| Ipv4Net::new(Ipv4Addr::from_bits(0x0a00_0000 | low), length));

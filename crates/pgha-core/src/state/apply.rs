@@ -1,4 +1,5 @@
-//! The only code that changes the replicated state. It checks a command first, and then changes without failing.
+//! The only code that changes the replicated state. It checks a command first, and then changes
+//! without failing.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +10,8 @@ use crate::settings::{Preferred, released};
 use crate::{Epoch, Level, Member, MemberName, RaftId, Settings};
 
 impl ClusterState {
-    /// Applies one committed command. The result is the same on every member: it depends on no clock and no random
-    /// value. `index` is the Raft index of the command's entry.
+    /// Applies one committed command. The result is the same on every member: it depends on no
+    /// clock and no random value. `index` is the Raft index of the command's entry.
     pub fn apply(&mut self, index: u64, command: &Command) -> Applied {
         match command {
             Command::Create(create) => self.create(create),
@@ -75,7 +76,7 @@ impl ClusterState {
         self.members.clone_from(&create.members);
         self.settings = create.settings.clone();
         self.replication_secret = create.replication_secret.clone();
-        // Formation asks the program of every member whether it knows this level.
+        // Formation has checked that every member's binary supports this level.
         self.level = self.level.max(create.level());
         if let Some(adopted) = &create.adopted {
             self.epoch = self.epoch.next();
@@ -151,8 +152,8 @@ impl ClusterState {
                 found: self.level,
             });
         }
-        // A cluster that has served without `failover.prefer` keeps its election order. Members of 0.3.0 do not apply
-        // this rule, so it cannot hold for a rise to their level.
+        // A cluster that has served without `failover.prefer` keeps its election order. Members of
+        // 0.3.0 do not apply this rule, so it cannot hold for a rise to their level.
         if self.level < Level::THIRD && level > Level::THIRD && self.last_primary.is_some() {
             self.settings.failover_prefer = Preferred::Priority;
             self.settings.version += 1;

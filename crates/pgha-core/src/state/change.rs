@@ -1,4 +1,5 @@
-//! Changes of primary: revoked, named, opened, handed over, and what was lost with them.
+//! Applies the steps of a failover or switchover: revoking an epoch, naming and opening its
+//! primary, and handovers.
 
 use super::refusal::{Applied, Refusal};
 use super::{ClusterState, Handover, LastPrimary, Phase, PrimaryRecord, Revoked};
@@ -7,12 +8,12 @@ use crate::journal::{Cause, JOURNAL_ENTRIES_MAX, JournalEntry};
 use crate::lineage::{Fork, Lineage};
 use crate::{Epoch, MemberName, StartKind};
 
-/// After this many turns in a row that did not open, other members go first.
+/// After this many consecutive attempts that did not open, other members go first.
 const TURNS_MAX: u32 = 2;
 
 impl ClusterState {
-    /// How often `name` was named primary by a restart or a promotion and did not come to serve, since a primary last
-    /// served.
+    /// How often `name` was named primary by a restart or a promotion and did not come to serve,
+    /// since a primary last served.
     pub fn futile_turns(&self, name: &MemberName) -> u32 {
         let turns = self.journal.iter().rev();
         let turns = turns.filter(|entry| entry.primary.is_some());
@@ -24,7 +25,7 @@ impl ClusterState {
         u32::try_from(own.count()).unwrap_or(u32::MAX)
     }
 
-    /// Whether `name` has used up its turns, so that other candidates go first.
+    /// Whether `name` has used up its attempts, so that other candidates go first.
     pub fn keeps_failing(&self, name: &MemberName) -> bool {
         self.futile_turns(name) >= TURNS_MAX
     }
@@ -35,7 +36,7 @@ impl ClusterState {
             Phase::Primary(record) => Some(record.clone()),
             // There is no primary to revoke.
             Phase::Empty | Phase::Bootstrap { .. } => return Err(self.out_of_phase("a revoke")),
-            // Only an operator's order counts here: any other Revoke would only throw reports away.
+            // Only a manual failover counts here. Any other Revoke would just discard the reports.
             Phase::Revoked(revoked) => {
                 if !matches!(revoke.cause, Cause::OperatorFailover { .. }) {
                     return Err(self.out_of_phase("a revoke"));
@@ -87,7 +88,7 @@ impl ClusterState {
         self.expect_epoch(primary.epoch)?;
         self.expect_data_member(&primary.node)?;
         if self.source.is_some() {
-            // A primary here would write beside that of the source.
+            // A primary here would write alongside the source's primary (split brain).
             return Err(self.out_of_phase("a primary of a standby cluster"));
         }
         match (&self.phase, primary.kind) {
@@ -129,7 +130,7 @@ impl ClusterState {
             Phase::Revoked(revoked) => revoked.previous.as_ref().map(|record| record.node.clone()),
             Phase::Empty | Phase::Bootstrap { .. } | Phase::Primary(_) => None,
         };
-        // After a change of version the epoch has no previous primary.
+        // After a cutover, the epoch has no previous primary.
         let previous = previous.or_else(|| Some(self.last_primary.as_ref()?.node.clone()));
         self.synchronous_moves(index, previous.as_ref(), &primary.node);
         self.upgrade_meets(primary);
@@ -148,7 +149,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// The number of a timeline is used up when it is assigned, whether the promotion succeeds or not (P6).
+    /// The number of a timeline is used up when it is assigned, whether the promotion succeeds or
+    /// not (P6).
     fn assign_timeline(&mut self, primary: &Primary) -> Applied {
         match (primary.kind, &primary.fork_id) {
             (StartKind::Initial, _) => self.lineage = Lineage::new(primary.timeline),
@@ -266,8 +268,8 @@ impl ClusterState {
     pub(super) fn journal_push(&mut self, entry: JournalEntry) {
         self.journal.push(entry);
         while self.journal.len() > JOURNAL_ENTRIES_MAX {
-            // Repeated entries go first. Otherwise a member that fails to start all night would push out why it came to
-            // that, and what was lost.
+            // Drop repeated entries first. Otherwise a member that fails to start all night would
+            // push out the original cause, and what was lost.
             let repeated = |pair: &[JournalEntry]| pair[0].is_repeated_by(&pair[1]);
             let least = self.journal.windows(2).position(repeated);
             self.journal.remove(least.unwrap_or(0));

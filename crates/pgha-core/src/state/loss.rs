@@ -6,8 +6,8 @@ use crate::journal::{Cause, JournalEntry, LostRange};
 use crate::{Epoch, MemberName, StartKind};
 
 impl JournalEntry {
-    /// Whether the epoch has every commit of its predecessor, including those that waited for no flush or replica.
-    /// `None` until its primary is chosen.
+    /// Whether the epoch has every commit of its predecessor, including those that waited for no
+    /// flush or replica. `None` until its primary is chosen.
     pub fn is_lossless(&self) -> Option<bool> {
         // The source of a standby cluster need not have this cluster's commits.
         if self.cause == Cause::ClusterDemoted {
@@ -29,7 +29,8 @@ impl ClusterState {
         decided.map_or(Epoch::NONE, |entry| entry.epoch)
     }
 
-    /// Returns true if a commit of `epoch` or a later one may be lost, or if the journal no longer reaches back that far.
+    /// Returns true if a commit of `epoch` or a later one may be lost, or if the journal no longer
+    /// reaches back that far.
     pub fn may_have_lost_commits_since(&self, epoch: Epoch) -> bool {
         let is_truncated = self
             .journal
@@ -39,8 +40,9 @@ impl ClusterState {
         is_truncated || later.any(|entry| entry.is_lossless() == Some(false))
     }
 
-    /// Whether `by`, which has the lost WAL, may give it up: the journal has all of `range`. If `by` is the primary
-    /// that served last, the journal also has to say that this is all. What other members report is never final.
+    /// Whether `by` may discard its lost WAL, because the journal covers all of `range`. If `by` is
+    /// the last serving primary, the journaled range must also be final. Other members' reports
+    /// never are.
     pub fn has_journaled(&self, epoch: Epoch, range: &LostRange, by: &MemberName) -> bool {
         let Some(entry) = self.journal.iter().find(|entry| entry.epoch == epoch) else {
             return true;
@@ -51,13 +53,14 @@ impl ClusterState {
         }
     }
 
-    /// Whether `range` is all that was lost: `by` served last, and read it from data that says where its WAL ended.
+    /// Whether `range` is the whole loss: `by` served last, and read it from data that shows where
+    /// its WAL ended.
     fn ends(&self, epoch: Epoch, range: &LostRange, by: &MemberName) -> bool {
         range.is_final && self.served(epoch, by)
     }
 
-    /// Whether `who` was the last primary that is known to have opened before that epoch, and no other member was named
-    /// since. Then no other member has lost WAL that only it could report.
+    /// Whether `who` was the last primary that is known to have opened before that epoch, and no
+    /// other member was named since. Then no other member has lost WAL that only it could report.
     fn served(&self, before: Epoch, who: &MemberName) -> bool {
         for entry in self.journal.iter().rev().filter(|e| e.epoch < before) {
             if entry.primary.as_ref().is_some_and(|named| named != who) {
@@ -70,8 +73,8 @@ impl ClusterState {
         false
     }
 
-    /// Whether the journal still lacks the number of commits that `by` counted. Only the primary that served last had
-    /// all of them.
+    /// Whether the journal still lacks the number of commits that `by` counted. Only the primary
+    /// that served last had all of them.
     pub fn lacks_commits(&self, epoch: Epoch, commits: u64, by: &MemberName) -> bool {
         let entry = self.journal.iter().find(|entry| entry.epoch == epoch);
         entry.is_some_and(|entry| entry.lost_commits < Some(commits)) && self.served(epoch, by)

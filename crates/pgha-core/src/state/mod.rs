@@ -1,4 +1,5 @@
-//! The replicated state: what the cluster is, which member is primary, and whose data may be a primary's (P4, P7).
+//! The replicated state: what the cluster is, which member is primary, and whose data may be a
+//! primary's (P4, P7).
 
 mod apply;
 mod change;
@@ -43,15 +44,15 @@ pub struct ClusterState {
     pub cluster_id: ClusterId,
     /// Raised by recovery from the loss of a quorum.
     pub generation: Generation,
-    /// The feature level that the program of every member understands.
+    /// The feature level that every member's binary supports.
     #[serde(skip_serializing_if = "Level::is_first")]
     pub level: Level,
     /// The system identifier that the PostgreSQL of all data members has.
     pub system_identifier: Option<SystemIdentifier>,
     /// All members.
     pub members: BTreeMap<MemberName, Member>,
-    /// Raft ids that had a vote until the quorum was lost for ever. A member that has one of them has no vote any more,
-    /// and comes back under a new one.
+    /// Raft ids that were voters until a quorum recovery. A member with one of them has no vote,
+    /// and rejoins under a new id.
     pub ruled_out: BTreeSet<RaftId>,
     /// The newest epoch.
     pub epoch: Epoch,
@@ -74,25 +75,25 @@ pub struct ClusterState {
     /// Names under which a new member may join.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub admitted: BTreeSet<MemberName>,
-    /// Members that were taken out, oldest first.
+    /// Removed members, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub removed: Vec<Removed>,
-    /// When the pause ends by itself, in seconds since 1970.
+    /// When the pause expires, in Unix seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pause_ends: Option<u64>,
-    /// A switchover that is planned.
+    /// A scheduled switchover.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scheduled: Option<Scheduled>,
     /// Where the logical slots of the users begin, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub slots_made: BTreeMap<String, SlotMade>,
-    /// The mark of the secret that takes, or last took, the place of another.
+    /// The fingerprint of the new secret in the current or last rotation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_secret: Option<String>,
     /// Names of identities that are refused.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub revoked_identities: BTreeSet<String>,
-    /// What operators ordered, oldest first.
+    /// The applied operations, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub events: Vec<Event>,
     /// The standbys that commits wait for; none in asynchronous mode.
@@ -101,27 +102,29 @@ pub struct ClusterState {
     /// What this cluster follows; none where it has a primary of its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<Source>,
-    /// The system identifiers that the data had before the cluster followed other ones or changed its version. Such data is
-    /// replaced, and not refused as another cluster's.
+    /// System identifiers that were retired by a major upgrade or by becoming a standby cluster.
+    /// Such data is replaced rather than refused as foreign.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub given_up: BTreeSet<SystemIdentifier>,
-    /// The major version of PostgreSQL, where the cluster has changed it: a member without data cannot see it on its disk.
+    /// The major version of PostgreSQL, where the cluster has changed it: a member without data
+    /// cannot see it on its disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub major: Option<u32>,
-    /// Where the WAL of the twin ended that became the data. Every commit of the former data is before that, and a standby of
-    /// that twin which was away may lack some: no election chooses it, however many epochs later (P14).
+    /// The end of the shadow's WAL at the cutover. Every commit of the former data lies before it.
+    /// A standby shadow that was unreachable may lack some, so no election chooses a member behind
+    /// this LSN, however many epochs later (P14).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sealed_end: Option<Lsn>,
-    /// A change of that version.
+    /// The major upgrade in progress.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Upgrade>,
-    /// Kept until an operator acknowledges it.
+    /// A rollback path that was lost. Kept until an operator acknowledges it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_rollback: Option<LostRollback>,
-    /// The last rehearsal of the failover.
+    /// The last failover drill.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rehearsal: Option<crate::rehearsal::Rehearsal>,
-    /// What people are to hear of.
+    /// Notifications for operators.
     #[serde(skip_serializing_if = "Notices::is_unused")]
     pub notices: Notices,
 }
@@ -130,14 +133,14 @@ pub struct ClusterState {
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
-    /// No cluster, or no data directory ordered yet.
+    /// No cluster yet, or no data directory requested yet.
     #[default]
     Empty,
-    /// The first data directory was ordered.
+    /// The first data directory was requested.
     Bootstrap {
         /// The member that is to make it.
         node: MemberName,
-        /// What it has already, where the cluster begins with data that was there before.
+        /// The member's existing data, if the cluster adopts it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         adopted: Option<Adopted>,
     },
@@ -158,20 +161,21 @@ pub struct Revoked {
     pub previous: Option<PrimaryRecord>,
     /// The target of a switchover or failover.
     pub target: Option<MemberName>,
-    /// How far the old primary's WAL goes, if only a process that has ended knew it.
+    /// The old primary's last flush LSN, if only a process that has since exited knew it.
     #[serde(default)]
     pub told: Option<Lsn>,
 }
 
 impl Revoked {
-    /// The target of an operator's order. If a crash came before a handover, the handover's target does not count: it
-    /// may lack what others have, and the order was to lose nothing.
+    /// The target that an operator requested. A handover's target does not count if a crash came
+    /// first: it may lack WAL that others have, and the request was to lose nothing.
     pub fn ordered(&self) -> Option<&MemberName> {
         self.target.as_ref().filter(|_| self.cause.is_ordered())
     }
 }
 
-/// The primary of an epoch: what later decisions need of the [`crate::Command::Primary`] that named it.
+/// The primary of an epoch: what later decisions need of the [`crate::Command::Primary`] that named
+/// it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrimaryRecord {
     /// The epoch.
@@ -188,7 +192,8 @@ pub struct PrimaryRecord {
     pub parent: TimelineId,
     /// End of WAL that it reported.
     pub lsn: Lsn,
-    /// How far the WAL of the primary before it was known to go, unless an operator accepted the loss.
+    /// How far the WAL of the primary before it was known to go, unless an operator accepted the
+    /// loss.
     #[serde(default)]
     pub known_end: Lsn,
     /// Whether its gate opened.
@@ -217,7 +222,7 @@ pub struct Handover {
     pub deadline_ms: u64,
     /// Raft index of the entry.
     pub index: u64,
-    /// Who ordered it, as far as that is known.
+    /// Who requested it, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
 }
@@ -231,8 +236,8 @@ impl ClusterState {
         }
     }
 
-    /// The epoch about which voters report what they granted: that of the primary or, while there is none, the one that
-    /// ended last.
+    /// The epoch about which voters report what they granted: that of the primary or, while there
+    /// is none, the one that ended last.
     pub fn granted_epoch(&self) -> Epoch {
         match &self.phase {
             Phase::Primary(record) => record.epoch,
@@ -244,8 +249,8 @@ impl ClusterState {
         }
     }
 
-    /// The first epoch whose sessions may still be open. Sessions outlive their epoch while the same PostgreSQL is
-    /// reinstated, or may be.
+    /// The first epoch whose sessions may still be open. Sessions outlive their epoch while the
+    /// same PostgreSQL is reinstated, or may be.
     pub fn session_epoch(&self) -> Epoch {
         let continues = |entry: &&JournalEntry| {
             matches!(entry.cause, Cause::Expired { why: None, .. })
@@ -273,8 +278,8 @@ impl ClusterState {
         self.ruled_out.contains(&member.raft_id)
     }
 
-    /// Each member that has a vote or is to get one, with its Raft id. A member that a recovery of the quorum ruled out
-    /// comes back as a new one.
+    /// Each member that has a vote or is to get one, with its Raft id. A member that a recovery of
+    /// the quorum ruled out comes back as a new one.
     pub fn voting_members(&self) -> BTreeMap<MemberName, RaftId> {
         let members = self.members.iter();
         let members = members.filter(|(_, member)| !self.is_ruled_out(member));
@@ -292,11 +297,12 @@ impl ClusterState {
 /// Whether the data at a position may be a primary's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fitness {
-    /// It is on the cluster's line.
+    /// On the cluster's timeline history.
     OnLine,
-    /// It left the line, on a timeline that the cluster assigned: only an operator who accepts the loss may choose it.
+    /// Diverged, on a timeline that the cluster assigned. Only an operator who accepts the loss may
+    /// choose it.
     Left {
-        /// The last position that it shares with the line.
+        /// The last LSN that it shares with the cluster's history.
         at: Lsn,
     },
     /// It cannot prove its timeline, and must not serve.
@@ -325,9 +331,9 @@ impl ClusterState {
         }
     }
 
-    /// Whether the member's own promotion was interrupted after PostgreSQL's, and before the row with the fork id was
-    /// stored. No other member was ever to be on that timeline, so the data is its own. Otherwise the last copy would
-    /// be refused for ever.
+    /// Whether the member's own promotion was interrupted after PostgreSQL switched timelines and
+    /// before the fork id was stored. The timeline was assigned to no other member, so the data is
+    /// valid. Otherwise the last copy would be refused permanently.
     fn is_own_attempt(&self, member: &MemberName, position: &Position) -> bool {
         let fork = self.lineage.forks.get(&position.timeline);
         let is_its = fork.is_some_and(|fork| fork.node.as_ref() == Some(member));

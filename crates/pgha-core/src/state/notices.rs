@@ -1,4 +1,4 @@
-//! Applies what people are to hear of, and how far they have.
+//! Applies notifications and their delivery progress.
 
 use super::ClusterState;
 use super::refusal::{Applied, Refusal};
@@ -16,7 +16,7 @@ impl ClusterState {
             return Err(Refusal::Unchanged);
         }
         if begins {
-            // What happened before the first target was known is no news.
+            // Events from before the first target was known are not notified.
             let mut opened = self.journal.iter().rev().filter(|entry| entry.opened);
             self.notices.epoch = opened.next().map(|entry| entry.epoch).unwrap_or_default();
             self.notices.order = self.events.last().map_or(0, |event| event.index);

@@ -1,4 +1,4 @@
-//! Applies what operators order.
+//! Applies the operations that operators request.
 
 use std::collections::BTreeSet;
 
@@ -7,13 +7,13 @@ use super::{ClusterState, Phase};
 use crate::order::{Change, Event, Order, Removed};
 use crate::{MemberName, RaftId, Tags};
 
-/// So many orders are kept, the newest ones, and as many changes of settings.
+/// How many recent operations are kept, and separately how many changes of settings.
 const EVENTS_MAX: usize = 100;
-/// So much text about changes of settings is kept. Every snapshot has it.
+/// The limit on retained text about changes of settings. Every snapshot contains it.
 const TOLD_BYTES_MAX: usize = 256 << 10;
-/// So many removed members are remembered. One that comes back later is unknown, and may not join either.
+/// How many removed members are remembered. A forgotten one is unknown, and may not join either.
 const REMOVED_MAX: usize = 50;
-/// So many names of identities are refused. Every snapshot has them.
+/// The maximum number of revoked identity names. Every snapshot contains them.
 const REVOKED_MAX: usize = 1000;
 
 impl ClusterState {
@@ -21,7 +21,7 @@ impl ClusterState {
         let before = self.clone();
         self.carry_out(index, order)?;
         if *self == before {
-            // A proposal that is repeated, as its answer got lost, is one order.
+            // A proposal that is retried after a lost answer counts as one operation.
             return Err(Refusal::Unchanged);
         }
         let change = match &order.change {
@@ -38,8 +38,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Keeps the newest orders. Changes of settings are counted apart, so that the many orders of a busy week do not push
-    /// out why a setting is as it is.
+    /// Keeps the newest operations. Changes of settings are counted separately, so that a busy week
+    /// does not push out the history of a setting.
     fn forget_events(&mut self) {
         let (mut orders, mut settings, mut bytes) = (0, 0, 0);
         let is_new = |event: &Event| match &event.order.change {
@@ -167,13 +167,13 @@ impl ClusterState {
         if self.members.contains_key(name) {
             return Err(wrong(name, "it is a member already"));
         }
-        // What is known of its removal stays, so that its old Raft id is not given to another member, nor to itself.
+        // Keep the record of its removal, so that its old Raft id is never reused.
         self.admitted.insert(name.clone());
         Ok(())
     }
 
-    /// A member is taken out only while another one is the primary: without a primary, its data may be the best that
-    /// there is.
+    /// Removes a member, but only while another one is the primary. Without a primary, its data may
+    /// be the best there is.
     fn remove(&mut self, name: &MemberName, raft_id: RaftId, may_return: bool) -> Applied {
         if self.admitted.remove(name) {
             let before = self.removed.iter_mut().filter(|was| was.name == *name);
@@ -226,7 +226,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// What is known of a member that was taken out.
+    /// The record of a removed member.
     pub fn removal(&self, raft_id: RaftId) -> Option<&Removed> {
         self.removed
             .iter()

@@ -1,4 +1,4 @@
-//! The parameters of PostgreSQL that a member has by the settings of the cluster, and the values that pgha took back, as no
+//! A member's effective PostgreSQL parameters, and the values that pgha reverted because no
 //! PostgreSQL started with them.
 
 use std::collections::BTreeMap;
@@ -9,8 +9,9 @@ use crate::order::Change;
 use crate::settings::{MEMBER_PREFIX, PARAMETER_PREFIX, ROLE_PREFIX, SettingsChange, ValueChange};
 
 impl ClusterState {
-    /// The parameters that this member has by its name or its role, with their keys. It has the role of a primary from
-    /// the opening of its gate until another one opens: a promotion must not wait for a reload.
+    /// The parameters that this member has by its name or its role, with their keys. It has the
+    /// role of a primary from the opening of its gate until another one opens: a promotion must not
+    /// wait for a reload.
     pub fn scoped_parameters(&self, member: &MemberName) -> BTreeMap<String, (&String, &String)> {
         let last = self.last_primary.as_ref();
         let role = if last.is_some_and(|last| last.node == *member) {
@@ -46,7 +47,7 @@ impl ClusterState {
         })
     }
 
-    /// What pgha took back since an operator changed settings last, newest first.
+    /// What pgha has reverted since an operator last changed settings, newest first.
     pub fn taken_back(&self) -> impl Iterator<Item = (&String, &ValueChange)> {
         let by_pgha =
             |change: &&SettingsChange| change.told.values().any(|told| told.why.is_some());
@@ -55,7 +56,8 @@ impl ClusterState {
             .flat_map(|change| &change.told)
     }
 
-    /// Whether pgha took this value back before. It does so once: an operator who sets the value again insists on it.
+    /// Whether pgha reverted this value before. It does so only once, because an operator who sets
+    /// the value again insists on it.
     pub(crate) fn took_back(&self, key: &str, value: &str) -> bool {
         let mut told = self
             .settings_changes()
@@ -71,7 +73,7 @@ impl ClusterState {
         told.any(|told| told.from.as_deref() == Some(value))
     }
 
-    /// The value that the setting had before it got this one, unless that was taken back as well.
+    /// The setting's value before this one, unless that was reverted too.
     pub(crate) fn value_before(&self, key: &str, value: &str) -> Option<&str> {
         let told = self
             .settings_changes()

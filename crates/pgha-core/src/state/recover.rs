@@ -1,4 +1,4 @@
-//! Going on with one member after the quorum was lost for ever.
+//! Quorum recovery: continuing with one member after a permanent loss of quorum.
 
 use super::refusal::{Applied, Refusal};
 use super::{ClusterState, Phase, Revoked};
@@ -6,9 +6,9 @@ use crate::command::Recover;
 use crate::journal::{Cause, JournalEntry};
 
 impl ClusterState {
-    /// Begins a generation in which only the survivor votes, and an epoch whose primary it is to be. The other members
-    /// stay known, so that they can come back, but not under the Raft ids that they had: what they promised or voted
-    /// under those is not known here any more.
+    /// Begins a generation in which only the survivor votes, and an epoch in which it becomes
+    /// primary. The other members stay known so that they can rejoin, but under new Raft ids,
+    /// because their earlier grants and votes are unknown.
     pub(super) fn recover(&mut self, index: u64, recover: &Recover) -> Applied {
         let refused = |why: &str| Refusal::Recovery {
             survivor: recover.survivor.clone(),

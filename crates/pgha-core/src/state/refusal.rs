@@ -71,18 +71,18 @@ pub enum Refusal {
         /// What is wrong.
         why: String,
     },
-    /// An order that was carried out before.
+    /// The operation was already applied.
     #[error("that is so already")]
     Unchanged,
-    /// A recovery that does not fit.
+    /// An invalid quorum recovery.
     #[error("the quorum cannot be recovered with {survivor} alone: {why}")]
     Recovery {
-        /// The member that was to go on.
+        /// The intended survivor.
         survivor: MemberName,
         /// What is wrong.
         why: String,
     },
-    /// There is no room for another refused identity.
+    /// The limit on revoked identities is reached.
     #[error(
         "{max} names of identities are revoked already: change the cluster's secret, which ends all identities, and restore them"
     )]

@@ -1,4 +1,4 @@
-//! A cluster that follows another one has no primary of its own until an operator promotes it.
+//! Demotion to a standby cluster, which has no primary of its own until an operator promotes it.
 
 use super::refusal::{Applied, Refusal};
 use super::{ClusterState, Handover, Phase, Revoked};
@@ -7,12 +7,13 @@ use crate::journal::{Cause, JournalEntry};
 use crate::order::Order;
 use crate::{Source, SourceLine};
 
-/// The primary stops for the source within this time, checkpoint included, or without one after it.
+/// How long a demoted primary may take to checkpoint and stop. After that it stops without the
+/// checkpoint.
 const STEP_DOWN_MS: u64 = 60_000;
 
 impl ClusterState {
-    /// The cluster follows `source` from now on. Its primary stops as for a switchover, so that the source gets all that
-    /// was written.
+    /// The cluster follows `source` from now on. Its primary stops as for a switchover, so that the
+    /// source gets all that was written.
     pub(super) fn demote(&mut self, index: u64, source: &Source, by: &str) -> Applied {
         if matches!(self.phase, Phase::Empty | Phase::Bootstrap { .. }) || self.upgrade.is_some() {
             return Err(self.out_of_phase("a standby cluster"));
@@ -43,7 +44,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// The cluster follows no other one any more. A new epoch begins, so that every member reports anew what it has.
+    /// Promotes a standby cluster. A new epoch begins, so that every member reports its WAL
+    /// position again.
     pub(super) fn promote(&mut self, index: u64, order: &Order) -> Applied {
         if self.source.take().is_none() {
             return Err(self.out_of_phase("the end of a standby cluster"));
@@ -67,7 +69,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// The line of the source becomes the cluster's. What this cluster had beyond it is given up.
+    /// Adopts the source's timeline history. Whatever this cluster had beyond it is discarded.
     pub(super) fn takes_line(&mut self, index: u64, line: &SourceLine) -> Applied {
         let source = self.source.as_ref().filter(|source| source.index == index);
         let is_its = source.is_some_and(|s| s.system_identifier == line.system_identifier);
@@ -77,7 +79,7 @@ impl ClusterState {
         let Phase::Revoked(revoked) = &mut self.phase else {
             return Err(self.out_of_phase("the line of a source"));
         };
-        // The loss of an election is not measured against a line that was given up.
+        // An election's loss is not measured against a discarded history.
         revoked.previous = None;
         revoked.told = None;
         let before = self.system_identifier.replace(line.system_identifier);
@@ -90,13 +92,13 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Whether the cluster's line is this one of its source.
+    /// Whether the cluster has already adopted this history of its source.
     pub fn follows(&self, line: &SourceLine) -> bool {
         self.system_identifier == Some(line.system_identifier)
             && line.lineage(&self.lineage) == self.lineage
     }
 
-    /// The command that takes the line over, if the members know another one.
+    /// The command that adopts the source's history, if the cluster's differs.
     pub(crate) fn line_to_take(&self, line: &SourceLine) -> Option<Command> {
         let index = self.source.as_ref()?.index;
         let line = line.clone();

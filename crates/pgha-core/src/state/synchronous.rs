@@ -16,16 +16,17 @@ pub struct Synchronous {
     pub index: u64,
     /// The set by which commits are acknowledged, and those by which they may have been.
     pub in_force: InForce<MemberName>,
-    /// Elections go by the sets in force. Until the first set has been in force alone, commits may have been acknowledged
-    /// that no standby has, and a failover may lose what `max_lag_on_failover` allows.
+    /// Whether elections must respect the sets in force. Until the first set has been in force
+    /// alone, acknowledged commits may be on no standby, and a failover may lose what
+    /// `max_lag_on_failover` allows.
     pub is_promised: bool,
     /// When commits began to wait for these standbys, by the wall clock of the Raft leader.
     pub since: String,
 }
 
 impl Synchronous {
-    /// After a change of primary the one before takes the place of the new one among the standbys. A receiver is out until it
-    /// is back: it cannot connect before the new primary has opened.
+    /// Puts the old primary in the new primary's place among the standbys. A receiver is removed
+    /// until it reconnects, which it cannot do before the new primary has opened.
     fn moves(&mut self, index: u64, from: Option<&MemberName>, to: &MemberName) {
         let newest = self.in_force.newest();
         let from = from.filter(|from| *from != to && !newest.lists(from));
@@ -42,7 +43,7 @@ impl Synchronous {
 }
 
 impl ClusterState {
-    /// The standbys by which an election has to go, so that no acknowledged commit is lost (P2).
+    /// The sets that an election must respect, so that no acknowledged commit is lost (P2).
     pub fn promised(&self) -> Option<&InForce<MemberName>> {
         let synchronous = self.synchronous.as_ref()?;
         synchronous.is_promised.then_some(&synchronous.in_force)
@@ -53,13 +54,13 @@ impl ClusterState {
         let slot = self.settings.synchronous_slot().map(MemberName::from);
         let parameters = &self.settings.postgres_parameters;
         let commit = parameters.get("synchronous_commit").map(String::as_str);
-        // It replays nothing, so such a commit would wait for it for ever.
+        // A receiver replays nothing, so a `remote_apply` commit would wait forever.
         let slot = slot.filter(|_| commit != Some("remote_apply"));
-        // Its confirmation would count as that of the member.
+        // A receiver named like a member would confirm in that member's place.
         slot.filter(|slot| !self.members.contains_key(slot))
     }
 
-    /// Whether a walsender to `name` may have a say in which commits are acknowledged.
+    /// Whether a walsender to `name` may affect which commits are acknowledged.
     pub fn may_confirm(&self, name: &MemberName) -> bool {
         let in_force = self.synchronous.as_ref().map(|s| &s.in_force);
         let is_receiver =
@@ -69,7 +70,7 @@ impl ClusterState {
             || in_force.is_some_and(is_receiver)
     }
 
-    /// The set that the primary is to act on.
+    /// The set that the primary should apply.
     pub fn sync_set(&self) -> SyncSet<MemberName> {
         let newest = self.synchronous.as_ref().map(|s| s.in_force.newest());
         newest.cloned().unwrap_or_else(SyncSet::empty)
@@ -122,7 +123,8 @@ impl ClusterState {
         }
     }
 
-    /// Why commits could not wait for as many replicas as the settings ask for, whichever member is the primary.
+    /// Why commits could not wait for as many replicas as the settings ask for, whichever member is
+    /// the primary.
     pub fn lacks_standbys(&self) -> Option<String> {
         let settings = &self.settings;
         if settings.sync_mode == SyncMode::Async {
@@ -210,7 +212,7 @@ mod tests {
         let done = change(&state, SyncStep::Done);
         state.synchronize(6, &done).expect("it is done");
         assert_eq!(state.promised().map(InForce::reports_needed), Some(Some(2)));
-        // Without a standby the promise stays: only the last primary has every commit.
+        // Without a standby the guarantee stays: only the last primary has every commit.
         let alone = change(&state, SyncStep::To(set(&["n2", "n3"], 0)));
         state.synchronize(7, &alone).expect("it begins");
         let done = change(&state, SyncStep::Done);
@@ -221,7 +223,7 @@ mod tests {
         assert_eq!(state.synchronous, None);
     }
 
-    /// It cannot connect before the new primary has opened.
+    /// A receiver cannot connect before the new primary has opened.
     #[test]
     fn no_new_primary_waits_for_a_receiver() {
         let mut state = serves("n1");

@@ -1,4 +1,5 @@
-//! Any commands, lost, repeated and late: the same on every member, and each counts once.
+//! Property tests with lost, repeated and late commands: every member gets the same state, and each
+//! command applies once.
 
 mod draw;
 mod upgrade;
@@ -15,7 +16,8 @@ use draw::{Draw, command, draw, name};
 
 pub(super) use draw::{create, member, record};
 
-/// A handover may be begun again once it ended, and an address be set back: these count when they come.
+/// Whether a repeat of the command must be refused. Others, such as a new handover or a restored
+/// address, may validly apply again.
 fn counts_once(command: &Command) -> bool {
     match command {
         Command::Create(_)
@@ -41,7 +43,8 @@ fn counts_once(command: &Command) -> bool {
     }
 }
 
-/// Two members: one as it goes, one that reads its state from a snapshot before each command.
+/// Two members: one keeps its state in memory, and the other restores it from a snapshot before
+/// each command.
 #[derive(Default)]
 struct Two {
     state: ClusterState,
@@ -99,7 +102,7 @@ proptest! {
     }
 }
 
-/// The draws do reach what they are meant to reach.
+/// Checks that generated commands can reach the interesting states.
 #[test]
 fn a_drawn_sequence_opens_a_promoted_primary() {
     let mut two = Two::default();
@@ -143,7 +146,7 @@ fn a_drawn_sequence_opens_a_promoted_primary() {
     two.deliver(&lost).expect("accepted");
 }
 
-/// A replica that comes back has fewer of them than the primary that it followed.
+/// A returning replica has fewer lost commits than the primary that it followed.
 #[test]
 fn only_the_primary_that_served_last_counts_lost_commits() {
     let entry = |epoch, primary: &str| JournalEntry {
@@ -164,8 +167,8 @@ fn only_the_primary_that_served_last_counts_lost_commits() {
     assert!(state.lost_commits(Epoch(5), 1, &"n1".into()).is_err());
 }
 
-/// A renewal reported how far the old primary came, and its data is gone: the shorter tail of another
-/// member is not all that was lost.
+/// A renewal reported how far the old primary came, and its data is gone: the shorter tail of
+/// another member is not all that was lost.
 #[test]
 fn only_who_served_last_tells_all_that_was_lost() {
     let range = |to, is_final| LostRange {
@@ -209,7 +212,8 @@ fn only_who_served_last_tells_all_that_was_lost() {
         tells(&mut state, 1300, "n4"),
         (false, Some(range(1300, true)))
     );
-    // It served last, and its data does not say where it ended: the reported loss may be too large.
+    // n1 served last, but its data does not show where its WAL ended, so the reported loss may be
+    // too large.
     let open = range(1400, false);
     let by = MemberName::from("n1");
     state.journal[1].lost = Some(range(1250, false));
@@ -226,7 +230,8 @@ fn only_who_served_last_tells_all_that_was_lost() {
     assert_eq!(state.journal[2].lost, Some(range(1200, false)));
 }
 
-/// A full disk, all night: what was lost before is reported all the same, and so are the members that were named meanwhile.
+/// After a night of failed restarts on a full disk, the journal still has the earlier loss and
+/// every member that was named.
 #[test]
 fn starts_in_place_that_fail_push_nothing_out_of_the_journal() {
     let entry = |epoch, primary: &str, kind| JournalEntry {
@@ -261,7 +266,7 @@ fn starts_in_place_that_fail_push_nothing_out_of_the_journal() {
     assert_eq!(state.journal[0].epoch, Epoch(1101));
 }
 
-/// The promotion that it was assigned for came to nothing, and may have written on it all the same (P6).
+/// A failed promotion may still have written on its timeline (P6).
 #[test]
 fn a_timeline_is_assigned_once() {
     let mut two = Two::default();
@@ -291,7 +296,8 @@ fn a_timeline_is_assigned_once() {
     two.deliver(&next).expect("a new number");
 }
 
-/// A member that comes back under an id that it had before would take its old removal for a new one, and leave again.
+/// A member that comes back under an id that it had before would take its old removal for a new
+/// one, and leave again.
 #[test]
 fn the_raft_id_of_a_removed_member_is_never_used_again() {
     let mut state = ClusterState::default();
@@ -323,7 +329,8 @@ fn the_raft_id_of_a_removed_member_is_never_used_again() {
     state.apply(5, &returns(4)).unwrap();
 }
 
-/// Orders of a busy week do not push out why a setting is as it is, nor do large values fill every snapshot.
+/// The operations of a busy week do not push out the history of a setting, and large values do not
+/// bloat snapshots.
 #[test]
 fn changes_of_settings_are_remembered_apart_from_other_orders() {
     let mut state = ClusterState {

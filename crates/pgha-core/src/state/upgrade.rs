@@ -1,4 +1,5 @@
-//! The steps of a change of PostgreSQL's major version, and what follows from the state for each member.
+//! Applies the steps of a major upgrade (cutover, rollback), and derives each member's task from
+//! the state.
 
 use super::refusal::{Applied, Refusal};
 use super::{ClusterState, Phase, Revoked};
@@ -12,10 +13,12 @@ use crate::upgrade::{
 use crate::{Epoch, Level, MemberName, SystemIdentifier};
 
 impl ClusterState {
-    /// What the member `name` may begin with its twin (P14). `data` is the system identifier of its own data.
+    /// What the member `name` may do with its shadow (P14). `data` is the system identifier of its
+    /// own data.
     ///
-    /// A state that is being replayed says nothing of the directories. It is older than `adopted`, the highest epoch on the
-    /// member's disk. A new Raft store has no such epoch, so `caught_up` ([`crate::decide::RaftFacts::caught_up`]) counts too.
+    /// A state that is still being replayed does not describe the directories. It is older than
+    /// `adopted`, the highest epoch on the member's disk. A new Raft store has no such epoch, so
+    /// `caught_up` ([`crate::decide::RaftFacts::caught_up`]) is checked too.
     pub fn twin_task(
         &self,
         name: &MemberName,
@@ -35,7 +38,7 @@ impl ClusterState {
         }
     }
 
-    /// The change of version for which the primary stops, or has stopped.
+    /// The major upgrade, if the primary is stopping or has stopped for its cutover.
     pub fn switching(&self) -> Option<&Upgrade> {
         let upgrade = self.upgrade.as_ref();
         upgrade.filter(|upgrade| upgrade.stage == Stage::Switching)
@@ -91,7 +94,8 @@ impl ClusterState {
             } => {
                 let is_due = |it: &Upgrade| it.stage == Stage::Preparing && !it.rehearsal;
                 let upgrade = self.expect_upgrade(*index, is_due)?;
-                // Without a seal the same primary goes on, as it alone has the slots.
+                // Without a cutover proof the same primary continues, because only it has the
+                // slots.
                 self.begin_handover(at, *epoch, Some(&upgrade.primary), *deadline_ms)?;
                 upgrade.at(Stage::Switching)
             }
@@ -177,13 +181,14 @@ impl ClusterState {
         upgrade.ok_or_else(|| self.out_of_phase("this step of a change of version"))
     }
 
-    /// The version that serves goes on, so its primary need not stop.
+    /// Keeps the serving version, and cancels the handover that would stop its primary.
     fn stays(&mut self, upgrade: Upgrade, stage: Stage) -> Upgrade {
         self.handover.take_if(|_| upgrade.stage == Stage::Switching);
         upgrade.at(stage)
     }
 
-    /// The twins become the cluster's data, and an epoch begins whose primary is one of them. Returns what follows.
+    /// Makes the shadows the cluster's data, and begins an epoch whose primary is one of them.
+    /// Returns the upgrade's next state.
     fn exchange(
         &mut self,
         at: u64,
@@ -205,7 +210,7 @@ impl ClusterState {
         };
         let is_last = upgrade.in_place || upgrade.former.is_some();
         let lineage = Lineage {
-            // A number is assigned once, whichever data has it (P6).
+            // A timeline id is assigned only once, across both versions (P6).
             highest: self.lineage.highest.max(timeline),
             ..upgrade
                 .former
@@ -228,7 +233,8 @@ impl ClusterState {
             from: upgrade.serves,
             to: upgrade.other,
         };
-        // The epoch that ends had no primary: people see one change, with the time since the primary stopped.
+        // The ending epoch had no primary, so operators see one change, timed from when the primary
+        // stopped.
         let stopped = self.journal.pop();
         let mut steps = stopped
             .as_ref()
@@ -281,7 +287,8 @@ impl ClusterState {
         })
     }
 
-    /// A primary is named. The twins end with the slots that feed them, and with commits that only they may have now.
+    /// Updates the upgrade when a primary is named. The shadows are discarded if the slots that
+    /// feed them are gone, or if they may have commits that were lost.
     pub(super) fn upgrade_meets(&mut self, primary: &Primary) {
         self.switch_is_over();
         // Only an operator who accepts the loss names a member that has less.
@@ -299,7 +306,8 @@ impl ClusterState {
         }
     }
 
-    /// The primary did not stop in time, or goes on without an exchange.
+    /// Counts a failed cutover attempt: the primary did not stop in time, or continues on the same
+    /// version.
     pub(super) fn switch_is_over(&mut self) {
         if let Some(upgrade) = self
             .upgrade

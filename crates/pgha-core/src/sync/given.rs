@@ -1,8 +1,8 @@
-//! Which set each walsender acts on, as far as PostgreSQL shows it.
+//! Infers which set each walsender uses, from what PostgreSQL shows.
 
 use super::set::SyncSet;
 
-/// A set that a running PostgreSQL was given.
+/// A set that a running PostgreSQL has loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Given<N> {
     /// The set.
@@ -11,7 +11,7 @@ pub struct Given<N> {
     pub at: i64,
 }
 
-/// What a walsender shows of itself.
+/// The observable state of a walsender.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shown<'a, N> {
     /// Its standby.
@@ -22,9 +22,9 @@ pub struct Shown<'a, N> {
     pub since: i64,
 }
 
-/// The set that the walsender may act on, of those that PostgreSQL was given, oldest first. It is the newest one only
-/// where that is certain: a walsender reads the configuration when it gets to it, and shows nothing of what it has read
-/// but the priority of its own standby.
+/// The set that the walsender may be using, among the loaded ones (oldest first). Returns the
+/// newest only if that is certain: a walsender reloads at its own pace, and shows only its own
+/// standby's priority.
 pub fn acts_on<'g, N: Ord + Clone>(
     given: &'g [Given<N>],
     shown: &Shown<'_, N>,
@@ -49,7 +49,7 @@ pub fn acts_on<'g, N: Ord + Clone>(
     match stale {
         Some(stale) => Some(&stale.set),
         None if newest.set.priority(shown.standby) == shown.priority => Some(&newest.set),
-        // It has the priority of no set that it can have read: a change that is going on right now.
+        // Its priority matches no set that it can have read, so a change is in progress.
         None => possible.last().map(|one| &one.set),
     }
 }

@@ -32,12 +32,12 @@ impl<N: Ord + Clone> InForce<N> {
         }
     }
 
-    /// The sets after a change of primary. Commits of the old primary were acknowledged by any set that was in force,
-    /// those of the new one are by `to`. All stay in force until the promotion point is safe by [`InForce::is_done`]
-    /// too.
+    /// The sets after a change of primary. Commits of the old primary were acknowledged by any set
+    /// that was in force, those of the new one are by `to`. All stay in force until the promotion
+    /// point is safe by [`InForce::is_done`] too.
     ///
-    /// The primary may be lost in the middle of a step, and the next one before its promotion point is safe. So there
-    /// may be more than two sets.
+    /// The primary may be lost in the middle of a step, and the next one before its promotion point
+    /// is safe. So there may be more than two sets.
     pub fn at_change_of_primary(&self, to: SyncSet<N>) -> Self {
         let mut before = self.before.clone();
         if !before.contains(&self.newest) {
@@ -57,8 +57,8 @@ impl<N: Ord + Clone> InForce<N> {
         })
     }
 
-    /// Another set in the place of a step that is not done: the standbys that it waits for may be gone. All sets before
-    /// stay in force, so that an election asks for enough of the union, as after a change of primary.
+    /// Replaces an unfinished step, whose standbys may be gone. All earlier sets stay in force, so
+    /// that an election needs enough reports from their union, as after a change of primary.
     pub fn instead(&self, to: SyncSet<N>) -> Self {
         self.at_change_of_primary(to)
     }
@@ -73,27 +73,29 @@ impl<N: Ord + Clone> InForce<N> {
         &self.newest
     }
 
-    /// The step is over. Only after [`InForce::is_done`].
+    /// Completes the step. Call only after [`InForce::is_done`].
     pub fn done(&self) -> Self {
         Self::settled(self.newest.clone())
     }
 
-    /// Whether the primary acts on the newest set: every walsender has read it, and so has the checkpointer.
-    /// `checkpointer` is the set that the checkpointer has read.
+    /// Whether the primary acts on the newest set: every walsender has read it, and so has the
+    /// checkpointer. `checkpointer` is the set that the checkpointer has read.
     ///
-    /// Backends wait for a confirmation only where the checkpointer says that there are synchronous standbys. Until it
-    /// has read of them, commits are acknowledged that no standby has, whatever the walsenders would ask for.
+    /// Backends wait for a confirmation only if the checkpointer signals that there are synchronous
+    /// standbys. Until it has reloaded, commits that no standby has are acknowledged, whatever the
+    /// walsenders require.
     pub fn is_acted_on(&self, walsenders: &[Walsender<'_, N>], checkpointer: &SyncSet<N>) -> bool {
         let newest = &self.newest;
         checkpointer == newest && walsenders.iter().all(|one| one.set == newest)
     }
 
-    /// Whether the step may end: the primary acts on the newest set ([`InForce::is_acted_on`]), and as many members of
-    /// that set as a commit waits for have flushed `written`. That is the end of the primary's WAL, read *after* the
-    /// primary acted on the set.
+    /// Whether the step may end: the primary acts on the newest set ([`InForce::is_acted_on`]), and
+    /// as many members of that set as a commit waits for have flushed `written`. That is the end of
+    /// the primary's WAL, read *after* the primary acted on the set.
     ///
-    /// The second condition protects earlier commits. A commit that was acknowledged by standbys of the old set may be
-    /// on none of the new one, and a promotion that asks only the new set would lose it.
+    /// The second condition protects earlier commits. A commit that was acknowledged by standbys of
+    /// the old set may be on none of the new one, and a promotion that asks only the new set would
+    /// lose it.
     pub fn is_done(
         &self,
         walsenders: &[Walsender<'_, N>],
@@ -108,7 +110,7 @@ impl<N: Ord + Clone> InForce<N> {
         self.sets().flat_map(SyncSet::names).collect()
     }
 
-    /// How many of these standbys have each acknowledged commit, at the least.
+    /// The minimum number of [`InForce::names`] that have each acknowledged commit.
     pub fn count(&self) -> usize {
         let receivers: BTreeSet<_> = self.receivers().collect();
         let counts = self
@@ -126,12 +128,13 @@ impl<N: Ord + Clone> InForce<N> {
         self.before.iter().chain([&self.newest])
     }
 
-    /// How many of [`InForce::names`] have to report before the best of them is certain to have every acknowledged
-    /// commit. `None`: commits waited for no standby, so no number of reports is enough.
+    /// How many of [`InForce::names`] have to report before the best of them is certain to have
+    /// every acknowledged commit. `None`: commits waited for no standby, so no number of reports is
+    /// enough.
     ///
-    /// It is not the same to ask for enough reports of each set, where names and count differ at once. A walsender with
-    /// the low count of one set also counts standbys that only the other set lists, by what their walsenders say. So
-    /// many members of both sets may lack its commit.
+    /// Asking for enough reports from each set is not equivalent if names and count both differ. A
+    /// walsender with one set's low count also counts standbys that only the other set lists, by
+    /// the priorities of their walsenders. Many members of both sets may therefore lack its commit.
     pub fn reports_needed(&self) -> Option<usize> {
         let count = self.count();
         (count > 0).then(|| self.names().len() - count + 1)

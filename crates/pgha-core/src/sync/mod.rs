@@ -1,15 +1,15 @@
-//! Synchronous replication: which standbys a commit waits for, and which member may be promoted so that no acknowledged
-//! commit is lost (P2).
+//! Synchronous replication: which standbys a commit waits for, and which member may be promoted so
+//! that no acknowledged commit is lost (P2).
 //!
-//! The Raft leader changes the sets step by step, the primary acts on them, and elections go by them. The model check holds
-//! the rules against every mixture of configurations.
+//! The Raft leader changes the sets step by step, the primary applies them, and elections respect
+//! them. The model check verifies the rules against every mixture of configurations.
 //!
-//! What PostgreSQL does is in its manual, "Synchronous Replication" and `synchronous_standby_names`, and in
-//! the behaviour of its walsenders. Each walsender reads the configuration at its own reload, sets its
-//! own standby's priority by it, and on each confirmation decides by its own count and method, over the
-//! priorities that all of them have set, up to which position waiting commits are let go
-//! ([`released_by`]). So while a change goes through, commits are let go by mixtures of the old and the
-//! new, and a promotion has to be safe for each of them ([`InForce`]).
+//! See "Synchronous Replication" and `synchronous_standby_names` in PostgreSQL's manual. Each
+//! walsender reloads the configuration independently, and sets its own standby's priority from it.
+//! On each confirmation it applies its own count and method to the priorities that all walsenders
+//! have set, to decide up to which LSN waiting commits are released ([`released_by`]). So during a
+//! change, mixtures of the old and new configuration release commits, and a promotion must be safe
+//! for each of them ([`InForce`]).
 
 mod given;
 mod in_force;

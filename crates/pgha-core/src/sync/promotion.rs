@@ -8,7 +8,7 @@ use crate::Lsn;
 pub struct SyncReport<N> {
     /// The member.
     pub member: N,
-    /// The end of its WAL. All reports are from the cluster's line; a member that has left it does not report here.
+    /// The end of its WAL, on the cluster's timeline history. Diverged members are left out.
     pub end: Lsn,
     /// It was the primary, and has been fenced: it has everything that was acknowledged.
     pub former_primary: bool,
@@ -31,9 +31,9 @@ pub enum PromotionRefused {
     /// An acknowledged commit may be on members that have not reported.
     #[error("{reports} of {needed} synchronous standbys have reported: start the others")]
     TooFewReports {
-        /// How many have.
+        /// The number of standbys that reported.
         reports: usize,
-        /// How many have to.
+        /// The number of reports required.
         needed: usize,
     },
     /// Commits waited for no standby.
@@ -41,9 +41,9 @@ pub enum PromotionRefused {
     OnlyLastPrimary,
 }
 
-/// Whether `candidate` may be promoted without the loss of an acknowledged commit: it has the most WAL of the members
-/// that reported, and these are so many that each commit is on one of them. The fenced primary's report stands for any
-/// number of others.
+/// Whether `candidate` may be promoted without the loss of an acknowledged commit: it has the most
+/// WAL of the members that reported, and these are so many that each commit is on one of them. The
+/// fenced primary's report stands for any number of others.
 pub fn may_promote<N: Ord + Clone>(
     in_force: &InForce<N>,
     reports: &[SyncReport<N>],
@@ -110,7 +110,7 @@ mod tests {
         assert_eq!(may_promote(&of(&[1, 2], 2), &[report(1, 10)], &1), Ok(()));
         // A member that is not listed may have everything, and counts for no other.
         assert!(may_promote(&one_of_two, &[report(1, 10), report(3, 20)], &3).is_err());
-        // The same one twice is one.
+        // A duplicate report counts once.
         assert!(may_promote(&one_of_two, &[report(1, 10), report(1, 10)], &1).is_err());
     }
 

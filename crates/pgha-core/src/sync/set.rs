@@ -24,12 +24,13 @@ pub struct SyncSet<N> {
     names: Vec<N>,
     count: usize,
     method: Method,
-    /// A receiver of WAL that is no member. It confirms before all standbys, and can neither report nor take over.
+    /// A receiver of WAL that is no member. It confirms before all standbys, and can neither report
+    /// nor take over.
     #[serde(skip_serializing_if = "Option::is_none")]
     receiver: Option<N>,
 }
 
-/// A set that PostgreSQL could never satisfy, or that says something twice.
+/// A set that PostgreSQL could never satisfy, or that has a duplicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SyncSetError {
     /// No commit would ever be acknowledged.
@@ -66,7 +67,7 @@ impl<N: Ord + Clone> SyncSet<N> {
     /// commit waits.
     pub fn new(mut names: Vec<N>, count: usize, method: Method) -> Result<Self, SyncSetError> {
         if method == Method::Quorum {
-            // To a quorum the order means nothing, so that two sets of the same standbys are equal.
+            // A quorum is unordered, so sort to make equal sets compare equal.
             names.sort_unstable();
         }
         if names.iter().collect::<BTreeSet<_>>().len() < names.len() {
@@ -84,8 +85,8 @@ impl<N: Ord + Clone> SyncSet<N> {
         })
     }
 
-    /// The same set, and every commit waits for `receiver` too while it is connected. Only by priority is it one of those
-    /// that are waited for: any `count + 1` could all be standbys.
+    /// Adds `receiver`, which every commit also waits for while it is connected. This forces the
+    /// priority method, because any `count + 1` confirmations could all come from standbys.
     pub fn with_receiver(self, receiver: N) -> Result<Self, SyncSetError> {
         if self.lists(&receiver) {
             return Err(SyncSetError::Twice);
@@ -97,7 +98,7 @@ impl<N: Ord + Clone> SyncSet<N> {
         })
     }
 
-    /// The same set of standbys alone.
+    /// This set without its receiver.
     #[must_use]
     pub fn without_receiver(&self) -> Self {
         Self {
@@ -111,16 +112,19 @@ impl<N: Ord + Clone> SyncSet<N> {
         self.receiver.as_ref()
     }
 
-    /// How many confirmations PostgreSQL waits for: those of `count` standbys, and that of the receiver.
+    /// How many confirmations PostgreSQL waits for: those of `count` standbys, and that of the
+    /// receiver.
     pub fn confirmations(&self) -> usize {
         self.count + usize::from(self.receiver.is_some())
     }
 
-    /// Of those who confirm a commit, how many are standbys at the least, while walsenders may know of so many receivers. One
-    /// that goes by this set counts them by what their own walsenders say.
+    /// The minimum number of standbys among the confirmations of a commit, while walsenders may
+    /// know of `receivers` receivers. A walsender that uses this set counts those by the priorities
+    /// of their own walsenders.
     pub(super) fn confirming_standbys(&self, receivers: usize) -> usize {
         let least = self.confirmations().saturating_sub(receivers);
-        // By priority a walsender lets go only of what its own standby has confirmed, and here each of them is a standby's.
+        // With the priority method a walsender releases only what its own peer has confirmed, and
+        // here every peer is a standby.
         let own = self.receiver.is_none() && self.method == Method::Priority && self.count > 0;
         least.max(usize::from(own))
     }
@@ -154,8 +158,8 @@ impl<N: Ord + Clone> SyncSet<N> {
         self.names[..waited_for].contains(name)
     }
 
-    /// The priority that a walsender with this configuration gives to its own standby: the lower, the
-    /// earlier it is chosen. `None`: it does not count.
+    /// The priority that a walsender with this configuration gives to its own standby: the lower,
+    /// the earlier it is chosen. `None`: it does not count.
     pub fn priority(&self, name: &N) -> Option<usize> {
         let mut listed = self.receiver.iter().chain(&self.names);
         let at = listed.position(|listed| listed == name)?;
@@ -170,8 +174,8 @@ impl<N: Ord + Clone> SyncSet<N> {
         self.names.iter().all(|name| other.lists(name))
     }
 
-    /// Whether one configuration may follow another at once: a change of the count, or of the names to
-    /// more of them or fewer, or of their order and the method, or a receiver that comes or goes.
+    /// Whether this set differs from `from` by at most one change: the count, added or removed
+    /// names, the priorities and method, or an added or removed receiver.
     pub fn is_one_step_from(&self, from: &Self) -> bool {
         let kept = |of: &Self, with: &Self| -> Vec<N> {
             let kept = of.names.iter().filter(|name| with.lists(name));

@@ -1,10 +1,11 @@
-//! From one set to another.
+//! Splits a change of the synchronous set into safe steps.
 
 use super::set::SyncSet;
 
-/// The next set on the way from one to another, where they differ. First a receiver goes, then the standbys that come are
-/// added, then the count is changed, then the method and the order, then the standbys that go are removed, and a receiver comes
-/// last. In this order each set on the way can be satisfied, and a receiver meets only walsenders that go by priority.
+/// The next set on the way from `from` to `to`, if they differ. The sequence is: remove the
+/// receiver, add standbys, change the count, change the method and priorities, remove standbys, add
+/// the receiver. This keeps every intermediate set satisfiable, and a receiver meets only
+/// walsenders that use the priority method.
 pub fn next_step<N: Ord + Clone>(from: &SyncSet<N>, to: &SyncSet<N>) -> Option<SyncSet<N>> {
     if from.receiver().is_some() && from.receiver() != to.receiver() {
         return Some(from.without_receiver());

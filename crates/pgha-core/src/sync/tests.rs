@@ -1,11 +1,11 @@
-//! Every commit that can be acknowledged is on one of those who report, for up to five data members: a
-//! primary and four standbys.
+//! Exhaustively checks that every acknowledged commit is on a member that reports, for a primary
+//! and up to four standbys.
 
 use super::*;
 use crate::Lsn;
 
 const STANDBYS: u8 = 4;
-/// The last of them is a receiver in some of the sets.
+/// The last standby acts as a receiver in some of the sets.
 const RECEIVER: u8 = STANDBYS - 1;
 
 /// Every set of these standbys, in the order of their numbers.
@@ -26,7 +26,8 @@ fn sets() -> Vec<SyncSet<u8>> {
     all
 }
 
-/// Those that can report: a receiver does not, and is no standby in the other set either.
+/// The bitmask of standbys that can report. A receiver cannot, and must not be a standby in the
+/// other set.
 fn members(old: &SyncSet<u8>, new: &SyncSet<u8>) -> Option<u8> {
     let receives = [old, new].iter().any(|set| set.receiver().is_some());
     let is_listed = [old, new].iter().any(|set| set.lists(&RECEIVER));
@@ -37,8 +38,8 @@ fn members(old: &SyncSet<u8>, new: &SyncSet<u8>) -> Option<u8> {
     }
 }
 
-/// Whether some walsender acknowledges a commit that exactly `flushed` have, while those in `new` act on
-/// the new set and the others on the old one.
+/// Whether some walsender acknowledges a commit that exactly `flushed` have, while those in `new`
+/// act on the new set and the others on the old one.
 fn acknowledged(old: &SyncSet<u8>, new: &SyncSet<u8>, acts: u8, flushed: u8) -> bool {
     static NAMES: [u8; STANDBYS as usize] = [0, 1, 2, 3];
     let of = |standby: &'static u8| Walsender {
@@ -50,8 +51,9 @@ fn acknowledged(old: &SyncSet<u8>, new: &SyncSet<u8>, acts: u8, flushed: u8) -> 
     (0..walsenders.len()).any(|judge| released_by(judge, &walsenders) == Some(Lsn(1)))
 }
 
-/// How many joint sets, mixtures and commits there are, and in how many of them enough who report know
-/// nothing of the commit. Of larger changes only those by quorum: priorities only make fewer count.
+/// Counts all combinations of joint sets, mixtures and commits, and those in which `enough`
+/// reporting standbys lack the commit. Larger changes are checked only for the quorum method,
+/// because priorities only make fewer standbys count.
 fn lost(
     single_steps: bool,
     enough: impl Fn(&SyncSet<u8>, &SyncSet<u8>, u8) -> bool,
@@ -115,7 +117,8 @@ fn each_acknowledgement_meets_each_promotion() {
 fn what_others_might_ask_for_loses_commits() {
     let both = |old: &_, new: &_, who| enough_of(old, who) && enough_of(new, who);
     assert!(lost(false, both).1 > 0, "enough of both sets");
-    // Where only one thing changes, the larger of both numbers is that of the union, unless a receiver comes or goes.
+    // Where only one thing changes, the larger of both numbers is that of the union, unless a
+    // receiver comes or goes.
     let same_receiver = |old: &SyncSet<u8>, new: &SyncSet<u8>, who| {
         old.receiver() == new.receiver() && both(old, new, who)
     };
@@ -124,7 +127,8 @@ fn what_others_might_ask_for_loses_commits() {
     assert!(lost(true, new_only).1 > 0, "the new set only");
 }
 
-/// The old primary is lost in the middle of a step, and the new one before its promotion point is safe.
+/// The old primary is lost in the middle of a step, and the new one before its promotion point is
+/// safe.
 #[test]
 fn no_change_of_primary_forgets_a_set_that_was_in_force() {
     let set =

@@ -14,11 +14,11 @@ pub struct Walsender<'a, N> {
     pub flushed: Lsn,
 }
 
-/// Up to where the walsender with the index `judge` lets waiting commits go when its standby confirms. `None` where it
-/// does not decide, or where too few of the standbys that it counts are there.
+/// The LSN up to which the walsender at the given index releases waiting commits when its standby
+/// confirms. `None` if it does not decide, or too few of the standbys that it counts are connected.
 ///
-/// It takes count and method from its own configuration. Which standbys it counts depends on the priority that each
-/// other walsender has set for its own standby, by its own configuration.
+/// It takes count and method from its own configuration. Which standbys it counts depends on the
+/// priority that each other walsender has set for its own standby, by its own configuration.
 pub fn released_by<N: Ord + Clone>(judge: usize, walsenders: &[Walsender<'_, N>]) -> Option<Lsn> {
     let own = walsenders.get(judge)?.set;
     own.priority(walsenders[judge].standby)?;
@@ -48,12 +48,12 @@ pub fn released_by<N: Ord + Clone>(judge: usize, walsenders: &[Walsender<'_, N>]
     }
 }
 
-/// Whether a primary that was started or promoted may open: as many of the standbys that its `set` lists as
-/// a commit waits for have flushed `begun_at`, the end of its recovery.
+/// Whether a primary that was started or promoted may open: as many of the standbys that its `set`
+/// lists as a commit waits for have flushed `begun_at`, the end of its recovery.
 ///
-/// Commits that waited for a confirmation when the primary before it ended are in its WAL, and clients can read them
-/// once it is open. If it were lost before any standby has them, the next primary would take back what clients have
-/// read.
+/// Commits that were unconfirmed when the previous primary stopped are in this primary's WAL, and
+/// become visible once it opens. If it were lost before any standby has them, the next primary
+/// would lack what clients have read.
 pub fn may_open<N: Ord + Clone>(
     set: &SyncSet<N>,
     walsenders: &[Walsender<'_, N>],
@@ -62,7 +62,8 @@ pub fn may_open<N: Ord + Clone>(
     enough_have(set, walsenders, begun_at)
 }
 
-/// Whether as many of the standbys that `set` lists as a commit waits for have flushed WAL up to `end`.
+/// Whether as many of the standbys that `set` lists as a commit waits for have flushed WAL up to
+/// `end`.
 pub(super) fn enough_have<N: Ord + Clone>(
     set: &SyncSet<N>,
     walsenders: &[Walsender<'_, N>],

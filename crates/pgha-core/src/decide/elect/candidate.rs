@@ -14,9 +14,9 @@ pub(super) struct Candidate<'a> {
     pub(super) report: &'a MemberReport,
     pub(super) standing: &'a Standing,
     pub(super) refused: Option<String>,
-    /// It is refused because its data left the line, on a timeline that the cluster assigned.
+    /// Rejected because its data diverged, on a timeline that the cluster assigned.
     pub(super) diverged: bool,
-    /// It stands in the site of the last primary, and that is to count.
+    /// It is in the last primary's site, and the site preference is enabled.
     is_near: bool,
 }
 
@@ -48,7 +48,7 @@ pub(super) fn candidates<'a>(
     candidates
 }
 
-/// The members that have answered this very Revoke.
+/// The members that have answered the current Revoke.
 pub(super) fn current<'a>(
     input: &Input<'_>,
     reports: &'a Reports<'_>,
@@ -61,9 +61,9 @@ pub(super) fn current<'a>(
     })
 }
 
-/// While the cluster is paused, only an operator's order makes another member primary. Where the promotion of the member
-/// that was named last never came to serve, the primary before it may go on as well: it may have more WAL. If a third
-/// member has more than both, to go on without an order would lose that.
+/// While the cluster is paused, only an operator can make another member primary. If the last named
+/// member never came to serve, the primary before it is eligible too, because it may have more WAL.
+/// If a third member has more than both, continuing automatically would lose that WAL.
 fn hold(input: &Input<'_>, revoked: &Revoked, candidates: &mut [Candidate<'_>]) {
     let Some(previous) = &revoked.previous else {
         return;

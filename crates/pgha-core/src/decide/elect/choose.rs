@@ -13,7 +13,7 @@ use crate::{Lsn, MemberName, Reason, StartKind};
 /// Crash recovery of no more WAL than this is surely faster than a promotion.
 const QUICK_REDO_BYTES: u64 = 64 << 20;
 
-/// Clients wait while a preferred member fetches this much.
+/// The most WAL that a preferred member may fetch while clients wait.
 const FETCH_BYTES_MAX: u64 = 16 << 20;
 
 pub(super) enum Choice<'a, 'b> {
@@ -45,7 +45,7 @@ pub(super) fn choose<'a, 'b>(
             {
                 return Choice::Elect(next);
             }
-            // No replica has all WAL, so the primary that stopped for the switchover goes on.
+            // No replica has all WAL, so the primary that stopped for the switchover is re-elected.
             if let Some(former) = fit().find(|c| c.standing.former_primary)
                 && !waiting
             {
@@ -60,8 +60,8 @@ pub(super) fn choose<'a, 'b>(
             {
                 return Choice::Elect(named);
             }
-            // The target cannot take over. The old epoch has ended all the same, so another member has to become
-            // primary.
+            // The target cannot take over. The old epoch has ended all the same, so another member
+            // has to become primary.
         }
         (_, None) => {
             if let Some(former) = fit().find(|c| former_is_preferred(input, revoked, c)) {
@@ -89,7 +89,7 @@ pub(super) fn choose<'a, 'b>(
     let Some(behind) = behind(input, reports, revoked, best) else {
         return Choice::Elect(best);
     };
-    // The former primary lacks nothing, whatever else speaks against it.
+    // The former primary has all WAL, whatever its other drawbacks.
     if let Some(former) = fit().find(|c| c.standing.former_primary) {
         return Choice::Elect(former);
     }
@@ -123,7 +123,7 @@ pub(super) fn choose<'a, 'b>(
     Choice::Stuck(reason, format!("{what}; {way_out}"))
 }
 
-/// The one that goes first of those that may be promoted.
+/// The highest-ranked eligible candidate.
 pub(super) fn best<'a, 'b>(
     input: &Input<'_>,
     revoked: &Revoked,
@@ -133,7 +133,7 @@ pub(super) fn best<'a, 'b>(
     fit.max_by_key(|c| rank(input, revoked, c))
 }
 
-/// The member that would go before `chosen` if it had the same WAL, and that can fetch the rest in a moment.
+/// The member that would outrank `chosen` given the same WAL, and that can fetch the rest quickly.
 pub(super) fn preferred<'a, 'b>(
     input: &Input<'_>,
     revoked: &Revoked,
@@ -157,13 +157,13 @@ pub(super) fn preferred<'a, 'b>(
     better.max_by_key(|c| (c.preference(), rank(input, revoked, c)))
 }
 
-/// The command, ready to be pasted.
+/// The `pgha-ctl` command for a forced failover, ready to paste.
 fn order_for(name: &MemberName) -> String {
     format!("`pgha-ctl failover --to {name} --allow-data-loss`")
 }
 
-/// The command that promotes the member with the most data among these. `None` where it would be refused for each of
-/// them.
+/// The command that promotes the member with the most data among these. `None` where it would be
+/// refused for each of them.
 pub(super) fn with_less_data<'a>(
     candidates: impl Iterator<Item = &'a Candidate<'a>>,
 ) -> Option<String> {
@@ -173,9 +173,9 @@ pub(super) fn with_less_data<'a>(
     Some(format!("{order} goes on with less data"))
 }
 
-/// Chooses between the fenced primary and a replica that has all WAL. A promotion takes a fraction of a second, while a
-/// restart first flushes the whole data directory. A replica that lacks anything would lose it, and a restart loses
-/// nothing.
+/// Chooses between the fenced primary and a replica that has all WAL. A promotion takes a fraction
+/// of a second, while a restart first flushes the whole data directory. A replica that lacks
+/// anything would lose it, and a restart loses nothing.
 fn auto<'a, 'b>(
     input: &Input<'_>,
     former: &'b Candidate<'a>,
@@ -192,15 +192,16 @@ fn auto<'a, 'b>(
     }
 }
 
-/// Whether the target of an order may be promoted. Data that left the line may be the last that there is, so an
-/// operator who accepts the loss may choose it. Data that cannot prove its timeline may not be chosen.
+/// Whether the target of a manual failover may be promoted. Diverged data may be all that is left,
+/// so an operator who accepts the loss may choose it. Data that cannot prove its timeline may not
+/// be chosen.
 fn may_be_named(revoked: &Revoked, candidate: &Candidate<'_>) -> bool {
     let accepted = revoked.cause.accepts_loss_for() == Some(&candidate.report.name);
     let can_write = candidate.report.unable_to_lead().is_none();
     candidate.refused.is_none() || (accepted && candidate.diverged && can_write)
 }
 
-/// Whether the target of an order loses no more than was allowed.
+/// Whether the target of a manual failover loses no more than was allowed.
 fn within_order(
     input: &Input<'_>,
     reports: &Reports<'_>,
@@ -256,10 +257,11 @@ fn restart_failed(input: &Input<'_>, revoked: &Revoked) -> bool {
         && input.state.data_members().count() > 1
 }
 
-/// Ranks by the newer timeline, then by end of WAL, then by readiness, site and priority, then by the first name. A timeline that is not
-/// known to have opened may have served all the same. Its writes are the newer ones, however far the tail of an older
-/// timeline goes. With `on_primary_crash = failover`, and where the fenced primary has just failed to start, a replica
-/// within the limit goes before it. A former primary that runs as a replica again comes after those with as much data.
+/// Ranks by timeline, then end of WAL, then readiness, site and priority, then name. A timeline
+/// that is not known to have opened may still have served, and its writes are newer however far an
+/// older timeline extends. With `on_primary_crash = failover`, or if the fenced primary has just
+/// failed to start, a replica within the lag limit outranks it. A former primary that runs as a
+/// replica again ranks after others with as much data.
 fn rank(
     input: &Input<'_>,
     revoked: &Revoked,
@@ -284,7 +286,7 @@ fn rank(
         && input.state.data_members().count() > 1;
     let stays =
         candidate.standing.former_primary && (replica_preferred || restart_failed(input, revoked));
-    // It may run as a replica again before the others have reported.
+    // The former primary may be running as a replica again before the others have reported.
     let was_primary = revoked.previous.as_ref().is_some_and(|p| p.node == name);
     let comes_back = (replica_preferred || revoked.cause == Cause::Switchover) && was_primary;
     (

@@ -9,7 +9,8 @@ use crate::journal::{Cause, Evidence, LostRange, Step};
 use crate::state::Revoked;
 use crate::{StartKind, TimelineId};
 
-/// The other cluster may fail over so often by itself before a number meets.
+/// Timeline ids skipped when a standby cluster is promoted. The former source can fail over this
+/// often before an id collides.
 const APART: u32 = 30;
 
 pub(super) fn entry(
@@ -64,9 +65,9 @@ pub(super) fn entry(
     }
 }
 
-/// The next timeline. The cluster that this one followed may have come back without knowing of this promotion, and go on
-/// counting from the same number. With a number in common `pg_rewind` would find nothing to rewind, and all data there
-/// had to be copied.
+/// The timeline for the promotion. A former source may return unaware of it, and keep counting from
+/// the same id. With a shared id, `pg_rewind` would find nothing to rewind, and all its data would
+/// have to be re-cloned.
 fn assigned(input: &Input<'_>, reports: &Reports<'_>, revoked: &Revoked) -> TimelineId {
     let next = input.state.lineage.next(reports.timelines());
     match revoked.cause {

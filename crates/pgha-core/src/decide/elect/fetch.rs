@@ -1,8 +1,8 @@
-//! WAL that a member fetches before it is elected: the member with the most data may be one that does not lead, as it is
-//! drained, say, or its priority is 0, or one that differs from the others or is in another site than the last primary.
+//! Lets a candidate fetch WAL before its promotion. The member with the most WAL may be unsuitable:
+//! drained, of priority 0, configured differently, or in another site than the last primary.
 //!
-//! The Raft leader says in its report which member fetches from which. That member gives no answer to the Revoke
-//! meanwhile, and a new one once it has everything.
+//! The Raft leader's report names which member fetches from which. The fetching member withdraws
+//! its answer to the Revoke, and gives a new one once it has everything.
 
 use std::time::Duration;
 
@@ -14,11 +14,12 @@ use crate::report::{Fetch, MemberState, Role};
 use crate::state::{Fitness, Revoked};
 use crate::{Lsn, Reason, TimelineId};
 
-/// An election waits for the WAL no longer than this. Where it could not go on without, the next try follows after as
-/// long a pause.
+/// How long an election waits for the WAL. If it cannot proceed without, it retries after a delay
+/// of the same length.
 const FETCH_MAX: Duration = Duration::from_secs(5);
-/// Lets `chosen` fetch what only a member has that is not to lead. `is_stuck` says that the election could not go on
-/// without. `None` where there is nothing to fetch, or was no more time for it.
+/// Asks `chosen` to fetch WAL that only an unsuitable member has. `is_stuck` means that the
+/// election cannot proceed without it. Returns `None` if there is nothing to fetch or the fetch
+/// timed out.
 pub(super) fn before(
     input: &Input<'_>,
     reports: &Reports<'_>,
@@ -67,7 +68,8 @@ fn text(fetch: &Fetch) -> String {
     format!("{member} fetches WAL from {from}, which has more and is not to become primary")
 }
 
-/// The member with the most WAL that may not lead or is less preferred, if it has more than `candidate`, which can stream it.
+/// The ineligible or less preferred member with the most WAL, if it has more than `candidate` and
+/// `candidate` can stream from it.
 fn source<'a, 'b>(
     input: &Input<'_>,
     candidates: &'b [Candidate<'a>],
@@ -94,23 +96,24 @@ fn amount(position: &Position) -> (TimelineId, Lsn) {
     (position.timeline, position.end)
 }
 
-/// Whether data at `own` may stream up to `there`, and lead afterwards (P7). A timeline that lacks its fork id is no source:
-/// only the member that was promoted to it may lead with it.
+/// Whether data at `own` may stream up to the target position and be promoted afterwards (P7). A
+/// timeline without its fork id is not a valid source: only the member that was promoted to it may
+/// be primary on it.
 fn may_stream(input: &Input<'_>, own: &Position, there: &Position) -> bool {
     let lineage = &input.state.lineage;
     lineage.may_lead(there) == Verdict::OnLine
         && lineage.judge(own, there.timeline) == Verdict::OnLine
 }
 
-/// What the Raft leader reports of the fetch that it ordered.
+/// The fetch request that the Raft leader includes in its report.
 pub(in crate::decide) fn told(input: &Input<'_>) -> Option<Fetch> {
     let (fetch, at) = input.local.fetch.as_ref()?;
     let lasts = input.raft.leads && input.now < *at + FETCH_MAX + input.local.latency * 2;
     lasts.then(|| fetch.clone())
 }
 
-/// Carries out the Raft leader's order to fetch WAL, if this member has one. False where it has everything, or cannot
-/// get it: then it answers the Revoke.
+/// Fetches WAL if the Raft leader asked this member to. Returns false if the member has everything
+/// or cannot get it, and then answers the Revoke.
 pub(in crate::decide) fn fetches(
     input: &Input<'_>,
     revoked: &Revoked,
@@ -157,7 +160,7 @@ pub(in crate::decide) fn fetches(
             decision.act(Action::Follow(Upstream {
                 node: fetch.from.clone(),
                 epoch: input.state.granted_epoch(),
-                // It keeps no slot for this member, and has the WAL of the last moments all the same.
+                // The source keeps no slot for this member, but still has the most recent WAL.
                 slot: String::new(),
                 address: address.addresses.postgres.clone(),
             }));

@@ -1,5 +1,5 @@
-//! How long an election waits for the former primary. Only that member knows where its WAL ends: a replica that has all
-//! that the last renewal reported may still lack commits.
+//! How long an election waits for the former primary. Only that member knows where its WAL ends: a
+//! replica that has all that the last renewal reported may still lack commits.
 
 use super::candidate::Candidate;
 use super::{Decision, Input, Reports, TARGET_MAX, may_answer};
@@ -49,7 +49,8 @@ fn deadline(
     if grants.any(|grant| grant.epoch == previous.epoch && grant.promised && !grant.silent) {
         return Some(for_report);
     }
-    // No successor gets the lease before the promises end. Until shortly before that, waiting costs nothing.
+    // No successor gets the lease before the grants expire. Until shortly before that, waiting
+    // costs nothing.
     let timing = input.state.settings.lease();
     let grant = &input.local.grant;
     let promised_until =

@@ -1,4 +1,5 @@
-//! Who leads where disks are full or data is flawed. A full disk or a damaged page decides only among members that lose nothing by it.
+//! Elections with full disks or integrity problems. A full disk or a corrupt page affects the
+//! choice only if no data is lost by it.
 
 use super::candidate::Candidate;
 use super::lag::{behind, is_complete};
@@ -7,8 +8,9 @@ use crate::journal::Cause;
 use crate::report::MemberReport;
 use crate::state::Revoked;
 
-/// Refuses impaired members where a sound one can lead instead. A member that is unable to lead is always refused: without its
-/// reserve its turn would end as the last one did, and with another order of text it would damage indexes (P13).
+/// Rejects impaired members if a healthy one can become primary instead. A member that cannot take
+/// writes is always rejected: without its reserve it would fail as before, and with a collation
+/// mismatch it would corrupt indexes (P13).
 pub(super) fn pass_over(
     input: &Input<'_>,
     reports: &Reports<'_>,
@@ -77,7 +79,8 @@ pub(super) fn awaits(
     })
 }
 
-/// A primary that goes on without a stop needs no new WAL file for that.
+/// Whether the candidate is the former primary and still running. Reinstating it needs no new WAL
+/// file.
 fn goes_on(candidate: &Candidate<'_>) -> bool {
     candidate.standing.former_primary && candidate.standing.running
 }

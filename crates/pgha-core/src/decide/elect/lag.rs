@@ -8,12 +8,12 @@ use crate::state::{Fitness, PrimaryRecord, Revoked};
 use crate::sync::{PromotionRefused, SyncReport, may_promote};
 use crate::{Lsn, TimelineId};
 
-/// Why a candidate lacks more than may be lost without an operator's order.
+/// Why a candidate lacks more than an automatic failover may lose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Behind {
     /// It lacks this many bytes.
     TooFar { lag_bytes: u64, limit_bytes: u64 },
-    /// It lacks this many bytes of the twin that became the cluster's data.
+    /// It lacks this many bytes of the shadow that became the cluster's data.
     Unsealed { lag_bytes: u64 },
     /// The old primary may have served, and no quorum of voters remembers how far its WAL went.
     Unknown,
@@ -25,7 +25,8 @@ pub(super) enum Behind {
 #[derive(Clone, Copy)]
 pub(super) struct KnownEnd {
     pub(super) lsn: Lsn,
-    /// A quorum knows what the holder reported, or the end of the WAL was read. Otherwise the WAL may go further.
+    /// A quorum knows what the holder reported, or the end of the WAL was read. Otherwise the WAL
+    /// may go further.
     pub(super) is_told: bool,
 }
 
@@ -43,9 +44,9 @@ pub(super) fn is_complete(
         && has(input, revoked, &candidate.standing.position) >= known.lsn
 }
 
-/// Why a candidate may not take over by itself, measured against what a quorum of voters knows (P3). If the voters lost
-/// that position with their memory, the loss is unknown, and not zero: after a power loss of all nodes, a replica that
-/// lags by days would count as complete.
+/// Why a candidate may not be promoted automatically, measured against what a quorum of voters
+/// knows (P3). If the voters have forgotten that position, the loss is unknown rather than zero.
+/// Otherwise, after a power loss on all nodes, a replica that lags by days would count as complete.
 pub(super) fn behind(
     input: &Input<'_>,
     reports: &Reports<'_>,
@@ -56,7 +57,7 @@ pub(super) fn behind(
         return None;
     }
     if let Some(end) = input.state.sealed_end {
-        // A change of version loses nothing (P14).
+        // A major upgrade loses nothing (P14).
         let lag_bytes = candidate.standing.position.end.bytes_behind(end);
         if lag_bytes > 0 {
             return Some(Behind::Unsealed { lag_bytes });
@@ -97,7 +98,7 @@ fn breaks_promise(
     let newest = newest.max().unwrap_or(TimelineId(1));
     let of = |(report, standing): &(&MemberReport, &Standing)| SyncReport {
         member: report.name.clone(),
-        // What a member has beyond the fork of a newer timeline, that timeline does not have.
+        // WAL beyond the fork point of a newer timeline is not part of that timeline.
         end: input.state.lineage.shared(&standing.position, newest),
         former_primary: has_all(revoked, report, standing),
     };
@@ -111,7 +112,8 @@ fn is_on_line(input: &Input<'_>, report: &MemberReport, standing: &Standing) -> 
             || input.state.fitness(&report.name, &standing.position) == Fitness::OnLine)
 }
 
-/// Whether the member was the primary, has stopped, and still has all that it wrote. One that runs may write on.
+/// Whether the member was the primary, has stopped, and still has all that it wrote. A running one
+/// may write more.
 fn has_all(revoked: &Revoked, report: &MemberReport, standing: &Standing) -> bool {
     let previous = revoked.previous.as_ref();
     let previous = previous.filter(|previous| previous.node == report.name);
@@ -119,8 +121,8 @@ fn has_all(revoked: &Revoked, report: &MemberReport, standing: &Standing) -> boo
     previous.is_some_and(|previous| stopped && is_read(previous, standing))
 }
 
-/// Up to which position the data has what the old primary had. If an operator went back to another line, or a promotion
-/// was given up, the two may have parted long before the end of either.
+/// The LSN up to which the data matches the old primary's. If an operator chose another history, or
+/// a promotion was abandoned, the two may have diverged long before the end of either.
 pub(super) fn has(input: &Input<'_>, revoked: &Revoked, position: &Position) -> Lsn {
     match &revoked.previous {
         Some(previous) => input.state.lineage.shared(position, previous.timeline),
@@ -128,7 +130,7 @@ pub(super) fn has(input: &Input<'_>, revoked: &Revoked, position: &Position) -> 
     }
 }
 
-/// The end of the old primary's WAL, as far as the members that are heard know it.
+/// The end of the old primary's WAL, as far as the reachable members know it.
 pub(super) fn known_end(reports: &Reports<'_>, revoked: &Revoked) -> KnownEnd {
     let Some(previous) = &revoked.previous else {
         return KnownEnd {
@@ -148,8 +150,9 @@ pub(super) fn known_end(reports: &Reports<'_>, revoked: &Revoked) -> KnownEnd {
         .map(|standing| standing.position.end);
     let exact = shutdown.max(read).max(revoked.told);
     let told = renewed.max(exact);
-    // A primary that never opened wrote nothing by itself, and what the primary before it had can still be recovered.
-    // So the loss is measured against that as well. Otherwise each failed promotion would allow the limit anew.
+    // A primary that never opened wrote nothing of its own, and its predecessor's WAL can still be
+    // recovered, so the loss is measured against that too. Otherwise each failed promotion would
+    // reset the limit.
     let began = if previous.opened {
         previous.lsn
     } else {
@@ -157,16 +160,17 @@ pub(super) fn known_end(reports: &Reports<'_>, revoked: &Revoked) -> KnownEnd {
     };
     KnownEnd {
         lsn: told.unwrap_or(began).max(began),
-        // Fewer voters than a quorum may have heard of the old primary last long before it ended. A primary that never
-        // opened wrote nothing for a client, but the log alone does not prove that: the opening may not have reached
-        // it.
+        // A minority of voters may have only stale information about the old primary. A primary
+        // that never opened wrote nothing for clients, but the log alone does not prove that,
+        // because the opening may not have reached it.
         is_told: exact.is_some() || reports.quorum_remembers(previous.epoch),
     }
 }
 
-/// Whether the old primary's own WAL was read to its end: in place, or as a standby's by a new process that does not
-/// know that it was primary. Data that never came to the timeline of the promotion has all that there is: the member was
-/// named and stopped before it began. Where it is known to have opened, such data is an old copy.
+/// Whether the old primary's own WAL was read to its end, either in place or as a standby under a
+/// new sidecar that does not know that it was primary. Data that never reached the promotion's
+/// timeline is complete: the member was named, and stopped before it began. If it is known to have
+/// opened, such data is an old copy.
 fn is_read(previous: &PrimaryRecord, standing: &Standing) -> bool {
     if standing.former_primary {
         return standing.end_is_exact;

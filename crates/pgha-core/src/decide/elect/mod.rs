@@ -1,5 +1,6 @@
-//! Chooses the primary of an epoch that has none (P4). A member that fails to become primary again and again lets others go first;
-//! where no other member can, the pauses between its tries grow.
+//! The failover election: chooses the primary of an epoch that has none (P4). A member that
+//! repeatedly fails to become primary yields to others. If there are none, it retries with a
+//! growing delay.
 
 mod candidate;
 mod choose;
@@ -26,12 +27,14 @@ pub(super) use fetch::{fetches, told as fetch_told};
 
 /// How long the election waits for the reports of members that answer.
 const COLLECT_MAX: Duration = Duration::from_millis(300);
-/// How long the election waits for the fenced primary when it has come back as another process: its data may have WAL
-/// that it reported to no other member.
+/// How long the election waits for the fenced primary after its sidecar has restarted. It may have
+/// WAL that it reported to no other member.
 const FORMER_MAX: Duration = Duration::from_secs(3);
-/// How long the election waits for a member that has come back, if the best of the others is not known to have all WAL.
+/// How long the election waits for a member that has come back, if the best of the others is not
+/// known to have all WAL.
 const RETURN_MAX: Duration = Duration::from_secs(1);
-/// How long the election waits for an operator's target, or for a member that may go before those that have reported.
+/// How long the election waits for an operator's target, or for a member that may outrank those
+/// that have reported.
 pub(super) const TARGET_MAX: Duration = Duration::from_secs(3);
 
 pub(super) fn elect(
@@ -76,7 +79,7 @@ pub(super) fn elect(
     }
 }
 
-/// What is to be fetched before the election goes on, if anything is.
+/// Requests a WAL fetch if the election needs one first, and returns its description.
 fn fetches_first(
     input: &Input<'_>,
     reports: &Reports<'_>,
@@ -105,8 +108,8 @@ pub(super) struct Wait {
     pub(super) returning: bool,
 }
 
-/// Whether a data member has come back so recently that it cannot have answered yet. What it reports as a voter may be
-/// what shows a loss, while its data would avoid that loss.
+/// Whether a data member has come back so recently that it cannot have answered yet. What it
+/// reports as a voter may be what shows a loss, while its data would avoid that loss.
 fn returns(
     input: &Input<'_>,
     reports: &Reports<'_>,
@@ -129,8 +132,8 @@ fn returns(
     returning.is_some()
 }
 
-/// Whether `name` lives and may still say how far its WAL goes. Data that is being copied has no end before there is a
-/// primary to copy it from.
+/// Whether `name` is alive and may still report its end of WAL. A member that needs a clone has
+/// none until there is a primary to clone from.
 fn may_answer(reports: &Reports<'_>, name: &MemberName) -> bool {
     let answers = |report: &MemberReport| {
         !report.shutting_down && !report.says_it_has_no_data() && !report.disk_hangs()
@@ -160,26 +163,27 @@ fn waits(
     let takes_over = |c: &Candidate<'_>| {
         !c.standing.former_primary && lag::is_complete(input, reports, revoked, c)
     };
-    // The primary may have stopped so that a replica takes over. To go on with it because the replicas are slow would make
-    // that stop pointless.
+    // The primary may have stopped so that a replica takes over. Re-electing it because the
+    // replicas are slow would make that stop pointless.
     let former_goes_on = revoked.cause != Cause::Switchover
         && !replica_preferred
         && candidates.iter().any(|c| c.standing.former_primary);
     let former = revoked.previous.as_ref();
     let former = former.filter(|previous| !reported(&previous.node) && lives(&previous.node));
-    // The former primary runs a program to read where its WAL ends, which takes time on a busy machine.
+    // The former primary runs an external tool to find its end of WAL, which takes time on a busy
+    // host.
     let former_preferred =
         former.is_some() && input.state.settings.on_primary_crash == OnPrimaryCrash::Restart;
-    // On a busy host a member takes its time to read how far its data goes. It may have what the others lack.
+    // On a busy host a member is slow to find its end of WAL. It may have what the others lack.
     let replica_missing = missing && !former_goes_on && !candidates.iter().any(takes_over);
     if target_missing || former_preferred || replica_missing {
         until = input.since.phase + TARGET_MAX;
     }
     let back_since = former.and_then(|previous| back_since(input, reports, previous));
     if let Some(since) = back_since {
-        // If this process granted the old primary its lease, it knows how far the WAL went until a moment ago. So it
-        // waits no longer than until that primary would count as silent: a node that comes back at once must not take
-        // longer to replace than one that stays away.
+        // If this process granted the old primary's lease, it knows a recent flush LSN. So it waits
+        // only until that primary would count as silent: a node that returns at once must not take
+        // longer to replace than one that stays down.
         let grant = &input.local.grant;
         let silent_at = grant.silent_at.filter(|_| grant.promised);
         let most = since + FORMER_MAX;
@@ -191,24 +195,26 @@ fn waits(
     (expected && input.now < until) || former::awaits(input, reports, revoked, candidates, decision)
 }
 
-/// Since when the member that was primary of the epoch that ended is heard as another process.
+/// Since when the previous primary has been answering from a new sidecar process.
 fn back_since(input: &Input<'_>, reports: &Reports<'_>, previous: &PrimaryRecord) -> Option<Mono> {
     let is_another = reports.fresh(&previous.node)?.nonce != previous.nonce;
     let heard = input.peers.get(&previous.node);
     is_another.then(|| heard.map_or(input.since.phase, |heard| heard.since))
 }
 
-/// The pause before the third start in a row. It doubles with each start that fails. The second start has no pause: a
-/// killed process that the kernel has not removed yet makes the first one fail.
+/// The delay before the third consecutive start. It doubles with each failure. The second start has
+/// no delay, because a killed process that the kernel has not removed yet makes the first one fail.
 const REST: Duration = Duration::from_secs(1);
-/// The longest pause for the former primary: an operator who has made room for its WAL waits no longer.
+/// The longest delay for the former primary, which bounds the wait after an operator has freed
+/// space for its WAL.
 const REST_MAX: Duration = Duration::from_secs(30);
 
-/// The longest pause where every try takes a new timeline: their numbers must not be used up in a night.
+/// The longest delay between promotions. Each takes a new timeline id, and those must not be used
+/// up overnight.
 const PROMOTION_REST_MAX: Duration = Duration::from_secs(60);
 
-/// Refuses members whose promotions keep failing, if another member can be promoted. A broken file
-/// system hardly mends itself, and the member with the most data would be chosen for ever.
+/// Rejects members whose promotions keep failing, if another member can be promoted. A broken file
+/// system rarely repairs itself, and the member with the most data would be chosen forever.
 fn pass_over(
     input: &Input<'_>,
     reports: &Reports<'_>,
@@ -232,8 +238,8 @@ fn pass_over(
     }
 }
 
-/// Why `chosen` is not started again yet, if so. Each start takes an epoch and a crash recovery, and the cause of the
-/// failure, a full disk or a setting, hardly goes away by itself.
+/// Returns an explanation while `chosen` is backing off. Each start costs an epoch and a crash
+/// recovery, and a cause such as a full disk or a bad setting rarely clears on its own.
 fn retry_pause(
     input: &Input<'_>,
     revoked: &Revoked,

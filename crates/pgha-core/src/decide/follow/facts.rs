@@ -1,4 +1,4 @@
-//! Facts about the data here and about the primary, as far as they decide what may be done.
+//! Predicates about the local data and the primary, on which replica decisions depend.
 
 use std::time::Duration;
 
@@ -9,25 +9,26 @@ use crate::report::{MemberReport, SlotReport};
 use crate::state::PrimaryRecord;
 use crate::{Lsn, MemberName, Reason, TimelineId};
 
-/// If the primary's slot keeps less WAL than is needed, this member tries to follow for this long all the same. Longer
-/// than `DETACHED_MAX`, so that it has tried once.
+/// If the primary's slot keeps less WAL than is needed, this member tries to follow for this long
+/// all the same. Longer than `DETACHED_MAX`, so that it has tried once.
 const ATTACH_PATIENCE: Duration = Duration::from_secs(30);
-/// If reading rewound data fails this often in a row, because the data does not become consistent, it is cloned anew:
-/// the WAL that it needs may be gone everywhere.
+/// Rewound data is re-cloned after this many consecutive inspections fail because it is not
+/// consistent. The WAL that it needs may be gone everywhere.
 const INCONSISTENT_MAX: u32 = 3;
 
 pub(super) fn judge(input: &Input<'_>, record: &PrimaryRecord, position: &Position) -> Verdict {
     input.state.lineage.judge(position, record.timeline)
 }
 
-/// Whether the journal has the loss that replacing this data causes. Otherwise a crash on the way could leave no member
-/// that knows of the loss (P3).
+/// Whether the journal has the loss that replacing this data causes. Otherwise a crash on the way
+/// could leave no member that knows of the loss (P3).
 pub(super) fn journaled(input: &Input<'_>) -> bool {
     standing::untold(input).is_none()
 }
 
-/// Whether this member knows what its data has beyond the line, or cannot find out in time. An operator orders a copy where
-/// the data gives trouble, and a former primary that was away has not read it yet: what it lost would never show (P3).
+/// Whether this member knows what WAL it has beyond the cluster's history, or cannot find out in
+/// time. An operator may request a re-clone before a returning former primary has read its data,
+/// and its loss would then never be reported (P3).
 pub(super) fn knows_its_end(input: &Input<'_>) -> bool {
     let local = input.local;
     let failure = local.failed.as_ref().map(|failure| &failure.kind);
@@ -36,8 +37,8 @@ pub(super) fn knows_its_end(input: &Input<'_>) -> bool {
     local.compared || local.gone.is_some() || input.settled().is_some() || fails || is_late
 }
 
-/// Whether `pg_rewind` works. Before its first checkpoint the primary's control file still names its old timeline, and
-/// `pg_rewind` would find nothing to do.
+/// Whether `pg_rewind` works. Before its first checkpoint the primary's control file still names
+/// its old timeline, and `pg_rewind` would find nothing to do.
 pub(super) fn may_rewind(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     record.opened
         && primary_report(input, record)
@@ -49,15 +50,16 @@ pub(super) fn is_cut_off(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     record.opened && settled.is_some_and(|position| wal_is_gone(input, record, position))
 }
 
-/// Whether the primary no longer has the WAL that comes next after `position`. Either its slot says so, or the slot
-/// keeps WAL only from further on, and the receivers were turned away or had enough time to get it. The same of the
-/// replica that this member streams from, where it may stream from no other.
+/// Whether the primary has removed the WAL after `position`: the slot is lost, or it begins later
+/// and the receivers were rejected or had enough time. With `no_fallback`, this applies to the
+/// configured upstream replica instead.
 fn wal_is_gone(input: &Input<'_>, record: &PrimaryRecord, position: &Position) -> bool {
     let only = named(input, record).filter(|_| stays(input));
     let at = only.unwrap_or(&record.node);
     let left = input.local.left_upstream.as_ref();
     let turned_away = input.local.receivers.are_turned_away();
-    // With `use_slots` off the slot does not show how much WAL there is: only a receiver can find out.
+    // With `use_slots` off the slot does not show how much WAL there is: only a receiver can find
+    // out.
     let is_late = input.now >= input.since.phase + ATTACH_PATIENCE;
     let tried = (is_late && input.state.settings.use_slots)
         || (turned_away && left.is_none_or(|(node, _)| node == at));
@@ -69,7 +71,8 @@ pub(super) fn keeps_too_little(slot: &SlotReport, end: Lsn) -> bool {
     slot.restart_lsn.is_some_and(|kept| kept > end)
 }
 
-/// The same for a receiver that is set to follow, before the data is read.
+/// Whether the upstream has removed the WAL that the configured receiver needs. Works before the
+/// data is inspected.
 pub(super) fn is_turned_away(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let received = input.local.probe.as_ref().map(|probe| probe.received);
     let at = input.local.upstream.as_ref().map(|upstream| &upstream.node);
@@ -94,9 +97,10 @@ fn own_slot<'a>(
     report.slots.iter().find(|slot| slot.name == own)
 }
 
-/// Returns true if the standby needs a restart to follow the primary. PostgreSQL targets a timeline as soon as it has its
-/// history file, and moves on only to descendants. If that timeline was abandoned before its WAL arrived, the standby asks for it
-/// until it is started with the history file of the present one.
+/// Returns true if the standby needs a restart to follow the primary. PostgreSQL targets a timeline
+/// as soon as it has its history file, and moves on only to descendants. If that timeline was
+/// abandoned before its WAL arrived, the standby asks for it until it is started with the history
+/// file of the present one.
 pub(super) fn awaits_dead_timeline(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let (local, lineage) = (input.local, &input.state.lineage);
     let Some(probe) = &local.probe else {
@@ -124,14 +128,14 @@ pub(super) fn never_gets_consistent(input: &Input<'_>) -> bool {
         })
 }
 
-/// The primary's report, while the primary is heard and serves. If the primary may be gone, no data here is touched for
-/// it: this data may be the last that there is.
+/// The primary's report, while it is reachable and serving. If the primary may be gone, the local
+/// data is left untouched, because it may be the last copy.
 pub(super) fn primary_report<'a>(
     input: &'a Input<'_>,
     record: &PrimaryRecord,
 ) -> Option<&'a MemberReport> {
     input.fresh(&record.node).filter(|report| {
-        // One that waits for standbys has to be reached by them before it can serve.
+        // A primary that waits for standbys cannot serve until they connect.
         report.reason == Some(Reason::AwaitsStandbys) || report.gate_open == Some(record.epoch)
     })
 }
@@ -151,14 +155,14 @@ pub(super) fn wanted(input: &Input<'_>, record: &PrimaryRecord) -> Option<Upstre
     })
 }
 
-/// The replica that an operator named.
+/// The replica named by this member's `replicate_from` tag.
 pub(super) fn named<'a>(input: &Input<'a>, record: &PrimaryRecord) -> Option<&'a MemberName> {
     let own = input.state.members.get(&input.me.name)?;
     let named = own.tags.replicate_from.as_ref();
     named.filter(|name| **name != record.node)
 }
 
-/// Whether this member streams from no other one.
+/// Whether this member may stream only from its configured upstream.
 pub(super) fn stays(input: &Input<'_>) -> bool {
     let own = input.state.members.get(&input.me.name);
     own.is_some_and(|own| own.tags.no_fallback)

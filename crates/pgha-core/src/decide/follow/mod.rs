@@ -1,4 +1,5 @@
-//! Another member is primary: follow, rewind or clone, in this order.
+//! Replica decisions while another member is primary: follow if possible, else `pg_rewind`, else
+//! re-clone.
 
 mod facts;
 mod replace;
@@ -57,7 +58,8 @@ fn with_data(
         .system_identifier
         .is_some_and(|id| id != cluster.system_identifier)
     {
-        // This member made the data while the cluster formed, but the cluster began with another member's.
+        // This member made the data while the cluster formed, but the cluster began with another
+        // member's.
         return clone(input, record, Reason::DataMissing, decision);
     }
     let reinit = input.local.maintenance == Some(Maintenance::Reinit);
@@ -73,7 +75,7 @@ fn with_data(
 
 /// Without a quorum, a stopped replica waits this long for one before it starts to serve reads.
 const QUORUM_PATIENCE: Duration = Duration::from_secs(2);
-/// Starts that fail in a row before the data is cloned anew.
+/// Consecutive failed starts before the data is re-cloned.
 const START_FAILURES_MAX: u32 = 3;
 
 fn stopped(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
@@ -126,16 +128,16 @@ fn stopped(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     }
 }
 
-/// Whether the data is an unchanged copy of another member's. If PostgreSQL does not start on that, the data is not the
-/// cause, and another copy would take the place of what was moved aside for this one (P8).
+/// Whether the data is an unchanged clone. If PostgreSQL does not start on it, the data is not the
+/// cause, and another clone would replace the directory that was moved aside for this one (P8).
 fn is_untouched_copy(input: &Input<'_>) -> bool {
     let untouched = |data: &DataCluster| data.never_replayed && data.rewound.is_none();
     matches!(&input.local.data, Data::Cluster(data) if untouched(data))
 }
 
-/// Rewound data is the primary's up to the end of the rewind, and consistent once it has replayed that far. Only that
-/// primary has the rest of the WAL. If another member is primary by now, no member knows where to go on, so the data is
-/// cloned.
+/// Starts rewound data, which is consistent only once it has replayed the primary's WAL up to the
+/// end of the rewind. Only that primary has this WAL, so if another member is primary by now, the
+/// data is cloned.
 fn start_rewound(
     input: &Input<'_>,
     record: &PrimaryRecord,

@@ -1,4 +1,4 @@
-//! Replaces the data: by a rewind, else by a clone.
+//! Replaces the data with `pg_rewind`, or else with a base backup.
 
 use super::facts::{may_rewind, primary_report};
 use crate::decide::clones::has_turn;
@@ -8,7 +8,7 @@ use crate::report::{MemberReport, MemberState, Role};
 use crate::state::PrimaryRecord;
 use crate::{MemberName, Reason};
 
-/// Rewinds that fail in a row before the data is cloned anew.
+/// Consecutive failed rewinds before the data is re-cloned.
 const REWIND_FAILURES_MAX: u32 = 2;
 
 pub(super) fn rewind(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
@@ -60,7 +60,7 @@ pub(super) fn clone(
         from: clone_source(input, record),
         epoch: record.epoch,
     };
-    // A member whose copies fail must not keep the turn.
+    // A member whose clones fail must not keep the turn.
     if pauses(input, &kind, decision) {
         return;
     }
@@ -71,7 +71,8 @@ pub(super) fn clone(
     }
 }
 
-/// The source is a streaming replica, to spare the primary. After a failed copy it is the primary.
+/// Chooses a streaming replica to clone from, to spare the primary. After a failed clone, chooses
+/// the primary.
 fn clone_source(input: &Input<'_>, record: &PrimaryRecord) -> MemberName {
     let member = input.state.members.get(&input.me.name);
     let wanted = member.and_then(|member| member.tags.clone_from.as_ref());

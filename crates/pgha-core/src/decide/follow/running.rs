@@ -1,4 +1,4 @@
-//! A standby runs: attach it, or stop it where its data cannot follow.
+//! Attaches a running standby to its upstream, or stops it if its data cannot follow.
 
 use std::time::Duration;
 
@@ -47,7 +47,8 @@ pub(super) fn running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut 
     leave_unfollowed(input, decision);
     let verdict = judge(input, record, position);
     if !input.raft.quorum {
-        // A replica that is fenced because there is no quorum still serves reads. One that has left the line does not.
+        // A replica that is fenced for lack of a quorum still serves reads. A diverged one does
+        // not.
         let reason = match verdict {
             Verdict::OnLine => Reason::NoQuorum,
             Verdict::Diverged { .. } | Verdict::Impostor { .. } => Reason::Diverged,
@@ -100,7 +101,7 @@ fn attached(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) 
     }
     let probed = input.local.probe.as_ref().map(|probe| probe.timeline);
     if probed.is_some_and(|timeline| timeline > record.timeline) {
-        // The replica that it streams from was promoted by hand.
+        // The upstream replica was promoted manually.
         return settle(input, decision);
     }
     if awaits_dead_timeline(input, record) {

@@ -1,4 +1,5 @@
-//! Which member this one streams from: the primary, or the replica that an operator named.
+//! Cascading replication: chooses between the primary and the replica that an operator named as
+//! upstream.
 
 use std::time::Duration;
 
@@ -9,17 +10,18 @@ use crate::report::MemberState;
 use crate::state::{ClusterState, PrimaryRecord};
 use crate::{MemberName, Mono};
 
-/// After this member stopped streaming from a replica, it does not return to that one sooner.
+/// How long this member waits before it returns to an upstream replica that it left.
 const RETURN_AFTER: Duration = Duration::from_secs(30);
 
-/// The upstream. `None` where there is none now, and the operator wants no other.
+/// The upstream to follow. `None` if the configured one is unavailable and fallback is disabled.
 pub(super) fn upstream(input: &Input<'_>, record: &PrimaryRecord) -> Option<Upstream> {
     let primary = wanted(input, record);
     let present = input.local.upstream.as_ref();
     if let Some(present) = present.filter(|present| present.epoch == record.epoch)
         && !input.raft.quorum
     {
-        // Who else could serve is not known, and what was compared goes on.
+        // Without a quorum the alternatives are unknown, so keep the upstream that was already
+        // checked.
         return Some(present.clone());
     }
     let Some(name) = named(input, record) else {
@@ -36,8 +38,8 @@ pub(super) fn upstream(input: &Input<'_>, record: &PrimaryRecord) -> Option<Upst
     primary.filter(|_| !stays(input))
 }
 
-/// Whether the replica `name` can be streamed from. It follows the primary of this very epoch, so its data was compared
-/// with the cluster's line as this member's is (P7).
+/// Whether this member can stream from the replica `name`. It must follow the current epoch's
+/// primary, so that its data was checked against the cluster's history too (P7).
 fn serves(input: &Input<'_>, record: &PrimaryRecord, name: &MemberName) -> bool {
     let Some(report) = input.living(name) else {
         return false;
@@ -48,7 +50,7 @@ fn serves(input: &Input<'_>, record: &PrimaryRecord, name: &MemberName) -> bool 
     let own = slot_name(record.timeline, &input.me.name);
     let present = input.local.upstream.as_ref();
     let present = present.is_some_and(|upstream| upstream.node == *name);
-    // While this member streams, its slot there moves along, and may be further than the last look at the end here.
+    // While this member streams, its slot advances and may be ahead of the last local probe.
     let probe = input.local.probe.as_ref().filter(|_| !present);
     let received = probe.map(|probe| probe.received);
     let mut slots = report.slots.iter();
@@ -68,7 +70,8 @@ pub(in crate::decide) fn is_due(input: &Input<'_>, name: &MemberName) -> bool {
     left.is_none_or(|(_, at)| due(*at))
 }
 
-/// Whether `from` is to stream from `me`, directly or through others: no member of a circle would get anything.
+/// Whether `from` is configured to stream from `me`, directly or indirectly. No member of such a
+/// cycle would receive WAL.
 pub(in crate::decide) fn is_circle(
     state: &ClusterState,
     me: &MemberName,

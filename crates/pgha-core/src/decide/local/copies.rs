@@ -6,27 +6,28 @@ use std::time::Duration;
 use super::{Local, Upstream};
 use crate::Mono;
 
-/// The primary drops the slot of a member that is away for a minute or longer, and with it the rows that the slot held.
+/// How long a comparison stays valid. The primary may drop the slot of a member that is absent for
+/// a minute, and with it the rows that the slot retained.
 const AWAY_MAX: Duration = Duration::from_secs(45);
 
-/// What a replica knows of its copies.
+/// The state of a replica's logical slot copies.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Copies {
     /// The primary that they were compared with last, and when.
     pub compared: Option<(Upstream, Mono)>,
-    /// Those with which a consumer can go on here: the primary has kept every row of the catalog that they need, and
-    /// goes on to do so.
+    /// The copies from which a consumer can resume here, because the primary has retained, and
+    /// still retains, every catalog row that they need.
     pub safe: BTreeSet<String>,
-    /// This data was a primary's, and has followed no other since: its slots are the consumers' own.
+    /// This data was a primary's and has followed no other since, so its slots are the originals.
     pub own: bool,
-    /// Those that the next start of PostgreSQL brings.
+    /// The copies that the next start of PostgreSQL installs.
     pub ready: BTreeSet<String>,
-    /// The last start with new copies: when it was, and which it was to bring.
+    /// The time of the last start with new copies, and which it was meant to install.
     pub restarted: Option<(Mono, BTreeSet<String>)>,
 }
 
 impl Copies {
-    /// Whether a consumer can go on with this slot after a promotion here.
+    /// Whether a consumer can resume from this slot after this member is promoted.
     pub fn serves(&self, name: &str) -> bool {
         self.own || self.safe.contains(name)
     }
@@ -39,12 +40,12 @@ pub struct Compared {
     pub holds: bool,
     /// The copies that have all that they need.
     pub safe: BTreeSet<String>,
-    /// Those that wait for a start of PostgreSQL.
+    /// The copies that wait for a start of PostgreSQL.
     pub ready: BTreeSet<String>,
 }
 
 impl Local {
-    /// The copies were compared with the slots of `upstream`.
+    /// Records a comparison of the copies with the slots of `upstream`.
     pub fn compares_copies(&mut self, upstream: Upstream, found: Compared, now: Mono) {
         if self.upstream.as_ref() != Some(&upstream) {
             return;
@@ -57,7 +58,8 @@ impl Local {
         self.copies.compared = Some((upstream, now));
     }
 
-    /// Before this replica follows `upstream`: what another primary kept for it says nothing about this one.
+    /// Call before following `upstream`. What another primary retained for this replica proves
+    /// nothing about the new one.
     pub(super) fn recompares_copies(&mut self, upstream: &Upstream, now: Mono) {
         self.copies.own = false;
         let compared = self.copies.compared.as_ref();

@@ -6,7 +6,8 @@ use crate::journal::LostRange;
 use crate::lineage::{Position, Verdict};
 use crate::{ClusterState, Epoch, MemberName, Mono, SystemIdentifier, TimelineId};
 
-/// Copies that fail in a row before an order for one is given up: the first from a replica, the second from the primary.
+/// Consecutive failed clones before a requested re-clone is abandoned. The first is from a replica,
+/// the second from the primary.
 const REINIT_FAILURES_MAX: u32 = 2;
 
 /// Work that takes longer than a step of the loop.
@@ -14,18 +15,18 @@ const REINIT_FAILURES_MAX: u32 = 2;
 pub enum JobKind {
     /// `initdb`.
     Initialize,
-    /// End the receiver and read what the data holds.
+    /// Stop the WAL receiver and read the data's position.
     DetachAndReadEnd,
     /// Promote for an epoch to its timeline.
     Promote {
         /// The epoch.
         epoch: Epoch,
     },
-    /// Copy from a member.
+    /// Take a base backup from a member.
     Clone {
-        /// The member to copy from.
+        /// The member to clone from.
         from: MemberName,
-        /// The epoch that the copy is for. The copy is cancelled when that epoch ends.
+        /// The clone is cancelled when this epoch ends.
         epoch: Epoch,
     },
     /// Rewind to the primary.
@@ -35,7 +36,7 @@ pub enum JobKind {
         /// The epoch of that primary.
         epoch: Epoch,
     },
-    /// Put the twin in the place of the data, if it is the cluster's data now.
+    /// Swap the shadow with the data directory, if the shadow is now the cluster's data.
     Exchange,
     /// A checkpoint on the primary: for a handover, by its Raft index, or after a promotion.
     Checkpoint {
@@ -45,7 +46,8 @@ pub enum JobKind {
 }
 
 impl JobKind {
-    /// Whether the job changes the data directory itself, which meanwhile is neither the old data nor the new.
+    /// Whether the job changes the data directory itself, which meanwhile is neither the old data
+    /// nor the new.
     pub fn replaces_data(&self) -> bool {
         match self {
             Self::Initialize | Self::Clone { .. } | Self::Rewind { .. } | Self::Exchange => true,
@@ -53,14 +55,14 @@ impl JobKind {
         }
     }
 
-    /// Whether failures of both jobs are failures in a row. A copy is the same work, whichever member it copies. The
-    /// checkpoint for a handover has little time, so it does not wait because of earlier failures.
+    /// Whether failures of the two jobs count as consecutive. Clones do, whatever their source. A
+    /// handover's checkpoint has little time, so earlier failures do not delay it.
     fn counts_with(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Checkpoint { handover: this }, Self::Checkpoint { handover: that }) => {
                 this == that
             }
-            // Where neither a rewind nor a copy works, they take turns, and the pauses between them grow.
+            // If neither rewind nor clone works, they alternate with a growing delay.
             (
                 Self::Rewind { .. } | Self::Clone { .. },
                 Self::Rewind { .. } | Self::Clone { .. },
@@ -73,18 +75,18 @@ impl JobKind {
 /// A job that runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Job {
-    /// What.
+    /// The kind of job.
     pub kind: JobKind,
     /// When it began.
     pub since: Mono,
-    /// How far it is, for people.
+    /// A progress message for operators.
     pub progress: Option<String>,
-    /// It was cancelled, and has not ended yet.
+    /// The job was cancelled, and has not exited yet.
     pub cancelled: bool,
 }
 
 impl Job {
-    /// Whether the first data directory is made, and the users' scripts run on it.
+    /// Whether the user's init scripts are running on the first data directory.
     pub fn fills_data(&self) -> bool {
         self.kind == JobKind::Initialize && self.progress.is_some()
     }
@@ -93,7 +95,7 @@ impl Job {
 /// A job that failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobFailure {
-    /// What.
+    /// The kind of job.
     pub kind: JobKind,
     /// When.
     pub at: Mono,
@@ -114,23 +116,23 @@ pub enum JobDone {
         position: Position,
         /// See [`super::DataCluster::history_ahead`]: a receiver may have brought one.
         newest_history: Option<TimelineId>,
-        /// When that was read, if replay had not come to its end.
+        /// When the position was read, if replay had not finished.
         unreplayed: Option<Mono>,
     },
     /// Promoted, at this time.
     Promoted(Opened, Mono),
     /// The data was replaced.
     Replaced {
-        /// The WAL that was given up with the old data, and the epoch that lacks it.
+        /// The WAL that was discarded with the old data, and the epoch that lacks it.
         lost: Option<(Epoch, LostRange)>,
         /// How many commits were in that WAL, where they were counted.
         commits: Option<u64>,
         /// It was rewound to the primary of this epoch.
         rewound: Option<Epoch>,
     },
-    /// The twin with this system identifier is in the place of the data, if there was one.
+    /// The shadow with this system identifier, if there was one, has replaced the data.
     Exchanged(Option<SystemIdentifier>),
-    /// A checkpoint was made, for this handover if for one.
+    /// A checkpoint completed, with the Raft index of its handover, if any.
     Checkpointed(Option<u64>),
 }
 
@@ -140,8 +142,8 @@ impl Local {
         self.job.as_ref().filter(|job| job.kind.replaces_data())
     }
 
-    /// Whether the data that a copy is about to replace is sound, and only lacks WAL that no member has any more. Archived WAL does
-    /// as well as a copy then.
+    /// Whether the data that a clone is about to replace is intact, and only lacks WAL that no
+    /// member has any more. Archived WAL then works as well as a clone.
     pub fn lacks_only_wal(&self, state: &ClusterState) -> bool {
         let is_sound = self.flaws.damage.is_none() && self.start_failures.count == 0;
         let is_own = |data: &DataCluster| {
@@ -158,8 +160,8 @@ impl Local {
         is_sound && is_untouched && is_on_line && self.maintenance.is_none()
     }
 
-    /// Cancels the running job. A job that replaces the data stays until it has let go of the directory, as it may
-    /// write into it until then. True where the job was not cancelled before.
+    /// Cancels the running job. A job that replaces the data stays until it has released the
+    /// directory, because it may still write there. Returns true unless it was already cancelled.
     pub fn cancels(&mut self) -> bool {
         match &mut self.job {
             Some(job) if job.kind.replaces_data() => !std::mem::replace(&mut job.cancelled, true),
@@ -167,7 +169,7 @@ impl Local {
         }
     }
 
-    /// A job begins.
+    /// Records the start of a job.
     pub fn begins(&mut self, kind: JobKind, now: Mono) {
         if kind.replaces_data() {
             self.copies = Copies::default();
@@ -185,7 +187,7 @@ impl Local {
         });
     }
 
-    /// The running job ended with this result.
+    /// Records the result of the running job.
     pub fn finishes(&mut self, done: JobDone) {
         self.job = None;
         self.failed = None;
@@ -237,7 +239,7 @@ impl Local {
         }
     }
 
-    /// The running job failed. A cancelled one does not count as a failure.
+    /// Records that the running job failed. A cancelled job does not count as a failure.
     pub fn fails(&mut self, detail: String, now: Mono) {
         let Some(job) = self.job.take().filter(|job| !job.cancelled) else {
             return;
@@ -247,7 +249,7 @@ impl Local {
         let count = before + 1;
         let copies = matches!(job.kind, JobKind::Clone { .. });
         if copies && count >= REINIT_FAILURES_MAX && self.maintenance == Some(Maintenance::Reinit) {
-            // The member goes on with the data that it had, which the copies have not touched.
+            // The member continues with its old data, which the failed clones did not touch.
             self.maintenance = None;
             self.gave_up = Some(detail.clone());
         }

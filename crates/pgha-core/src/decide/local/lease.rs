@@ -12,11 +12,11 @@ const RECOVERY_MAX: Duration = Duration::from_secs(5);
 /// The lease of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseView {
-    /// The epoch it is for; none when nothing is collected.
+    /// The lease's epoch. `Epoch::NONE` if no lease is being acquired.
     pub epoch: Epoch,
     /// What it allows now.
     pub hold: Hold,
-    /// The last deadlines, also when it is over.
+    /// The last deadlines, even after the lease is over.
     pub deadlines: Option<Deadlines>,
     /// When it was first held.
     pub held_since: Option<Mono>,
@@ -37,8 +37,9 @@ impl Default for LeaseView {
 }
 
 impl LeaseView {
-    /// What `holder` allows at `now`. Its deadlines always have an end here, counted from `now` where the lease has none:
-    /// an order that is carried out late must not open anything for longer than that, as another member may vote by then.
+    /// What `holder` allows at `now`. The deadlines are always finite, counted from `now` for an
+    /// unlimited lease: an action that runs late must not open anything for longer, because another
+    /// member may be a voter by then.
     pub fn of<M: PartialEq + Clone>(
         holder: &mut LeaseHolder<M>,
         now: Mono,
@@ -63,8 +64,8 @@ impl LeaseView {
         self.epoch == epoch && matches!(self.hold, Hold::Held(_))
     }
 
-    /// For how long the holder was out of contact with a quorum, if that has ended since the view `before`: with a
-    /// renewal, or with the news of a later epoch.
+    /// For how long the holder was out of contact with a quorum, if that has ended since the view
+    /// `before`: with a renewal, or with the news of a later epoch.
     pub fn hiccup_since(&self, before: &Self, timing: LeaseTiming, now: Mono) -> Option<Duration> {
         if self.hold == Hold::Superseded && before.hold != Hold::Superseded {
             let overdue = self.deadlines.filter(|at| now >= at.hold)?;
@@ -74,8 +75,9 @@ impl LeaseView {
         gap.map(|gap| gap.length)
     }
 
-    /// Whether the holder is out of contact with a quorum, or has only just regained it. A standby that falls behind
-    /// meanwhile is not to blame. TCP's backoff can delay a connection for as long as the outage took.
+    /// Whether the holder is out of contact with a quorum, or has only just regained it. A standby
+    /// that falls behind meanwhile is not to blame. TCP's backoff can delay a connection for as
+    /// long as the outage took.
     pub fn is_interrupted(&self, now: Mono) -> bool {
         let recovers = |gap: Gap| now < gap.ended + gap.length.min(RECOVERY_MAX);
         match self.hold {
@@ -97,8 +99,8 @@ pub struct LocalGrant {
     pub released: Option<ReleaseNote>,
     /// The highest flush position that the holder reported.
     pub flush_lsn: Option<Lsn>,
-    /// Whether that is all that the holder ever reported to this member.
+    /// Whether `flush_lsn` covers everything that the holder ever reported to this member.
     pub remembers: bool,
-    /// Whether this member's newest promise is for the epoch.
+    /// Whether this member's newest grant is for the epoch.
     pub promised: bool,
 }

@@ -39,11 +39,11 @@ pub struct Local {
     pub data: Data,
     /// PostgreSQL's process tree.
     pub tree: Tree,
-    /// The start of PostgreSQL was ordered, and the guard has not confirmed yet that it began.
+    /// A start of PostgreSQL was requested, and the guard has not confirmed it yet.
     pub starting: bool,
     /// The last answer of PostgreSQL since it was started.
     pub probe: Option<Probe>,
-    /// The order to stop that was given last, and when.
+    /// The last stop request, and when it was made.
     pub stopping: Option<(StopMode, Mono)>,
     /// The standby that was stopped last had run long enough to be read.
     pub had_time_to_answer: bool,
@@ -51,58 +51,63 @@ pub struct Local {
     pub job: Option<Job>,
     /// The job that failed last, unless one succeeded since.
     pub failed: Option<JobFailure>,
-    /// Starts of PostgreSQL that failed in a row with the present data. An answer of PostgreSQL, a clone and a rewind
-    /// begin the count anew.
+    /// Consecutive failed starts with the current data. A successful probe, a clone or a rewind
+    /// resets the count.
     pub start_failures: Failures,
     /// The upstream that the receiver was last set to. `None` with `settled`: no receiver runs.
     pub upstream: Option<Upstream>,
-    /// The upstream before that, and when this member left it.
+    /// The previous upstream, and when this member left it.
     pub left_upstream: Option<(MemberName, Mono)>,
     /// Since when the upstream is set without a streaming receiver.
     pub detached_since: Option<Mono>,
-    /// The receivers of that upstream.
+    /// The WAL receivers observed for the current upstream.
     pub receivers: Receivers,
-    /// What the data holds, read after the receiver had ended. Void once anything is received again.
+    /// The data's position, read after the WAL receiver stopped. Invalid once more WAL is received.
     pub settled: Option<Position>,
-    /// `settled` was read before replay had come to its end, as a reader or `recovery_min_apply_delay` held it up. The
-    /// end of WAL in it is right. The timeline and the fork ids are those of the part that was replayed.
+    /// Set if `settled` was read while a reader or `recovery_min_apply_delay` held up replay. Its
+    /// end of WAL is correct, but its timeline and fork ids cover only the replayed part.
     pub unreplayed: Option<Unreplayed>,
-    /// Since PostgreSQL was started, its receiver was pointed to a primary: the data was on the line then.
+    /// The receiver has been pointed at a primary since PostgreSQL started, so the data was on the
+    /// cluster's history then.
     pub compared: bool,
-    /// When `standby.signal` was first missing: an operator promotes PostgreSQL by hand, or removed the file.
+    /// When `standby.signal` was first missing: an operator is promoting PostgreSQL manually, or
+    /// removed the file.
     pub left_recovery: Option<Mono>,
     /// The data directory was removed under the PostgreSQL that runs, or that ran last.
     pub removed: bool,
-    /// The running PostgreSQL has not answered for longer than it may.
+    /// The running PostgreSQL has not answered within the timeout.
     pub hung: bool,
     /// What was measured of disks, logins and recovery.
     pub health: Health,
     /// The disk problem for which the running primary was declared hung.
     pub abandoned: Option<String>,
-    /// PostgreSQL was ordered to stop while logins failed. For a standby this lasts until the next one is tested.
+    /// PostgreSQL was stopped while logins failed. For a standby this lasts until its next run has
+    /// been tested.
     pub down_for_logins: bool,
-    /// When that last happened to a standby.
+    /// When a standby was last stopped for failing logins.
     pub restarted_for_logins: Option<Mono>,
     /// The newest [`Probe::history_ahead`] so far.
     pub history_seen: TimelineId,
-    /// The same when PostgreSQL was last started.
+    /// The value of `history_seen` when PostgreSQL was last started.
     pub history_at_start: TimelineId,
-    /// The room that PostgreSQL has.
+    /// The free space available to PostgreSQL.
     pub room: Room,
-    /// Since when.
+    /// When the free-space state last changed.
     pub room_since: Mono,
-    /// What is wrong with the data.
+    /// The integrity problems of the data.
     pub flaws: Flaws,
     /// The `postgres` binary on disk is not the one that runs.
     pub binary_replaced: bool,
     /// How well this member would replace the primary.
     pub readiness: Readiness,
-    /// The damage for which a copy was ordered last. If that copy fails, the next one takes an operator.
+    /// The corruption for which a re-clone was last started. If that fails, an operator must
+    /// request the next.
     pub repaired: Option<Damage>,
-    /// How many bytes of WAL the disk can keep for a member that is away, where no limit was set by hand.
+    /// How many bytes of WAL the disk can retain for an absent member, unless a limit was set
+    /// manually.
     pub absent_wal_max: Option<u64>,
-    /// Where the WAL ended of the primary that this member ran last, if no PostgreSQL can report it any more: the data
-    /// is gone, or PostgreSQL does not start on it.
+    /// The end of WAL from this member's last time as primary, if PostgreSQL can no longer report
+    /// it because the data is gone or does not start.
     pub gone: Option<(TimelineId, Lsn)>,
     /// The epoch to whose primary the data was rewound, until the data is consistent.
     pub rewound: Option<Epoch>,
@@ -110,13 +115,15 @@ pub struct Local {
     pub lease: LeaseView,
     /// The highest epoch that this member has on disk.
     pub adopted: Epoch,
-    /// The epoch that the gate was opened for, until it is closed for good. Without the lease it holds its sessions.
+    /// The epoch that the gate was opened for, until it is closed for good. Without the lease it
+    /// holds its sessions.
     pub gate_open: Option<Epoch>,
-    /// When it was opened.
+    /// When the gate was opened.
     pub gate_opened_at: Option<Mono>,
     /// The last epoch for which this process started or assumed a tree as primary.
     pub served: Option<Epoch>,
-    /// The last epoch whose primary this process stopped for its own shutdown or for `pgha-ctl stop`.
+    /// The last epoch whose primary this process stopped for its own shutdown or for
+    /// `pgha-ctl stop`.
     pub planned_stop: Option<Epoch>,
     /// The highest epoch that this process gave up or lost. It never collects that lease again.
     pub given_up: Epoch,
@@ -126,49 +133,52 @@ pub struct Local {
     pub promoted: Option<(Opened, Mono)>,
     /// The handover (by its Raft index) for which the checkpoint was made.
     pub prepared: Option<u64>,
-    /// How much longer than on a fast network and disk the members need for one step that they take together.
+    /// The extra time that one distributed step takes, compared with a fast network and disk.
     pub latency: Duration,
     /// What this member knows as a voter about the newest epoch.
     pub grant: LocalGrant,
-    /// The WAL that the last rewind or clone gave up, and the epoch that lacks it.
+    /// The WAL that the last rewind or clone discarded, and the epoch that lacks it.
     pub lost: Option<(Epoch, LostRange)>,
-    /// How many commits were in that WAL.
+    /// The number of commits in the discarded WAL.
     pub lost_commits: Option<(Epoch, u64)>,
     /// The page size of PostgreSQL's WAL. 0 if positions are not rounded to pages.
     pub wal_page_bytes: u64,
     /// This process was asked to stop.
     pub shutting_down: bool,
-    /// What an operator ordered for this member, and is not done yet.
+    /// Pending maintenance that an operator requested for this member.
     pub maintenance: Option<Maintenance>,
-    /// Why the last order was given up.
+    /// Why the last maintenance request was abandoned.
     pub gave_up: Option<String>,
-    /// PostgreSQL ended last without an order of this process.
+    /// PostgreSQL last exited without this process asking it to.
     pub left_stopped: bool,
-    /// The logical slots that it made for users as the primary that runs, by name.
+    /// The declared logical slots that the running primary created, by name.
     pub slots_made: BTreeMap<String, SlotMade>,
-    /// Of a replica: its copies of the primary's logical slots.
+    /// On a replica: its copies of the primary's logical slots.
     pub copies: Copies,
-    /// Of a primary: the member whose turn it is to copy data, or to restart for copies of slots, and since when.
+    /// On a primary: the member whose turn it is to clone or to restart for slot copies, and since
+    /// when.
     pub clone_turn: Option<(MemberName, Mono)>,
-    /// Of the Raft leader: which member it last ordered to fetch WAL, and when.
+    /// On the Raft leader: its last WAL fetch request, and when it was made.
     pub fetch: Option<(Fetch, Mono)>,
     /// This member's poolers.
     pub pools: Vec<PoolReport>,
-    /// What it tells the others about its backups.
+    /// What this member reports about its backups.
     pub backup: Option<BackupReport>,
-    /// Of a primary: the handover, by its Raft index, for which it has asked the poolers to hold their clients, and when.
+    /// On a primary: the Raft index of the handover for which it asked the poolers to pause, and
+    /// when.
     pub pausing: Option<(u64, Mono)>,
-    /// What it last heard from the source that the cluster follows.
+    /// The last answer from the standby cluster's source.
     pub source: Option<SourceSeen>,
     /// Why the source does not answer, if it does not.
     pub source_trouble: Option<String>,
-    /// PostgreSQL parameters from this member's own configuration, as people may see them.
+    /// PostgreSQL parameters from this member's own configuration, redacted for display.
     pub own_parameters: BTreeMap<String, String>,
-    /// The parameters of the cluster that PostgreSQL does not start with here, by name. It is started without them.
+    /// The parameters of the cluster that PostgreSQL does not start with here, by name. It is
+    /// started without them.
     pub left_out: BTreeMap<String, LeftOut>,
-    /// What its twin does.
+    /// The state of this member's shadow instance.
     pub twin: Option<TwinReport>,
-    /// The system identifier of the cluster for which it last looked for a twin to put in place.
+    /// The cluster's system identifier at the last attempt to swap in a shadow.
     pub exchanged: Option<SystemIdentifier>,
     /// Which synchronous standbys PostgreSQL waits for.
     pub synchronous: Synchronized,
@@ -186,12 +196,13 @@ pub struct Unreplayed {
 /// The data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub enum Data {
-    /// Not looked at yet.
+    /// Not inspected yet.
     #[default]
     Unknown,
     /// There is none, or an empty one.
     Missing,
-    /// A step that changes it was begun and not finished: PostgreSQL must not be started on it (P8).
+    /// A step that changes it was begun and not finished: PostgreSQL must not be started on it
+    /// (P8).
     Unfinished,
     /// It cannot be used, and must not be touched.
     Unusable(Reason),
@@ -199,7 +210,7 @@ pub enum Data {
     Cluster(DataCluster),
 }
 
-/// What `pg_controldata` and `pg_wal` say of a data directory.
+/// What `pg_controldata` and `pg_wal` show about a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct DataCluster {
     /// The system identifier of its PostgreSQL.
@@ -210,18 +221,18 @@ pub struct DataCluster {
     pub shutdown_lsn: Option<Lsn>,
     /// The epoch whose primary wrote that shutdown checkpoint, if that was a planned stop.
     pub stopped_epoch: Option<Epoch>,
-    /// End of WAL as read from the files of a primary that ended otherwise.
+    /// End of WAL as read from the files of a primary that did not shut down cleanly.
     pub end_lsn: Option<Lsn>,
     /// Start of the WAL that a crash recovery would replay.
     pub redo_lsn: Lsn,
-    /// A history file of a higher timeline is in `pg_wal`. Unless pinned to its own timeline, PostgreSQL would recover
-    /// to that one, whether the data has reached the fork or not.
+    /// A history file of a higher timeline is in `pg_wal`. Unless pinned to its own timeline,
+    /// PostgreSQL would recover to that one, whether the data has reached the fork or not.
     pub history_ahead: bool,
     /// PostgreSQL last ran on it as a primary, so an earlier `settled` does not hold any more.
     pub was_primary: bool,
     /// This member made it for a new cluster, and it never served: there is nothing in it.
     pub never_served: bool,
-    /// It is a copy that PostgreSQL has not begun to replay: nothing was ever written to it here.
+    /// It is a clone that PostgreSQL has not begun to replay, so it has no local writes.
     pub never_replayed: bool,
     /// It was rewound to the primary of this epoch, and has not been consistent since.
     pub rewound: Option<Epoch>,
@@ -254,7 +265,7 @@ pub enum Tree {
 /// How PostgreSQL is stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StopMode {
-    /// SIGINT: sessions are ended, a shutdown checkpoint is written.
+    /// SIGINT: sessions are terminated, and a shutdown checkpoint is written.
     Fast,
     /// SIGQUIT: as after a crash.
     Immediate,
@@ -262,23 +273,24 @@ pub enum StopMode {
     Kill,
 }
 
-/// An order for one member, given to that member itself. Lost where its sidecar ends before it is carried out.
+/// An operation sent directly to one member. It is lost if the sidecar exits before carrying it
+/// out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Maintenance {
-    /// Start PostgreSQL anew, or start it where it was left stopped.
+    /// Restart PostgreSQL, or start it if it was left stopped.
     Restart,
-    /// Replace the data by a copy.
+    /// Re-clone the data.
     Reinit,
 }
 
 /// Failures in a row.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Failures {
-    /// The data is not the cause: another copy of it would not start either.
+    /// The data is not the cause, so a new clone would not start either.
     pub elsewhere: bool,
     /// How many.
     pub count: u32,
-    /// The last one.
+    /// The time of the last failure.
     pub at: Mono,
     /// Why.
     pub detail: String,
@@ -297,14 +309,14 @@ pub struct Upstream {
     pub address: String,
 }
 
-/// What this member last heard from the source.
+/// The last answer that this member received from the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceSeen {
-    /// Where it takes writes, or else answers: one of [`crate::Source::addresses`].
+    /// The one of [`crate::Source::addresses`] that accepts writes, or else one that answers.
     pub address: String,
-    /// Its line, and how far it is.
+    /// Its timeline history and end of WAL.
     pub heard: HeardSource,
-    /// The timeline of its last checkpoint: `pg_rewind` goes by that.
+    /// The timeline of its last checkpoint, which `pg_rewind` relies on.
     pub checkpointed: TimelineId,
     /// The slot that it keeps for this member, if there is one.
     pub slot: Option<String>,
@@ -317,7 +329,7 @@ pub struct SourceSeen {
 pub struct Releasable {
     /// The epoch.
     pub epoch: Epoch,
-    /// What made PostgreSQL end, as the guard saw it.
+    /// Why PostgreSQL exited, according to the guard.
     pub cause: String,
     /// When the guard reported it.
     pub at: Mono,

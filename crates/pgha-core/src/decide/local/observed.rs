@@ -1,5 +1,5 @@
-//! What an event changes in what a member knows of its own node. The daemon and the simulator change [`Local`] through
-//! these functions only, so that the facts mean the same to both.
+//! Applies events to a member's view of its own node. The daemon and the simulator change [`Local`]
+//! only through these functions, so that the facts mean the same to both.
 
 use std::time::Duration;
 
@@ -13,15 +13,16 @@ use crate::report::Fetch;
 use crate::room::Room;
 use crate::{Epoch, Lsn, MemberName, Mono, TimelineId};
 
-/// If PostgreSQL is still a standby this long after `standby.signal` was removed, the removal was no promotion.
+/// If PostgreSQL is still a standby this long after `standby.signal` was removed, the removal was
+/// no promotion.
 const PROMOTION_MAX: Duration = Duration::from_secs(10);
-/// A standby that ends by itself sooner than this after its start counts as one that did not start.
+/// A standby that exits on its own sooner than this counts as a failed start.
 const GOOD_RUN: Duration = Duration::from_secs(30);
-/// An ordered copy waits this long for PostgreSQL to start and be read.
+/// How long a requested re-clone waits for PostgreSQL to start and be inspected.
 const READ_MAX: Duration = Duration::from_secs(30);
 
 impl Local {
-    /// PostgreSQL is being started as `tree`, by this process.
+    /// Records that this process is starting PostgreSQL as `tree`.
     pub fn starts(&mut self, tree: Tree) {
         match tree {
             Tree::Primary { epoch, .. } => {
@@ -33,7 +34,8 @@ impl Local {
             }
             Tree::Standby { .. } | Tree::Unknown | Tree::Empty => {}
         }
-        // A restart is done with the start; a member that becomes primary has no use for an order to a replica.
+        // The start completes a requested restart. A member that becomes primary has no use for a
+        // request to a replica.
         let done = |order: &Maintenance| *order == Maintenance::Restart;
         self.maintenance = self.maintenance.filter(|order| !done(order));
         self.left_stopped = false;
@@ -52,9 +54,9 @@ impl Local {
         self.detached_since = None;
     }
 
-    /// Takes over a standby that an earlier sidecar started at `since`. Its upstream is not known, so its receiver is
-    /// ended before its end of WAL is reported (P4). What its WAL holds is not known either, so the data is judged
-    /// before it follows a primary (P7).
+    /// Takes over a standby that an earlier sidecar started at `since`. Its upstream is unknown, so
+    /// its receiver is stopped before its end of WAL is reported (P4). Its WAL is unknown too, so
+    /// its lineage is checked before it follows a primary (P7).
     pub fn adopts(&mut self, since: Mono) {
         self.starts(Tree::Standby {
             since,
@@ -77,8 +79,8 @@ impl Local {
         self.tree = Tree::Primary { epoch, since: now };
     }
 
-    /// Notes an order to stop. False where an order as hard was given before, and while the start is under way: the
-    /// order would overtake the start, have no effect and count as given.
+    /// Records a stop request. Returns false if one at least as forceful was already made, or
+    /// during a start: the request would overtake the start and have no effect, yet count as made.
     pub fn stops(&mut self, mode: StopMode, now: Mono) -> bool {
         if self.starting {
             return false;
@@ -97,8 +99,8 @@ impl Local {
         true
     }
 
-    /// Whether the standby has run long enough to be read. That still holds once it is stopped, or one that lets no session in
-    /// would be started and stopped for ever.
+    /// Whether the standby has run long enough to be inspected. This stays true after it stops, or
+    /// a standby that accepts no sessions would be started and stopped forever.
     pub(in crate::decide) fn has_had_time_to_answer(&self, now: Mono) -> bool {
         match self.tree {
             Tree::Standby { since, .. } => now >= since + READ_MAX,
@@ -116,8 +118,8 @@ impl Local {
         self.settled = None;
     }
 
-    /// The receiver could not be pointed to `upstream`. It may run all the same, so it is ended before the data is used
-    /// for anything else.
+    /// Records that the receiver could not be pointed at `upstream`. It may be running anyway, so
+    /// it is stopped before the data is used for anything else.
     pub fn does_not_follow(&mut self, upstream: &Upstream) {
         if self.upstream.as_ref() == Some(upstream) {
             self.upstream = None;
@@ -126,7 +128,7 @@ impl Local {
         }
     }
 
-    /// PostgreSQL answered.
+    /// Records a successful probe of PostgreSQL.
     pub fn answers(&mut self, probe: Probe) {
         if !matches!(self.tree, Tree::Standby { .. } | Tree::Primary { .. }) {
             return;
@@ -141,7 +143,7 @@ impl Local {
         let promoted = |since| probe.at < since + PROMOTION_MAX;
         self.left_recovery = self.left_recovery.filter(|since| promoted(*since));
         if !probe.in_recovery && matches!(self.tree, Tree::Standby { .. }) {
-            // PostgreSQL was promoted by hand, and has written since its data was read (P7).
+            // PostgreSQL was promoted manually, and has written since its data was read (P7).
             self.settled = None;
         }
         if !probe.in_recovery {
@@ -170,16 +172,17 @@ impl Local {
             .max(probe.history_ahead.unwrap_or_default());
     }
 
-    /// `standby.signal` of the running standby is gone. In a promotion PostgreSQL removes that file before it takes
-    /// writes, and shows only later that it is no standby. So readers are refused until it is known what it became.
+    /// `standby.signal` of the running standby is gone. In a promotion PostgreSQL removes that file
+    /// before it takes writes, and shows only later that it is no standby. So readers are refused
+    /// until it is known what it became.
     pub fn leaves_recovery(&mut self, now: Mono) {
         if matches!(self.tree, Tree::Standby { .. }) {
             self.left_recovery.get_or_insert(now);
         }
     }
 
-    /// Whether the end of PostgreSQL counts as a failed start: it never answered, or it was a standby that ended soon. An
-    /// ordered end counts as none.
+    /// Whether PostgreSQL's exit counts as a failed start: it never answered, or it was a standby
+    /// that exited early. A requested stop does not count.
     pub fn has_failed_to_start(&self, now: Mono) -> bool {
         let (since, is_standby) = match &self.tree {
             Tree::Standby { since, .. } => (*since, true),
@@ -190,7 +193,7 @@ impl Local {
         self.stopping.is_none() && (self.probe.is_none() || ended_soon)
     }
 
-    /// A start failed, or ended at once.
+    /// Records that PostgreSQL failed to start, or exited at once.
     pub fn start_failed(&mut self, detail: String, now: Mono) {
         self.start_failures = Failures {
             elsewhere: self.start_failures.elsewhere,
@@ -249,36 +252,37 @@ impl Local {
         if let Data::Cluster(cluster) = &data
             && cluster.was_primary
         {
-            // A promotion by hand may have gone unnoticed (P7).
+            // A manual promotion may have gone unnoticed (P7).
             self.settled = None;
             self.copies.own = true;
         }
         if let Data::Cluster(cluster) = &data
             && self.probe.is_none()
         {
-            // An earlier process of this member rewound the data. Without an upstream it would never become consistent.
+            // An earlier process of this member rewound the data. Without an upstream it would
+            // never become consistent.
             self.rewound = cluster.rewound.or(self.rewound);
         }
         self.data = data;
     }
 
-    /// As the primary, this member made logical slots for users.
+    /// Records the declared logical slots that this primary created.
     pub fn makes_slots(&mut self, made: Vec<SlotMade>) {
         let by_name = made.into_iter().map(|made| (made.slot.clone(), made));
         self.slots_made.extend(by_name);
     }
 
-    /// As the primary, this member lets `name` copy data from now on, and no other.
+    /// On the primary, allows only `name` to clone from now on.
     pub fn gives_turn(&mut self, name: Option<MemberName>, now: Mono) {
         self.clone_turn = name.map(|name| (name, now));
     }
 
-    /// As the Raft leader, this member lets another one fetch WAL.
+    /// On the Raft leader, asks a member to fetch WAL.
     pub fn orders_fetch(&mut self, fetch: Fetch, now: Mono) {
         self.fetch = Some((fetch, now));
     }
 
-    /// The source that the cluster follows answered, or why it did not.
+    /// Records the source's answer, or the error.
     pub fn hears_source(&mut self, answer: Result<SourceSeen, String>) {
         match answer {
             Ok(seen) => (self.source, self.source_trouble) = (Some(seen), None),
@@ -286,18 +290,18 @@ impl Local {
         }
     }
 
-    /// The cluster follows no other one, or another one than before.
+    /// Forgets the source, after it was removed or changed.
     pub fn forgets_source(&mut self) {
         (self.source, self.source_trouble) = (None, None);
     }
 
-    /// Whether the running PostgreSQL has not answered for longer than it may.
+    /// Records whether the running PostgreSQL has exceeded its response timeout.
     pub fn hangs(&mut self, hung: bool) {
         let hung = hung || self.abandoned.is_some();
         self.hung = hung && matches!(self.tree, Tree::Standby { .. } | Tree::Primary { .. });
     }
 
-    /// The disks were measured.
+    /// Records a measurement of the disks.
     pub fn finds_room(&mut self, room: Room, absent_wal_max: Option<u64>, now: Mono) {
         if self.room != room {
             (self.room, self.room_since) = (room, now);
@@ -305,17 +309,17 @@ impl Local {
         self.absent_wal_max = absent_wal_max;
     }
 
-    /// An operator orders maintenance.
+    /// Records an operator's maintenance request.
     pub fn maintains(&mut self, order: Maintenance) {
         self.maintenance = Some(order);
         self.gave_up = None;
         self.left_stopped = false;
-        // The operator has seen the failures, and may have mended what caused them.
+        // The operator has seen the failures, and may have fixed their cause.
         self.failed = None;
         self.start_failures.count = 0;
     }
 
-    /// The data is to be copied anew for this damage.
+    /// Requests a re-clone to repair this corruption.
     pub fn repairs(&mut self, damage: Damage) {
         self.repaired = Some(damage);
         self.maintains(Maintenance::Reinit);
@@ -330,7 +334,8 @@ impl Local {
     pub fn finds_end(&mut self, timeline: TimelineId, end: Lsn) {
         let will_tell = matches!(self.data, Data::Cluster(_)) && self.start_failures.count == 0;
         if !will_tell {
-            // Keep the furthest position: a clone that does not start shows nothing of the data before it.
+            // Keep the furthest position: a clone that does not start shows nothing of the data
+            // before it.
             self.gone = self.gone.max(Some((timeline, end)));
         }
     }

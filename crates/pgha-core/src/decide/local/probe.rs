@@ -1,9 +1,9 @@
-//! What PostgreSQL answers.
+//! The results of probing PostgreSQL.
 
 use crate::report::SlotReport;
 use crate::{Lsn, MemberName, Mono, TimelineId};
 
-/// What PostgreSQL answered.
+/// The result of one probe of PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Probe {
     /// When.
@@ -20,11 +20,11 @@ pub struct Probe {
     pub streaming: bool,
     /// Identifies its receiver, if one runs.
     pub receiver: Option<u64>,
-    /// Of a streaming standby: how much of its primary's WAL it had not replayed at that time.
+    /// On a streaming standby: its replay lag in bytes at the time of the probe.
     pub lag: Option<u64>,
-    /// Of a primary: the timeline of the last checkpoint.
+    /// On a primary: the timeline of the last checkpoint.
     pub checkpointed: Option<TimelineId>,
-    /// Of a primary: the members that stream from it.
+    /// On a primary: the members that stream from it.
     pub senders: Vec<Sender>,
     /// The slots that it has for members.
     pub slots: Vec<SlotReport>,
@@ -34,14 +34,15 @@ pub struct Probe {
     pub syncs_slots: bool,
     /// Parameters that wait for a restart.
     pub restart_pending: Vec<String>,
-    /// Of a standby: one of its limits is below that of its primary, so it has paused its replay until it is restarted
-    /// (manual, 27.4.3 "Administrator's Overview").
+    /// Of a standby: one of its limits is below that of its primary, so it has paused its replay
+    /// until it is restarted (manual, 27.4.3 "Administrator's Overview").
     pub settings_too_low: bool,
-    /// Of a primary: a process waits for WAL to be written or flushed.
+    /// On a primary: a process waits for WAL to be written or flushed.
     pub awaits_flush: bool,
-    /// Of a standby without a receiver: the newest timeline beyond its own whose history file it has.
+    /// Of a standby without a receiver: the newest timeline beyond its own whose history file it
+    /// has.
     pub history_ahead: Option<TimelineId>,
-    /// Of a standby: people have paused its replay.
+    /// On a standby: an operator has paused replay.
     pub paused: bool,
 }
 
@@ -50,13 +51,13 @@ pub struct Probe {
 pub struct UserSlot {
     /// Its name.
     pub name: String,
-    /// Whether it is for a consumer of changes, and not for a reader of WAL.
+    /// Whether the slot is logical rather than physical.
     pub logical: bool,
-    /// Of a logical one: the identifier of the database whose changes it has.
+    /// The database OID of a logical slot.
     pub database_oid: u32,
     /// The name of that database; empty while it is not known.
     pub database: String,
-    /// Of a logical one: its output plugin.
+    /// The output plugin of a logical slot.
     pub plugin: String,
     /// Whether a client reads it.
     pub active: bool,
@@ -66,7 +67,7 @@ pub struct UserSlot {
     pub lost: bool,
     /// PostgreSQL 17 and later: it is to be kept on replicas too.
     pub failover: bool,
-    /// PostgreSQL itself keeps it as the primary has it.
+    /// PostgreSQL itself synchronizes the slot from the primary.
     pub synced: bool,
 }
 

@@ -1,39 +1,41 @@
-//! Decides whether a replica's receiver streams. A primary that has removed the WAL that comes next accepts each
-//! receiver and then ends it; PostgreSQL starts the next one, many times a second, and each reports "streaming" for a
-//! moment.
+//! Decides whether a replica's WAL receiver is streaming. A primary that has removed the required
+//! WAL accepts each receiver and then disconnects it. PostgreSQL starts a new one many times a
+//! second, and each briefly reports "streaming".
 
 use std::time::Duration;
 
 use super::{Local, Probe};
 use crate::Mono;
 
-/// After a receiver that ended sooner than this, the next one counts as streaming only once it has lasted this long.
+/// After a receiver that exited sooner than this, the next counts as streaming only once it has
+/// lasted this long.
 const HOLDS_MIN: Duration = Duration::from_secs(1);
-/// If this many receivers in a row ended sooner, it is no accident of the network.
+/// This many consecutive early exits are not a network glitch.
 const TURNED_AWAY_MIN: u32 = 3;
 
-/// The receivers for the present upstream, as answers of PostgreSQL show them.
+/// The receivers for the current upstream, as probes show them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Receivers {
     /// The receiver that streamed last, and when it was first and last seen to do so.
     last: Option<(u64, Mono, Mono)>,
-    /// How many receivers ended soon after they had begun, since one lasted.
+    /// How many receivers exited early since the last stable one.
     ended_soon: u32,
 }
 
 impl Receivers {
-    /// Whether the upstream accepts each receiver and then ends it, as it lacks the WAL that comes next.
+    /// Whether the upstream accepts each receiver and then disconnects it, because it lacks the
+    /// required WAL.
     pub fn are_turned_away(&self) -> bool {
         self.ended_soon >= TURNED_AWAY_MIN
     }
 
-    /// Whether the receiver that `probe` shows streams and may be relied on. `detached` is since when no receiver
-    /// streams.
+    /// Whether the receiver that `probe` shows streams and may be relied on. `detached` is since
+    /// when no receiver streams.
     fn stream(&mut self, probe: &Probe, detached: &mut Option<Mono>) -> bool {
         let ended = self.last.filter(|(id, ..)| Some(*id) != probe.receiver);
         if let Some((_, since, until)) = ended {
             self.last = None;
-            // What it did between two answers is not known: the next one may come a second later.
+            // Its state between two probes, which may be a second apart, is unknown.
             if until < since + HOLDS_MIN {
                 self.ended_soon += 1;
                 detached.get_or_insert(since);
@@ -52,8 +54,8 @@ impl Receivers {
 }
 
 impl Local {
-    /// Notes what `probe` shows of the receiver. An answer from before the last change of upstream says nothing about
-    /// the new one.
+    /// Records what `probe` shows of the receiver. A probe from before the last change of upstream
+    /// does not apply to the new one.
     pub(super) fn sees_receiver(&mut self, probe: &Probe) {
         let is_newer = self.detached_since.is_none_or(|since| probe.at > since);
         let mut detached = self.detached_since;
@@ -103,7 +105,7 @@ mod tests {
         let mut local = follows();
         local.answers(answer(10, Some(1)));
         assert_eq!(local.detached_since, None);
-        // It waits for the next timeline, and goes on as the same process.
+        // The same receiver process waits for the next timeline, and then continues.
         let waits = Probe {
             streaming: false,
             ..answer(20, Some(1))
@@ -113,11 +115,12 @@ mod tests {
         assert_eq!(local.detached_since, None);
     }
 
-    /// Each probe could meet a receiver that reported "streaming", so pgha never copied the replica anew.
+    /// Regression: every probe could catch a receiver that reported "streaming", so pgha never
+    /// re-cloned the replica.
     #[test]
     fn receivers_that_do_not_hold_do_not_stream() {
         let mut local = follows();
-        // Where a receiver streams, PostgreSQL is asked once a second only.
+        // While a receiver streams, PostgreSQL is probed only once a second.
         for (pause, seen_each) in [(50, 150), (1005, 2010)] {
             local = follows();
             for ms in (pause..20_000).step_by(pause as usize) {

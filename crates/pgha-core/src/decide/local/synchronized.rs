@@ -7,42 +7,44 @@ use super::{Probe, Sender};
 use crate::sync::{Given, InForce, Shown, SyncSet, Walsender, acts_on};
 use crate::{Lsn, MemberName, Mono};
 
-/// A standby keeps up while it has flushed what the primary had this long ago. One that does not is let go of, so that
-/// commits wait for it no longer.
+/// A standby is caught up while it has flushed what the primary had this long ago. Otherwise it is
+/// removed from the set, so that commits stop waiting for it.
 const BEHIND_MAX: Duration = Duration::from_millis(700);
-/// A standby whose walsender had to begin anew has so long to come back. If it counted as lost at once, commits would go on
-/// without it, and the change back would end its walsender again, without an end.
+/// How long a standby has to reconnect after its walsender was restarted. If it counted as lost at
+/// once, it would be removed from the set, and adding it back would restart its walsender again,
+/// endlessly.
 const RECONNECT_MAX: Duration = Duration::from_secs(1);
 
 /// Which synchronous standbys the running PostgreSQL waits for, and how far they are.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Synchronized {
-    /// The sets that it was given, oldest first.
+    /// The sets that PostgreSQL has loaded, oldest first.
     pub(in crate::decide) given: Vec<Given<MemberName>>,
-    /// When the newest was given.
+    /// When the newest set was loaded.
     pub(in crate::decide) given_at: Mono,
-    /// PostgreSQL reads another set, or failed to: which one it acts on is unknown.
+    /// A reload is in progress or has failed, so the set in effect is unknown.
     pub(in crate::decide) is_changing: bool,
-    /// Whether its backends wait at all: it was started so, or its checkpointer has read the file since.
+    /// Whether backends wait at all: PostgreSQL started with a set, or its checkpointer has
+    /// reloaded one since.
     pub(in crate::decide) waits: bool,
     /// The end of its WAL when it was first seen to take writes.
     pub(in crate::decide) begun_at: Option<Lsn>,
-    /// Whether all of it acted on the newest set at the last look.
+    /// Whether all processes had applied the newest set at the last probe.
     pub(in crate::decide) acted: bool,
-    /// The end of its WAL, read after that.
+    /// The end of WAL, read after all processes had applied the newest set.
     pub(in crate::decide) written: Option<Lsn>,
-    /// Where its WAL ended lately, oldest first.
+    /// Recent samples of the end of WAL, oldest first.
     ends: VecDeque<(Mono, Lsn)>,
     /// The standbys that keep up.
     pub(in crate::decide) caught_up: BTreeSet<MemberName>,
-    /// Those whose walsenders this member has ended, and until when they may be away.
+    /// The standbys whose walsenders this member terminated, and their deadline to reconnect.
     reconnecting: (BTreeSet<MemberName>, Mono),
     /// See [`crate::report::Standbys::unconfirmed`].
     pub unconfirmed: u64,
 }
 
 impl Synchronized {
-    /// PostgreSQL starts with this set. Its backends wait where the file has any name.
+    /// Records that PostgreSQL starts with this set. Backends wait if the file lists any name.
     pub fn starts(&mut self, set: SyncSet<MemberName>, waits: bool) {
         let at = i64::MIN;
         *self = Self {
@@ -52,18 +54,18 @@ impl Synchronized {
         };
     }
 
-    /// PostgreSQL is about to read another set, and may act on it at any time from now on.
+    /// Records that PostgreSQL is about to reload, and may apply another set at any time.
     pub fn changes(&mut self) {
         self.is_changing = true;
     }
 
-    /// PostgreSQL has read this set: its postmaster `at` the latest, by PostgreSQL's clock. `barrier`
-    /// says that its checkpointer has read it too.
+    /// Records that the postmaster loaded this set no later than `at`, by PostgreSQL's clock.
+    /// `barrier` means that the checkpointer has loaded it too.
     pub fn has_read(&mut self, set: SyncSet<MemberName>, at: i64, barrier: bool, now: Mono) {
         if self.given.is_empty() {
             self.starts(SyncSet::empty(), false);
         }
-        // With an empty list the checkpointer tells backends not to wait, whenever it reads that.
+        // Whenever the checkpointer loads an empty list, backends stop waiting.
         self.waits = set.confirmations() > 0 && (self.waits || barrier);
         self.given.push(Given { set, at });
         self.given_at = now;
@@ -72,20 +74,20 @@ impl Synchronized {
         self.written = None;
     }
 
-    /// The walsenders of these standbys end, to begin anew.
+    /// Records that the walsenders of these standbys are being restarted.
     pub fn reconnects(&mut self, standbys: &[MemberName], now: Mono) {
         let kept = standbys.iter().filter(|name| self.caught_up.contains(name));
         self.reconnecting = (kept.cloned().collect(), now + RECONNECT_MAX);
     }
 
-    /// What it acts on, or will.
+    /// The set that is in effect, or soon will be.
     fn newest(&self) -> SyncSet<MemberName> {
         let newest = self.given.last().map(|given| given.set.clone());
         newest.unwrap_or_else(SyncSet::empty)
     }
 
-    /// Whether commits wait for exactly this set. After a promotion they wait for a name that no standby has, until
-    /// PostgreSQL has read the set, also where that is empty.
+    /// Whether commits wait for exactly this set. After a promotion they wait for a name that no
+    /// standby has, until PostgreSQL has read the set, also where that is empty.
     pub(in crate::decide) fn waits_for(&self, set: &SyncSet<MemberName>) -> bool {
         !self.is_changing && self.newest() == *set && self.waits == (set.confirmations() > 0)
     }
@@ -117,7 +119,8 @@ impl Synchronized {
         }
     }
 
-    /// A primary answered. While its own contact `is_interrupted`, no standby loses its place.
+    /// Records a probe of the primary. While its own contact `is_interrupted`, no standby loses its
+    /// caught-up status.
     pub(super) fn sees(&mut self, probe: &Probe, is_interrupted: bool, latency: Duration) {
         self.begun_at.get_or_insert(probe.received);
         self.ends.push_back((probe.at, probe.received));
@@ -145,19 +148,20 @@ impl Synchronized {
         }
         let newest = InForce::settled(self.newest());
         let acts = newest.is_acted_on(&self.walsenders(probe), &self.checkpointer());
-        // The position in an answer was read before the walsenders in it.
+        // A probe reads the LSN before it reads the walsenders.
         if acts && self.acted && self.written.is_none() {
             self.written = Some(probe.received);
         }
         self.acted = acts;
         if acts {
-            // No walsender can act on an older set any more. In months of use there are many.
+            // No walsender can use an older set any more, and they would pile up over months.
             let past = self.given.len().saturating_sub(2);
             self.given.drain(..past);
         }
     }
 
-    /// The standbys whose walsenders may act on an older set, and will not show when they do not any more.
+    /// The standbys whose walsenders may still use an older set, and whose status will not show
+    /// when that changes.
     pub(in crate::decide) fn unproven(&self, probe: &Probe) -> Vec<MemberName> {
         let newest = self.newest();
         let walsenders = self.walsenders(probe);

@@ -108,7 +108,7 @@ fn what_fails_in_a_row() {
         };
         assert_eq!(failures_after(kind), Some(count));
     }
-    // Who asks for a switchover does not wait because a checkpoint failed before.
+    // A switchover is not delayed by an earlier failed checkpoint.
     for (handover, count) in [(None, 1), (None, 2), (Some(12), 1), (Some(12), 2)] {
         let kind = JobKind::Checkpoint { handover };
         assert_eq!(failures_after(kind), Some(count));

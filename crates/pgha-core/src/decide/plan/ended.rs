@@ -1,4 +1,4 @@
-//! Whether a primary's epoch has to end.
+//! Failure detection: whether the primary's epoch must be revoked.
 
 use super::{Reports, silence};
 use crate::decide::input::step;
@@ -18,7 +18,7 @@ pub(super) fn ended(
 ) -> Option<(Cause, Vec<Step>)> {
     let ordered = input.state.handover.is_some();
     if input.state.paused && !ordered {
-        // Only the member that was primary may go on, as another process.
+        // While paused, only the same member may continue, under a new sidecar.
         let back = has_restarted(reports, record);
         if !back && reports.released(record.epoch).is_some() {
             let text = format!(
@@ -31,7 +31,8 @@ pub(super) fn ended(
         return back.then(|| (Cause::HolderRestarted, vec![step("seen", 0)]));
     }
     if let Some(note) = reports.released(record.epoch) {
-        // It is a switchover only after a clean stop. If PostgreSQL dies on the way, it is a failover.
+        // It is a switchover only after a clean stop. If PostgreSQL dies on the way, it is a
+        // failover.
         let planned = ordered && note.shutdown_lsn.is_some();
         let cause = if planned && input.state.source.is_some() {
             Cause::ClusterDemoted
@@ -68,8 +69,8 @@ pub(super) fn ended(
     (input.now >= overdue).then(|| (cause, vec![step("seen", 0)]))
 }
 
-/// When the new primary last reported that its recovery advances, unless it has reported otherwise since. It keeps the
-/// time of its last progress itself, so a new Raft leader needs no memory.
+/// When the new primary last reported that its recovery advances, unless it has reported otherwise
+/// since. It keeps the time of its last progress itself, so a new Raft leader needs no memory.
 fn last_progress(input: &Input<'_>, reports: &Reports<'_>, record: &PrimaryRecord) -> Mono {
     let last = match input.peers.get(&record.node) {
         Some(heard) => Some((&heard.report, heard.at)),
@@ -85,8 +86,8 @@ fn has_restarted(reports: &Reports<'_>, record: &PrimaryRecord) -> bool {
     report.is_some_and(|report| report.nonce != record.nonce)
 }
 
-/// Whether a replica could be promoted instead. If none could, the end of the epoch would only begin crash recovery
-/// anew, again and again.
+/// Whether a replica could be promoted instead. If not, revoking the epoch would only restart crash
+/// recovery, over and over.
 fn a_replica_may(input: &Input<'_>, reports: &Reports<'_>, record: &PrimaryRecord) -> bool {
     let settings = &input.state.settings;
     let known_end = record.lsn.max(record.known_end);

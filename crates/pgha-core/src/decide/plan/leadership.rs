@@ -1,4 +1,5 @@
-//! What the Raft leader does for the group itself: it keeps away from the primary, and raises the feature level.
+//! Raft housekeeping: moves the Raft leadership away from the primary, and raises the feature
+//! level.
 
 use super::{Reports, TRANSFER_PAUSE};
 use crate::decide::{Action, Decision, Input};
@@ -9,7 +10,8 @@ use crate::{Command, Level, MemberName, RaftId};
 /// The length of a member's turn. Two attempts never fall into the same one.
 const TURN_NANOS: u64 = TRANSFER_PAUSE.as_secs() * 1_000_000_000;
 
-/// Losing the Raft leader and the primary together costs an election on top of the lease: keep them apart.
+/// Losing the Raft leader and the primary together costs an election on top of the lease: keep them
+/// apart.
 pub(super) fn transfer_leadership(
     input: &Input<'_>,
     reports: &Reports<'_>,
@@ -24,7 +26,8 @@ pub(super) fn transfer_leadership(
     let tried = input.raft.transfer_tried.unwrap_or_default();
     let due = input.since.phase.max(tried) + TRANSFER_PAUSE;
     if input.now < due {
-        // No later: the next event in a quiet cluster may be the end of the primary, the worst moment to move the lead.
+        // Wake exactly then: in a quiet cluster the next event may be the primary's failure, the
+        // worst time for a transfer.
         return decision.wake(input.now, due);
     }
     if !leaving && voters_change(input, reports) {
@@ -38,7 +41,7 @@ pub(super) fn transfer_leadership(
                 .is_some_and(|report| !report.shutting_down)
     };
     let others: Vec<&MemberName> = input.raft.voters.values().filter(may_lead).collect();
-    // A member that was asked in vain may never be able to lead, so each one has its turn.
+    // A member to which a transfer failed may never be able to take over, so rotate through all.
     let turn = tried.as_nanos() / TURN_NANOS;
     let count = others.len().max(1) as u64;
     let next = usize::try_from(turn % count).unwrap_or(0);
@@ -47,23 +50,23 @@ pub(super) fn transfer_leadership(
     }
 }
 
-/// Whether a change of membership is under way, or a member that answers still waits for its vote. Without a Raft
-/// leader, a voter that does not know the newest membership refuses the primary's renewals, and an attempt to move the
-/// leadership may cost more than a lease.
+/// Whether a change of membership is under way, or a member that answers still waits for its vote.
+/// Without a Raft leader, a voter that does not know the newest membership refuses the primary's
+/// renewals, and an attempt to move the leadership may cost more than a lease.
 fn voters_change(input: &Input<'_>, reports: &Reports<'_>) -> bool {
     let voters = input.raft.voters.keys().copied().collect();
     let answers = |name: &MemberName| reports.fresh(name).is_some();
     input.raft.quorums.are_changing() || votes_are_missing(input.state, &voters, answers)
 }
 
-/// Proposes the highest level that every member knows. A member that is away may come back with its old program, so the
-/// level waits for it.
+/// Proposes the highest level that every member supports. An unreachable member may return with its
+/// old binary, so the level waits for it.
 pub(super) fn raise_level(input: &Input<'_>, reports: &Reports<'_>, decision: &mut Decision) {
     if input.raft.quorums.are_changing() {
         return;
     }
     let members = input.state.voting_members();
-    // A member that was taken out is sent the log for as long as it has its vote, and may have an older program.
+    // A removed member receives the log for as long as it is a voter, and may run an older binary.
     let is_leaving = |id: &RaftId| members.values().all(|member| member != id);
     if input.raft.voters.keys().any(is_leaving) {
         return;
@@ -73,7 +76,8 @@ pub(super) fn raise_level(input: &Input<'_>, reports: &Reports<'_>, decision: &m
         report.map_or(Level::FIRST, |report| report.knows)
     };
     let expected = input.state.level;
-    // A Raft leader that was taken out leads on until its own vote is gone, and is sent what it proposes.
+    // A removed Raft leader stays leader until its own vote is gone, and must apply what it
+    // proposes.
     let known = members.iter().map(knows).chain([input.me.knows]);
     let Some(level) = known.min().filter(|level| *level > expected) else {
         return;

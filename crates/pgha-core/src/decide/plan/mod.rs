@@ -43,10 +43,11 @@ pub(super) fn plan(input: &Input<'_>, decision: &mut Decision) {
     decision.proposes_one(input.state.level);
 }
 
-/// If the member that was to make the first data directory is not heard for this long, another one gets the order.
+/// If the member chosen to create the first data directory is silent for this long, another is
+/// chosen.
 const BOOTSTRAP_PATIENCE: Duration = Duration::from_secs(10);
-/// The same if that member answers, but has not made the directory: what holds up `initdb` there may not affect another
-/// member.
+/// If the chosen member answers but has no data directory after this long, another is chosen. What
+/// holds up `initdb` there may not affect other members.
 const INITDB_MAX: Duration = Duration::from_secs(120);
 
 fn bootstrap(
@@ -103,8 +104,8 @@ fn initial(input: &Input<'_>, reports: &Reports<'_>, node: &MemberName, decision
     decision.propose(Command::Primary(primary));
 }
 
-/// Names the member that has the data as the first primary, and never another one: it would begin with less, or with
-/// nothing.
+/// Names the member that has the data as the first primary, and never another one: it would begin
+/// with less, or with nothing.
 fn adopt(input: &Input<'_>, reports: &Reports<'_>, data: &Adopted, decision: &mut Decision) {
     let node = &data.node;
     let report = reports.fresh(node);

@@ -1,5 +1,5 @@
-//! Orders that pgha gives itself: what operators planned for a time, where the users' slots begin, and values of the
-//! cluster's settings with which PostgreSQL does not start.
+//! Operations that pgha requests itself: running schedules, journaling where declared slots begin,
+//! and reverting settings with which PostgreSQL does not start.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use crate::report::{LeftOut, MemberReport};
 use crate::state::PrimaryRecord;
 use crate::{Command, Member, MemberName};
 
-/// How long after its time a switchover may still begin, in seconds. Later it would come as a surprise.
+/// How long after its time a switchover may still begin, in seconds. Later it would come as a
+/// surprise.
 const LATE_MAX: u64 = 600;
 /// How long the switchover itself may take.
 const DEADLINE_MS: u64 = 20_000;
@@ -23,8 +24,8 @@ pub(super) fn order(input: &Input<'_>, by: &str, change: Change) -> Command {
     })
 }
 
-/// Begins or gives up what operators planned. A time begins an ordinary order and decides nothing else: the wall clock may
-/// be wrong.
+/// Starts or cancels scheduled operations. The wall clock may be wrong, so it only triggers an
+/// ordinary operation and decides nothing else.
 pub(super) fn keep_time(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     if let Some(change) = due(input, record) {
         decision.propose(order(input, "schedule", change));
@@ -72,7 +73,7 @@ pub(super) fn journal_slots(
     }
 }
 
-/// Takes a value back with which PostgreSQL does not start on any member.
+/// Reverts a value with which PostgreSQL does not start on any member.
 pub(super) fn take_back(input: &Input<'_>, reports: &Reports<'_>, decision: &mut Decision) {
     let reports_and_names = reports.all_fresh().flat_map(|report| {
         let left_out = report.left_out.iter();
@@ -88,9 +89,9 @@ pub(super) fn take_back(input: &Input<'_>, reports: &Reports<'_>, decision: &mut
     }
 }
 
-/// Whether the value that the setting `key` gives to this parameter is in use nowhere. A member that does not answer, or
-/// whose PostgreSQL is not up, may have it in use or start with it: a host that is too small must not take the value from
-/// the others.
+/// Whether the value that the setting `key` gives to this parameter is in use nowhere. A member
+/// that does not answer, or whose PostgreSQL is not up, may have it in use or start with it: a host
+/// that is too small must not take the value from the others.
 fn fails_everywhere(
     input: &Input<'_>,
     reports: &Reports<'_>,
@@ -115,7 +116,7 @@ fn fails_everywhere(
 
 /// Whether the member's PostgreSQL runs, and with another value.
 fn runs_without(report: &MemberReport, name: &str, value: &str) -> bool {
-    // Known of a PostgreSQL that answers, and of no other.
+    // Only a PostgreSQL that answers reports a replay LSN.
     let is_up = report.replayed.is_some();
     let left_out = report.left_out.get(name);
     is_up
@@ -124,7 +125,8 @@ fn runs_without(report: &MemberReport, name: &str, value: &str) -> bool {
             || report.restart_pending.iter().any(|waits| waits == name))
 }
 
-/// The change back to the value before, or to none. Nothing where this value was taken back before.
+/// The command that restores the previous value, or unsets the key. `None` if this value was
+/// reverted before.
 fn command(input: &Input<'_>, key: &str, left_out: &LeftOut) -> Option<Command> {
     let state = input.state;
     if state.took_back(key, &left_out.value) {

@@ -1,4 +1,5 @@
-//! When the Raft leader gives up on a primary that does not renew its lease.
+//! Lease expiry: when the Raft leader starts a failover from a primary that does not renew its
+//! lease.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,8 +31,8 @@ pub(super) fn expired(
     Some(expired(reporters, None, timing.failover_after()))
 }
 
-/// Why the primary gave up its lease, if it says so itself. `failover_delay_ms` does not apply, as it will not be back.
-/// It only gets the time to release the lease, which is the quicker way.
+/// Why the primary resigned, if it reports that it did. `failover_delay_ms` does not apply, because
+/// it will not be back. It only gets time to release the lease, which is quicker.
 fn resignation(
     input: &Input<'_>,
     reports: &Reports<'_>,
@@ -51,8 +52,8 @@ fn resignation(
     (input.now >= silent_at).then(|| why.to_owned())
 }
 
-/// The voters that report the holder as silent, if they are a quorum. A voter that the Raft leader has not heard counts
-/// as unknown, never as silent (P11).
+/// The voters that report the holder as silent, if they are a quorum. A voter that the Raft leader
+/// cannot reach counts as unknown, never as silent (P11).
 fn silent_quorum(
     input: &Input<'_>,
     reports: &Reports<'_>,
@@ -65,8 +66,9 @@ fn silent_quorum(
         if !grant.is_some_and(|grant| grant.epoch == record.epoch && grant.silent) {
             continue;
         }
-        // Silence counts afresh after the voter was out of contact with the Raft leader. If the whole network was down,
-        // or all hosts were paused, the holder needs this time to get through again.
+        // Silence counts afresh after the voter was out of contact with the Raft leader. If the
+        // whole network was down, or all hosts were paused, the holder needs this time to get
+        // through again.
         let afresh = input.state.settings.lease().silent_after() + input.local.latency;
         let counts_at = input.peers.get(name).map(|heard| heard.since + afresh);
         match counts_at.filter(|at| input.now < *at) {

@@ -1,5 +1,5 @@
-//! Keeps the set of synchronous standbys as the settings and the standbys themselves are: one committed step after the
-//! other, each finished or replaced by the Raft leader of the moment.
+//! Reconciles the set of synchronous standbys with the settings and the standbys' state. It
+//! proceeds in committed steps, each finished or replaced by the current Raft leader.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::state::PrimaryRecord;
 use crate::sync::{Method, SyncSet, next_step};
 use crate::{Command, Member, MemberName};
 
-/// So long the standbys have to reach a new primary before commits go on without them.
+/// How long standbys have to connect to a new primary before commits proceed without them.
 const ATTACH_MAX: Duration = Duration::from_secs(2);
 
 pub(super) fn keep(
@@ -41,8 +41,8 @@ pub(super) fn keep(
     }
 }
 
-/// The number of commits without a standby, if the journal is to have it. While many clients give up at once the journal
-/// follows in steps of a tenth, as each is an entry in the Raft log.
+/// The number of unconfirmed commits, if it should be journaled. When many clients cancel at once,
+/// the journal follows in steps of 10%, because each update is a Raft entry.
 fn unconfirmed(input: &Input<'_>, record: &PrimaryRecord, standbys: &Standbys) -> Option<u64> {
     let entry = input.state.journal.iter().rev();
     let mut entry = entry.filter(|entry| entry.epoch == record.epoch);
@@ -79,7 +79,7 @@ fn step(
     }
     let wanted = wanted(input, record, standbys, &newest);
     if synchronous.is_none() {
-        // Commits wait for no standby yet, so there is nothing to keep on the way.
+        // Commits wait for no standby yet, so no intermediate step is needed.
         return Some(SyncStep::To(wanted));
     }
     next_step(&newest, &wanted).map(SyncStep::To)
@@ -109,7 +109,7 @@ fn wanted(
         .partition(is_level);
     let count = usize::try_from(settings.sync_count).unwrap_or(usize::MAX);
     let receiver = input.state.receiver();
-    // Also while it is away: it could otherwise not come back in one step.
+    // Even while the receiver is disconnected, or it could not rejoin in one step.
     let method = match receiver {
         Some(_) => Method::Priority,
         None => settings.sync_method,
@@ -119,8 +119,8 @@ fn wanted(
         SyncSet::new(names, count, method).unwrap_or_else(|_| newest.clone())
     };
     let set = match settings.sync_mode {
-        // Commits wait for standbys that are away. All that are listed stay, so that any of them lets commits go on as soon as
-        // it is back.
+        // Commits wait for absent standbys. All listed ones stay, so that any of them unblocks
+        // commits as soon as it returns.
         SyncMode::Strict if level.len() < count => {
             let mut names = level;
             let (listed, others): (Vec<_>, Vec<_>) =

@@ -1,4 +1,4 @@
-//! The Raft leader's part in a change of PostgreSQL's major version.
+//! The Raft leader's part in a major upgrade: it decides on the cutover.
 
 use std::time::Duration;
 
@@ -12,19 +12,21 @@ use crate::state::{PrimaryRecord, Revoked};
 use crate::upgrade::{IN_PLACE_MAX_MS, Seal, Stage, Step, TwinState, Upgrade};
 use crate::{Lsn, Reason, TimelineId};
 
-/// For the checkpoints of the primary and of the twins.
+/// Time for the checkpoints of the primary and the shadows.
 const DEADLINE_MS: u64 = 120_000;
-/// Clients wait meanwhile. After that the version that served goes on.
+/// How long clients wait for the cutover proof. After that, the serving version continues.
 const SEAL_MAX: Duration = Duration::from_secs(3);
 /// Each further try allows this much more: the time grows with the number of databases.
 const SEAL_STEP: Duration = Duration::from_secs(2);
-/// In place there is one try. The long wait for the conversion begins only if the lead shows within this time that it has all WAL.
+/// An in-place upgrade gets one attempt. The long wait for the conversion begins only if the
+/// subscriber reports within this time that it has all WAL.
 const SHOWN_MAX: Duration = Duration::from_secs(15);
-/// Each try holds the clients.
+/// The maximum number of cutover attempts. Each one blocks clients.
 const TRIES_MAX: u32 = 3;
-/// The primary keeps WAL for the lead and refuses changes of the schema, also while the lead is away.
+/// How long the subscriber may be unreachable. Meanwhile the primary retains WAL for it and refuses
+/// schema changes.
 const AWAY_MAX: Duration = Duration::from_secs(60);
-/// The same for the way back, which cannot be built again.
+/// How long the subscriber of a rollback path may be unreachable. That path cannot be rebuilt.
 const FORMER_AWAY_MAX: Duration = Duration::from_secs(3600);
 
 /// Takes the next step while a primary serves.
@@ -90,12 +92,13 @@ fn refusal<'a>(input: &Input<'a>, upgrade: &Upgrade) -> Option<&'a str> {
     why.filter(|_| upgrade.stage == Stage::Preparing)
 }
 
-/// Why no election would choose the lead, if that is so. It may be the only member whose twin is whole.
+/// Why no election would choose the subscriber, if so. It may be the only member with a complete
+/// shadow.
 fn lead_is_barred(input: &Input<'_>, upgrade: &Upgrade) -> Option<&'static str> {
     input.state.members.get(&upgrade.lead)?.kept_from_leading()
 }
 
-/// Why the twins will never take over, if that is so.
+/// Why the shadows can never take over, if so.
 fn failure(input: &Input<'_>, upgrade: &Upgrade) -> Option<String> {
     let lead = &upgrade.lead;
     if !input.state.members.contains_key(lead) {
@@ -120,8 +123,8 @@ fn failure(input: &Input<'_>, upgrade: &Upgrade) -> Option<String> {
     })
 }
 
-/// Makes the twins the cluster's data once they have all that the primary wrote. False where the election is to go on with the
-/// data that served.
+/// Makes the shadows the cluster's data once they have everything that the primary wrote. Returns
+/// false if the election should proceed with the current data.
 pub(super) fn exchanges(
     input: &Input<'_>,
     reports: &Reports<'_>,
@@ -165,7 +168,7 @@ pub(super) fn exchanges(
     true
 }
 
-/// How long the election waits for the seal.
+/// How long the election waits for the cutover proof.
 fn patience(
     input: &Input<'_>,
     reports: &Reports<'_>,
@@ -186,7 +189,8 @@ fn patience(
     }
 }
 
-/// Whether the seal covers the primary's WAL, and the standbys of the twin have all of the twin's (P14).
+/// Whether the proof covers the primary's WAL, and the standby shadows have all of the subscriber's
+/// WAL (P14).
 fn is_whole(
     input: &Input<'_>,
     reports: &Reports<'_>,

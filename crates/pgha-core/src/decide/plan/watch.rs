@@ -1,4 +1,5 @@
-//! While there is a primary: the end of its epoch, its opening, and losses that are reported later.
+//! The Raft leader's work while there is a primary: revoking its epoch, recording its opening, and
+//! journaling late loss reports.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::report::{MemberReport, MemberState};
 use crate::state::PrimaryRecord;
 use crate::{Command, Reason};
 
-/// The deadline of a handover that begins because the primary shuts down, and not by an operator's order.
+/// The deadline of a handover caused by the primary's shutdown rather than by an operator.
 const SHUTDOWN_HANDOVER_MS: u64 = 20_000;
 
 pub(super) fn watch(
@@ -87,7 +88,7 @@ fn lost(input: &Input<'_>, reports: &Reports<'_>, decision: &mut Decision) {
     }
 }
 
-/// Begins a handover for a primary that shuts down, and ends one at its deadline.
+/// Begins a handover for a primary that shuts down, and aborts one at its deadline.
 fn handover(
     input: &Input<'_>,
     record: &PrimaryRecord,
@@ -99,7 +100,8 @@ fn handover(
             // The holder began to count later than this member, so it gets some more time.
             let overdue =
                 input.since.handover + Duration::from_millis(handover.deadline_ms) + TRANSFER_PAUSE;
-            // A stop cannot be taken back. To end the handover now would wrongly say that the primary stays.
+            // A stop cannot be withdrawn. Aborting the handover now would wrongly suggest that the
+            // primary stays.
             if holder.is_some_and(|report| report.state == MemberState::Stopping) {
                 return;
             }

@@ -1,4 +1,4 @@
-//! One copy at a time.
+//! One clone at a time.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::decide::*;
 use crate::report::{MemberReport, MemberState};
 use crate::{Level, Lsn, Reason};
 
-/// n2 serves and hears these members, which want to copy.
+/// n2 is the primary, and these members want to clone.
 fn primary(waiting: &[u64]) -> Scene {
     let slots = vec![slot(&name(1), false), slot(&name(3), false)];
     let mut scene = serving_with(slots);
@@ -23,7 +23,7 @@ fn primary(waiting: &[u64]) -> Scene {
     scene
 }
 
-/// Carries out what the primary decides, and tells whose turn it is then.
+/// Applies the primary's decision, and returns whose turn it is.
 fn turn(scene: &mut Scene) -> Option<u64> {
     for action in scene.decide().actions {
         if let Action::GiveTurn(member) = action {
@@ -38,13 +38,13 @@ fn turn(scene: &mut Scene) -> Option<u64> {
 fn the_turn_passes_on_when_a_copy_has_ended() {
     let mut scene = primary(&[3]);
     assert_eq!(turn(&mut scene), Some(3));
-    // n1 comes before it by name, and all the same later.
+    // n1 sorts first by name, but must still wait.
     scene.hears(MemberReport {
         wants_clone: true,
         ..report_of(1)
     });
     assert_eq!(turn(&mut scene), Some(3));
-    // It stops its PostgreSQL before it copies.
+    // n3 stops its PostgreSQL before it clones.
     scene.hears(MemberReport {
         state: MemberState::Stopped,
         ..report_of(3)
@@ -89,7 +89,7 @@ fn a_member_that_does_not_begin_lets_others_go_first() {
     assert_eq!(turn(&mut scene), Some(3), "n1 wants no copy any more");
 }
 
-/// An earlier primary may have allowed it.
+/// An earlier primary may have allowed the clone.
 #[test]
 fn a_copy_that_runs_has_the_turn() {
     let mut scene = primary(&[1, 3]);
@@ -126,7 +126,7 @@ fn a_member_waits_for_its_turn_and_says_who_copies() {
         ..serving_primary()
     });
     assert_eq!(begins(&scene.decide()).len(), 1);
-    // Its copy has just failed: others may have the turn meanwhile.
+    // Its clone has just failed, so others may take the turn meanwhile.
     scene.local.begins(begins(&scene.decide()).remove(0), NOW);
     scene.local.fails("no space left on device".to_owned(), NOW);
     let pauses = scene.decide();

@@ -42,7 +42,7 @@ fn copy(restart: u64) -> UserSlot {
     }
 }
 
-/// What is moved, and what is read for the next start.
+/// How many copies are advanced, and how many are loaded for the next start.
 fn compared(scene: &Scene) -> Option<(usize, usize)> {
     let mut actions = scene.decide().actions.into_iter();
     actions.find_map(|action| match action {

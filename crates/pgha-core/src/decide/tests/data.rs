@@ -72,8 +72,8 @@ fn data_that_was_made_here_and_never_served_is_replaced() {
     ));
 }
 
-/// Its own first data, made in vain: running it would serve what is nobody's, until somebody promotes it
-/// by hand.
+/// Starting this member's unused `initdb` result would serve data that is not the cluster's, and
+/// invite a manual promotion.
 #[test]
 fn data_made_in_vain_is_not_started_while_there_is_no_primary() {
     let mut scene = Scene::new();
@@ -95,7 +95,7 @@ fn data_made_in_vain_is_not_started_while_there_is_no_primary() {
     assert_eq!(scene.decide().why.state, MemberState::Stopped);
 }
 
-/// PostgreSQL itself finds out within a minute, and a primary acknowledges until then.
+/// PostgreSQL itself takes up to a minute to notice, and a primary acknowledges commits until then.
 #[test]
 fn nothing_runs_on_without_its_data_directory() {
     let mut scene = Scene::new();
@@ -145,7 +145,7 @@ fn a_standby_that_hangs_does_not_stand_for_election() {
     assert!(scene.tells().standing.is_some(), "it answers again");
 }
 
-/// Its lease ends as it is not renewed, and the next one would not be either.
+/// Its lease expires without renewals, and the next lease would too.
 #[test]
 fn a_primary_that_hangs_is_killed_and_not_reinstated() {
     let mut scene = Scene::new();

@@ -55,7 +55,7 @@ fn the_primary_makes_what_it_lacks_and_leaves_all_others_alone() {
         vec![user_slot("backup", 0x10), user_slot("changes", 0x10)],
     );
     assert_eq!(kept(&scene), None);
-    // A slot whose declaration was taken back belongs to the users on the primary.
+    // On the primary, a slot that is no longer declared belongs to the users.
     scene
         .state
         .settings
@@ -175,7 +175,8 @@ fn where_a_logical_slot_begins_is_journaled_once() {
     assert_eq!(proposes(&scene), None);
 }
 
-/// A slot follows its declaration where pgha made it for an earlier one. What people made stays, and is named.
+/// A slot that pgha created follows its declaration. A slot that users created stays, and is
+/// reported.
 #[test]
 fn a_slot_moves_with_its_declaration() {
     let mut scene = serving_with(vec![slot(&name(1), false), slot(&name(3), false)]);

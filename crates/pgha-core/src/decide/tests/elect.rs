@@ -1,4 +1,4 @@
-//! Who is elected, and when nobody is.
+//! Which member is elected, and when none is.
 
 use super::scene::{NOW, Scene};
 use super::views::{at, expired, name, primary, report_of};
@@ -21,7 +21,8 @@ fn a_switchover_without_a_target_takes_a_replica_that_has_everything() {
     assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
 }
 
-/// Its disk has no room for another segment, say. It has more than the other, who is within the limit.
+/// For example, its disk has no space for another segment. It has more WAL than the other member,
+/// which is within the limit.
 #[test]
 fn whose_promotions_fail_lets_others_go_first() {
     let most = Some((name(3), StartKind::Promotion));
@@ -54,8 +55,8 @@ fn whose_promotions_fail_lets_others_go_first() {
     }
 }
 
-/// The order was to lose nothing, and its target is within the limit of what a failover may lose: also where a crash
-/// comes before the handover.
+/// A switchover must lose nothing, even if its target is within the failover limit or a crash
+/// precedes the handover.
 #[test]
 fn a_switchover_whose_target_lags_goes_on_with_the_old_primary() {
     for cause in [Cause::Switchover, expired()] {
@@ -129,7 +130,7 @@ fn a_refused_target_does_not_keep_the_cluster_without_a_primary() {
     assert_eq!(scene.elects(), Some((name(2), StartKind::Restart)));
 }
 
-/// All nodes lost power, and who comes back remembers nothing of the primary's renewals (P3).
+/// All nodes lost power, and the returning voters remember none of the primary's renewals (P3).
 #[test]
 fn an_unknown_loss_is_not_taken_for_none() {
     let mut scene = Scene::new();
@@ -143,10 +144,10 @@ fn an_unknown_loss_is_not_taken_for_none() {
         text.contains("start n2") && text.contains("--allow-data-loss"),
         "{text}"
     );
-    // The old primary is there again, in a process that does not know that it was.
+    // The old primary is back, under a sidecar that does not know that it was primary.
     scene.stands(2, at(1, 0x1008, &[]), false);
     assert_eq!(scene.elects(), Some((name(2), StartKind::Promotion)));
-    // Or a quorum remembers. One voter may have heard of it last long before it ended.
+    // Or a quorum remembers. A single voter may have only stale information.
     scene.peers.remove(&name(2));
     let mut told = scene.peers[&name(3)].report.clone();
     told.grant.epoch = Epoch(1);
@@ -158,8 +159,8 @@ fn an_unknown_loss_is_not_taken_for_none() {
     assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
 }
 
-/// Its gate may have opened and the log not know it: only a quorum that never granted it says that it
-/// wrote nothing.
+/// The gate may have opened without a log entry. Only a quorum that never granted the lease proves
+/// that nothing was written.
 #[test]
 fn who_may_have_served_unseen_is_not_taken_for_one_that_never_did() {
     let mut scene = Scene::new();
@@ -178,7 +179,7 @@ fn who_may_have_served_unseen_is_not_taken_for_one_that_never_did() {
     assert_eq!(scene.elects(), Some((name(1), StartKind::Promotion)));
 }
 
-/// Each that fails before it opens would cost the limit once more (P3).
+/// Otherwise each promotion that fails before it opens could lose up to the limit again (P3).
 #[test]
 fn the_limit_does_not_count_anew_from_one_that_never_opened() {
     for (known_end, expected) in [
@@ -205,7 +206,7 @@ fn the_limit_does_not_count_anew_from_one_that_never_opened() {
     }
 }
 
-/// Unless an operator gave up what is missing: he would be asked again and again.
+/// A loss that an operator accepted is excluded, or every later election would ask again.
 #[test]
 fn the_entry_carries_what_its_primary_was_chosen_by() {
     let ordered = Cause::OperatorFailover {
@@ -226,7 +227,7 @@ fn the_entry_carries_what_its_primary_was_chosen_by() {
     }
 }
 
-/// Nobody who would know how far the primary came is left, and an operator said to go on.
+/// No voter that knew the primary's position is left, and an operator chose to continue.
 #[test]
 fn the_survivor_of_a_lost_quorum_is_taken_whatever_it_lacks() {
     for end in [0x1000, 0x100] {
@@ -244,7 +245,7 @@ fn the_survivor_of_a_lost_quorum_is_taken_whatever_it_lacks() {
         assert_eq!(scene.elects(), None, "it has not reported");
         scene.stands(3, at(1, end, &[]), false);
         assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
-        // What the process before the recovery was told is journaled.
+        // The flush LSN that was reported before the recovery is journaled.
         let lost = scene.names().and_then(|primary| primary.lost);
         let expected = LostRange {
             from: Lsn(end),
@@ -255,8 +256,8 @@ fn the_survivor_of_a_lost_quorum_is_taken_whatever_it_lacks() {
     }
 }
 
-/// All members were stopped one after the other, and n3 was named on the way. No voter remembers it, and nothing but its own
-/// data can say that it never began.
+/// All members were stopped in turn, and n3 was named meanwhile. No voter remembers it, so only its
+/// own data can show that it never began.
 #[test]
 fn a_primary_that_was_stopped_before_it_began_wrote_nothing() {
     let promoted = Some((name(1), StartKind::Promotion));
@@ -290,8 +291,8 @@ fn a_primary_whose_restart_failed_comes_after_a_replica_within_the_limit() {
     }
 }
 
-/// Its disk is full, and the replicas lack too much. An epoch for each of two starts a second would push
-/// everything out of the journal within minutes.
+/// The primary's disk is full, and the replicas lag too far. Two epochs a second would flush the
+/// journal within minutes.
 #[test]
 fn who_fails_to_start_again_and_again_is_tried_ever_more_seldom() {
     let mut scene = Scene::new();
@@ -303,7 +304,7 @@ fn who_fails_to_start_again_and_again_is_tried_ever_more_seldom() {
         scene.revoke(expired());
         scene.stands(2, at(1, 0x1000, &[]), true);
         scene.stands(3, at(1, 0x0100, &[]), false);
-        // By then everybody has been waited for.
+        // After a second, the wait for reports is over.
         let rest = (1..60)
             .find(|seconds| {
                 scene.since.phase = NOW - Duration::from_secs(*seconds);
@@ -317,7 +318,7 @@ fn who_fails_to_start_again_and_again_is_tried_ever_more_seldom() {
     }
     assert_eq!(rests, [1, 1, 1, 2, 4]);
 
-    // The advice is an order that would be taken, or none.
+    // The hint suggests a command only if it would be accepted.
     scene.revoke(expired());
     scene.stands(2, at(1, 0x1000, &[]), true);
     scene.stands(3, at(1, 0x0100, &[]), false);
@@ -330,7 +331,7 @@ fn who_fails_to_start_again_and_again_is_tried_ever_more_seldom() {
     let epoch = scene.state.epoch.0;
     scene.apply(primary(epoch, 2, StartKind::Restart, 1, 1, 0x1000));
 
-    // An operator who says so does not wait, and neither does who can replace it.
+    // The backoff delays neither an operator's request nor a member that can take over.
     scene.revoke(expired());
     scene.stands(2, at(1, 0x1000, &[]), true);
     scene.stands(3, at(1, 0x0FF8, &[]), false);
@@ -338,8 +339,8 @@ fn who_fails_to_start_again_and_again_is_tried_ever_more_seldom() {
     assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
 }
 
-/// Who was promoted by hand is on a timeline of its own also while it is stopped: a twin of that number
-/// would be taken for it by `pg_rewind`.
+/// A manually promoted member has its own timeline even while stopped. `pg_rewind` would confuse it
+/// with a forked timeline of the same id.
 #[test]
 fn the_timeline_of_stopped_data_is_not_assigned() {
     let mut scene = Scene::new();

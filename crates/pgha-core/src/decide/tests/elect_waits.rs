@@ -14,7 +14,7 @@ fn waiting_for_reports_that_do_not_come_is_no_busy_loop() {
     let mut scene = Scene::new();
     scene.local.data = Data::Missing;
     scene.revoke(expired());
-    // `Scene::decide` looks at the wake time.
+    // `Scene::decide` checks the wake time.
     assert_eq!(
         scene.decide().why.cluster.expect("says why").0,
         Reason::NoCandidate
@@ -33,8 +33,8 @@ fn two_voters_were_told_0x1000(scene: &mut Scene, end_of_n3: u64) {
     other.report.grant.remembers = true;
 }
 
-/// All members were stopped and start again. The replica that answers first has all WAL up to the position that the voters
-/// know, and the old primary wrote on after it reported that position.
+/// All members were stopped and start again. The replica that answers first has all WAL up to the
+/// position that the voters know, and the old primary wrote on after it reported that position.
 #[test]
 fn the_old_primary_that_comes_back_is_waited_for_whatever_the_others_have() {
     let mut scene = Scene::new();
@@ -128,7 +128,7 @@ fn a_voter_that_has_not_adopted_the_epoch_is_waited_for() {
     assert_eq!(scene.elects(), Some((name(1), StartKind::Promotion)));
 }
 
-/// What the old primary says as it comes back makes the loss known, before its data can be asked for.
+/// The returning old primary's voter report reveals the loss before its data can be inspected.
 #[test]
 fn who_has_just_come_back_is_waited_for_by_those_who_lack_something() {
     for (end, away, expected) in [
@@ -153,7 +153,7 @@ fn who_has_just_come_back_is_waited_for_by_those_who_lack_something() {
     }
 }
 
-/// A busy host takes its time to read how far the data goes.
+/// A busy host is slow to find its end of WAL.
 #[test]
 fn who_lacks_something_leaves_a_slow_member_time_to_report() {
     for (end, seconds, expected) in [(0x0FF8, 1, None), (0x0FF8, 4, Some(3))] {
@@ -168,7 +168,7 @@ fn who_lacks_something_leaves_a_slow_member_time_to_report() {
     }
 }
 
-/// Its copy cannot go on before there is a primary.
+/// Its clone cannot proceed until there is a primary.
 #[test]
 fn a_member_that_still_copies_its_data_delays_no_election() {
     let copies = MemberReport {

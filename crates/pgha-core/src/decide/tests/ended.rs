@@ -1,4 +1,5 @@
-//! What the Raft leader does beside a primary that lives: when it ends the epoch, and when it gives up its own lead.
+//! When the Raft leader revokes the epoch of a live primary, and when it transfers its own
+//! leadership.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use crate::report::{MemberReport, MemberState};
 use crate::settings::OnPrimaryCrash;
 use crate::{Command, Epoch, Lsn, Nonce, RaftId, StartKind};
 
-/// n2 restarts in place since `minutes`, had come to 0/5000, and n3 has this much.
+/// n2 has been restarting in place for `minutes` with WAL up to 0/5000. n3 is at `replica_end`.
 fn restarting(minutes: u64, replica_end: u64) -> Scene {
     let mut scene = Scene::new();
     scene.local.data = Data::Missing;
@@ -66,14 +67,14 @@ fn promoting(seconds: u64) -> Scene {
     scene
 }
 
-/// P10: however well it is, somebody else has his turn then.
+/// P10: however healthy the member seems, another one gets its turn.
 #[test]
 fn a_promotion_that_does_not_open_is_ended_after_a_minute() {
     assert!(!ends(&promoting(59)));
     assert!(ends(&promoting(60)));
 }
 
-/// It would only begin anew, again and again.
+/// A Revoke would only restart crash recovery, over and over.
 #[test]
 fn a_restart_goes_on_for_as_long_as_it_takes_where_nobody_may_replace_it() {
     assert!(!ends(&restarting(60, 0x3FFF)), "it lacks too much");
@@ -86,7 +87,7 @@ fn a_restart_goes_on_for_as_long_as_it_takes_where_nobody_may_replace_it() {
     assert!(!ends(&ordered));
 }
 
-/// P11: a leader that has just been elected, or was cut off, has heard of nobody.
+/// P11: a newly elected or partitioned leader has no reports.
 #[test]
 fn whom_a_leader_has_not_heard_is_not_silent() {
     let mut scene = Scene::new();
@@ -112,7 +113,7 @@ fn whom_a_leader_has_not_heard_is_not_silent() {
     assert!(revokes(&scene), "a quorum does");
 }
 
-/// n2 is primary and leads.
+/// n2 is both primary and Raft leader.
 fn leading_primary() -> Scene {
     let mut scene = Scene::new();
     scene.me.name = name(2);
@@ -136,7 +137,8 @@ fn the_lead_is_moved_away_from_the_primary() {
     assert!(is_moved(&leading_primary()));
 }
 
-/// A quiet Raft leader sleeps for up to a second, and a move that the end of the primary sets off delays the failover.
+/// An idle Raft leader sleeps for up to a second, and a transfer triggered by the primary's failure
+/// would delay the failover.
 #[test]
 fn the_lead_is_moved_as_soon_as_that_is_due() {
     let mut scene = leading_primary();
@@ -149,7 +151,7 @@ fn the_lead_is_moved_as_soon_as_that_is_due() {
     }
 }
 
-/// The first voter may never be able to lead: its log's disk may stand still.
+/// The first voter may never be able to take over, for example if its log disk hangs.
 #[test]
 fn after_a_vain_attempt_another_one_is_asked() {
     let asked_after = |tried: u64| {
@@ -165,7 +167,7 @@ fn after_a_vain_attempt_another_one_is_asked() {
     assert_eq!(asked, [Some(name(1)), Some(name(3))]);
 }
 
-/// A raft leader that is missed while the voters change cost a primary its lease.
+/// Regression: a leaderless interval during a voter change cost a primary its lease.
 #[test]
 fn the_lead_stays_while_the_voters_change() {
     let set = |ids: &[u64]| -> BTreeSet<RaftId> { ids.iter().copied().map(RaftId).collect() };
@@ -177,10 +179,10 @@ fn the_lead_stays_while_the_voters_change() {
     learner.raft.quorums = Quorums::new([set(&[1, 2])]);
     learner.raft.voters.remove(&RaftId(3));
     assert!(!is_moved(&learner));
-    // Who is not there gets no vote for now.
+    // An unreachable learner gets no vote for now.
     learner.peers.remove(&name(3));
     assert!(is_moved(&learner));
-    // Who leaves cannot wait for anybody.
+    // A leader that is shutting down cannot wait.
     joint.local.shutting_down = true;
     assert!(is_moved(&joint));
 }

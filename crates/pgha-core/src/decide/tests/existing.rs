@@ -28,7 +28,7 @@ fn scene() -> Scene {
 fn only_the_member_with_the_data_becomes_the_first_primary() {
     let mut scene = scene();
     assert_eq!(scene.state.level, Level::SECOND);
-    // It is silent for long.
+    // n2 has been silent for a long time.
     scene.since.epoch = Mono::ZERO;
     let mut without = report_of(3);
     without.system_identifier = None;
@@ -45,7 +45,7 @@ fn only_the_member_with_the_data_becomes_the_first_primary() {
         (name(2), StartKind::Initial)
     );
     assert_eq!(primary.timeline, TimelineId(3));
-    // A late order of a program that thought the cluster was empty.
+    // A late Bootstrap from a member that took the cluster for empty.
     let other = Command::Bootstrap {
         expected: Epoch(1),
         node: name(3),
@@ -55,7 +55,7 @@ fn only_the_member_with_the_data_becomes_the_first_primary() {
     assert_eq!(scene.state.lineage.root, TimelineId(3));
 }
 
-/// An empty directory in the place of the data would be made into a new one, and copied everywhere.
+/// Otherwise an empty directory would be initialized in place of the data, and cloned everywhere.
 #[test]
 fn data_that_is_gone_is_not_made_anew() {
     let mut scene = scene();
@@ -78,7 +78,7 @@ fn data_that_is_gone_is_not_made_anew() {
     }
 }
 
-/// n2 was to make it long ago, and answers.
+/// n2 was asked to bootstrap long ago, and still answers.
 fn overdue(fills_data: bool) -> Scene {
     let mut scene = Scene::new();
     scene.state = ClusterState::default();

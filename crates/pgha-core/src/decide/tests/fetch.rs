@@ -1,4 +1,4 @@
-//! A member that may not lead has the most WAL: the next primary fetches that WAL before its election.
+//! If an ineligible member has the most WAL, the next primary fetches it before its election.
 
 use super::scene::{NOW, Scene};
 use super::views::{at, expired, followed, name};
@@ -7,7 +7,7 @@ use crate::report::Fetch;
 use crate::{Level, Lsn, StartKind};
 use std::time::Duration;
 
-/// n1 ends at 0/800, and n3 at 0/1000, which an operator keeps from leading.
+/// n1 is at 0/800. n3 is at 0/1000, but has priority 0.
 fn spared() -> Scene {
     let mut scene = Scene::new();
     scene
@@ -93,7 +93,7 @@ fn an_election_does_not_wait_for_it_for_ever() {
     assert!(ordered(&scene).is_some(), "nothing else can be done");
 }
 
-/// Its data left the line, or has none: a receiver would mix two lines (P7).
+/// If either member has diverged, streaming would mix two histories (P7).
 #[test]
 fn nothing_is_fetched_from_another_line() {
     let mut scene = spared();
@@ -109,7 +109,8 @@ fn nothing_is_fetched_from_another_line() {
     assert_eq!(followed(&scene.decide()), None);
 }
 
-/// n3 ended between its promotion and the row with its fork id. With that WAL n1 could never lead.
+/// n3 crashed between its promotion and storing its fork id. With that WAL, n1 could never be
+/// promoted.
 #[test]
 fn nothing_is_fetched_from_a_timeline_without_its_fork_id() {
     let fetches = |rows: &[u32]| {
@@ -132,7 +133,7 @@ fn nothing_is_fetched_from_a_timeline_without_its_fork_id() {
     let (none, mut scene) = fetches(&[]);
     assert_eq!(none, None);
     assert_eq!(scene.elects(), Some((name(1), StartKind::Promotion)));
-    // A Raft leader of an older version gives that order.
+    // A Raft leader of an older version requests the fetch anyway.
     scene.local.orders_fetch(order, NOW);
     assert_eq!(followed(&scene.decide()), None);
 }

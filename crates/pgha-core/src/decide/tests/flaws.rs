@@ -1,4 +1,4 @@
-//! Members that sort differently, or have damaged pages.
+//! Members with a collation mismatch or corrupt pages.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ fn clean_after(damage: Damage) -> Flaws {
     }
 }
 
-/// The epoch of n2 has ended for `cause`. n1 and n3 have all of its WAL, and these flaws.
+/// The epoch of n2 has ended for `cause`. n1 and n3 have all its WAL, and these integrity problems.
 fn elected(cause: Cause, own: Flaws, other: Flaws) -> Option<MemberName> {
     let mut scene = Scene::new();
     scene.settled(at(1, 0x1000, &[]));

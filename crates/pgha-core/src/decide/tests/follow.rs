@@ -10,7 +10,7 @@ use crate::journal::LostRange;
 use crate::report::SlotReport;
 use crate::{Epoch, Lsn, Mono, Nonce};
 
-/// n3 serves on timeline 2, has checkpointed there, and is heard.
+/// n3 serves on timeline 2, has checkpointed there, and is reachable.
 fn n3_serves(scene: &mut Scene) {
     let mut serving = report_of(3);
     serving.gate_open = Some(scene.state.epoch);
@@ -19,7 +19,7 @@ fn n3_serves(scene: &mut Scene) {
     scene.raft.leads = false;
 }
 
-/// n3 serves on timeline 2, has checkpointed there, and is heard.
+/// n3 serves on timeline 2, and n1 has WAL beyond the fork point.
 pub(super) fn diverged() -> Scene {
     let mut scene = Scene::new();
     scene.promote_n3(true);
@@ -28,7 +28,7 @@ pub(super) fn diverged() -> Scene {
     scene
 }
 
-/// A twin's rows are nobody's to read, with a quorum or without.
+/// Rows of a forked timeline must not be read, with or without a quorum.
 #[test]
 fn what_left_the_line_is_not_shown_for_want_of_a_quorum() {
     let mut scene = diverged();
@@ -88,7 +88,7 @@ fn a_replica_behind_what_its_slot_keeps_is_cloned_once_following_was_tried() {
     ));
 }
 
-/// The primary lets three receivers begin, and has no WAL for them.
+/// The primary accepts three receivers, and has no WAL for them.
 fn turn_away(local: &mut Local) {
     let settled = local.settled.clone();
     let upstream = Upstream {
@@ -148,7 +148,7 @@ fn streaming() -> Scene {
     scene
 }
 
-/// Nobody reads them again, and each keeps WAL until the disk is full.
+/// The slots are never used again, and each retains WAL until the disk is full.
 #[test]
 fn a_replica_drops_the_slots_of_the_time_when_it_was_primary() {
     let mut scene = streaming();
@@ -162,7 +162,7 @@ fn a_replica_drops_the_slots_of_the_time_when_it_was_primary() {
     assert_eq!(scene.decide().actions, [Action::KeepSlots(Vec::new())]);
 }
 
-/// Whoever still takes it for the primary would attach, and go over to that timeline too.
+/// A replica that still takes the member for the primary would attach, and switch to its timeline.
 #[test]
 fn nobody_attaches_to_what_was_promoted_by_hand() {
     for (timeline, dropped) in [(1, false), (2, true)] {
@@ -182,7 +182,7 @@ fn nobody_attaches_to_what_was_promoted_by_hand() {
     }
 }
 
-/// PostgreSQL pauses the replay, and goes on only where it is started anew with higher settings.
+/// PostgreSQL pauses replay until it is restarted with higher settings.
 #[test]
 fn a_replica_whose_settings_are_too_low_for_the_primary_is_restarted() {
     let mut scene = streaming();
@@ -194,7 +194,7 @@ fn a_replica_whose_settings_are_too_low_for_the_primary_is_restarted() {
         assert_eq!(decision.why.reason, Some(Reason::SettingsTooLow));
     };
     restarts(&mut scene);
-    // A handover came first: what it has is not replayed, and never would be.
+    // A change of primary came first. The received WAL would never be replayed.
     scene.revoke(expired());
     restarts(&mut scene);
 }
@@ -253,8 +253,8 @@ fn rewound_data_that_never_gets_consistent_is_cloned() {
     ));
 }
 
-/// A setting that PostgreSQL does not start with: each copy more would take the place of what was moved
-/// aside for the one before, in the end of the data that the member came with (P8).
+/// If a setting keeps PostgreSQL from starting, each new clone would replace the directory moved
+/// aside by the last, and eventually the member's original data (P8).
 #[test]
 fn a_copy_on_which_postgresql_does_not_start_is_not_copied_again() {
     let mut scene = Scene::new();
@@ -281,7 +281,7 @@ fn a_copy_on_which_postgresql_does_not_start_is_not_copied_again() {
     }
 }
 
-/// Whoever asks for a change of primary is to know whose copy it would break off.
+/// An operator who requests a change of primary should know whose clone it would abort.
 #[test]
 fn whose_data_is_being_copied_is_told() {
     let mut scene = Scene::new();
@@ -292,7 +292,7 @@ fn whose_data_is_being_copied_is_told() {
     assert_eq!(source(&scene), Some(name(3)));
 }
 
-/// Without its upstream it would wait for the rest of its WAL for ever.
+/// Without its upstream, rewound data would wait forever for the rest of its WAL.
 #[test]
 fn a_started_sidecar_attaches_what_an_earlier_one_rewound() {
     let mut scene = Scene::new();
@@ -309,21 +309,21 @@ fn a_started_sidecar_attaches_what_an_earlier_one_rewound() {
         scene.decide().actions[..],
         [Action::StartAttached(_)]
     ));
-    // Whether that is still the primary only a quorum knows, and without an upstream it would not
-    // get consistent.
+    // Only a quorum knows whether n2 is still the primary, and without an upstream the data would
+    // not become consistent.
     scene.raft.quorum = false;
     let alone = scene.decide();
     assert_eq!(alone.actions, []);
     assert_eq!(alone.why.state, MemberState::Stopped);
     assert_eq!(alone.why.reason, Some(Reason::NoQuorum));
     scene.raft.quorum = true;
-    // Where the primary is another one by now, nobody knows where it goes on.
+    // If the primary has changed, the WAL that completes the rewind is unknown.
     scene.local.finds(rewound_to(0));
     assert!(matches!(
         begins(&scene.decide())[..],
         [JobKind::Clone { .. }]
     ));
-    // What was looked into before it answered says nothing any more.
+    // An inspection from before PostgreSQL answered is obsolete.
     scene.local.starts(Tree::Standby {
         since: NOW,
         pinned: None,
@@ -333,7 +333,7 @@ fn a_started_sidecar_attaches_what_an_earlier_one_rewound() {
     assert_eq!(scene.local.rewound, None);
 }
 
-/// An empty cluster shows no lag of 16 MiB for having been copied.
+/// A fresh clone of an empty cluster must not show 16 MiB of lag.
 #[test]
 fn a_replica_that_catches_up_after_its_start_tells_no_lag() {
     let mut scene = Scene::new();

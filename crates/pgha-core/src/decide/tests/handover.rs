@@ -38,7 +38,7 @@ fn a_holder_that_dies_during_a_handover_is_failed_over_at_once() {
     assert!(scene.decide().actions.iter().any(revoked));
 }
 
-/// A stop cannot be taken back, and whoever ordered the handover is told that the primary stays.
+/// A stop cannot be withdrawn, and an abort would report to the operator that the primary stays.
 #[test]
 fn a_handover_whose_primary_stops_is_not_given_up() {
     let mut scene = Scene::new();
@@ -91,7 +91,7 @@ fn a_planned_release_waits_for_the_shutdown_position_but_not_for_ever() {
     assert!(releases(Duration::from_secs(10), Data::Unknown));
 }
 
-/// It cannot answer as the primary that it never was, and is waited for.
+/// The member cannot report as a former primary, and the election waits for it.
 #[test]
 fn whose_promotion_failed_starts_as_a_standby_at_once() {
     let mut scene = Scene::new();
@@ -119,7 +119,7 @@ fn a_former_primary_does_not_start_as_a_standby_just_as_it_is_elected_to_go_on()
     });
     scene.revoke(Cause::Switchover);
     scene.since.phase = NOW - Duration::from_secs(3);
-    // The target is silent; n2 stopped for it and stands.
+    // The target is silent. n2 stopped for it, and has reported its position.
     scene.stands(2, at(1, 0x1000, &[]), true);
     assert_eq!(scene.elects(), Some((name(2), StartKind::Restart)));
     scene.me.name = name(2);

@@ -1,5 +1,5 @@
-//! Standbys whose end of WAL is hard to learn: one takes no other settings, an earlier sidecar left one running, a reader holds up
-//! the replay of one.
+//! Standbys whose end of WAL is hard to determine: they ignore a reload, were left running by an
+//! earlier sidecar, or have a reader blocking replay.
 
 use std::time::Duration;
 
@@ -108,7 +108,7 @@ fn it_answers_a_revoke_only_once_its_receiver_is_cut() {
     assert_eq!(standing.position, at(1, 0x900, &[]));
 }
 
-/// Nothing of an earlier life of this data counts for it.
+/// Nothing that was known about the data before the adoption still applies.
 #[test]
 fn what_was_settled_before_is_void() {
     let mut scene = Scene::new();
@@ -175,7 +175,8 @@ fn data_is_not_given_up_for_what_is_not_replayed_yet() {
     }
 }
 
-/// What it shows is on the line, and what it has received may be of a member that somebody promoted by hand.
+/// The replayed part is on the cluster's history, but the received WAL may come from a manually
+/// promoted member.
 #[test]
 fn a_history_that_is_ahead_makes_what_is_shown_uncertain() {
     let mut scene = shows(at(1, 0x900, &[]));

@@ -9,7 +9,7 @@ use crate::report::MemberReport;
 use crate::settings::Preferred;
 use crate::{Command, Level, RaftId};
 
-/// n1 leads, n2 is primary; each member's program knows the newest level.
+/// n1 is Raft leader and n2 is primary. Every member supports the newest level.
 fn upgraded() -> Scene {
     let mut scene = Scene::new();
     scene.me.knows = Level::KNOWN;
@@ -51,7 +51,8 @@ fn it_waits_for_one_older_program_and_for_a_member_that_is_away() {
     heard.at = NOW - Duration::from_secs(5);
     assert_eq!(raised(&away), None);
 
-    // Under another raft id it is another process, whose program has told nothing yet.
+    // A report under another Raft id is from another process, so the member's level is still
+    // unknown.
     let mut replaced = upgraded();
     replaced.hears(MemberReport {
         raft_id: RaftId(9),

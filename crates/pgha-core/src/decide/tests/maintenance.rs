@@ -1,4 +1,5 @@
-//! What operators order: stopped, restarted and copied members, times, and a pause with the primary that continues in it.
+//! Operator requests: stop, restart, re-clone, schedules, and which primary continues during a
+//! pause.
 
 use super::scene::{NOW, Scene};
 use super::views::{at, cluster, expired, followed, name, report_of, serving_primary};
@@ -107,7 +108,7 @@ fn a_replica_that_cannot_be_copied_goes_on_with_its_data() {
     assert_eq!(starts, [Action::StartStandby { pinned: None }]);
 }
 
-/// The primary that was away may have WAL that no other member has, and the copy takes its place.
+/// A returning former primary may have WAL that no other member has, which the clone would replace.
 #[test]
 fn a_former_primary_is_read_before_it_is_copied_anew() {
     let mut scene = following();
@@ -172,7 +173,7 @@ fn replicas_stop_after_a_primary_that_is_stopped_with_them() {
     assert!(stops(&scene));
 }
 
-/// The guard of the old process proves its end, and a sidecar that starts again reports a new process.
+/// The old sidecar's guard releases the lease, and the restarted sidecar reports a new nonce.
 #[test]
 fn a_pause_keeps_the_primary_where_it_is() {
     let mut scene = following();

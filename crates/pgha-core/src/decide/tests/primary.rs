@@ -1,4 +1,4 @@
-//! On the way to primary, and as one.
+//! Becoming primary, and serving as one.
 
 use super::scene::{NOW, Scene};
 use super::views::{at, cluster, expired, held, name, primary};
@@ -36,8 +36,8 @@ pub(super) fn slot(member: &MemberName, lost: bool) -> SlotReport {
     }
 }
 
-/// Names and the names of their slots may be in another order; asked again and again, PostgreSQL would
-/// log an error each time.
+/// Member names and slot names may sort differently. PostgreSQL would log an error at every attempt
+/// to recreate a slot.
 #[test]
 fn slots_that_are_there_are_not_made_again() {
     let (short, long) = (MemberName::from("db1.x"), MemberName::from("db10.x"));
@@ -56,7 +56,8 @@ fn a_lost_slot_is_dropped_before_it_is_made_anew() {
     assert_eq!(scene.decide().actions, [Action::KeepSlots(good)]);
 }
 
-/// The others were stopped with it: at the lease's end PostgreSQL would be stopped in the middle of its work.
+/// The other members were stopped too. When the lease lapsed, PostgreSQL would be stopped
+/// uncleanly.
 #[test]
 fn whoever_is_asked_to_stop_and_is_renewed_by_nobody_stops_cleanly_in_time() {
     let mut scene = serving_with(vec![slot(&name(1), false), slot(&name(3), false)]);
@@ -73,7 +74,7 @@ fn whoever_is_asked_to_stop_and_is_renewed_by_nobody_stops_cleanly_in_time() {
     renewed(&mut scene, 450);
     let stops = [Action::DrainGate(Epoch(1)), Action::Stop(StopMode::Fast)];
     assert_eq!(scene.decide().actions, stops);
-    // An order to stop cannot be taken back.
+    // A stop request cannot be withdrawn.
     scene.local.stopping = Some((StopMode::Fast, NOW));
     renewed(&mut scene, 0);
     assert_eq!(scene.decide().actions, stops);
@@ -88,7 +89,7 @@ fn a_member_promoted_by_hand_before_its_lease_gives_the_epoch_up() {
     scene.settled(at(1, 0x1000, &[]));
     scene.raft.leads = false;
     assert_eq!(scene.decide().actions, [Action::Assume(Epoch(2))]);
-    // It has less after a restart where a record had not come to its end.
+    // After a restart the member has less WAL if its last record was incomplete.
     scene.settled(at(1, 0xFF0, &[]));
     assert_eq!(scene.decide().actions, [Action::Assume(Epoch(2))]);
     for position in [at(2, 0x1060, &[]), at(1, 0x1008, &[])] {
@@ -136,7 +137,8 @@ fn a_promotion_waits_until_it_is_known_whether_the_data_has_to_be_pinned() {
     assert_eq!(scene.decide().actions, [Action::Stop(StopMode::Fast)]);
 }
 
-/// A full disk, or an order that the guard refused: without this the lease is renewed for ever.
+/// After a full disk, or a command that the guard refused, the lease would otherwise be renewed
+/// forever.
 #[test]
 fn an_epoch_whose_start_came_to_nothing_is_not_renewed() {
     let mut scene = Scene::new();
@@ -158,7 +160,7 @@ fn an_epoch_whose_start_came_to_nothing_is_not_renewed() {
     assert_eq!(scene.decide().actions, [Action::DropLease]);
 }
 
-/// Nobody else may have it then, but nobody has given it yet either (P6).
+/// No other member may hold the lease, but no quorum has granted it yet either (P6).
 #[test]
 fn nothing_is_started_nor_promoted_while_the_lease_is_being_collected() {
     let mut started = Scene::new();

@@ -1,4 +1,4 @@
-//! What readers find on a replica.
+//! When a replica serves reads.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ fn finds(scene: &Scene) -> Reading {
     scene.tells().reading.expect("told")
 }
 
-/// After promotions by hand no member may be fit to lead, and the epoch stays without a primary.
+/// After manual promotions, no member may be eligible, and the epoch stays without a primary.
 #[test]
 fn data_is_read_once_it_was_compared_and_only_on_the_line() {
     let judged = |position: Option<Position>, quorum| {
@@ -47,7 +47,7 @@ fn what_the_new_primary_does_not_have_is_not_read() {
     );
 }
 
-/// It comes back, and hears the others before their log reaches it.
+/// The former primary returns, and receives the others' reports before their Raft log.
 #[test]
 fn a_former_primary_that_knows_of_a_later_epoch_is_not_read() {
     let reading = |me, adopted| {
@@ -66,7 +66,7 @@ fn a_former_primary_that_knows_of_a_later_epoch_is_not_read() {
     assert_eq!(reading(1, 2), Reading::Current, "as in each failover");
 }
 
-/// n1 follows n2, whose epoch ends: reads go on while the data is looked at.
+/// n1 follows n2, whose epoch ends. Reads continue while the data is inspected.
 #[test]
 fn a_change_of_primary_interrupts_no_reader() {
     let mut scene = Scene::new();
@@ -167,7 +167,7 @@ fn load_balancers_are_led_to_replicas_that_get_what_is_written() {
     assert_eq!(until(current, up_to(6), 2), Some(after(21)), "it stands");
     assert_eq!(until(current, up_to(7), 3), Some(after(23)), "it goes on");
     assert_eq!(until(current, Arrives::NothingWritten, 4), Some(after(24)));
-    // Cut off, its data stays the cluster's, and gets older.
+    // While the replica is partitioned, its data stays valid but grows stale.
     assert_eq!(until(current, Arrives::Nothing, 19), Some(after(24)));
     // It was away, and does not know yet who became primary.
     assert_eq!(

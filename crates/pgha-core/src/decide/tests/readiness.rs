@@ -1,4 +1,5 @@
-//! A member that differs from the others, or whose checks have no result, is the last choice as primary.
+//! A member that differs from the others, or whose checks have no result, is the last choice as
+//! primary.
 
 use std::time::Duration;
 

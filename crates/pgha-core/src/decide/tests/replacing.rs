@@ -1,4 +1,5 @@
-//! While the data is being replaced: no start, no standing, whatever happens to the cluster.
+//! While its data is being replaced, a member neither starts PostgreSQL nor reports a WAL position,
+//! whatever happens to the cluster.
 
 use super::scene::{NOW, Scene};
 use super::views::{at, begins, cluster, expired, held, name, primary, report_of};
@@ -7,7 +8,7 @@ use crate::journal::LostRange;
 use crate::report::SlotReport;
 use crate::{Epoch, Lsn, Nonce, StartKind};
 
-/// n3 serves on timeline 2, has checkpointed there, and is heard.
+/// n3 serves on timeline 2, has checkpointed there, and is reachable.
 fn behind_n3() -> Scene {
     let mut scene = Scene::new();
     scene.promote_n3(true);
@@ -105,7 +106,7 @@ fn nothing_is_started_on_data_that_is_being_replaced() {
                 "change {number}, {job:?}: {:?}",
                 decision.actions
             );
-            // Nor where what is there was taken for good data meanwhile.
+            // Not even if the directory was mistaken for valid data meanwhile.
             scene.local.data = Data::Cluster(cluster());
             let decision = scene.decide();
             assert!(
@@ -138,7 +139,7 @@ fn whoever_replaces_its_data_does_not_stand() {
         assert_eq!(scene.tells().standing, None);
         assert_eq!(scene.tells().system_identifier, None, "nothing to tell of");
     }
-    // Nor where a standby was told to start on it all the same.
+    // Not even if a standby was started on the data anyway.
     let mut scene = cloning();
     scene.revoke(expired());
     scene.local.starts(Tree::Standby {
@@ -197,7 +198,7 @@ fn status_tells_what_the_job_is_and_how_far() {
     assert!(detail.contains("cancelled"), "{detail}");
 }
 
-/// Whoever is attached may receive more after it has told how far it is (P4).
+/// An attached standby may receive more WAL after it has reported its position (P4).
 #[test]
 fn whoever_has_an_upstream_does_not_stand() {
     let mut scene = Scene::new();
@@ -213,7 +214,8 @@ fn whoever_has_an_upstream_does_not_stand() {
     assert_eq!(scene.tells().standing, None);
 }
 
-/// Two rewinds between any two clones put load on the primary every few seconds, for as long as it took.
+/// Regression: two rewinds between any two clones loaded the primary every few seconds,
+/// indefinitely.
 #[test]
 fn rewinds_and_clones_that_fail_take_turns_ever_more_seldom() {
     let mut scene = rewinding();
@@ -234,7 +236,8 @@ fn rewinds_and_clones_that_fail_take_turns_ever_more_seldom() {
     assert_eq!(clones, [false, true, false, true, false], "{begun:?}");
 }
 
-/// Who is asked to end does not wait for a copy; a rewind half way would leave nothing to start from.
+/// A shutdown does not wait for a clone, but a half-finished rewind would leave nothing to start
+/// from.
 #[test]
 fn a_copy_is_ended_with_the_sidecar_and_a_rewind_is_not() {
     let mut scene = behind_n3();

@@ -10,7 +10,8 @@ use crate::report::{MemberReport, MemberState};
 use crate::room::Room;
 use crate::{Epoch, Lsn, StartKind};
 
-/// The primary n2 has crashed at 0x1000. It and n3 have answered, with this room, and n3 with WAL up to `end`.
+/// The primary n2 has crashed at 0x1000. n2 and n3 have answered with this free space, and n3 with
+/// WAL up to `end`.
 fn crashed(former: Room, replica: Room, end: u64) -> Scene {
     let mut scene = Scene::new();
     scene.local.data = Data::Missing;

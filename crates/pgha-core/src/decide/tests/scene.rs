@@ -72,7 +72,7 @@ impl Scene {
         self.local.adopted = self.state.epoch;
     }
 
-    /// The newest epoch ends for this cause, with 10 s gone since.
+    /// Revokes the newest epoch for this cause, 10 s in the past.
     pub(super) fn revoke(&mut self, cause: Cause) {
         self.apply(Command::Revoke(Revoke {
             expected: self.state.epoch,
@@ -94,7 +94,7 @@ impl Scene {
         self.peers.insert(heard.report.name.clone(), heard);
     }
 
-    /// The holder of `epoch` told this member last that its WAL goes so far.
+    /// Sets the last flush LSN that the holder of `epoch` reported to this member.
     pub(super) fn was_told(&mut self, epoch: u64, flush_lsn: u64) {
         self.local.grant = LocalGrant {
             epoch: Epoch(epoch),
@@ -154,7 +154,7 @@ impl Scene {
         decision
     }
 
-    /// What arrives here of what is written.
+    /// This member's replay progress.
     pub(super) fn arrives(&self) -> Arrives {
         arrives(&self.input(&self.fresh()))
     }
@@ -183,7 +183,7 @@ impl Scene {
         self.names().map(|primary| (primary.node, primary.kind))
     }
 
-    /// n3 was promoted to timeline 2 at 0/1000 in the epoch after, and opened unless it did not.
+    /// Promotes n3 to timeline 2 at 0/1000 in the next epoch, and opens it if `open` is set.
     pub(super) fn promote_n3(&mut self, open: bool) {
         self.revoke(expired());
         let epoch = self.state.epoch.0;

@@ -11,7 +11,7 @@ use crate::report::{MemberReport, MemberState};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// n2 serves and has slots for these members. n1 was heard just now, and n3 `away` ago.
+/// n2 serves and has slots for these members. n1 answered just now, and n3 `away` ago.
 fn scene(away: Duration, slots: &[u64]) -> Scene {
     let slots = slots.iter().map(|id| slot(&name(*id), false));
     let mut scene = serving_with(slots.collect());
@@ -42,14 +42,14 @@ fn a_member_that_is_away_for_too_long_loses_its_slot() {
     assert_eq!(kept(&late), None);
 }
 
-/// Otherwise the slot would keep as much WAL once more, for a member that has to copy the data anyway.
+/// Otherwise the slot would retain as much WAL again, for a member that must re-clone anyway.
 #[test]
 fn a_lost_slot_is_made_anew_once_its_member_answers() {
     assert_eq!(kept(&scene(MINUTE, &[1])), None);
     assert_eq!(kept(&scene(Duration::ZERO, &[1])), Some(vec![1, 3]));
 }
 
-/// What it does not know of the time before costs no member its slot.
+/// Absence before this primary began is unknown, and costs no member its slot.
 #[test]
 fn a_primary_that_has_just_begun_counts_from_its_begin() {
     let mut scene = scene(MINUTE * 15, &[1, 3]);
@@ -60,7 +60,7 @@ fn a_primary_that_has_just_begun_counts_from_its_begin() {
     }
 }
 
-/// The slots stay: their names keep replicas from an earlier primary.
+/// The slots stay, because their names keep replicas from attaching to an earlier primary.
 #[test]
 fn without_use_slots_a_member_that_is_away_keeps_no_wal() {
     let mut scene = scene(MINUTE, &[1, 3]);

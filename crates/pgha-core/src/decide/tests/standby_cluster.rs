@@ -1,4 +1,5 @@
-//! The cluster follows another one: no member becomes primary, and data goes by the line of the source.
+//! A standby cluster: no member becomes primary, and data is checked against the source's timeline
+//! history.
 
 use super::scene::{NOW, Scene};
 use super::views::{IDENTIFIER, at, begins, expired, followed, held, name, report_of};
@@ -43,7 +44,7 @@ fn line(system_identifier: SystemIdentifier) -> SourceLine {
     }
 }
 
-/// The cluster was demoted, and has no primary any more. This member heard from the source.
+/// The cluster was demoted and has no primary. The source has answered this member.
 fn follows(system_identifier: SystemIdentifier) -> Scene {
     let mut scene = Scene::new();
     scene.state.level = Level::SECOND;

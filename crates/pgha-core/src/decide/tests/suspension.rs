@@ -1,4 +1,5 @@
-//! A primary that loses contact: when it stays suspended, when it is replaced, and how long it is waited for.
+//! A primary that loses contact: when it stays suspended, when it is replaced, and how long it is
+//! waited for.
 
 use std::time::Duration;
 
@@ -168,7 +169,7 @@ fn an_outage_of_the_primary_does_not_count_against_its_standbys() {
     }
 }
 
-/// The view of n1, the Raft leader. It and n3 last heard the primary this long ago.
+/// The view of n1, the Raft leader. It and n3 received the primary's last renewal this long ago.
 fn silent_for(silence_ms: u64) -> Scene {
     let mut scene = Scene::new();
     scene.local.data = Data::Missing;

@@ -62,7 +62,7 @@ fn keep_up(scene: &mut Scene, standbys: &[u64], done: Option<u64>) {
 fn a_commit_may_be_on_the_standby_that_has_not_reported() {
     let mut scene = synchronous(SyncMode::Sync);
     scene.revoke(expired());
-    // All that a quorum was told of is here. A commit since then may be on n3 alone.
+    // n1 has all WAL that was reported to a quorum. A later commit may be on n3 alone.
     scene.was_told(1, 0x1000);
     scene.settled(at(1, 0x1000, &[]));
     let mut other = report_of(3);
@@ -181,7 +181,7 @@ fn a_receiver_outside_is_waited_for_while_it_keeps_up() {
     assert_eq!(scene.state.receiver(), None);
 }
 
-/// Their walsenders were ended to prove which set they act on.
+/// The standbys' walsenders were restarted to prove which set they use.
 #[test]
 fn standbys_that_had_to_connect_again_are_not_lost() {
     let mut scene = restarted();
@@ -217,7 +217,8 @@ fn standbys_that_had_to_connect_again_are_not_lost() {
     assert_eq!(level(1000, vec![]), 0);
 }
 
-/// n2 is the primary. A standby beside it is better than none, unless a commit must never be in one site alone.
+/// n2 is the primary. A standby in its site is better than none, unless a commit must never be in
+/// one site alone.
 #[test]
 fn commits_wait_for_another_site() {
     for (mode, near) in [

@@ -1,4 +1,4 @@
-//! What a former primary wrote and the others lack: told, journaled, and kept until then.
+//! WAL that only a former primary has is reported, and kept until it is journaled.
 
 use super::follow::diverged;
 use super::scene::{NOW, Scene};
@@ -33,7 +33,7 @@ fn a_tail_is_told_and_kept_until_it_is_in_the_journal() {
     assert_eq!(begins(&scene.decide()), [rewind]);
 }
 
-/// As far as its server may have said that it had flushed.
+/// PostgreSQL may have reported the whole page as flushed.
 #[test]
 fn a_tail_is_told_to_the_end_of_its_page() {
     let mut scene = diverged();
@@ -50,7 +50,7 @@ fn a_tail_is_told_to_the_end_of_its_page() {
     assert_eq!(told(&scene), Some((Lsn(0x1000), Lsn(0x4000))));
 }
 
-/// The directory with that WAL is gone, and the new copy does not contain it.
+/// The directory with that WAL is gone, and the new clone does not contain it.
 #[test]
 fn the_tail_of_removed_data_is_told_also_once_it_was_cloned_anew() {
     let mut scene = diverged();
@@ -79,7 +79,7 @@ fn the_tail_of_removed_data_is_told_also_once_it_was_cloned_anew() {
     assert_eq!(scene.tells().lost, None, "it is in the journal");
 }
 
-/// Its files tell where its WAL ends, and it is cloned once the journal has that.
+/// The files show where the WAL ends, and the member is re-cloned once that is journaled.
 #[test]
 fn the_tail_of_data_that_does_not_start_is_told_before_it_is_replaced() {
     let mut scene = diverged();
@@ -107,7 +107,8 @@ fn the_tail_of_data_that_does_not_start_is_told_before_it_is_replaced() {
     assert_eq!(begins(&scene.decide()), [clone]);
 }
 
-/// Another member's tail, on a timeline that was left at the same point, may be in the journal already.
+/// Another member's tail, on a timeline that was left at the same point, may be in the journal
+/// already.
 #[test]
 fn a_longer_tail_than_the_journals_is_told_as_well() {
     let mut scene = diverged();

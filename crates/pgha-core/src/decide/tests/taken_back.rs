@@ -26,7 +26,7 @@ fn set(scene: &mut Scene, value: &str) {
     }));
 }
 
-/// n1 leads, n2 is the primary; the cluster had `1GB` before `9TB`.
+/// n1 is Raft leader and n2 is primary. The cluster had `1GB` before `9TB`.
 fn scene() -> Scene {
     let mut scene = Scene::new();
     scene.state.level = Level::SECOND;
@@ -81,7 +81,7 @@ fn it_is_taken_back_once_to_the_value_before() {
     assert_eq!(told[0].1.why.as_deref(), Some("no memory"));
     assert_eq!(proposes(&scene), None, "the report is of the value before");
 
-    // The value before is no better: then there is none.
+    // The previous value fails too, so the key is unset.
     leaves_out(&mut scene, "1GB");
     scene.apply(proposes(&scene).expect("another value"));
     assert!(!scene.state.settings.values().contains_key(KEY));

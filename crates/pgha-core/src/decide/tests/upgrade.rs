@@ -1,4 +1,4 @@
-//! A change of PostgreSQL's major version. n2 is the primary at first, and n3 the lead.
+//! A major upgrade. n2 is the primary at first, and n3 the subscriber.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::{Epoch, Level, Lsn, StartKind, SystemIdentifier};
 const NEW: SystemIdentifier = SystemIdentifier(88);
 /// Where the primary stops.
 const STOPPED: u64 = 0x5000;
-/// Where the lead's twin stops.
+/// Where the subscriber's shadow stops.
 const SEALED: u64 = 0x3000;
 
 impl Scene {
@@ -29,7 +29,7 @@ impl Scene {
         self.operate(Change::Upgrade(step));
     }
 
-    /// The lead answers the current request for a comparison.
+    /// The subscriber answers the current comparison request.
     fn verdict(&mut self, equal: bool) {
         let request = self.upgrade().comparison.expect("requested").index;
         let lead = self.upgrade().lead.clone();
@@ -54,7 +54,7 @@ impl Scene {
         self.state.upgrade.as_ref().expect("under way")
     }
 
-    /// The twin of this member is in this state.
+    /// Sets the state of a member's shadow.
     fn twin(&mut self, who: u64, state: TwinState) {
         let twin = Some(TwinReport {
             index: self.upgrade().index,
@@ -126,7 +126,7 @@ fn begun(in_place: bool, rows: Option<RowCheck>, rehearsal: bool) -> Scene {
     scene
 }
 
-/// The primary has stopped this moment, and the twins have all that it wrote.
+/// The primary has just stopped, and the shadows have everything that it wrote.
 fn sealed(in_place: bool) -> (Scene, Seal) {
     let mut scene = preparing(in_place);
     scene.step(scene.next_step().expect("the switch"));
@@ -382,7 +382,7 @@ fn a_rehearsal_has_one_twin_and_no_cutover() {
     assert_eq!(tasks, [TwinTask::Remove, TwinTask::Lead]);
 }
 
-/// n2 serves with the new version, and the twins follow as the rollback path.
+/// n2 serves with the new version, and the shadows follow as the rollback path.
 fn with_rollback_path() -> (Scene, u64) {
     let mut scene = preparing(false);
     let upgrade = scene.state.upgrade.as_mut().expect("under way");

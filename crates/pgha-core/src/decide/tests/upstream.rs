@@ -49,7 +49,8 @@ fn follows(scene: &Scene) -> Option<MemberName> {
     followed(&scene.decide()).map(|upstream| upstream.node)
 }
 
-/// A twin streams from any member that runs: only one that follows the primary of this epoch was compared (P7).
+/// Any running member may be on a forked timeline. Only one that follows the current epoch's
+/// primary has been checked (P7).
 #[test]
 fn only_a_replica_that_follows_the_primary_is_followed() {
     assert_eq!(follows(&scene()), Some(name(3)));
@@ -103,7 +104,7 @@ fn it_leaves_a_replica_that_is_away_and_returns_later() {
     };
     point(&mut scene);
     assert_eq!(scene.decide().why.state, MemberState::Streaming);
-    // Its slot there is moved with what it received since it was asked last.
+    // Its slot on n3 has advanced past its own last probe.
     scene.hears(MemberReport {
         slots: vec![slot(1, 0x1100)],
         ..streaming(3)
@@ -142,7 +143,7 @@ fn a_circle_streams_from_the_primary() {
     assert_eq!(follows(&scene), Some(name(2)));
 }
 
-/// Nobody reads the slot of such a member on the primary, which would keep WAL for ever.
+/// A cascading member's slot on the primary is unused, and would retain WAL forever.
 #[test]
 fn slots_move_along_with_members_that_stream_from_others() {
     let slots = vec![slot(1, 0x10), slot(3, 0x10)];

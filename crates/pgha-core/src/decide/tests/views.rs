@@ -1,4 +1,4 @@
-//! What a member sees and hears: its own node, reports, and entries of the log.
+//! Test fixtures: local state, reports and log entries.
 
 use super::scene::NOW;
 use crate::command::{Command, Opened, Primary};

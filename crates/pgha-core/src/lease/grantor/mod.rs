@@ -20,14 +20,14 @@ struct Promise {
     epoch: Epoch,
     nonce: Nonce,
     until: Mono,
-    /// When the holder counts as silent, unless it renews again. Counted by the lease time in its renewal, as the holder
-    /// may not have applied a new one yet.
+    /// When the holder counts as silent, unless it renews again. Counted by the lease time in its
+    /// renewal, as the holder may not have applied a new one yet.
     silent_at: Mono,
     claim: Claim,
     release_hash: ReleaseHash,
 }
 
-/// What the holder's last renewal said about its lease.
+/// What the holder's last renewal claimed about its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Claim {
     Collecting,
@@ -40,8 +40,8 @@ enum Claim {
 pub struct Grantor<M> {
     adopted: Epoch,
     promise: Option<Promise>,
-    /// The highest epoch that was released here, and the hash of its secret. A late renewal of that epoch is refused as
-    /// dead.
+    /// The highest epoch that was released here, and the hash of its secret. A late renewal of that
+    /// epoch is refused as dead.
     released: Option<(Epoch, ReleaseHash)>,
     started: Mono,
     quiet_until: Mono,
@@ -49,23 +49,26 @@ pub struct Grantor<M> {
     quiet_from: Mono,
     caught_up: bool,
     membership: Option<M>,
-    /// Whether this member has applied everything that the log has before the effective membership, including its
-    /// epochs.
+    /// Whether this member has applied everything that the log has before the effective membership,
+    /// including its epochs.
     settled: bool,
-    /// The newest epoch of which a renewal arrived, and the highest flush position that its holder reported.
+    /// The newest epoch of which a renewal arrived, and the highest flush position that its holder
+    /// reported.
     reported: Option<(Epoch, Lsn)>,
-    /// For epochs up to this one, the voter may have forgotten what their holders reported, unless [`Self::reported`] is
-    /// about them: they were adopted before the start, or named before the last change of the membership.
+    /// For epochs up to this one, the voter may have forgotten what their holders reported, unless
+    /// [`Self::reported`] is about them: they were adopted before the start, or named before the
+    /// last change of the membership.
     forgot: Epoch,
-    /// The newest epoch for which the log named a primary, and since when its silence counts if no renewal of it
-    /// arrives.
+    /// The newest epoch for which the log named a primary, and since when its silence counts if no
+    /// renewal of it arrives.
     epoch_known: Option<(Epoch, Mono)>,
 }
 
 impl<M: PartialEq + Clone> Grantor<M> {
-    /// A voter that has just started has forgotten its promises, so it makes none until the longest of them has lapsed.
-    /// How long that may take is certain only once it has caught up. `reported` is what holders had reported to the process
-    /// before, as far as it reached the disk; `membership` is the one on disk.
+    /// A voter that has just started has forgotten its promises, so it makes none until the longest
+    /// of them has lapsed. How long that may take is certain only once it has caught up. `reported`
+    /// is what holders had reported to the process before, as far as it reached the disk;
+    /// `membership` is the one on disk.
     pub fn started(
         adopted: Epoch,
         reported: Option<(Epoch, Lsn)>,
@@ -94,14 +97,15 @@ impl<M: PartialEq + Clone> Grantor<M> {
         self.adopted
     }
 
-    /// `epoch` is on disk now.
+    /// Records that `epoch` is on disk.
     pub fn adopt(&mut self, epoch: Epoch) {
         self.adopted = self.adopted.max(epoch);
     }
 
-    /// This member has applied everything up to the commit index that a current Raft leader reported. `wait` is how
-    /// long the settings that it has now make a voter wait after a start. The settings from its start may be older than
-    /// a longer lease, under which it made promises that it has forgotten.
+    /// This member has applied everything up to the commit index that a current Raft leader
+    /// reported. `wait` is how long the settings that it has now make a voter wait after a start.
+    /// The settings from its start may be older than a longer lease, under which it made promises
+    /// that it has forgotten.
     pub fn set_caught_up(&mut self, wait: Duration) {
         if !self.caught_up {
             self.caught_up = true;
@@ -109,10 +113,10 @@ impl<M: PartialEq + Clone> Grantor<M> {
         }
     }
 
-    /// The effective membership is now `membership`. A change of membership, like a start, makes this voter wait: for
-    /// `wait` it grants only to the holder that it supports already. So does the first membership, with which it
-    /// becomes a voter: the process may have run for long before that, and knows of no promise that the other voters
-    /// still keep.
+    /// The effective membership is now `membership`. A change of membership, like a start, makes
+    /// this voter wait: for `wait` it grants only to the holder that it supports already. So does
+    /// the first membership, with which it becomes a voter: the process may have run for long
+    /// before that, and knows of no promise that the other voters still keep.
     pub fn set_membership(&mut self, membership: M, now: Mono, wait: Duration) {
         if self.membership.as_ref() == Some(&membership) {
             return;
@@ -124,9 +128,10 @@ impl<M: PartialEq + Clone> Grantor<M> {
         self.membership = Some(membership);
     }
 
-    /// This member has applied everything before the effective membership, and the newest epoch in that is `epoch`. The
-    /// holder of an epoch that the log names before the membership may have had its lease without this voter's grant.
-    /// So it proves nothing that this voter has no report of such an epoch.
+    /// This member has applied everything before the effective membership, and the newest epoch in
+    /// that is `epoch`. The holder of an epoch that the log names before the membership may have
+    /// had its lease without this voter's grant. So it proves nothing that this voter has no report
+    /// of such an epoch.
     pub fn set_settled(&mut self, epoch: Epoch) {
         if !self.settled {
             self.settled = true;
@@ -181,35 +186,38 @@ impl<M: PartialEq + Clone> Grantor<M> {
             Some(promise) if promise.epoch == renewal.epoch && same.is_none() => {
                 return Some(RenewalRefusal::Dead);
             }
-            // A process has one lease and one gate. Where it renews a later epoch, it has given up the earlier one (a
-            // reinstatement).
+            // A process has one lease and one gate. Where it renews a later epoch, it has given up
+            // the earlier one (a reinstatement).
             Some(promise) if now < promise.until && same.is_none() => {
                 return Some(RenewalRefusal::Promised);
             }
             Some(_) | None => {}
         }
-        // The holder that was supported before the wait began is still granted, if it holds its lease: then no holder
-        // that this voter does not know of can have one. The next epoch of the same process does not count as held, and
-        // the process may never have held the one before.
+        // The holder that was supported before the wait began is still granted, if it holds its
+        // lease: then no holder that this voter does not know of can have one. The next epoch of
+        // the same process does not count as held, and the process may never have held the one
+        // before.
         let supported = same.is_some_and(|it| it.epoch == renewal.epoch && renewal.held);
         (!supported && now < self.quiet_for(renewal)).then_some(RenewalRefusal::StartWait)
     }
 
-    /// Until when this voter grants to no new holder. The settings that this member has applied may be old: those of
-    /// its start, or those of a Raft leader that was cut off together with it. The holder of a later epoch has applied
-    /// the entry that made it the holder, and with that every setting under which an earlier holder was granted.
+    /// Until when this voter grants to no new holder. The settings that this member has applied may
+    /// be old: those of its start, or those of a Raft leader that was cut off together with it. The
+    /// holder of a later epoch has applied the entry that made it the holder, and with that every
+    /// setting under which an earlier holder was granted.
     fn quiet_for(&self, renewal: &Renewal<M>) -> Mono {
         self.quiet_until.max(self.quiet_from + renewal.start_wait)
     }
 
-    /// A refused renewal also reports the flush position, so a voter that has just started knows it again without a
-    /// wait.
+    /// A refused renewal also reports the flush position, so a voter that has just started knows it
+    /// again without a wait.
     fn hear(&mut self, renewal: &Renewal<M>) {
         let heard = (renewal.epoch, renewal.flush_lsn);
         self.reported = self.reported.max(Some(heard));
     }
 
-    /// A holder whose epoch was revoked is back. It is not silent any more, so the election waits for its report.
+    /// A holder whose epoch was revoked is back. It is not silent any more, so the election waits
+    /// for its report.
     fn note_return(&mut self, now: Mono, renewal: &Renewal<M>) {
         if let Some(promise) = &mut self.promise
             && (promise.epoch, promise.nonce) == (renewal.epoch, renewal.nonce)
@@ -219,8 +227,9 @@ impl<M: PartialEq + Clone> Grantor<M> {
         }
     }
 
-    /// The holder of `epoch` runs beside this voter and is the only voter's: its lease has no end, and neither has this
-    /// promise until [`Self::end_promise`]. False if this voter does not support that epoch any more.
+    /// Makes the promise to the local holder of `epoch` unlimited, like its lease, because this is
+    /// the only voter. It lasts until [`Self::end_promise`]. Returns false if this voter no longer
+    /// supports that epoch.
     pub fn promise_without_end(&mut self, epoch: Epoch) -> bool {
         let supports = self.adopted <= epoch && !self.is_released(epoch);
         let promise = self.promise.as_mut();
@@ -232,7 +241,7 @@ impl<M: PartialEq + Clone> Grantor<M> {
         true
     }
 
-    /// A lease without an end, of this `timing`, lasts for one lease time from `now`, and so does the promise.
+    /// Limits an unlimited promise to one lease time of `timing` from `now`, like the lease.
     pub fn end_promise(&mut self, now: Mono, timing: LeaseTiming) {
         let promise = self.promise.as_mut();
         if let Some(promise) = promise.filter(|promise| promise.until == Mono::NEVER) {
@@ -251,7 +260,8 @@ impl<M: PartialEq + Clone> Grantor<M> {
             Some(Claim::Held | Claim::Lapsed) => Claim::Lapsed,
             Some(Claim::Collecting) | None => Claim::Collecting,
         };
-        // A holder that is heard and hears no answers stays suspended. Its renewals must not put off the failover.
+        // A holder whose renewals arrive but that receives no answers stays suspended. Its renewals
+        // must not delay the failover.
         if let Some(promise) = same_epoch.filter(|it| [it.claim, claim] == [Claim::Lapsed; 2]) {
             silent_at = promise.silent_at;
         }
@@ -300,8 +310,8 @@ impl<M: PartialEq + Clone> Grantor<M> {
         epoch > Epoch::NONE && self.released.is_some_and(|(newest, _)| newest >= epoch)
     }
 
-    /// When the holder of `epoch` counts as silent for this voter, unless a renewal arrives. Where none has arrived
-    /// yet, the holder gets the time that old promises may take to lapse.
+    /// When the holder of `epoch` counts as silent for this voter, unless a renewal arrives. Where
+    /// none has arrived yet, the holder gets the time that old promises may take to lapse.
     pub fn silent_at(&self, epoch: Epoch, timing: LeaseTiming) -> Option<Mono> {
         match (&self.promise, self.epoch_known) {
             (Some(promise), _) if promise.epoch == epoch => Some(promise.silent_at),
@@ -317,8 +327,9 @@ impl<M: PartialEq + Clone> Grantor<M> {
         }
     }
 
-    /// The newest epoch of which a renewal arrived, and the highest flush position that its holder reported. The caller
-    /// writes it to disk as soon as it can, for the next process of this voter. No renewal waits for that.
+    /// The newest epoch of which a renewal arrived, and the highest flush position that its holder
+    /// reported. The caller writes it to disk as soon as it can, for the next process of this
+    /// voter. No renewal waits for that.
     pub const fn reported(&self) -> Option<(Epoch, Lsn)> {
         self.reported
     }
@@ -329,9 +340,10 @@ impl<M: PartialEq + Clone> Grantor<M> {
         (of == epoch).then_some(flush_lsn)
     }
 
-    /// Whether this voter has all that the holder of `epoch` reported to it, and grants that epoch no more. Then, if
-    /// [`Self::flush_lsn`] is `None`, it never granted that epoch. While it may still grant the epoch, more reports may
-    /// come. Of what an earlier process of this voter heard, the last report may be missing, if it was not on disk yet.
+    /// Whether this voter has everything that the holder of `epoch` reported to it, and no longer
+    /// grants that epoch, so no more reports can come. If so and [`Self::flush_lsn`] is `None`, it
+    /// never granted the epoch. The last report to an earlier process of this voter may be missing
+    /// if it was not on disk yet.
     pub fn remembers(&self, epoch: Epoch) -> bool {
         let never_granted = self.settled && epoch > self.forgot;
         (never_granted || self.flush_lsn(epoch).is_some()) && self.adopted > epoch
@@ -346,7 +358,7 @@ impl<M: PartialEq + Clone> Grantor<M> {
 /// SHA-256 of a holder's secret.
 pub type ReleaseHash = [u8; 32];
 
-/// What a voter makes of a release.
+/// The result of checking a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Release {
     /// The secret matches the promise that this voter made: the epoch is over.

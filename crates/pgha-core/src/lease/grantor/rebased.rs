@@ -1,4 +1,4 @@
-//! The same grantor at another time.
+//! Shifts a grantor's clock, so that the model checker can merge equivalent states.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use super::{Grantor, Promise};
 use crate::Mono;
 
 impl<M: PartialEq + Clone> Grantor<M> {
-    /// This grantor with its clock moved from `now` to `to`, without the facts on which no answer to a renewal depends
-    /// any more. A model check that visits all states can treat the two as one. `longest_wait` is the longest that any
-    /// renewal will ask a voter to wait after a start or a change of membership. `settled` says that the membership
-    /// will not change. `to` has to be later than `longest_wait`.
+    /// This grantor with its clock moved from `now` to `to`, without facts that can no longer
+    /// affect an answer, so that a model check can treat the two as one. `longest_wait` is the
+    /// longest wait that any renewal will request after a start or a membership change, and `to`
+    /// must be later than that. `settled` means that the membership will not change.
     pub fn rebased(&self, now: Mono, to: Mono, longest_wait: Duration, settled: bool) -> Self {
         let ahead = |at: Mono| match at {
             Mono::NEVER => Mono::NEVER,
@@ -18,8 +18,8 @@ impl<M: PartialEq + Clone> Grantor<M> {
         };
         let behind = |at: Mono| to - now.since(at);
         let waits = self.quiet_until.max(self.quiet_from + longest_wait) > now;
-        // The process that has the promise matters until the promise lapses, for its own epoch, and while other holders
-        // have to wait.
+        // The process that has the promise matters until the promise lapses, for its own epoch, and
+        // while other holders have to wait.
         let counts = |promise: &&Promise| {
             let others_wait = waits || !settled || !self.caught_up;
             promise.until > now || promise.epoch >= self.adopted || others_wait

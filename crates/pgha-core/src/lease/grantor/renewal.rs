@@ -16,8 +16,8 @@ pub struct Renewal<M> {
     pub nonce: Nonce,
     /// Lease time of the holder.
     pub timing: LeaseTiming,
-    /// How long a voter waits after a start or a change of membership, by the settings that the holder has applied
-    /// ([`Settings::start_wait`](crate::Settings::start_wait)).
+    /// How long a voter waits after a start or a change of membership, by the settings that the
+    /// holder has applied ([`Settings::start_wait`](crate::Settings::start_wait)).
     pub start_wait: Duration,
     /// The hash of the holder's secret.
     pub release_hash: ReleaseHash,
@@ -27,7 +27,7 @@ pub struct Renewal<M> {
     pub membership: M,
     /// The highest epoch that the holder has adopted.
     pub adopted: Epoch,
-    /// Whether the sender holds the lease, or collects support for it yet.
+    /// Whether the sender holds the lease, rather than still collecting grants.
     pub held: bool,
 }
 
@@ -36,19 +36,20 @@ pub struct Renewal<M> {
 pub enum Answer {
     /// The voter supports this holder until its promise lapses.
     Granted,
-    /// The epoch is new to this voter, which has to store it on disk before it answers. Pass the renewal in again after
-    /// that.
+    /// The epoch is new to this voter, which has to store it on disk before it answers. Pass the
+    /// renewal in again after that.
     AdoptFirst(Epoch),
     /// The voter does not support this holder.
     Refused(RenewalRefusal),
 }
 
-/// How far above the highest epoch that it knows a member believes an epoch that another member reports.
+/// How far a reported epoch may exceed the highest known one and still be accepted.
 ///
-/// An adopted epoch is never lowered. If voters adopted one that the cluster never reaches, they would refuse every
-/// primary from then on. Epochs rise by one with each committed entry, so a member that is further behind than this has
-/// not applied a million changes of primary. Such a member must not grant before it has applied them (`CatchingUp`),
-/// and adopts the epoch of each entry as it applies it, without this bound. So no honest member is refused for ever.
+/// An adopted epoch is never lowered, so voters that adopted one that the cluster never reaches
+/// would refuse every later primary. Epochs rise by one per committed entry, so a member that is
+/// further behind than this has missed a million changes of primary. It must apply them before it
+/// grants (`CatchingUp`), and adopts each entry's epoch without this bound. So no honest member is
+/// refused permanently.
 pub const EPOCH_JUMP_MAX: u64 = 1_000_000;
 
 /// Whether a member that knows of epoch `known` should believe that epoch `reported` exists.
@@ -65,7 +66,8 @@ pub enum RenewalRefusal {
     Dead,
     /// The voter's promise for an earlier epoch has not lapsed.
     Promised,
-    /// Promises from before the voter's start, or from before the change of membership, may not have lapsed.
+    /// Promises from before the voter's start, or from before the change of membership, may not
+    /// have lapsed.
     StartWait,
     /// The voter has not applied everything that a current Raft leader reports as committed.
     CatchingUp,

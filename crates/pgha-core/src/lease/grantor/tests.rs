@@ -56,7 +56,7 @@ fn a_longer_lease_than_it_knew_at_its_start_is_waited_for() {
     );
 }
 
-/// The holder beside it is the only voter's, and no renewal of it is due.
+/// The local holder belongs to the only voter, so no renewal is due.
 #[test]
 fn a_promise_without_an_end_lapses_one_lease_time_after_it_was_ended() {
     let mut grantor = ready();
@@ -264,7 +264,7 @@ fn silence_counts_from_the_receipt_or_from_knowing_the_epoch() {
     assert_eq!(grantor.flush_lsn(Epoch(2)), None);
 }
 
-/// Its renewals arrive, and the answers do not, or too late.
+/// The holder's renewals arrive, but the answers are lost or late.
 #[test]
 fn a_holder_that_is_heard_and_does_not_get_its_lease_back_is_silent() {
     let mut grantor = ready();
@@ -282,8 +282,8 @@ fn a_holder_that_is_heard_and_does_not_get_its_lease_back_is_silent() {
     }
 }
 
-/// A holder renews by the lease that it began with. Judged by a shorter one that was set since, it would be
-/// revoked between two renewals.
+/// A holder renews by the lease time that it began with. Measured against a shorter one that was
+/// set since, it would be revoked between two renewals.
 #[test]
 fn a_shorter_lease_does_not_make_its_holder_silent() {
     let mut grantor = ready();
@@ -295,7 +295,8 @@ fn a_shorter_lease_does_not_make_its_holder_silent() {
     assert!(silent_at > Mono::ZERO + long.timing.renew_interval() * 3);
 }
 
-/// P3 is measured against it, and a voter that restarts while the primary lives need not wait to know it.
+/// P3 is measured against the flush LSN, and a voter that restarts under a live primary should
+/// learn it at once.
 #[test]
 fn who_is_refused_is_heard_all_the_same() {
     let mut grantor = Grantor::started(Epoch(1), None, Some(1), Mono::ZERO, timing().promise());
@@ -335,14 +336,14 @@ fn who_is_refused_is_heard_all_the_same() {
         (true, None, false),
         "it never granted that"
     );
-    // What another membership granted, it cannot tell.
+    // The voter cannot know what another membership granted.
     grantor.set_membership(2, Mono::ZERO, timing().promise());
     grantor.set_settled(Epoch(3));
     assert_eq!(known(&grantor, 2), (false, None, false));
 }
 
-/// The log names an epoch, then makes this member a voter; it stores both before it reads either. Others may
-/// have granted that epoch by the membership before.
+/// The log names an epoch, then makes this member a voter; it stores both before it reads either.
+/// Others may have granted that epoch by the membership before.
 #[test]
 fn an_epoch_named_before_it_was_a_voter_is_not_one_it_never_granted() {
     let mut grantor = ready();
@@ -356,7 +357,7 @@ fn an_epoch_named_before_it_was_a_voter_is_not_one_it_never_granted() {
     assert!(grantor.remembers(Epoch(3)));
 }
 
-/// It has run for long when it is taken in, so that its own start is long over.
+/// The process has been running for a long time when it joins, so its startup wait is over.
 #[test]
 fn who_gets_its_first_membership_waits_as_for_any_other() {
     let wait = timing().promise();
@@ -372,7 +373,7 @@ fn who_gets_its_first_membership_waits_as_for_any_other() {
     );
 }
 
-/// After a loss of power of all nodes somebody may go on by it (P3).
+/// After a power loss on all nodes, a failover can rely on the stored position (P3).
 #[test]
 fn what_was_written_of_an_earlier_process_is_known() {
     let reported = Some((Epoch(2), Lsn(7)));
@@ -384,8 +385,8 @@ fn what_was_written_of_an_earlier_process_is_known() {
     assert!(!grantor.remembers(Epoch(1)), "newer words took its place");
 }
 
-/// A promise to somebody who only collected support stands for nothing: another one may hold a lease
-/// that was never heard of here. With the voters the majorities change, and then both would hold.
+/// A grant to a holder that was only collecting proves nothing, because another may hold a lease
+/// that is unknown here. The majorities change with the voters, so both could hold one.
 #[test]
 fn a_change_of_the_membership_is_waited_out_by_who_collects() {
     let mut grantor = ready();
@@ -400,15 +401,15 @@ fn a_change_of_the_membership_is_waited_out_by_who_collects() {
     };
     let refused = Answer::Refused(RenewalRefusal::StartWait);
     assert_eq!(grantor.renew(Mono::ZERO, &under_new(2, false)), refused);
-    // Its lease is the only one that there is.
+    // A lease that is held is the only one.
     let held = grantor.clone().renew(Mono::ZERO, &under_new(2, true));
     assert_eq!(held, Answer::Granted);
     let later = Mono::ZERO + wait;
     assert_eq!(grantor.renew(later, &under_new(2, false)), Answer::Granted);
 }
 
-/// In the epoch before it may never have got its lease, and what it collected by the membership before
-/// is no more support than that of anybody else.
+/// The holder may never have got the previous epoch's lease, so its grants under the old membership
+/// give it no advantage.
 #[test]
 fn who_is_named_again_waits_as_anybody() {
     let wait = timing().promise();

@@ -157,7 +157,7 @@ fn what_was_held_when_the_membership_changed_is_held_until_it_ends() {
     let mut renewed = holder.clone();
     renewed.granted(RaftId(3), second, Mono::from_millis(999));
     assert!(renewed.is_held(Mono::from_millis(1998)));
-    // Nor do other halves beside the same membership take away what was held.
+    // Nor does a change of quorums within the same membership cut the lease short.
     renewed.set_membership(2, quorums(&[1, 3, 4, 5]), Mono::from_millis(999));
     assert!(renewed.is_held(Mono::from_millis(1998)));
     assert_eq!(holder.hold(Mono::from_millis(1000)), Hold::Lapsed);
@@ -190,7 +190,7 @@ fn the_lease_of_the_only_voter_ends_once_another_one_comes() {
     assert_eq!(holder.hold(late), Hold::Superseded);
 }
 
-/// Of another member it proves nothing that it is the only voter.
+/// The lease is unlimited only if the holder itself is the sole voter.
 #[test]
 fn the_lease_ends_where_another_member_is_the_only_voter() {
     let mut holder = holder();

@@ -64,7 +64,7 @@ fn members_of_both_levels_come_to_the_same_settings() {
     );
 }
 
-/// The program that applies a change may have stricter rules, or none for a key that is new to it.
+/// The binary that applies a change may have stricter rules, or none for a key that is new to it.
 #[test]
 fn no_member_judges_a_resolved_change_as_it_applies_it() {
     let odd = Settings {

@@ -1,4 +1,4 @@
-//! Commands made of small numbers, so that one often fits another.
+//! Generates random commands from small numbers, so that they are often valid in sequence.
 
 use proptest::prelude::*;
 
@@ -12,15 +12,15 @@ use crate::sync::{Method, SyncSet};
 use crate::upgrade::{Seal, Stage, Step};
 use crate::{Addresses, MemberKind, RaftId, SourceLine, StoreId, Tags};
 
-/// The [`Draw::what`] of a step of a change of version.
+/// The [`Draw::what`] of a major upgrade step.
 pub(super) const UPGRADE: u8 = 26;
 
-/// What a command is made of: small numbers, so that one often fits another.
+/// The random inputs of one command.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Draw {
     pub(super) what: u8,
     pub(super) node: u64,
-    /// Beyond the newest epoch or version; mostly none.
+    /// The offset from the newest epoch or version; usually 0.
     pub(super) beyond: i64,
     pub(super) small: u32,
 }
@@ -241,7 +241,7 @@ pub(super) fn command(state: &ClusterState, draw: Draw) -> Command {
     }
 }
 
-/// Mostly the step that comes next.
+/// An upgrade step, usually the one that comes next.
 fn step(state: &ClusterState, draw: Draw, epoch: Epoch) -> Step {
     let Some(upgrade) = &state.upgrade else {
         return Step::Begin {

@@ -1,4 +1,4 @@
-//! The steps of a change of version among other commands, in any order.
+//! The steps of a major upgrade, interleaved arbitrarily with other commands.
 
 use proptest::prelude::*;
 
@@ -17,7 +17,8 @@ const SERVES: [(u8, u64, u32); 7] = [
     (5, 1, 1),
     (8, 1, 0),
 ];
-/// The twins are prepared, the primary stops, they take over, and n2 serves. Then the same again, back to n1.
+/// The shadows are prepared, the primary stops, the cutover happens, and n2 serves. Then a rollback
+/// to n1.
 const THERE_AND_BACK: [(u8, u64, u32); 10] = [
     (UPGRADE, 2, 1),
     (UPGRADE, 2, 1),
