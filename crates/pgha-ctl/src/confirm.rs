@@ -1,4 +1,4 @@
-//! Asks before a change.
+//! Asks for confirmation before a change.
 
 use std::io::{BufRead, IsTerminal, Write};
 
@@ -35,7 +35,8 @@ impl Permission {
         self.obtain_by(question, None)
     }
 
-    /// Asks for a word that no user types by habit, unless the permission was given.
+    /// Asks the user to type a specific word, which cannot be done by habit, unless permission was
+    /// given.
     pub(crate) fn obtain_typed(self, question: &str, word: &str) -> Result {
         self.obtain_by(question, Some(word))
     }
@@ -51,7 +52,7 @@ impl Permission {
     }
 }
 
-/// Without a `word` a yes will do.
+/// Prompts for `word`, or for "yes" if there is none.
 fn ask(
     question: &str,
     word: Option<&str>,

@@ -6,27 +6,27 @@ use pgha_proto::json::outcome::Refusal;
 
 use crate::endpoint::Endpoint;
 
-/// What a command ends with, or a step of one.
+/// The result of a command or of one of its steps.
 pub(crate) type Result<T = (), E = CtlError> = std::result::Result<T, E>;
 
-/// Done.
+/// The exit code for success.
 pub(crate) const EXIT_DONE: u8 = 0;
 
-/// Split by exit code: that is what a script acts on.
+/// A command's error, split by exit code, which is what scripts act on.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CtlError {
     /// The cluster refused, or tried and failed.
     #[error("{0}")]
     Refused(String),
-    /// The same, with a word of the member for programs.
+    /// The cluster refused, with a machine-readable reason code.
     #[error("{text}")]
     Because {
-        /// As docs/reference/pgha-ctl.md has it.
+        /// The reason code, as listed in docs/reference/pgha-ctl.md.
         reason: String,
-        /// As the member has it.
+        /// The member's message.
         text: String,
     },
-    /// The cluster began, and did not get to the end.
+    /// The cluster started the operation but did not complete it.
     #[error("{0}")]
     Failed(String),
     /// A missing argument or confirmation.
@@ -40,10 +40,10 @@ pub(crate) enum CtlError {
         "{0}; the outcome is unknown: see `pgha-ctl status` and `pgha-ctl history` before you repeat it"
     )]
     OutcomeUnknown(String),
-    /// The time was over before the cluster was as wanted.
+    /// The timeout expired before the cluster reached the wanted state.
     #[error("the time is over: {0}; see `pgha-ctl status`, or wait longer with --timeout")]
     TimedOut(String),
-    /// The result says what is wrong, and only the exit code is left to be given.
+    /// The problem was already printed; only the exit code remains.
     #[error("")]
     Told(u8),
     /// Standard output cannot be written to. A closed pipe is no failure.
@@ -64,7 +64,8 @@ impl CtlError {
         }
     }
 
-    /// The end of an order as programs read it. `None` where standard output has the result, or takes none.
+    /// Returns the machine-readable result of a failed operation. `None` if it was already printed,
+    /// or stdout is unusable.
     pub(crate) fn for_programs(&self, shows_more: &str) -> Option<Refusal> {
         let (outcome, reason) = match self {
             Self::Told(_) | Self::Output(_) => return None,
@@ -83,7 +84,7 @@ impl CtlError {
     }
 }
 
-/// The text as it ends for the user: with a way out. Members refuse in their own words, and may name none.
+/// Returns the error message, adding a hint if the member's text has none.
 pub(crate) fn with_way_out(error: &CtlError, shows_more: &str) -> String {
     let text = error.to_string();
     let names_one = text.contains('`') || text.contains("--");

@@ -61,7 +61,7 @@ async fn main() -> ExitCode {
                 note(&format!("pgha-ctl: {}", with_way_out(&error, shows_more)));
             }
             if let Some(refusal) = error.for_programs(shows_more).filter(|_| is_order) {
-                // The exit code says it as well, for callers that do not read standard output.
+                // The exit code reports the failure too, for callers that do not read stdout.
                 let _ = session.print(&refusal, |_| String::new());
             }
             ExitCode::from(code)
@@ -69,7 +69,7 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Prints help and version as they are, and a mistake as one line, like every other refusal.
+/// Prints help and version unchanged, and a usage error on one line like every other error.
 fn misunderstood(error: &clap::Error) -> ExitCode {
     use clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
     if !error.use_stderr() || error.kind() == DisplayHelpOnMissingArgumentOrSubcommand {
@@ -132,7 +132,7 @@ async fn run(session: &Session, proof: &ProofArgs, command: Command) -> Result {
         Command::Drain(args) => operate::drain(session, args).await,
         Command::Undrain(args) => order(Change::Undrain(args.name), args.dry).await,
         Command::Stop(args) => operate::stop(session, args).await,
-        // Also what ended by itself while the cluster was paused.
+        // This also starts a PostgreSQL that exited while the cluster was paused.
         Command::Start(NamesArgs { names, dry, .. }) => {
             order(Change::Start(Names { names }), dry).await
         }

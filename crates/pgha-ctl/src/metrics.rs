@@ -9,22 +9,22 @@ use tokio::time::timeout;
 
 /// How long a member may take. Its port serves 128 clients at a time.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// A hundred times what a member answers.
+/// Response size limit, a hundred times the usual size.
 const BYTES_MAX: usize = 2 << 20;
 
-/// In Prometheus' text format.
+/// A member's metrics in the Prometheus text format.
 #[derive(Clone, Debug)]
 pub(crate) struct Metrics(pub(crate) String);
 
 impl Metrics {
-    /// Asks the member with this HTTP address.
+    /// Fetches the metrics from this HTTP address.
     pub(crate) async fn read(address: &str) -> Result<Self, String> {
         let answer = timeout(ANSWER_MAX, get(address)).await;
         let answer = answer.map_err(|_| format!("no answer within {ANSWER_MAX:?}"))?;
         answer.map(Self).map_err(|error| error.to_string())
     }
 
-    /// The samples of a metric with one label, by its value.
+    /// Returns the samples of a single-label metric, each with its label value.
     pub(crate) fn by_label<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
         self.0.lines().filter_map(move |line| {
             let labels = line.strip_prefix(name)?.strip_prefix('{')?;
@@ -42,7 +42,7 @@ impl Metrics {
                 Some(labels) => labels.rsplit_once("} ")?.1,
                 None => rest.strip_prefix(' ')?,
             };
-            // A time may follow.
+            // A timestamp may follow the value.
             value.split(' ').next()?.parse::<f64>().ok()
         });
         samples.reduce(|sum, value| sum + value)

@@ -1,5 +1,5 @@
-//! Writes results to standard output, in the form that the user chose. Columns and sizes are readable on a narrow terminal, and by
-//! `grep` and `awk` through a pipe.
+//! Writes results to standard output, in the form that the user chose. Columns and sizes are
+//! readable on a narrow terminal, and by `grep` and `awk` through a pipe.
 
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
@@ -26,7 +26,7 @@ pub(crate) enum Output {
 }
 
 impl Output {
-    /// Writes `value`, or for people the text that `table` makes of it.
+    /// Prints `value` in the chosen format. `table` renders the human-readable form.
     pub(crate) fn print<T: Serialize>(self, value: &T, table: impl FnOnce(&T) -> String) -> Result {
         write_out(&match self {
             Self::Table => table(value),
@@ -35,7 +35,7 @@ impl Output {
         })
     }
 
-    /// The same where other values follow: each is a line of JSON, or a document of YAML.
+    /// Prints one value of a stream: a line of JSON, or a YAML document.
     pub(crate) fn print_one<T: Serialize>(
         self,
         value: &T,
@@ -49,7 +49,7 @@ impl Output {
     }
 }
 
-/// JSON for people too.
+/// Formats a value as indented JSON.
 pub(crate) fn json_text<T: Serialize>(value: &T) -> Result<String> {
     json(value, serde_json::to_string_pretty)
 }
@@ -67,7 +67,7 @@ fn json<T: Serialize>(
     Ok(text)
 }
 
-/// Writes to standard output. The error shows when no reader is left.
+/// Writes to stdout. Fails if the reader has closed it.
 pub(crate) fn write_out(text: &str) -> Result {
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes())?;
@@ -75,7 +75,8 @@ pub(crate) fn write_out(text: &str) -> Result {
     Ok(())
 }
 
-/// Whether standard output still has a reader. A command that only waits would notice that with its next line.
+/// Returns true if stdout still has a reader. An idle command would otherwise notice only at its
+/// next write.
 pub(crate) fn has_reader() -> bool {
     let out = io::stdout();
     let mut polled = [PollFd::new(out.as_fd(), PollFlags::empty())];
@@ -86,12 +87,12 @@ pub(crate) fn has_reader() -> bool {
         .is_some_and(|told| told.intersects(gone))
 }
 
-/// The text without line breaks and what else a terminal acts on: some of it was typed by other people.
+/// Replaces line breaks and other control characters, because the text may come from other users.
 pub(crate) fn on_one_line(text: &str) -> String {
     single_line(text)
 }
 
-/// A line to standard error. A closed standard error is no reason to stop in the middle of a change.
+/// Prints a line to stderr. Errors are ignored: a closed stderr must not abort a change.
 pub(crate) fn note(line: &str) {
     let _ = writeln!(io::stderr().lock(), "{line}");
 }
@@ -118,14 +119,14 @@ pub(crate) fn new(headings: &[&str]) -> Table {
     table
 }
 
-/// Cells are wrapped to the terminal only: a pipe gets each row on one line. A terminal of width 0 does not
-/// know its size (a serial console, `script`, `docker exec -t`); wrapped to it each row would be a column of
-/// single letters.
+/// Returns true if cells should wrap, which they do only on a terminal. Width 0 means an unknown
+/// size (a serial console, `script`, `docker exec -t`), and wrapping to it would print one letter
+/// per line.
 fn is_wrapped_to(terminal_width: Option<u16>) -> bool {
     terminal_width.is_some_and(|columns| columns > 0)
 }
 
-/// These rows under their headings.
+/// Formats rows as a table with these headings.
 pub(crate) fn of<R: Into<Row>>(headings: &[&str], rows: impl IntoIterator<Item = R>) -> String {
     let mut table = new(headings);
     table.add_rows(rows);

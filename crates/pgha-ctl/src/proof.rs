@@ -1,4 +1,4 @@
-//! Shows the members who calls: a proof from what the user has given, and the names of user and host.
+//! Identifies the caller to the members: credentials, and the user and host names.
 
 use std::path::Path;
 
@@ -8,10 +8,10 @@ use pgha_tls::{ClusterSecret, Dialer, Identity, Role, Secrets, read_private};
 use crate::cli::ProofArgs;
 use crate::error::{CtlError, Result};
 
-/// The variable for the secret itself, as the members know it.
+/// The environment variable with the secret itself, the same as for members.
 const SECRET: &str = "PGHA_SECRET";
 
-/// From now on every connection shows who calls.
+/// Sets the credentials for all later connections.
 pub(crate) fn present(args: &ProofArgs) -> Result {
     let identity = match &args.identity {
         Some(file) => {
@@ -41,7 +41,7 @@ pub(crate) fn secret(args: &ProofArgs) -> Result<Option<ClusterSecret>> {
     Ok(Some(secrets.own().clone()))
 }
 
-/// Who has the secret can be anyone, so it is an admin under the name of its account.
+/// Issues an admin identity in the user's name. A holder of the secret could issue any identity.
 fn admin(secret: &ClusterSecret) -> Result<Identity> {
     // A certificate takes ASCII only.
     let name = by().replace(|c: char| !c.is_ascii_graphic(), "?");

@@ -19,7 +19,7 @@ use crate::endpoint::Endpoint;
 use crate::error::{CtlError, Result};
 use crate::output::Output;
 
-/// What comes back from a member.
+/// The result of a gRPC call to a member.
 pub(crate) type Answer<T> = Result<Response<T>, Status>;
 
 /// A stub over one connection.
@@ -34,7 +34,8 @@ const GREET: Duration = Duration::from_secs(3);
 /// How long one member may take to answer a request for which it has to ask other members.
 const ANSWER: Duration = Duration::from_secs(10);
 
-/// What the user gave for every command: the endpoints to try, the time for all of them together, and the form of the result.
+/// What the user gave for every command: the endpoints to try, the time for all of them together,
+/// and the form of the result.
 #[derive(Clone, Debug)]
 pub(crate) struct Session {
     pub(crate) endpoints: Vec<Endpoint>,
@@ -44,7 +45,7 @@ pub(crate) struct Session {
     pub(crate) output: Output,
 }
 
-/// A living member, and what it says about the cluster.
+/// A connection to a live member, with its view of the cluster.
 pub(crate) struct Contact {
     pub(crate) client: Client,
     pub(crate) status: v1::StatusReply,
@@ -52,32 +53,32 @@ pub(crate) struct Contact {
 }
 
 impl Contact {
-    /// That release reports no feature level.
+    /// Returns true for release 0.1.0, which reports no feature level.
     fn is_of_first_release(&self) -> bool {
         self.status.feature_level.is_none()
     }
 
-    /// The same member for orders to members and to PostgreSQL.
+    /// Connects to this member's service for operations on members and PostgreSQL.
     pub(crate) async fn operate(&self) -> Result<OperateClient<Channel>> {
         Ok(OperateClient::new(self.channel().await?))
     }
 
-    /// The same member for backups.
+    /// Connects to this member's backup service.
     pub(crate) async fn backup(&self) -> Result<BackupClient<Channel>> {
         Ok(BackupClient::new(self.channel().await?))
     }
 
-    /// The same member for a change of PostgreSQL's major version.
+    /// Connects to this member's major upgrade service.
     pub(crate) async fn upgrade(&self) -> Result<UpgradeClient<Channel>> {
         Ok(UpgradeClient::new(self.channel().await?))
     }
 
-    /// The same member for rehearsals.
+    /// Connects to this member's service for failover drills.
     pub(crate) async fn readiness(&self) -> Result<ReadinessClient<Channel>> {
         Ok(ReadinessClient::new(self.channel().await?))
     }
 
-    /// The same for roles and databases.
+    /// Connects to this member's service for roles and databases.
     pub(crate) async fn objects(&self) -> Result<ObjectsClient<Channel>> {
         Ok(ObjectsClient::new(self.channel().await?))
     }
@@ -93,7 +94,7 @@ impl Contact {
 }
 
 impl Session {
-    /// The same with other endpoints.
+    /// Returns a copy of this session with other endpoints.
     pub(crate) fn at(&self, endpoints: Vec<Endpoint>) -> Self {
         Self {
             endpoints,
@@ -101,7 +102,7 @@ impl Session {
         }
     }
 
-    /// The same endpoints with another time for all of them together.
+    /// Returns a copy of this session with another overall timeout.
     pub(crate) fn within(&self, timeout: Duration) -> Self {
         Self {
             timeout,
@@ -124,7 +125,7 @@ impl Session {
         outcome.map_err(|_| CtlError::TimedOut(format!("{what} has not finished")))?
     }
 
-    /// Writes `value`, or for people the text that `table` makes of it.
+    /// Prints `value` in the chosen format. `table` renders the human-readable form.
     pub(crate) fn print<T: Serialize>(
         &self,
         value: &T,
@@ -133,8 +134,8 @@ impl Session {
         self.output.print(value, table)
     }
 
-    /// The member that answered first, then these endpoints, then all members that it knows. A long look at the
-    /// cluster goes on there when an endpoint is lost.
+    /// Returns a session that tries the contacted member, then the given endpoints, then all
+    /// members it knows, so that a long-running command survives the loss of an endpoint.
     pub(crate) fn beyond(&self, contact: &Contact) -> Self {
         let members = contact.status.members.iter();
         let members = members.filter_map(|member| member.addresses.as_ref()?.raft.parse().ok());
@@ -147,15 +148,15 @@ impl Session {
         self.at(endpoints)
     }
 
-    /// What a member answers to what is sent once, as a repetition might be a second change.
+    /// Awaits the reply to a request without retrying, because a retry might apply a change twice.
     pub(crate) async fn answer<T>(&self, sent: impl Future<Output = Answer<T>>) -> Result<T> {
         let answer = timeout(self.timeout, sent).await;
         let answer = answer.unwrap_or_else(|_| Err(too_late()));
         Ok(answer.map_err(change_failed)?.into_inner())
     }
 
-    /// Asks one member after the other until one answers. Members without a quorum come last, as they may know
-    /// only what was true before they were cut off.
+    /// Asks one member after the other until one answers. Members without a quorum come last, as
+    /// they may know only what was true before they were cut off.
     pub(crate) async fn ask<T, F, A>(&self, question: F) -> Result<T>
     where
         F: Fn(Client) -> A,
@@ -167,7 +168,8 @@ impl Session {
         for endpoint in self.by_quorum(end, &mut failures).await {
             match attempt(endpoint, end, ANSWER, &question).await {
                 Ok(answer) => return Ok(answer),
-                // The member lives, but cannot reach another one that it has to ask. The next member may.
+                // The member is up, but cannot reach another one that it needs. The next member may
+                // be able to.
                 Err(Failure::Unavailable(text)) => refusal = Some(text),
                 Err(Failure::Refused(text)) => return Err(CtlError::Refused(text)),
                 Err(Failure::Silent(why)) => failures.push((endpoint.clone(), why)),
@@ -176,8 +178,8 @@ impl Session {
         Err(refusal.map_or(CtlError::Unreachable(failures), CtlError::Refused))
     }
 
-    /// The first endpoint that sees a quorum, then those listed after it, and last those that see none. An
-    /// endpoint that does not answer is left out.
+    /// The first endpoint that sees a quorum, then those listed after it, and last those that see
+    /// none. An endpoint that does not answer is left out.
     async fn by_quorum(
         &self,
         end: Instant,
@@ -202,15 +204,15 @@ impl Session {
         first.into_iter().chain(behind).chain(without).collect()
     }
 
-    /// The same member for orders to members and to PostgreSQL.
+    /// Connects to a live member's service for operations on members and PostgreSQL.
     pub(crate) async fn operate(&self) -> Result<OperateClient<Channel>> {
         self.contact().await?.operate().await
     }
 
-    /// The first member that sees a quorum, else the first that answers. Of those that see one, a member whose Raft
-    /// store hangs comes last, and so does one of release 0.1.0, which knows neither the versions of the others nor most
-    /// orders. A change is sent to this member
-    /// only, because a repetition elsewhere might be a second change.
+    /// Returns the first member that sees a quorum, or else the first that answers. Among those
+    /// with a quorum, members with a hung Raft store come last, as do those of release 0.1.0, which
+    /// knows neither the others' versions nor most operations. A change goes only to this member,
+    /// because a retry elsewhere might apply it twice.
     pub(crate) async fn contact(&self) -> Result<Contact> {
         let end = Instant::now() + self.timeout;
         let (mut old, mut first, mut refusal) = (None, None, None);
@@ -223,7 +225,8 @@ impl Session {
                 }
                 Ok(contact) if contact.status.quorum => return Ok(contact),
                 Ok(contact) => first = first.or(Some(contact)),
-                // Members that refuse the caller do answer, and all in the same way.
+                // A member that rejects the caller is reachable, and all members would reject it
+                // alike.
                 Err(Failure::Refused(text)) => refusal = Some(text),
                 Err(failure) => failures.push((endpoint.clone(), failure.text())),
             }
@@ -279,7 +282,8 @@ impl From<Status> for Failure {
     }
 }
 
-/// How a change failed: a message of the member is a refusal, and an error on the way leaves the outcome open.
+/// Classifies a failed change: a member's message is a refusal, while a transport error leaves the
+/// outcome unknown.
 pub(crate) fn change_failed(status: Status) -> CtlError {
     if let Some(source) = status.source() {
         return CtlError::OutcomeUnknown(innermost(source));
@@ -295,7 +299,7 @@ pub(crate) fn change_failed(status: Status) -> CtlError {
     }
 }
 
-/// The member's word for a refusal, or one for its kind.
+/// Returns the member's reason code, or one derived from the gRPC status.
 fn word(status: &Status) -> String {
     let given = status.metadata().get("pgha-reason");
     let given = given.and_then(|word| word.to_str().ok());
@@ -308,12 +312,13 @@ fn word(status: &Status) -> String {
     given.unwrap_or(of_kind).to_owned()
 }
 
-/// Whether a member answered that it cannot do this now. An error on the way has a source.
+/// Returns true if the member itself replied that it is unavailable. A transport error has a
+/// source.
 pub(crate) fn is_for_later(status: &Status) -> bool {
     status.code() == Code::Unavailable && status.source().is_none()
 }
 
-/// The status for a wait of this program that has run out.
+/// The status for a client-side timeout.
 pub(crate) fn too_late() -> Status {
     Status::deadline_exceeded("no answer in time")
 }
@@ -321,7 +326,7 @@ pub(crate) fn too_late() -> Status {
 /// The member's own message.
 fn text(status: &Status) -> String {
     match (status.message(), status.code()) {
-        // The member that answered, or the one that it had to ask.
+        // The outdated member is the one that answered, or one that it forwarded to.
         ("", Code::Unimplemented) => {
             "a member that has to do this runs an older version of pgha, which does not know it: upgrade every member \
              first, see `pgha-ctl upgrade --check`"
@@ -355,7 +360,7 @@ where
         .unwrap_or_else(|_| Err(Failure::Silent("no answer in time".to_owned())))
 }
 
-/// `connection refused` and not `transport error`.
+/// Returns the innermost error's message: `connection refused` rather than `transport error`.
 fn innermost(error: &dyn Error) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {

@@ -1,4 +1,4 @@
-//! Helps with a command that is refused: what other tools call the same, and where to read on.
+//! Command aliases from other tools, and the command to suggest after a refusal.
 
 use clap::Subcommand;
 
@@ -98,7 +98,7 @@ impl From<Typed> for Command {
 }
 
 impl Command {
-    /// Whether it needs a member.
+    /// Returns true if the command contacts a member.
     pub(crate) const fn asks_members(&self) -> bool {
         !matches!(
             self,
@@ -106,7 +106,7 @@ impl Command {
         )
     }
 
-    /// What to look at where a member refuses this command: never the command itself.
+    /// Returns the command to suggest when a member refuses this one; never the command itself.
     pub(crate) const fn that_shows_more(&self) -> &'static str {
         match self {
             Self::Status(_) | Self::Watch | Self::Top(_) | Self::Topology => "doctor",
@@ -125,7 +125,8 @@ impl Command {
         }
     }
 
-    /// Whether it changes something. Programs get the refusal of an order as a result; that of a question has none.
+    /// Returns true if the command changes something. A refused operation prints a machine-readable
+    /// result; a refused query does not.
     pub(crate) const fn is_order(&self) -> bool {
         match self {
             Self::Switchover(_)

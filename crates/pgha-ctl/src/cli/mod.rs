@@ -315,7 +315,7 @@ pub(crate) struct ExplainArgs {
     pub(crate) epoch: Option<u64>,
 }
 
-/// A day is as good as for ever, and leaves room for sums.
+/// A day is practically unlimited, and cannot overflow deadline arithmetic.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 fn parse_timeout(text: &str) -> Result<Duration, String> {

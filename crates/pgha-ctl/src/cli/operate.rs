@@ -1,4 +1,4 @@
-//! The arguments of what operators order: for members, for backups, and for clusters that follow another one.
+//! The arguments of operations on members, backups and standby clusters.
 
 use std::path::PathBuf;
 
@@ -35,7 +35,7 @@ pub(crate) enum WorkCommand {
 }
 
 impl WorkCommand {
-    /// The same for the members, and which are meant.
+    /// Returns the maintenance operation and the members that it applies to.
     pub(crate) fn order(self) -> (What, OneOrAll) {
         match self {
             Self::Reload(members) => (What::Reload, members),
@@ -291,7 +291,7 @@ pub(crate) enum BackupKind {
 }
 
 impl BackupKind {
-    /// The members' word for it.
+    /// The name used in requests to members.
     pub(crate) const fn word(self) -> &'static str {
         match self {
             Self::Full => "full",

@@ -1,4 +1,4 @@
-//! What the caller proves itself by.
+//! The arguments for the caller's credentials, and for the `secret` and `identity` commands.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Every command has its place in the manual, and can be left while it waits.
+//! Checks that every command is in the manual, and that each one that waits has `--no-wait`.
 
 use clap::CommandFactory;
 
@@ -38,9 +38,9 @@ fn the_manual_names_every_command_and_option() {
     );
 }
 
-/// Commands that change something and end with the order: the cluster has committed it, or the member has it, and there
-/// is nothing left to wait for. `drain` and `member remove` first move the primary away, as the order is refused for
-/// a primary.
+/// Operations that are complete once the cluster has committed them or the member has received
+/// them, so there is nothing to wait for. `drain` and `member remove` switch over first, because
+/// they are refused for a primary.
 const END_WITH_THE_ORDER: [&str; 13] = [
     "apply",
     "demote-cluster",
@@ -54,11 +54,11 @@ const END_WITH_THE_ORDER: [&str; 13] = [
     "start",
     "pause",
     "resume",
-    // It says itself how far it is, and each step of it can be repeated.
+    // Reports its own progress, and each step can be repeated.
     "restore accept",
 ];
 
-/// Every order takes `--yes`. A new one has to have `--no-wait`, or a place in the list.
+/// Every operation takes `--yes`. A new one must also take `--no-wait`, or be in the list.
 #[test]
 fn a_command_that_waits_can_be_left() {
     let mut waiting = Vec::new();

@@ -1,4 +1,4 @@
-//! Times as people type them.
+//! Parses durations and times on the command line.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -16,7 +16,8 @@ pub(crate) fn parse_span(text: &str) -> Result<Duration, String> {
         .ok_or_else(expected)
 }
 
-/// A moment: with a zone or an offset as it stands, else in the zone of this host. A time of day is the next one.
+/// Parses a point in time, in this host's zone unless it has a zone or offset. A bare time of day
+/// means its next occurrence.
 pub(crate) fn parse_time(text: &str) -> Result<Timestamp, String> {
     parse_time_at(text, &Zoned::now())
 }

@@ -1,4 +1,4 @@
-//! `pgha-ctl backup`: what the repository holds, and more of it.
+//! `pgha-ctl backup`: lists, takes and tests backups.
 
 use std::time::Duration;
 
@@ -23,15 +23,15 @@ const ENDS_WITHIN: Duration = Duration::from_secs(24 * 3600);
 pub(super) struct Backups {
     repository: String,
     backups: Vec<Backup>,
-    /// One can go back to any time from then on. Null without a backup.
+    /// The earliest target for point-in-time recovery. Null without a backup.
     restorable_from: Option<String>,
-    /// When the newest WAL file was seen there.
+    /// When the newest WAL file was seen in the repository.
     archived_at: Option<String>,
     proof: Option<Proof>,
     /// Backups and restores in progress.
     running: Vec<String>,
     troubles: Vec<String>,
-    /// Data that waits for an operator's word.
+    /// Restored data that awaits an operator's decision.
     pub(super) restored: Option<Restored>,
 }
 
@@ -42,12 +42,12 @@ struct Backup {
     started: String,
     ended: String,
     seconds: u64,
-    /// Of the data.
+    /// The size of the data.
     bytes: u64,
-    /// What it adds to the repository.
+    /// The size that the backup adds to the repository.
     stored_bytes: u64,
     start_lsn: String,
-    /// On which it ended.
+    /// The timeline on which the backup ended.
     timeline: u32,
     /// Pages had wrong checksums.
     has_errors: bool,
@@ -87,7 +87,7 @@ pub(super) fn request(what: What) -> v1::RunBackupRequest {
     }
 }
 
-/// Has a member do it, and watches it to the end.
+/// Runs the operation on a member, and follows it to completion.
 pub(super) async fn run_by_member(
     session: &Session,
     request: v1::RunBackupRequest,

@@ -19,14 +19,14 @@ use tar::{Builder, Header};
 use crate::error::{CtlError, Result};
 use crate::session::Session;
 
-/// Members do not hand out their logs.
+/// The command that shows a member's log, which members do not serve remotely.
 const LOGS: &str = "journalctl -u pgha --since '2 hours ago'";
 
 /// One file of the archive.
 #[derive(Clone, Debug, Serialize)]
 struct Part {
     name: String,
-    /// What it has, for the list of contents.
+    /// A description for the table of contents.
     what: String,
     #[serde(skip)]
     text: String,
@@ -58,7 +58,7 @@ pub(crate) async fn run(session: &Session, file: Option<PathBuf>) -> Result {
     let cluster = &contact.status.cluster;
     let name = format!("pgha-{cluster}-{}", at.strftime("%Y%m%dT%H%M%SZ"));
     let file = file.unwrap_or_else(|| format!("{name}.tar.gz").into());
-    // Before the members are asked: a file that exists is refused at once.
+    // Create the file before querying the members, to fail early if it exists.
     let archive = create(&file)?;
     let collected = collect::from_members(session, contact).await;
     let contents = Part::new("contents.txt", "this list", contents(&collected, at));
@@ -73,7 +73,7 @@ pub(crate) async fn run(session: &Session, file: Option<PathBuf>) -> Result {
     session.print(&written, text)
 }
 
-/// What is in the archive and what is not, for its reader.
+/// Lists what the archive contains and what is missing.
 fn contents(collected: &collect::Collected, at: Timestamp) -> String {
     let mut text = format!(
         "Written by pgha-ctl {} at {at}\n{}\n",
@@ -115,7 +115,7 @@ fn text(written: &Written) -> String {
     text
 }
 
-/// A new file. It is removed again unless the whole archive is in it.
+/// A new archive file, removed on drop unless it is complete.
 #[derive(Debug)]
 struct Archive {
     file: File,
@@ -142,7 +142,8 @@ fn refused(path: &Path, error: &io::Error) -> CtlError {
 }
 
 impl Archive {
-    /// Puts the parts into a directory of this name, so that they do not mix with other files where they are unpacked.
+    /// Puts the parts into a directory of this name, so that they do not mix with other files where
+    /// they are unpacked.
     fn write(mut self, directory: &str, parts: &[Part], at: Timestamp) -> Result {
         let packed = pack(&mut self.file, directory, parts, at);
         packed.map_err(|error| refused(&self.path, &error))?;

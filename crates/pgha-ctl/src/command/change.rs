@@ -1,5 +1,5 @@
-//! `pgha-ctl switchover` and `failover`: asks for permission, submits the order once, and watches it to the
-//! end. Other commands follow their orders the same way, and print the same outcomes.
+//! `pgha-ctl switchover` and `failover`: confirms, submits the operation once, and follows it to
+//! completion. Other commands follow their operations the same way, and print the same outcomes.
 
 use std::time::Duration;
 
@@ -17,32 +17,32 @@ use crate::output::note;
 use crate::proof::by;
 use crate::session::{Contact, Session, change_failed, too_late};
 
-/// The member ends the wait itself at the deadline. Its last message needs a moment on the way.
+/// The member enforces the deadline itself. This allows time for its last message to arrive.
 const LAST_WORD: Duration = Duration::from_secs(2);
 
 /// The name of a problem in `status`.
 pub(super) const DIFFERS: &str = "differences";
-/// The primary visits each of its databases.
+/// Generous, because the primary has to check each of its databases.
 const WARNINGS_TIMEOUT: Duration = Duration::from_secs(15);
 /// A primary that hangs must not hold up the command that replaces it.
 const FAILOVER_WARNINGS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A step of a longer command is confirmed already, and the next one needs its end.
+/// Options for a step of a longer command: already confirmed, and it must finish before the next.
 pub(super) const TO_THE_END: WaitArgs = WaitArgs {
     yes: true,
     no_wait: false,
 };
 
-/// A member of 0.1.0 would carry out what it is only asked about.
+/// This flag needs a feature level check: a 0.1.0 member would ignore it and execute the operation.
 const DRY_RUN: &str = "--dry-run";
 
 pub(super) type Submitted = Result<Response<Streaming<v1::Progress>>, Status>;
 
-/// What becomes of the primary that was shown.
+/// What happens to the current primary.
 pub(super) enum Handover {
-    /// This member takes its place; the best replica where none is named.
+    /// The named member takes over, or else the best replica.
     To(Option<String>),
-    /// It restarts where it is.
+    /// The primary restarts in place.
     Restart,
 }
 
@@ -102,7 +102,8 @@ pub(crate) async fn failover(session: &Session, args: FailoverArgs) -> Result {
     )
 }
 
-/// Names what a change of primary costs: unlogged tables, and the differences of a `target` that the operator chose.
+/// Warns of the costs of a change of primary: unlogged tables, and the differences of a `target`
+/// that the operator chose.
 pub(super) async fn warn_before_handover(contact: &Contact, target: Option<&str>) {
     if print_warnings(contact, target, WARNINGS_TIMEOUT)
         .await
@@ -148,8 +149,8 @@ pub(super) fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Refuses what the cluster cannot be ordered yet. A command of several steps has to ask this before the first one: the
-/// members refuse the order itself, but by then the primary would have moved for nothing.
+/// Fails if the cluster's feature level does not support operations. A multi-step command must
+/// check this first, or the members would refuse only after a pointless switchover.
 pub(super) fn knows_orders(contact: &Contact, what: &str) -> Result {
     let level = contact.status.feature_level.unwrap_or(Level::FIRST.0);
     if level >= Level::SECOND.0 {
@@ -161,7 +162,7 @@ pub(super) fn knows_orders(contact: &Contact, what: &str) -> Result {
     )))
 }
 
-/// Has the primary hand over, and watches it to the end.
+/// Requests a handover, and follows it to completion.
 pub(super) async fn hand_over(
     session: &Session,
     mut contact: Contact,
@@ -172,7 +173,7 @@ pub(super) async fn hand_over(
     watch(wait, session.timeout, contact.client.switchover(request)).await
 }
 
-/// What that would do now.
+/// Describes what a handover would do now.
 pub(super) async fn would(session: &Session, mut contact: Contact, to: Handover) -> Result<String> {
     knows_orders(&contact, DRY_RUN)?;
     let request = v1::SwitchoverRequest {
@@ -199,7 +200,7 @@ fn handover_request(session: &Session, contact: &Contact, to: Handover) -> v1::S
     }
 }
 
-/// A failover to a member whatever it lacks.
+/// Builds a failover request that allows data loss.
 pub(super) fn failover_to(session: &Session, contact: &Contact, to: String) -> v1::FailoverRequest {
     v1::FailoverRequest {
         to,
@@ -211,7 +212,7 @@ pub(super) fn failover_to(session: &Session, contact: &Contact, to: String) -> v
     }
 }
 
-/// Submits the order, shows the progress and turns the outcome into the command's own.
+/// Submits an operation, prints its progress, and converts its outcome to the command's result.
 pub(super) async fn watch(
     wait: &WaitArgs,
     timeout: Duration,
@@ -251,7 +252,7 @@ fn ended(outcome: &'static str, text: String) -> Change {
     }
 }
 
-/// What `--no-wait` ends with.
+/// The result with `--no-wait`.
 pub(super) fn submitted_only() -> Change {
     let text = "submitted; see `pgha-ctl status --watch`";
     ended("submitted", text.to_owned())
@@ -275,18 +276,18 @@ fn finish(outcome: v1::Outcome) -> Result<Change> {
     }
 }
 
-/// Prints what an order would do.
+/// Prints the result of a dry run.
 pub(super) fn possible(session: &Session, text: &str) -> Result {
     let text = format!("nothing was changed; without --dry-run: {text}");
     print(session, ended("possible", text))
 }
 
-/// Prints what became of an order.
+/// Prints the result of a completed operation.
 pub(super) fn done(session: &Session, text: String) -> Result {
     print(session, ended("done", text))
 }
 
-/// The same with a command that has to be run next.
+/// Prints the result of a completed operation, with the command to run next.
 pub(super) fn done_with(session: &Session, text: String, command: String) -> Result {
     let command = Some(command);
     print(

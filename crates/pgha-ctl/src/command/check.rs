@@ -1,4 +1,4 @@
-//! `pgha-ctl check`: what `doctor` finds, as a plugin of Nagios or Icinga tells it.
+//! `pgha-ctl check`: the findings of `doctor`, in the format of a Nagios or Icinga plugin.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -15,10 +15,10 @@ use crate::error::{CtlError, Result};
 use crate::output::{Output, human_bytes, on_one_line};
 use crate::session::Session;
 
-/// Monitoring ends a plugin after ten seconds, and then knows nothing.
+/// Monitoring systems kill a plugin after ten seconds, and then get no result.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(8);
 
-/// The exit codes that monitoring knows.
+/// The standard plugin exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Verdict {
@@ -32,14 +32,14 @@ enum Verdict {
 struct Answer {
     state: Verdict,
     text: String,
-    /// What monitoring draws.
+    /// Performance data, for graphs.
     performance: Vec<String>,
     /// How far each replica is behind, where that is known.
     lag_bytes: BTreeMap<String, u64>,
 }
 
-/// Says that there is no answer, as monitoring reads it: with the usual exit code for a mistake it would take the cluster
-/// for lost.
+/// Reports the state UNKNOWN. With the usual exit code of a usage error, monitoring would consider
+/// the cluster down.
 pub(crate) fn unknown(output: Output, why: &str) -> u8 {
     let answer = Answer::unknown(why);
     // Without standard output only the exit code is left.
@@ -47,7 +47,7 @@ pub(crate) fn unknown(output: Output, why: &str) -> u8 {
     answer.state as u8
 }
 
-/// Whether a command line with a mistake in it is one of `check`.
+/// Returns true if an invalid command line was meant for `check`.
 pub(crate) fn is_meant(cli: &clap::Command, arguments: impl Iterator<Item = OsString>) -> bool {
     let mut commands = arguments.filter_map(|argument| cli.find_subcommand(argument));
     let command = commands.next();
@@ -134,7 +134,7 @@ fn late(member: &Member, args: &CheckArgs) -> Option<(Verdict, String)> {
         return None;
     }
     let Some(lag) = member.lag_bytes else {
-        // It may be above each limit.
+        // An unknown lag may exceed any limit.
         let text = format!("how far {} is behind is not known", member.name);
         return Some((Verdict::Warning, text));
     };
@@ -159,7 +159,8 @@ fn well(status: &Status) -> String {
     }
 }
 
-/// One line, as only the first one is shown. What follows `|` would count as figures.
+/// Formats the result on one line, as only the first is shown. A `|` in the text would start the
+/// performance data.
 fn line(answer: &Answer) -> String {
     let word = format!("{:?}", answer.state).to_uppercase();
     let text = on_one_line(&answer.text).replace('|', "/");

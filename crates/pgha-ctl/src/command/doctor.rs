@@ -31,22 +31,23 @@ pub(crate) async fn run(session: &Session) -> Result {
     Ok(())
 }
 
-/// What the members and this program found.
+/// The findings of the members and of this client.
 pub(super) struct Found {
     pub(super) findings: Vec<Finding>,
-    /// Of the member that was asked.
+    /// The status from the member that was queried.
     pub(super) status: v1::StatusReply,
     reaches: Vec<v1::Reach>,
 }
 
 impl Found {
-    /// As people see it.
+    /// Formats the findings for the terminal.
     pub(super) fn text(&self) -> String {
         text(&self.findings, &self.reaches)
     }
 }
 
-/// Greets all endpoints at once, so that the answer takes no longer where some are silent.
+/// Collects the findings. Contacts all endpoints concurrently, so that unresponsive ones add no
+/// delay.
 pub(super) async fn find(session: &Session) -> Result<Found> {
     let end = Instant::now() + session.timeout;
     let mut greetings = JoinSet::new();
@@ -80,7 +81,7 @@ pub(super) async fn find(session: &Session) -> Result<Found> {
     };
     let reply = match timeout_at(end, reply).await {
         Ok(Ok(Ok(reply))) => reply.into_inner(),
-        // It may have ended meanwhile: the next one is asked.
+        // That member may have exited meanwhile, so try the next.
         Ok(_) | Err(_) => session.ask(question).await?,
     };
     let mut findings = reply.findings;
@@ -107,7 +108,8 @@ fn ask(contact: &Contact) -> JoinHandle<Answer<v1::DoctorReply>> {
 
 type Greeted = (Endpoint, Result<Contact, Failure>);
 
-/// Why no endpoint can be asked. Members that refuse the caller do answer, and all in the same way.
+/// Explains why no endpoint is usable. A member that rejects the caller is reachable, and all would
+/// reject it alike.
 fn silence(greeted: impl Iterator<Item = Greeted>) -> CtlError {
     let mut failures = Vec::new();
     for (endpoint, answer) in greeted {
@@ -120,8 +122,8 @@ fn silence(greeted: impl Iterator<Item = Greeted>) -> CtlError {
     CtlError::Unreachable(failures)
 }
 
-/// Checks which endpoints answer, whether all are of one cluster, and whether an upgrade was left half done: no member
-/// can tell this. A member that no other one reaches may still answer here: it is added to `reaches`.
+/// Checks what no member can: which endpoints answer, whether they belong to one cluster, and
+/// whether a rollout is unfinished. A member that only this client reaches is added to `reaches`.
 fn endpoints(greeted: impl Iterator<Item = Greeted>, reaches: &mut Vec<v1::Reach>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut versions = None;
@@ -156,7 +158,7 @@ fn endpoints(greeted: impl Iterator<Item = Greeted>, reaches: &mut Vec<v1::Reach
     findings
 }
 
-/// The member that answers here, if it is one that the members could not ask.
+/// Reports a member that answers this client but not the other members.
 fn cut_off(
     endpoint: &Endpoint,
     status: &v1::StatusReply,
@@ -191,7 +193,8 @@ fn finding(level: &str, check: &str, text: String, way_out: &str) -> Finding {
     }
 }
 
-/// Whether the finding is a promise of pgha that holds. Such checks are named by the promise, as `P4`.
+/// Returns true if the finding is an invariant that holds. Such checks are named after the
+/// invariant, for example `P4`.
 fn is_kept_promise(finding: &Finding) -> bool {
     let number = finding.check.strip_prefix('P');
     finding.level == "ok" && number.is_some_and(|number| number.parse::<u8>().is_ok())
@@ -223,7 +226,8 @@ fn text(findings: &[Finding], reaches: &[v1::Reach]) -> String {
     text
 }
 
-/// Which member, at the beginning of a row, reaches which. One that gave no answer has a row of question marks.
+/// Formats which member (row) reaches which (column). A member that did not answer has a row of
+/// question marks.
 fn matrix(reaches: &[v1::Reach]) -> String {
     let told = reaches.iter().flat_map(|reach| &reach.others);
     let names = reaches.iter().map(|reach| &reach.member).chain(told);
@@ -289,9 +293,9 @@ mod tests {
         let found = cut_off(&endpoint, &status, &mut reaches).expect("it is cut off");
         assert_eq!(found.text, "n1 answers at db1:7400, and not to n2, n3");
         assert_eq!(reaches[2].others, ["n2", "n3"]);
-        // A member that was asked is judged by the members.
+        // The members themselves check a member that they could query.
         assert_eq!(cut_off(&endpoint, &status, &mut reaches), None);
-        // An older one tells nothing of links.
+        // An older release does not report links.
         assert_eq!(cut_off(&endpoint, &status, &mut Vec::new()), None);
     }
 }

@@ -1,4 +1,5 @@
-//! `pgha-ctl dsn` prints connection strings that lead to the primary or to replicas, and `psql` opens a session there.
+//! `pgha-ctl dsn` prints connection strings for the primary or the replicas, and `psql` opens a
+//! session with one.
 
 mod superuser;
 
@@ -27,7 +28,8 @@ pub(crate) async fn run(session: &Session, args: &DsnArgs) -> Result {
     })
 }
 
-/// Commits can wait only for replicas that the read-only port leads to.
+/// Checks that read-your-writes can work: commits must wait for the replicas behind the read-only
+/// port.
 async fn check_reads(session: &Session) -> Result {
     let values = settings::ask(session).await?.values;
     let mode = values.get("read.mode").map_or("any", String::as_str);
@@ -51,7 +53,7 @@ async fn check_reads(session: &Session) -> Result {
     Ok(())
 }
 
-/// Commits of the session wait until the replicas show them. As `options` of a connection string has it.
+/// The `options` value that makes a session's commits wait until they are visible on the replicas.
 const SHOWN_FIRST: &str = "-c synchronous_commit=remote_apply";
 
 pub(super) fn build(status: &Status, args: &TargetArgs, read_your_writes: bool) -> Result<Dsn> {
@@ -77,8 +79,9 @@ pub(super) fn build(status: &Status, args: &TargetArgs, read_your_writes: bool) 
     })
 }
 
-/// Without these, libpq waits minutes for a lost host, both when it connects and in a session. A connection that is held
-/// during a failover is served within `connect_timeout`. `keepalives_count` is omitted: `tcp_user_timeout` overrides it.
+/// Without these, libpq waits minutes for a lost host, both when it connects and in a session. A
+/// connection that is held during a failover is served within `connect_timeout`. `keepalives_count`
+/// is omitted: `tcp_user_timeout` overrides it.
 const TIMEOUTS: [&str; 5] = [
     "connect_timeout=5",
     "tcp_user_timeout=10000",
@@ -131,7 +134,7 @@ fn uri(addresses: &[String], args: &TargetArgs, target: &str, read_your_writes: 
     )
 }
 
-/// Everything but the unreserved characters of RFC 3986, section 2.3.
+/// Percent-encodes everything but the unreserved characters of RFC 3986, section 2.3.
 fn percent(value: &str) -> String {
     let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
         true => char::from(byte).to_string(),
@@ -140,7 +143,7 @@ fn percent(value: &str) -> String {
     value.bytes().map(encode).collect()
 }
 
-/// Becomes `psql`, so that its input, its signals and its exit code are those of this command.
+/// Replaces this process with `psql`, which takes over its input, signals and exit code.
 pub(crate) async fn psql(session: &Session, args: PsqlArgs) -> Result {
     let status = status::ask(session).await?;
     let dsn = build(&status, &args.target, false)?;

@@ -1,4 +1,5 @@
-//! `pgha-ctl events`: what operators ordered. With `--follow` it prints each order as it comes, by any member that answers.
+//! `pgha-ctl events`: the log of operators' operations. With `--follow` it prints each as it
+//! happens, from any member that answers.
 
 use std::collections::VecDeque;
 
@@ -17,12 +18,12 @@ pub(crate) async fn run(session: &Session) -> Result {
     session.print(&events, |events| text(events))
 }
 
-/// What the cluster remembers, oldest first.
+/// Fetches the retained events, oldest first.
 pub(super) async fn ask(session: &Session) -> Result<Vec<v1::Event>> {
     ask_of(&session.contact().await?, session).await
 }
 
-/// The same by this member.
+/// Fetches the retained events from the given member.
 pub(super) async fn ask_of(contact: &Contact, session: &Session) -> Result<Vec<v1::Event>> {
     let mut client = contact.operate().await?;
     let request = v1::EventsRequest {};
@@ -39,7 +40,7 @@ fn text(events: &[Event]) -> String {
     output::of(&["AT", "BY", "ORDER"], rows)
 }
 
-/// More than a member remembers: 100 orders, and as many changes of settings.
+/// More than a member retains: 100 operations, and as many settings changes.
 const PRINTED_MAX: usize = 1000;
 
 pub(crate) async fn follow(given: &Session) -> Result {
@@ -60,13 +61,13 @@ pub(crate) async fn follow(given: &Session) -> Result {
     .await
 }
 
-/// The orders that were printed, oldest first. After a failover another member may answer that has not applied the
-/// last ones yet: what it tells then is older, and not new.
+/// The events printed so far, oldest first. After a failover a lagging member may answer, and its
+/// older events must not count as new.
 #[derive(Default)]
 struct Printed(VecDeque<(u64, String)>);
 
 impl Printed {
-    /// By when as well: after the loss of a quorum the cluster may use an index again.
+    /// The key includes the time, because an index may be reused after a quorum recovery.
     fn key(event: &v1::Event) -> (u64, String) {
         (event.index, event.at.clone())
     }
@@ -75,12 +76,12 @@ impl Printed {
         self.0.contains(&Self::key(event))
     }
 
-    /// Whether the member remembers nothing of what was printed last.
+    /// Returns true if the member retains none of the printed events.
     fn has_a_gap_before(&self, events: &[v1::Event]) -> bool {
         !self.0.is_empty() && !events.is_empty() && !events.iter().any(|event| self.has(event))
     }
 
-    /// Those that were not printed yet, which count as printed from now on.
+    /// Returns the events not printed yet, and marks them as printed.
     fn news(&mut self, mut events: Vec<v1::Event>) -> Vec<v1::Event> {
         events.retain(|event| !self.has(event));
         self.0.extend(events.iter().map(Self::key));
@@ -121,7 +122,7 @@ mod tests {
         assert_eq!(news(&mut printed, [3, 5, 6, 8]), [6, 8]);
         // The members forget the oldest ones.
         assert_eq!(news(&mut printed, [6, 8, 9]), [9]);
-        // The cluster went on from an older log.
+        // The cluster was recovered from an older log.
         let mut again = events([9]);
         again[0].at = "2026-12-22T11:00:00Z".to_owned();
         assert_eq!(printed.news(again).len(), 1);

@@ -1,4 +1,4 @@
-//! `pgha-ctl history` and `explain`: every change of primary, and why it was.
+//! `pgha-ctl history` and `explain`: every failover and switchover, and its cause.
 
 use pgha_core::Lsn;
 use pgha_proto::json::outcome::Explanation;
@@ -28,7 +28,7 @@ fn text(entries: &[HistoryEntry]) -> String {
     table_of(entries)
 }
 
-/// Also heads an explanation.
+/// Formats entries as a table, which also heads the output of `explain`.
 pub(crate) fn table_of(entries: &[HistoryEntry]) -> String {
     let headings = [
         "EPOCH", "TL", "PRIMARY", "BEFORE", "CAUSE", "AT", "TOOK", "LOST", "BY",
@@ -49,7 +49,7 @@ pub(crate) fn table_of(entries: &[HistoryEntry]) -> String {
     output::of(&headings, entries.iter().map(row))
 }
 
-/// Each step counts from the fault, so the longest is the whole.
+/// Formats the total duration. Each step is measured from the fault, so the longest is the total.
 fn took(entry: &HistoryEntry) -> String {
     let longest = entry.steps.iter().map(|step| step.ms).max();
     output::cell(longest.map(|ms| format!("{ms} ms")))

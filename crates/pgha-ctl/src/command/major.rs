@@ -1,4 +1,5 @@
-//! `pgha-ctl upgrade postgres`: checks, rehearses and orders a change of the major version. The members carry it out by themselves.
+//! `pgha-ctl upgrade postgres`: checks, rehearses and requests a major upgrade. The members then
+//! run it on their own.
 
 mod text;
 
@@ -24,7 +25,7 @@ use crate::output::{note, on_one_line};
 use crate::session::{Session, change_failed};
 
 const LOOK: Duration = Duration::from_millis(200);
-/// Between two lines that say the same of a member with other numbers.
+/// Minimum time between a member's progress lines for the same step.
 const REPEAT: Duration = Duration::from_secs(5);
 
 const FOLLOW_DEFAULT: Duration = Duration::from_secs(30);
@@ -83,7 +84,7 @@ async fn give(session: &Session, step: Step, args: &PostgresArgs, dry_run: bool)
     order(session, change, DryRun { dry_run }).await
 }
 
-/// Has one member check or rehearse, and shows its progress.
+/// Runs a check or rehearsal on one member, and prints its progress.
 async fn examine(
     session: &Session,
     request: v1::ExamineVersionRequest,
@@ -138,7 +139,7 @@ async fn last_reply(
         .await
 }
 
-/// The findings of all data members. Fails with those that keep either way from beginning.
+/// Checks all data members. Fails on obstacles that rule out both upgrade methods.
 async fn check(session: &Session, to: u32) -> Result<Vec<v1::VersionCheck>> {
     let mut checks = Vec::new();
     for name in data_names(&session.contact().await?) {
@@ -278,7 +279,8 @@ async fn go_on(session: &Session, word: PostgresWord, args: &PostgresArgs) -> Re
     session.follow("this step of the upgrade", outcome).await
 }
 
-/// Shows the progress until the change has come to rest. It has failed unless `wanted` serves then. Ctrl-C cancels it.
+/// Submits a step and prints progress until the upgrade settles. Fails unless version `wanted`
+/// serves then. Ctrl-C cancels it.
 async fn order_and_watch(
     session: &Session,
     step: Step,
@@ -302,7 +304,7 @@ async fn order_and_watch(
                     .iter()
                     .for_each(|twin| progress.show(&twin.member, &twin.text));
             }
-            // The members go on without this program.
+            // The members continue without this client.
             Err(error) if heard.elapsed() > session.timeout => {
                 return Err(CtlError::OutcomeUnknown(error.to_string()));
             }
@@ -328,7 +330,8 @@ async fn order_and_watch(
     done(session, format!("{primary}; {}", text::end(&end)))
 }
 
-/// The way back counts once it follows.
+/// Returns true if no upgrade is in progress, or the cutover is done and the rollback instance is
+/// replicating.
 fn is_at_rest(state: &v1::UpgradeState) -> bool {
     let mut twins = state.twins.iter();
     let follows =

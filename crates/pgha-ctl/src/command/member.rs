@@ -1,4 +1,4 @@
-//! `pgha-ctl member`: who belongs to the cluster.
+//! `pgha-ctl member`: lists, adds, removes and tags members.
 
 use pgha_proto::json::status::{Member, Status};
 use pgha_proto::v1;
@@ -41,7 +41,8 @@ pub(crate) async fn run(session: &Session, command: MemberCommand) -> Result {
     }
 }
 
-/// What to run on the new host, which takes the place of a lost one where the name is that of a member.
+/// Returns the command to run on the new host. With an existing member's name, it replaces that
+/// lost member.
 pub(crate) fn command_for(name: &str, status: &Status) -> String {
     let others = status.members.iter().filter(|member| member.name != name);
     let doors = others.filter_map(|member| member.raft.as_deref());
@@ -80,7 +81,7 @@ async fn remove(session: &Session, RemoveArgs { name, yes, dry }: RemoveArgs) ->
     operate::without_primary(session, contact, name, Wanted::Remove, "leaves", dry).await
 }
 
-/// The repository for backups, where it is on the host of this member.
+/// Returns the backup repository if it is on this member's host.
 async fn keeps_backups(session: &Session, contact: &Contact, name: &str) -> Option<String> {
     let mut client = contact.backup().await.ok()?;
     let asked = client.list(v1::ListBackupsRequest {});

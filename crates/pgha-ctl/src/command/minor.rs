@@ -1,4 +1,5 @@
-//! `pgha-ctl upgrade postgres --minor`: a rolling restart onto the installed binaries, whose version is then read back.
+//! `pgha-ctl upgrade postgres --minor`: a rolling restart onto the installed binaries, whose
+//! version is then read back.
 
 use std::time::Duration;
 
@@ -16,12 +17,12 @@ use crate::error::{CtlError, Result};
 use crate::output::note;
 use crate::session::Session;
 
-/// The members have compared themselves again by then.
+/// How long the members may take to compare themselves with each other again.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(session: &Session, args: &PostgresArgs) -> Result {
     let permission = Permission::from_flag(args.yes || args.dry_run)?;
-    // Has each member look at its files now: the package may be seconds old.
+    // Make each member re-inspect its binaries: the package may be seconds old.
     let mut client = session.contact().await?.client;
     session.answer(client.doctor(v1::DoctorRequest {})).await?;
     let unknown = |status: &Status| {

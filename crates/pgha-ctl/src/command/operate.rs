@@ -1,4 +1,4 @@
-//! Orders for members and their PostgreSQL, and the test of notifications.
+//! Operations on members and their PostgreSQL, and the notification test.
 
 use std::time::Duration;
 
@@ -21,12 +21,13 @@ use crate::output::note;
 use crate::proof::by;
 use crate::session::{Contact, Session};
 
-/// How long a replica may take to be copied or restarted, unless the operator says otherwise.
+/// Default timeout for cloning or restarting a replica.
 pub(super) const ONE_MEMBER: Duration = Duration::from_secs(600);
-/// Terabytes take hours, and the member reports its progress.
+/// Default timeout for a scrub. Terabytes take hours, and the member reports its progress.
 const ALL_PAGES: Duration = Duration::from_secs(24 * 3600);
 
-/// Orders one change, and returns what is so then. A dry run returns what would be so.
+/// Submits one change, and returns a description of the result, or of the expected result in a dry
+/// run.
 pub(crate) async fn order(session: &Session, change: Wanted, dry: DryRun) -> Result<String> {
     let mut client = session.operate().await?;
     let request = v1::OrderRequest {
@@ -38,7 +39,7 @@ pub(crate) async fn order(session: &Session, change: Wanted, dry: DryRun) -> Res
     Ok(session.answer(client.order(request)).await?.text)
 }
 
-/// The same, and prints it.
+/// Submits one change and prints the result.
 pub(crate) async fn order_and_print(session: &Session, change: Wanted, dry: DryRun) -> Result {
     let text = order(session, change, dry).await?;
     if dry.dry_run {
@@ -73,7 +74,7 @@ pub(crate) async fn stop(session: &Session, args: StopArgs) -> Result {
     if no_wait {
         return print(session, change::submitted_only());
     }
-    // People go on to move or delete the data.
+    // Wait for the stop, because operators may move or delete the data next.
     let is_meant = |it: &&Member| it.kind == "data" && (args.all || args.names.contains(&it.name));
     let missing = |status: &Status| {
         let runs = status
@@ -97,12 +98,13 @@ pub(crate) async fn stop(session: &Session, args: StopArgs) -> Result {
     done(session, text)
 }
 
-/// Whether a member that answers has still to stop its PostgreSQL. None runs beside a copy or a rewind.
+/// Returns true if a reachable member has yet to stop PostgreSQL. It does not run during a clone or
+/// rewind.
 fn may_run(member: &Member) -> bool {
     !["stopped", "unreachable", "cloning", "rewinding"].contains(&member.state.as_str())
 }
 
-/// Keeps readers and elections away from the member.
+/// Excludes the member from reads and elections.
 pub(crate) async fn drain(session: &Session, args: NameArgs) -> Result {
     let contact = session.contact().await?;
     change::knows_orders(&contact, "`drain`")?;
@@ -120,7 +122,7 @@ pub(crate) async fn drain(session: &Session, args: NameArgs) -> Result {
     .await
 }
 
-/// Orders what is refused for a primary: where the member is it, another one takes its place before.
+/// Submits a change that is refused for a primary, switching over first if the member is primary.
 pub(super) async fn without_primary(
     session: &Session,
     contact: Contact,
@@ -158,13 +160,13 @@ pub(crate) async fn plan(
     order_and_print(session, change, dry).await
 }
 
-/// Has the members work on their PostgreSQL, one after the other.
+/// Runs a maintenance operation on the members, one after the other.
 pub(crate) async fn work(session: &Session, command: WorkCommand) -> Result {
     let (what, OneOrAll { name, wait }) = command.order();
     let contact = session.contact().await?;
     let mut names = name.map_or_else(|| data_names(&contact), |name| vec![name]);
     if what == What::Checkpoint {
-        // A replica writes what its primary had at the last checkpoint.
+        // The primary goes first: a replica can only flush up to the primary's last checkpoint.
         let primary = contact.status.primary;
         names.retain(|name| Some(name) != primary.as_ref());
         names.splice(..0, primary);
@@ -173,7 +175,7 @@ pub(crate) async fn work(session: &Session, command: WorkCommand) -> Result {
     for name in &names {
         match maintain(session, name, what, DryRun::default(), &wait).await {
             Ok(done) => told.push(done.text),
-            // The others are to do it all the same.
+            // Continue with the other members.
             Err(error) => {
                 let before = failed.replace(error);
                 before
@@ -218,7 +220,7 @@ pub(crate) async fn accept_sorting(session: &Session, args: OneMember) -> Result
     print(session, ended)
 }
 
-/// Orders work on one member, and watches it to the end.
+/// Runs a maintenance operation on one member, and follows it to completion.
 pub(super) async fn maintain(
     session: &Session,
     name: &str,
@@ -227,7 +229,7 @@ pub(super) async fn maintain(
     wait: &WaitArgs,
 ) -> Result<Change> {
     let within = match what {
-        // A copy takes as long as there is data.
+        // The duration of a clone depends on the amount of data.
         What::Reinit => session.timeout,
         What::Verify => session.timeout_or(ALL_PAGES),
         _ => session.timeout_or(ONE_MEMBER),

@@ -23,7 +23,7 @@ pub(crate) async fn run(session: &Session) -> Result {
     session.print(&pools, |pools| text(pools, &troubles))
 }
 
-/// A line for each pooler that does not run, or not with all that it should have.
+/// Formats one line for each pooler that is down or degraded.
 fn troubles(members: &[Member]) -> String {
     let troubles = members.iter().flat_map(|member| {
         member

@@ -1,4 +1,5 @@
-//! `pgha-ctl quorum show` and `recover`: the way on after most members were lost for ever.
+//! `pgha-ctl quorum show` and `recover`: quorum recovery after a majority of the members is
+//! permanently lost.
 
 mod text;
 
@@ -71,7 +72,7 @@ pub(crate) async fn recover(session: &Session, args: RecoverArgs) -> Result {
     opened(session, end, done).await
 }
 
-/// Whether the member that was asked is the one to go on with.
+/// Fails unless the queried member is the right one to recover from.
 fn may_go_on(quorum: &Quorum, endpoint: &Endpoint, args: &RecoverArgs) -> Result {
     if args.confirm != quorum.cluster_id {
         return Err(CtlError::Usage(format!(
@@ -91,8 +92,8 @@ fn may_go_on(quorum: &Quorum, endpoint: &Endpoint, args: &RecoverArgs) -> Result
             better.address
         )
     } else if let Some(unknown) = unknown(quorum) {
-        // A member whose PostgreSQL is still starting has not reported its data yet, and an unknown loss is not the
-        // same as none.
+        // A member whose PostgreSQL is still starting has not reported its data yet, and an unknown
+        // loss is not the same as none.
         format!(
             "{} answers, and how far its data goes is not known here: ask it (`pgha-ctl quorum show --endpoint {}`), \
              or give up what only it has with --allow-data-loss",
@@ -106,8 +107,8 @@ fn may_go_on(quorum: &Quorum, endpoint: &Endpoint, args: &RecoverArgs) -> Result
     )))
 }
 
-/// The one endpoint that is given. The order is not forwarded, and must not be carried out twice, so several
-/// endpoints are refused.
+/// Returns the only endpoint. Several are refused, because the operation is not forwarded and must
+/// not run twice.
 fn the_only_one(session: &Session) -> Result<&Endpoint> {
     match &session.endpoints[..] {
         [endpoint] => Ok(endpoint),

@@ -1,4 +1,5 @@
-//! `pgha-ctl rehearse`: the primary goes to each replica and back. The primary's sidecar carries that out.
+//! `pgha-ctl rehearse`: a failover drill that switches over to each replica and back. The primary's
+//! sidecar runs it.
 
 use pgha_core::rehearsal::{Rehearsal, Switchover};
 use pgha_proto::v1;

@@ -1,4 +1,5 @@
-//! `pgha-ctl restart`: PostgreSQL of one member, or of all in an order that replicas survive.
+//! `pgha-ctl restart`: restarts PostgreSQL on one member, or on all in a rolling restart that keeps
+//! replicas working.
 
 use pgha_core::Reason;
 use pgha_proto::v1;
@@ -14,8 +15,9 @@ use crate::error::Result;
 use crate::output::note;
 use crate::session::{Contact, Session};
 
-/// A replica stops replaying while its primary runs with more of one of these (manual, 27.4.3 "Administrator's Overview").
-/// So replicas get more of them before the primary does, and fewer after it.
+/// A replica stops replaying if one of these is lower than on its primary (manual, 27.4.3
+/// "Administrator's Overview"). So they are raised on the replicas first, and lowered on the
+/// primary first.
 const LIMITS: [&str; 5] = [
     "max_connections",
     "max_locks_per_transaction",
@@ -141,7 +143,7 @@ fn is_stopped(member: &&v1::MemberStatus) -> bool {
     member.reason.as_deref() == Some(Reason::StoppedByOperator.code())
 }
 
-/// What `restart --pending --yes` has.
+/// The arguments of `restart --pending --yes`.
 pub(super) const PENDING: RestartArgs = RestartArgs {
     name: None,
     rolling: false,
@@ -151,7 +153,7 @@ pub(super) const PENDING: RestartArgs = RestartArgs {
     dry: DryRun { dry_run: false },
 };
 
-/// Restarts the members whose settings wait for that, as a step of another command.
+/// Restarts the members with a pending restart, as a step of another command.
 pub(super) async fn pending(session: &Session) -> Result {
     let contact = session.contact().await?;
     rolling(session, contact, Permission::Given, &PENDING)
@@ -159,7 +161,8 @@ pub(super) async fn pending(session: &Session) -> Result {
         .map(drop)
 }
 
-/// Restarts one replica after the other. `wait` is for the last one: the others have to be back before it.
+/// Restarts the replicas one by one. `wait` applies only to the last; each earlier one must be back
+/// first.
 async fn restart_each(session: &Session, replicas: &[String], wait: &WaitArgs) -> Result {
     for (at, name) in replicas.iter().enumerate() {
         note(&format!("{name} restarts"));
@@ -170,8 +173,8 @@ async fn restart_each(session: &Session, replicas: &[String], wait: &WaitArgs) -
     Ok(())
 }
 
-/// Restarts the primary where it is, and waits until its replicas know that it has less now: they start with what their
-/// primary had, as far as they have replayed.
+/// Restarts the primary in place, and waits until the replicas have replayed its lower limits. At
+/// startup a replica needs at least the last values that it replayed.
 async fn restart_primary(session: &Session, name: &str, replicas: &[String]) -> Result {
     note(&format!("{name} restarts in its place"));
     let contact = session.contact().await?;
@@ -180,12 +183,12 @@ async fn restart_primary(session: &Session, name: &str, replicas: &[String]) -> 
     wait::for_replay(session, before, replicas, session.timeout_or(ONE_MEMBER)).await
 }
 
-/// How limits change that wait for a restart.
+/// How the pending restart changes the hot standby limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Limits {
-    /// The primary is to have less of one.
+    /// A limit decreases on the primary.
     lowered: bool,
-    /// A member is to have more of one.
+    /// A limit increases on some member.
     raised: bool,
 }
 

@@ -1,4 +1,5 @@
-//! `pgha-ctl restore`: the cluster goes back to the data of an earlier time. Each step can be repeated after a failure.
+//! `pgha-ctl restore`: point-in-time recovery (PITR) of the whole cluster. Each step can be
+//! repeated after a failure.
 
 use pgha_proto::json::outcome::Change as Done;
 use pgha_proto::json::status::{Member, Status};
@@ -19,7 +20,8 @@ use crate::output::note;
 use crate::session::Session;
 
 const STOPS_WITHIN: Duration = Duration::from_secs(120);
-/// The order for the failover is given before its target is started, so that it cannot follow the former primary.
+/// The failover is submitted before its target starts, so that the target cannot follow the former
+/// primary.
 const ONLY_ORDER: WaitArgs = WaitArgs {
     yes: true,
     no_wait: true,
@@ -55,7 +57,7 @@ async fn replica(session: &Session) -> Result<String> {
     })
 }
 
-/// Has this member do it.
+/// Runs a backup operation on the given member.
 async fn ask(session: &Session, member: &str, what: What) -> Result<Done> {
     let request = v1::RunBackupRequest {
         member: member.to_owned(),
@@ -86,7 +88,7 @@ async fn accept(session: &Session, permission: Permission) -> Result {
             archive_the_last(session, member).await;
         }
         if let Err(error) = place(session, member, names.clone()).await {
-            // If only the answer was lost, the data is in place, and a repetition goes on with it.
+            // If only the reply was lost, the data is installed, and a retry continues from there.
             let is_as_before = waiting(session).await.is_ok_and(|now| !now.is_placed);
             if served && is_as_before {
                 set(session, Change::Start, names).await?;
@@ -121,7 +123,7 @@ async fn place(session: &Session, member: &str, names: Vec<String>) -> Result {
     Ok(())
 }
 
-/// What is given up now may be missed later.
+/// Archives the latest WAL, because the changes discarded now may be needed later.
 async fn archive_the_last(session: &Session, member: &str) {
     if let Err(error) = ask(session, "", What::Check).await {
         note(&format!(
@@ -146,7 +148,7 @@ async fn set(session: &Session, change: fn(v1::Names) -> Change, names: Vec<Stri
     order(session, change, DryRun::default()).await.map(drop)
 }
 
-/// Its sidecar starts anew with the other data.
+/// Waits for the member's sidecar to restart with the swapped data directory.
 async fn back_again(session: &Session, name: &str) -> Result {
     sleep(Duration::from_secs(1)).await;
     let is_back = |member: &Member| member.state != "unreachable";

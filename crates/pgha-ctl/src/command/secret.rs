@@ -1,4 +1,5 @@
-//! Which secret each member has, while one takes the place of another, and identities that are made from it.
+//! `pgha-ctl secret` and `identity`: secret rotation and its status, and identities issued from the
+//! secret.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -21,10 +22,10 @@ use crate::proof::by;
 use crate::session::Session;
 use crate::{output, proof};
 
-/// Writing a file takes moments, also where a disk is slow.
+/// Rotation only writes files, which is quick even on a slow disk.
 const ROTATION_MAX: Duration = Duration::from_secs(120);
 
-/// Has the members replace the secret.
+/// Rotates the secret on the members.
 pub(crate) async fn rotate(session: &Session, args: RotateArgs) -> Result {
     let permission = Permission::from_flag(args.wait.yes || args.dry.dry_run)?;
     permission.obtain(
@@ -52,7 +53,7 @@ const UNREACHABLE: &str = "unreachable";
 #[derive(Serialize)]
 struct Secrets {
     members: Vec<Member>,
-    /// Every member has the same, in the same order, or none has any.
+    /// True if all members have the same secrets in the same order, or none has any.
     agree: bool,
 }
 
@@ -64,11 +65,11 @@ struct Member {
     also_accepted: Option<String>,
 }
 
-/// Shows the secrets by marks, from which they cannot be found.
+/// Shows each member's secrets as fingerprints, which do not reveal them.
 pub(crate) async fn status(session: &Session) -> Result {
     let status: Status = session.contact().await?.status.into();
     let first = status.members.first().map(|member| &member.secrets);
-    // One that does not answer may have any.
+    // An unreachable member may have any secret.
     let mut members = status.members.iter();
     let agree = members.all(|member| member.state != UNREACHABLE && Some(&member.secrets) == first);
     let members = status.members.into_iter().map(|member| {
@@ -116,7 +117,7 @@ struct Written {
     ends: String,
 }
 
-/// Writes a new identity. No member takes part.
+/// Issues an identity and writes it to a file, without contacting a member.
 pub(crate) fn new_identity(session: &Session, proof: &ProofArgs, args: NewIdentityArgs) -> Result {
     let secret = proof::secret(proof)?.ok_or_else(|| {
         let text = "an identity is made from the cluster's secret: give --secret-file FILE, the file that the members have";

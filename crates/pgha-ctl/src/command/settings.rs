@@ -1,4 +1,4 @@
-//! `pgha-ctl settings`: what the whole cluster has agreed on.
+//! `pgha-ctl settings`: shows and changes the cluster-wide settings.
 
 pub(super) mod file;
 pub(crate) mod sizes;
@@ -22,11 +22,12 @@ use crate::output;
 use crate::proof::by;
 use crate::session::{Answer, Client, Failure, Session, change_failed, is_for_later, too_late};
 
-/// An election is over long before the last try.
+/// Enough attempts to outlast an election.
 const TRIES_MAX: u32 = 10;
 const TRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// A new or upgraded cluster chooses these by itself, so a file that leaves them out does not ask for their defaults.
+/// A new or upgraded cluster chooses these automatically, so omitting them from a file does not
+/// reset them.
 const OF_NEW_CLUSTERS: [&str; 4] = [
     "failover.prefer",
     "proxy.client_addresses",
@@ -70,7 +71,7 @@ pub(crate) async fn set(session: &Session, args: SetArgs) -> Result {
     submit(session, shown, change, permission, args.wait.no_wait).await
 }
 
-/// Sets these as a step of another command, which has asked and prints the result.
+/// Applies settings as a step of another command, which handles confirmation and output.
 pub(super) async fn set_quietly(session: &Session, values: BTreeMap<String, String>) -> Result {
     let (mut client, before) = read(session).await?;
     let unset = Vec::new();
@@ -89,7 +90,7 @@ pub(crate) async fn edit(session: &Session, args: EditArgs) -> Result {
     submit(session, shown, change, permission, args.wait.no_wait).await
 }
 
-/// A connection for the change, and the settings before it.
+/// Returns a connection for the change, and the current settings.
 async fn read(session: &Session) -> Result<(Client, Settings)> {
     let mut client = session.contact().await?.client;
     let request = v1::SettingsRequest::default();
@@ -99,7 +100,8 @@ async fn read(session: &Session) -> Result<(Client, Settings)> {
     Ok((client, settings.into_inner()))
 }
 
-/// Submits the change for the version that was shown, so that it undoes no other change in between.
+/// Submits the change against the version that was shown, so that it cannot undo a concurrent
+/// change.
 async fn submit(
     session: &Session,
     (mut client, before): (Client, Settings),
@@ -126,8 +128,8 @@ async fn submit(
     session.print(&after, |after| done(&before, after, &change))
 }
 
-/// Submits the change anew while the member answers that it changed nothing, which a member of release 0.1.0 does when
-/// the Raft lead moves. The version in the request keeps the change from being made twice.
+/// Retries while the member replies that it changed nothing, as release 0.1.0 does when Raft
+/// leadership moves. The version in the request prevents applying the change twice.
 async fn set_by_leader(client: &mut Client, request: &v1::SetSettingsRequest) -> Answer<Settings> {
     let mut tries = 1;
     loop {
@@ -140,7 +142,7 @@ async fn set_by_leader(client: &mut Client, request: &v1::SetSettingsRequest) ->
     }
 }
 
-/// What the user made of the text in the editor.
+/// Parses the text that the user saved in the editor.
 fn parse(text: &str) -> Result<BTreeMap<String, String>> {
     let refused = |why| CtlError::Usage(format!("{why}; nothing was changed"));
     file::parse(text).map_err(refused)
@@ -218,7 +220,7 @@ fn text(settings: &Settings) -> String {
     format!("{table}version {version}\n{own}{pending}{sizes}")
 }
 
-/// What members have in their own configurations.
+/// Formats the parameters that members set in their local configuration.
 fn own(settings: &Settings) -> String {
     let mut text = String::new();
     for own in &settings.own_parameters {
@@ -282,7 +284,8 @@ pub(crate) async fn apply(session: &Session, args: ApplyArgs) -> Result {
     submit(session, shown, change, permission, args.wait.no_wait).await
 }
 
-/// Sets these and leaves the others alone; no value stands for the default. Returns a line for each change.
+/// Sets the given keys and leaves the others alone; `None` resets one to its default. Returns a
+/// line for each change.
 pub(super) async fn merge(
     session: &Session,
     wanted: &BTreeMap<String, Option<String>>,
@@ -319,7 +322,7 @@ pub(super) async fn merge(
     Ok(change.items().map(line).collect())
 }
 
-/// Has the cluster check the change, and its members try it. Returns the parameters that need a restart.
+/// Validates the change on the cluster and its members. Returns the parameters that need a restart.
 async fn attempt(
     session: &Session,
     client: &mut Client,
@@ -387,7 +390,7 @@ fn past(entries: &[SettingsEntry]) -> String {
                     "version {version}: PostgreSQL did not start with {key} = {from}: {why}\n"
                 );
             }
-            // The rows of one entry have its beginning once.
+            // Only an entry's first row shows its version, time and author.
             let begin = std::mem::take(&mut of_entry);
             rows.push(
                 begin

@@ -1,4 +1,5 @@
-//! `pgha-ctl demote-cluster` and `promote-cluster`: a whole cluster follows another one, and takes its place.
+//! `pgha-ctl demote-cluster` and `promote-cluster`: makes the cluster a standby of another one, or
+//! promotes it.
 
 use pgha_proto::v1;
 use pgha_proto::v1::order_request::Change as Wanted;
@@ -46,7 +47,8 @@ pub(crate) async fn promote(session: &Session, args: PromoteArgs) -> Result {
     done(session, format!("{primary}; {text}"))
 }
 
-/// Shows what would be so, and then orders it. Returns what is so, unless that was only a question.
+/// Shows the expected result, asks for confirmation, and submits the change. Returns the result, or
+/// `None` in a dry run.
 async fn look_first(
     session: &Session,
     wanted: Wanted,

@@ -1,4 +1,4 @@
-//! `pgha-ctl status`: what to see first at three in the morning.
+//! `pgha-ctl status`: the cluster's members, roles, lag and problems.
 
 use std::fmt::Write;
 
@@ -15,19 +15,19 @@ use crate::session::Session;
 
 /// The output mentions the age of an answer that is older than this.
 const STALE_MS_MAX: u64 = 3000;
-/// The version of a member that reports none, as the first release did not.
+/// The version assumed for a member that reports none, like the first release.
 const FIRST_RELEASE: &str = "0.1.0";
 
 pub(crate) async fn run(session: &Session) -> Result {
     session.print(&ask(session).await?, text)
 }
 
-/// The view of a member that sees a quorum, where there is one.
+/// Fetches the status, preferably from a member that sees a quorum.
 pub(crate) async fn ask(session: &Session) -> Result<Status> {
     Ok(session.contact().await?.status.into())
 }
 
-/// Header, table of members, and why things are as they are.
+/// Formats the header, the member table and the explanations.
 pub(crate) fn text(status: &Status) -> String {
     let mut text = header(status);
     text.push_str("\n\n");
@@ -159,7 +159,7 @@ fn addresses(member: &Member) -> String {
     text
 }
 
-/// What is not as it should be.
+/// Returns one sentence for each current problem.
 pub(super) fn troubles(status: &Status) -> Vec<String> {
     let good =
         commits(status).filter(|_| status.sync.keeps_commits && status.sync.unconfirmed == 0);
@@ -174,7 +174,7 @@ pub(super) fn troubles(status: &Status) -> Vec<String> {
     sentences
 }
 
-/// What members have found to need people. What several have in common stands once.
+/// Returns the members' findings. Identical ones appear once, with all their members.
 fn by_trouble(status: &Status) -> Vec<(String, &Trouble)> {
     let mut found: Vec<(String, &Trouble)> = Vec::new();
     for member in &status.members {
@@ -190,7 +190,7 @@ fn by_trouble(status: &Status) -> Vec<(String, &Trouble)> {
     found
 }
 
-/// Why, and what to do: of the cluster, then of each member.
+/// Returns explanations and hints: for the cluster, then for each member.
 fn sentences(status: &Status) -> Vec<String> {
     let mut sentences = Vec::new();
     let of_cluster = match (&status.reason, status.quorum) {
@@ -199,7 +199,7 @@ fn sentences(status: &Status) -> Vec<String> {
     };
     let detail = status.detail.as_deref();
     sentences.extend(sentence(&status.cluster, of_cluster, detail));
-    // The sentence of the cluster has said this already.
+    // Skip a member whose reason repeats the cluster's.
     let is_known = |member: &Member| {
         of_cluster.is_some()
             && member.reason.as_deref() == of_cluster
@@ -235,7 +235,7 @@ pub(super) fn versions(status: &Status) -> Option<String> {
     let answers = status.members.iter().filter(|member| answers(member));
     let runs: Vec<(&str, &str)> = answers.map(|m| (m.name.as_str(), version(m))).collect();
     let differ = runs.iter().any(|(_, version)| *version != runs[0].1);
-    // A member of the first release passes no version on.
+    // A member of the first release does not report the others' versions.
     let runs = runs
         .iter()
         .map(|(name, version)| format!("{name} runs {version}"));
@@ -251,7 +251,7 @@ pub(super) fn version(member: &Member) -> &str {
     member.version.as_deref().unwrap_or(FIRST_RELEASE)
 }
 
-/// What commits wait for, and what a failover would cost, where the cluster is to lose none.
+/// With synchronous replication, describes what commits wait for and what a failover could lose.
 fn commits(status: &Status) -> Option<String> {
     let (cluster, sync) = (&status.cluster, &status.sync);
     if matches!(sync.mode.as_str(), "" | "async") {
@@ -288,7 +288,7 @@ fn commits(status: &Status) -> Option<String> {
     ))
 }
 
-/// What takes effect when PostgreSQL of the member starts the next time.
+/// Describes the changes that take effect when the member's PostgreSQL restarts.
 fn waiting(member: &Member) -> Option<String> {
     let values = member.restart_values.iter();
     let values = values.map(|(name, value)| {
@@ -319,7 +319,7 @@ fn warnings(member: &Member) -> impl Iterator<Item = String> {
 }
 
 fn sentence(who: &str, reason: Option<&str>, detail: Option<&str>) -> Option<String> {
-    // A newer member may know a reason that this program does not.
+    // A newer member may report a reason that this client does not know.
     let meaning = |code: &str| match Reason::ALL.iter().find(|reason| reason.code() == code) {
         Some(reason) => format!("{code}: {}", reason.sentence()),
         None => code.to_owned(),

@@ -20,19 +20,19 @@ use crate::session::{Contact, Session};
 use picture::{Picture, Transactions};
 use screen::Screen;
 
-/// What the members told at one moment.
+/// The data from one poll of the members.
 #[derive(Clone, Debug)]
 struct Look {
     at: Instant,
     status: Status,
     last_change: Option<HistoryEntry>,
-    /// Of each member whose HTTP port answers.
+    /// The metrics of each member whose HTTP port answers.
     metrics: BTreeMap<String, Metrics>,
-    /// Of the primary.
+    /// The primary's transaction count and rate.
     transactions: Option<Transactions>,
 }
 
-/// Ends by `q` or a signal, or when the output has no reader any more.
+/// Runs until `q`, a signal, or the output is closed.
 pub(crate) async fn run(session: &Session, interval: Duration) -> Result {
     let screen = match session.output {
         Output::Table => Screen::open()?,
@@ -48,7 +48,7 @@ pub(crate) async fn run(session: &Session, interval: Duration) -> Result {
     }
 }
 
-/// One picture after the other, for a program or a file.
+/// Prints one snapshot after another, for a pipe or a file.
 async fn print(given: &Session, interval: Duration) -> Result {
     let mut looks = Looks::new(given);
     let text = |picture: &Picture| draw::text(picture, None) + "\n";
@@ -71,7 +71,7 @@ async fn draw(given: &Session, screen: &mut Screen, interval: Duration) -> Resul
                 last = Some(picture);
                 None
             }
-            // The last picture stays, with what has come between.
+            // Keep the last snapshot on screen, with the error.
             Err(error) => Some(error.to_string()),
         };
         loop {
@@ -84,7 +84,7 @@ async fn draw(given: &Session, screen: &mut Screen, interval: Duration) -> Resul
     }
 }
 
-/// Looks at the cluster by any member that answers.
+/// Polls the cluster through any member that answers.
 struct Looks {
     given: Session,
     session: Session,
@@ -105,7 +105,7 @@ impl Looks {
         self.session = self.given.beyond(&contact);
         let last_change = last_change(&contact, &self.session).await?;
         let status = Status::from(contact.status);
-        // The host of a member that is away may not even refuse a connection, and the view would stand still.
+        // Skip unreachable members: connecting to their hosts may hang and freeze the view.
         let living = status.members.iter();
         let living = living.filter(|member| member.state != "unreachable");
         let metrics = metrics(living).await;
@@ -137,7 +137,7 @@ async fn last_change(contact: &Contact, session: &Session) -> Result<Option<Hist
     Ok(history.entries.pop())
 }
 
-/// What each member's HTTP port answers, by the name of the member.
+/// Fetches each member's metrics, keyed by member name.
 pub(super) async fn metrics(
     members: impl IntoIterator<Item = &Member>,
 ) -> BTreeMap<String, Result<Metrics, String>> {

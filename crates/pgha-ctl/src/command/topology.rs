@@ -16,7 +16,7 @@ const SOURCE: &str = "source";
 #[derive(Debug, PartialEq, Serialize)]
 struct Topology {
     cluster: String,
-    /// Those that stream from no other one, each with those that stream from it.
+    /// The roots of the replication trees.
     members: Vec<Node>,
 }
 
@@ -36,7 +36,7 @@ pub(crate) async fn run(session: &Session) -> Result {
     session.print(&Topology::from(status), text)
 }
 
-/// As text, for a report.
+/// Renders the topology as text, for the bug report bundle.
 pub(super) fn of(status: v1::StatusReply) -> String {
     text(&status.into())
 }
@@ -48,7 +48,7 @@ impl From<v1::StatusReply> for Topology {
     fn from(status: v1::StatusReply) -> Self {
         let mut loose = Loose::new();
         for mut member in status.members {
-            // A member of an older release does not tell its upstream, and streams from the primary.
+            // A member of an older release reports no upstream, and streams from the primary.
             let streams = member.state == "streaming";
             let upstream = member.upstream.take();
             let upstream = upstream.or_else(|| status.primary.clone().filter(|_| streams));
@@ -56,7 +56,7 @@ impl From<v1::StatusReply> for Topology {
         }
         let names: Vec<String> = loose.keys().cloned().collect();
         let upstreams = loose.values().filter_map(|(upstream, _)| upstream.clone());
-        // A name has no colon. One that is unknown is that of a member that has just been taken out.
+        // Member names have no colon. An unknown name belongs to a member that was just removed.
         let sources: BTreeSet<String> = upstreams.filter(|name| name.contains(':')).collect();
         let mut members: Vec<Node> = sources
             .into_iter()
@@ -125,7 +125,7 @@ fn text(topology: &Topology) -> String {
     output::of(&["MEMBER", "ROLE", "STATE", "LAG", "SITE"], rows)
 }
 
-/// In ASCII, so that it survives whatever it is pasted into.
+/// Draws the branches in ASCII, so that they can be pasted anywhere.
 fn branches(before: &str, nodes: &[Node], rows: &mut Vec<Vec<String>>) {
     for (at, node) in nodes.iter().enumerate() {
         let is_last = at + 1 == nodes.len();
@@ -182,7 +182,7 @@ mod tests {
             member("n3", "replica", Some("n2")),
             east,
             member("n5", "replica", Some("n3")),
-            // Of an older release.
+            // A member of an older release.
             member("n6", "replica", None),
         ];
         let wanted = "\
@@ -219,7 +219,7 @@ n1           witness  running    -        -
         assert_eq!(drawn.lines().count(), 3, "{drawn}");
     }
 
-    /// The columns have the width that they need.
+    /// Splits a table into cells, ignoring column widths.
     fn squeezed(text: &str) -> Vec<Vec<&str>> {
         let lines = text.lines();
         lines

@@ -1,4 +1,5 @@
-//! `pgha-ctl upgrade --check`: whether the next member can get the new version, and which one that is.
+//! `pgha-ctl upgrade --check`: guides the rollout of a new pgha version. Reports which member is
+//! next, and whether it can be upgraded now.
 
 use std::cmp::Ordering;
 
@@ -24,8 +25,8 @@ pub(crate) async fn run(session: &Session) -> Result {
     Ok(())
 }
 
-/// The status from a member that knows which versions the others run. Release 0.1.0 does not: by what it says, a member
-/// that was replaced already would be the next one for ever. So the members that it names are asked as well.
+/// Fetches the status from a member that knows the others' versions. Release 0.1.0 does not, and
+/// would keep naming an upgraded member as next, so the members that it lists are queried too.
 async fn ask(session: &Session) -> Result<Status> {
     let status = status::ask(session).await?;
     if status.feature_level.is_some() || !status.quorum {
@@ -53,7 +54,8 @@ fn rollout(status: &Status, own: &str) -> Rollout {
     let target = target.unwrap_or(own).to_owned();
     let is_behind = |version: &str| order(version, &target) == Ordering::Less;
     let is_old = |member: &&Runs| member.version.as_deref().is_some_and(is_behind);
-    // To replace the Raft leader costs an election, and to replace the primary a handover: both come late.
+    // Replacing the Raft leader costs an election, and replacing the primary a handover, so both
+    // come last.
     let cost = |member: &&Runs| {
         let is = |name: &Option<String>| name.as_ref() == Some(&member.name);
         (is(&status.primary), is(&status.raft.leader))
@@ -74,8 +76,8 @@ fn rollout(status: &Status, own: &str) -> Rollout {
     }
 }
 
-/// What prevents the replacement of the next member. That member is away for a moment, so nothing else may be
-/// missing.
+/// Returns what prevents upgrading the next member. It will be down briefly, so everything else
+/// must be healthy.
 fn obstacles(status: &Status) -> Vec<String> {
     let mut obstacles = Vec::new();
     if !status.quorum {
@@ -92,7 +94,7 @@ fn obstacles(status: &Status) -> Vec<String> {
         } else if !status.raft.voters.contains(name) {
             obstacles.push(format!("{name} has no vote yet"));
         } else if member.supports_primary == Some(false) {
-            // With another voter away the primary would lose its lease.
+            // With another voter down, the primary would lose its lease.
             obstacles.push(format!(
                 "{name} has just started, and does not support the primary yet"
             ));
@@ -101,8 +103,8 @@ fn obstacles(status: &Status) -> Vec<String> {
     obstacles
 }
 
-/// `0.10.2` is above `0.9.3`, and a release above its candidates: a member that was left with `0.2.0-rc1` has to get
-/// `0.2.0` still. What cannot be read is below everything.
+/// Compares by SemVer precedence: `0.10.2` is above `0.9.3`, and a member on `0.2.0-rc1` still
+/// needs `0.2.0`. An unparsable version sorts lowest.
 fn order(left: &str, right: &str) -> Ordering {
     match (Version::parse(left), Version::parse(right)) {
         (Ok(left), Ok(right)) => left.cmp_precedence(&right),
@@ -110,8 +112,8 @@ fn order(left: &str, right: &str) -> Ordering {
     }
 }
 
-/// The way on where a member stays away. Nobody can be taken out before the feature level has risen, and that waits for
-/// every member.
+/// Explains how to replace unreachable members. They cannot be removed until the feature level
+/// rises, which waits for every member.
 fn replacements(status: &Status) -> String {
     let away = status.members.iter().filter(|member| !answers(member));
     let lines = away.map(|member| {
@@ -210,9 +212,10 @@ mod tests {
     #[test]
     fn the_newest_version_that_is_known_is_the_target() {
         for (versions, own, target) in [
-            // An older command line does not turn a rollout round.
+            // An older `pgha-ctl` does not reverse a rollout.
             (["0.9.1", "0.10.0-rc1", "0.9.1"], "0.9.1", "0.10.0-rc1"),
-            // A member was left with a candidate. All their numbers are equal: by these alone the rollout would be done.
+            // A member still runs a release candidate. By the version numbers alone the rollout
+            // would be done.
             (["0.2.0", "0.2.0", "0.2.0-rc1"], "0.2.0-rc2", "0.2.0"),
         ] {
             let rollout = rollout(&status(versions.map(Some)), own);
@@ -242,7 +245,7 @@ mod tests {
         assert!(!rollout.done);
     }
 
-    /// Without it the upgrade would never end: nobody can be taken out before it has.
+    /// Otherwise the rollout could never finish, because no member can be removed until it has.
     #[test]
     fn the_place_of_a_host_that_is_lost_can_be_taken() {
         let mut status = status([None, None, Some("0.2.0")]);

@@ -1,4 +1,4 @@
-//! `pgha-ctl wait`: for scripts that go on once the cluster is as they need it.
+//! `pgha-ctl wait`: blocks a script until the cluster reaches the state that it needs.
 
 use std::time::Duration;
 
@@ -17,9 +17,9 @@ use crate::session::{Session, change_failed, too_late};
 
 /// Time between two requests.
 const POLL: Duration = Duration::from_millis(250);
-/// What is missing is shown after this long.
+/// How long to wait before printing what is missing.
 const SHOWN_AFTER: Duration = Duration::from_secs(2);
-/// A new member that was started before this command joins within this.
+/// How long to wait for an admitted member to join, in case it was just started.
 const JOINS_WITHIN: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(session: &Session, args: &WaitForArgs) -> Result {
@@ -58,7 +58,7 @@ pub(crate) async fn run(session: &Session, args: &WaitForArgs) -> Result {
     }
 }
 
-/// The status after all that was ordered before, and what is still on its way.
+/// Fetches a status that reflects all earlier operations, and lists those still in progress.
 async fn settled(session: &Session) -> Result<(Status, Vec<v1::Awaited>), CtlError> {
     let contact = session.contact().await?;
     let mut client = contact.operate().await?;
@@ -77,7 +77,7 @@ async fn settled(session: &Session) -> Result<(Status, Vec<v1::Awaited>), CtlErr
     }
 }
 
-/// What was ordered and is not so yet.
+/// Describes the first operation that has not taken effect yet.
 fn awaited(status: &Status, awaits: &[v1::Awaited], goal: Goal) -> Option<String> {
     let counts = |member: &String| goal == Goal::Healthy || status.primary.as_ref() == Some(member);
     let mut counting = awaits
@@ -90,13 +90,13 @@ fn awaited(status: &Status, awaits: &[v1::Awaited], goal: Goal) -> Option<String
     })
 }
 
-/// A name under which a new member may join, and has not yet.
+/// Describes an admitted member that has not joined yet.
 fn joining(status: &Status, goal: Goal) -> Option<String> {
     let name = status.admitted.first().filter(|_| goal == Goal::Healthy)?;
     Some(format!("{name} has not joined yet"))
 }
 
-/// Looks at the cluster until nothing is missing any more.
+/// Polls the status until the callback reports nothing missing.
 pub(super) async fn until(
     session: &Session,
     within: Duration,
@@ -115,7 +115,7 @@ pub(super) async fn until(
     }
 }
 
-/// Waits for a primary, and says which it is.
+/// Waits for a primary, and returns a sentence that names it.
 pub(super) async fn for_primary(session: &Session) -> Result<String> {
     let missing = |status: &Status| match &status.primary {
         Some(_) => None,
@@ -139,7 +139,8 @@ pub(super) async fn for_replica(session: &Session, name: &str, within: Duration)
     until(session, within, missing).await.map(drop)
 }
 
-/// Waits until these members have replayed what the primary wrote as it began an epoch after `before`.
+/// Waits until these members have replayed what the primary wrote as it began an epoch after
+/// `before`.
 pub(super) async fn for_replay(
     session: &Session,
     before: Option<u64>,
@@ -164,7 +165,7 @@ pub(super) async fn for_replay(
     until(session, within, missing).await.map(drop)
 }
 
-/// The first thing that keeps the cluster from what is waited for.
+/// Returns the first condition of the goal that the cluster does not meet.
 fn missing(status: &Status, args: &WaitForArgs) -> Result<Option<String>> {
     if let Some(unknown) = args
         .not
@@ -205,7 +206,8 @@ fn missing(status: &Status, args: &WaitForArgs) -> Result<Option<String>> {
     Ok(unwell.chain(voteless).next())
 }
 
-/// A member that is to vote and does not yet. Others go on without a vote, so that the number of voters is odd.
+/// Returns a learner that is due to become a voter. Others remain learners, to keep the number of
+/// voters odd.
 fn awaits_vote(status: &Status) -> Option<&String> {
     let (voters, learners) = (&status.raft.voters, &status.raft.learners);
     let all_vote = status.feature_level < Some(Level::SECOND.0);

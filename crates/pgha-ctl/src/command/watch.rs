@@ -1,4 +1,4 @@
-//! `pgha-ctl status --watch`: shown again whenever something changed.
+//! `pgha-ctl status --watch`: prints the status whenever it changes.
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::error::Result;
 use crate::output::{has_reader, note};
 use crate::session::Session;
 
-/// How often a member is asked.
+/// How often the status is polled.
 pub(super) const POLL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(session: &Session) -> Result {
@@ -28,8 +28,8 @@ pub(crate) async fn run(session: &Session) -> Result {
     .await
 }
 
-/// Looks at the cluster again and again, and shows what was found, and whether that is the first time after a loss. Ends
-/// when the output has no reader any more, or by a signal.
+/// Polls the cluster and passes each result to `show`, with a flag for the first success after an
+/// error. Runs until the output is closed or a signal arrives.
 pub(super) async fn repeat<T>(
     pause: Duration,
     mut look: impl AsyncFnMut() -> Result<T>,
@@ -42,7 +42,7 @@ pub(super) async fn repeat<T>(
         match look().await {
             Ok(found) => show(found, lost.take().is_some())?,
             Err(error) => {
-                // Each kind of loss once, not every second.
+                // Print each distinct error once, not every second.
                 let why = error.to_string();
                 if lost.as_ref() != Some(&why) {
                     note(&format!("pgha-ctl: {why}"));
@@ -54,14 +54,14 @@ pub(super) async fn repeat<T>(
     Ok(())
 }
 
-/// Counts from the last one, where the answers took longer.
+/// Returns an interval that does not catch up on ticks missed during a slow poll.
 pub(super) fn ticks(pause: Duration) -> Interval {
     let mut ticks = tokio::time::interval(pause);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
 }
 
-/// The age of the view alone is no change.
+/// Compares two statuses, ignoring their age.
 fn differs(shown: &Status, status: &Status) -> bool {
     let aged = Status {
         stale_ms: shown.stale_ms,
@@ -78,11 +78,11 @@ fn frame(status: &Status, first: bool) -> String {
     }
 }
 
-/// Overwrites what stands there line by line: clearing the screen first would flicker.
+/// Overwrites the screen line by line, because clearing it first would flicker.
 pub(super) fn redraw(text: &str, first: bool) -> String {
     const CLEAR: &str = "\x1b[2J";
     const HOME: &str = "\x1b[H";
-    // A terminal that hands on each key does not return to the first column by itself.
+    // A terminal in raw mode needs an explicit carriage return.
     const CLEAR_LINE: &str = "\x1b[K\r\n";
     const CLEAR_BELOW: &str = "\x1b[J";
     let clear = if first { CLEAR } else { "" };

@@ -1,4 +1,4 @@
-//! What is passed on to others has no secret in it.
+//! Tests that the bug report bundle contains no secrets.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -9,7 +9,7 @@ use pgha_proto::v1;
 
 use crate::fake::{Fake, run};
 
-/// Stands in every place where an operator may have left a secret.
+/// Planted wherever an operator may have left a secret.
 const CANARY: &str = "canary4711";
 const METRICS: &str = "pgha_proxy_sessions_now 7\n";
 

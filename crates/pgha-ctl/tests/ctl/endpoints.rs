@@ -1,4 +1,4 @@
-//! Any member will do.
+//! Tests the choice of endpoint and the fallback to other members.
 
 use crate::fake::{
     DEADLINE, Ended, Fake, closed_port, ctl, ended, lines, next, run, without_quorum,
@@ -48,7 +48,7 @@ async fn a_member_with_a_quorum_is_preferred() {
     assert_eq!(answered_by(&ended), "n2");
 }
 
-/// It would tell of the time before it was cut off as if that were now.
+/// A member without a quorum would report stale state as current.
 #[tokio::test]
 async fn a_question_goes_to_a_member_with_a_quorum_first() {
     let mut lost = named("n1");
@@ -93,7 +93,7 @@ fn of_both_releases() -> Fake {
     fake
 }
 
-/// It would name n3 for ever, which was upgraded already.
+/// A 0.1.0 member would keep naming n3, which is already upgraded.
 #[tokio::test]
 async fn what_is_upgraded_next_is_judged_by_a_member_that_knows_the_versions() {
     let old = of_first_release(&of_both_releases().serve().await);

@@ -1,4 +1,4 @@
-//! The exit codes are what scripts act on: each one from its real cause.
+//! Tests each exit code by provoking its real cause. Scripts depend on them.
 
 use std::time::{Duration, Instant};
 
@@ -90,7 +90,8 @@ async fn without_a_terminal_and_without_yes_nothing_is_sent() {
     assert_eq!(fake.seen(), Vec::<String>::new());
 }
 
-/// Members of two versions refuse these orders. The primary would have handed over before that, for nothing.
+/// A mixed-version cluster refuses these operations, so the switchover before them would be
+/// pointless.
 #[tokio::test]
 async fn an_order_that_the_cluster_does_not_know_yet_moves_no_primary() {
     let fake = Fake::new();
@@ -102,7 +103,7 @@ async fn an_order_that_the_cluster_does_not_know_yet_moves_no_primary() {
     assert_eq!(fake.seen(), Vec::<String>::new());
 }
 
-/// A member answers so that does not know what it is asked for.
+/// A member replies `Unimplemented` to a call that it does not know.
 #[tokio::test]
 async fn an_older_member_that_does_not_know_an_order_is_named_as_the_cause() {
     let ended = Fake::new().run(&["events"], 1).await;
@@ -122,7 +123,7 @@ async fn nobody_reachable_is_3_and_names_each_endpoint() {
 
 #[tokio::test]
 async fn a_member_that_accepts_and_says_nothing_counts_as_unreachable() {
-    // The kernel accepts for it, as for a frozen process.
+    // The kernel completes the connection, as it does for a frozen process.
     let frozen = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = frozen.local_addr().expect("bound").to_string();
     run(&address, &["status", "--timeout", "500ms"], 3).await;
@@ -185,7 +186,8 @@ async fn a_restart_in_place_can_be_left_and_is_asked_for_first() {
     assert!(is_asked, "{seen}");
 }
 
-/// The primary comes first, as replicas write what it had at its last checkpoint. One that fails keeps no other from it.
+/// The primary goes first, because replicas flush up to its last checkpoint. A failure on one
+/// member does not stop the others.
 #[tokio::test]
 async fn work_is_done_by_one_member_or_all() {
     let done = Change::Outcome(Vec::new(), Kind::Done, "it is done");

@@ -1,4 +1,4 @@
-//! Commands that go on until the user leaves.
+//! Tests the commands that run until the user quits.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -26,7 +26,7 @@ async fn ends_well(mut child: Child) {
     assert!(status.expect("ends").expect("waited for").success());
 }
 
-/// The second member has not applied the last order yet when it takes over, and then gets another one.
+/// The second member takes over before it has applied the last event, and then receives another.
 #[tokio::test]
 async fn orders_are_followed_across_a_failover() {
     let (first, second) = (Fake::new(), Fake::new());
@@ -49,12 +49,12 @@ async fn orders_are_followed_across_a_failover() {
     answers.expect("in time").expect("serving");
     *second.events.lock() = vec![event(1, "one"), event(2, "two"), event(3, "three")];
     assert_eq!(next(&mut lines).await, "2026-12-22T10:00:03Z  ann  three");
-    // Nothing more is written, and still it ends.
+    // The command exits on a closed pipe even with nothing to write.
     drop(lines);
     ends_well(child).await;
 }
 
-/// Names no other member, whose address would be that of a stranger.
+/// A status without members, so that the client does not contact their made-up addresses.
 fn lonely() -> v1::StatusReply {
     v1::StatusReply {
         members: Vec::new(),

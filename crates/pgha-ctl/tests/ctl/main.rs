@@ -1,4 +1,5 @@
-//! The real program against members that answer by script. One test program, as each is linked anew.
+//! Runs the real binary against scripted fake members. All tests share one test binary, to save
+//! link time.
 
 mod bundle;
 mod endpoints;

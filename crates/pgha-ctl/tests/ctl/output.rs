@@ -1,8 +1,8 @@
-//! Names and order of fields are a contract; so is what people read.
+//! Tests the output. Field names and their order are a contract, and so is the human-readable text.
 
 use crate::fake::{Fake, ctl, ended, run, without_quorum};
 
-/// Compares with the reviewed text; `PGHA_UPDATE_GOLDEN=1` writes it anew, to be reviewed as a diff.
+/// Compares with a golden file. `PGHA_UPDATE_GOLDEN=1` rewrites it, for review as a diff.
 fn golden(name: &str, text: &str) {
     let path = format!("{}/tests/ctl/golden/{name}", env!("CARGO_MANIFEST_DIR"));
     if std::env::var_os("PGHA_UPDATE_GOLDEN").is_some() {
@@ -57,7 +57,7 @@ async fn status_for_people() {
     golden("status_no_quorum.txt", &out(fake, &["status"]).await);
 }
 
-/// In whatever order a member writes them, and with others that this program does not know.
+/// Facts may come in any order, and include keys that this client does not know.
 #[tokio::test]
 async fn what_a_member_says_of_itself_is_shown_as_it_is() {
     let mut fake = Fake::new();

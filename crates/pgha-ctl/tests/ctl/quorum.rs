@@ -1,4 +1,4 @@
-//! The way on with one member: what is shown, what is asked for, and that nothing is sent before.
+//! Tests quorum recovery: its output, its confirmation, and that nothing is sent before that.
 
 use std::fs::File;
 use std::io::Write;
@@ -30,7 +30,8 @@ async fn shows_what_the_member_has_and_what_is_lost_with_the_others() {
     assert_eq!(value["obstacle"], serde_json::Value::Null);
 }
 
-/// Positions on two timelines are not to be compared: it has more bytes, and lacks all that was served.
+/// Positions on different timelines are not comparable: this member has a higher LSN, yet lacks
+/// everything since the fork.
 #[tokio::test]
 async fn data_that_left_the_line_lacks_what_came_after() {
     let mut fake = lost();
@@ -59,7 +60,7 @@ async fn recovers_and_waits_until_the_member_is_primary() {
     }
 }
 
-/// Of the other there is no quorum that could serve writes.
+/// The one lost member cannot form a quorum that serves writes.
 #[tokio::test]
 async fn the_last_of_two_is_told_of_one() {
     let mut fake = lost();
@@ -69,7 +70,7 @@ async fn the_last_of_two_is_told_of_one() {
     assert_eq!(ended.err, include_str!("golden/recover_of_two.txt"));
 }
 
-/// Five, of which one more answers: no quorum, and not lost.
+/// A cluster of five in which a second member is reachable, which is still no quorum.
 fn with_one_more(timeline: u32, end_of_wal: u64) -> Fake {
     let mut fake = lost();
     let there = QuorumMember {
@@ -131,7 +132,7 @@ async fn whoever_answers_with_less_data_is_not_called_lost() {
     let accepted = [&RECOVER[..], &["--allow-data-loss"]].concat();
     let ended = run(&member, &accepted, 0).await;
     assert!(ended.err.contains(unknown), "{ended:?}");
-    // A new host in the place of one that was lost.
+    // A new host that replaces a lost one.
     fake.quorum.members[1].answer = Some("nothing of generation 0".into());
     fake.run(&RECOVER, 0).await;
 }
@@ -158,7 +159,7 @@ async fn without_the_right_confirmation_nothing_is_sent() {
     assert_eq!(fake.seen(), Vec::<String>::new());
 }
 
-/// Somebody types that on a terminal.
+/// Runs `quorum recover` on a terminal, and types `line` at the prompt.
 async fn typed(endpoints: &str, line: &str, code: i32) -> Ended {
     let terminal = openpty(None, None).expect("a terminal");
     let mut keyboard = File::from(terminal.master);
@@ -188,7 +189,7 @@ async fn on_a_terminal_the_members_name_has_to_be_typed() {
     assert_eq!(fake.seen().len(), 1);
 }
 
-/// Who had more data was silent when the operator was asked, and answers when he has typed.
+/// The member with more data is unreachable at the prompt, and back once the operator has typed.
 #[tokio::test]
 async fn whoever_comes_back_while_the_operator_types_is_not_given_up() {
     let fake = with_one_more(3, 0x0500_2148);

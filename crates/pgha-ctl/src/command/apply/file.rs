@@ -1,4 +1,4 @@
-//! The file of `pgha-ctl apply`. The primary judges what it says of roles and databases.
+//! Parses the file of `pgha-ctl apply`. The primary validates its roles and databases.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,7 +25,7 @@ const BOOLEANS: [&str; 8] = [
 /// Aliases can expand a file beyond the 4 MiB of a gRPC message.
 const OBJECTS_BYTES_MAX: usize = 3 << 20;
 
-/// No value stands for the default.
+/// Keys with their values; `None` means the default.
 pub(super) type Pairs = BTreeMap<String, Option<String>>;
 
 /// What a file asks for, with the passwords that it refers to.
@@ -33,7 +33,7 @@ pub(super) type Pairs = BTreeMap<String, Option<String>>;
 pub(super) struct Wanted {
     pub(super) settings: Pairs,
     pub(super) tags: BTreeMap<String, Pairs>,
-    /// As `Objects.Apply` takes them.
+    /// Roles and databases as JSON for `Objects.Apply`.
     pub(super) objects: Option<String>,
 }
 
@@ -105,7 +105,7 @@ fn entries(place: &str, value: Node) -> Result<Vec<(String, Node)>, String> {
     }
 }
 
-/// Nested keys get dots between them.
+/// Flattens a mapping, joining nested keys with dots.
 fn pairs(
     place: &str,
     value: Node,

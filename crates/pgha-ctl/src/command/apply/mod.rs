@@ -1,4 +1,4 @@
-//! `pgha-ctl apply`: makes settings, tags, roles and databases as a file says.
+//! `pgha-ctl apply`: reconciles settings, tags, roles and databases with a declarative file.
 
 mod file;
 
@@ -47,7 +47,7 @@ pub(crate) async fn run(session: &Session, args: &FileArgs) -> Result {
         let done = async {
             let wanted = file::read(&args.file)?;
             if applied.as_ref() != Some(&wanted) {
-                // After a failure halfway the former file has to be applied again too.
+                // After a partial failure, even the previous file has to be applied again.
                 applied = None;
                 match apply(session, &wanted, permission, false).await {
                     // Another attempt would only print the same differences.
@@ -197,7 +197,7 @@ async fn tags(session: &Session, name: &str, wanted: &Pairs, dry_run: bool) -> R
     let members = status::ask(session).await?.members;
     let has = members.into_iter().find(|member| member.name == name);
     let has = has.ok_or_else(|| refused("the cluster has no such member".to_owned()))?;
-    // The core's own rules say whether `90min` is another value than `5400s`.
+    // Compare with the core's parser, so that `90min` equals `5400s`.
     let mut member = Member {
         kind: MemberKind::Data,
         raft_id: RaftId::default(),

@@ -1,4 +1,4 @@
-//! Asks the members for what goes into the archive. What one of them does not tell keeps nothing else out.
+//! Collects the bundle's contents from the members. One failed request does not prevent the others.
 
 use std::fmt::Write;
 
@@ -14,14 +14,14 @@ use crate::error::Result;
 use crate::output::json_text;
 use crate::session::{Contact, Session, greet};
 
-/// The last changes of primary, of which each one has a page of what the Raft leader saw.
+/// How many recent changes of primary are explained, with a page each.
 const EXPLAINED_MAX: usize = 20;
 
 #[derive(Default)]
 pub(super) struct Collected {
     pub(super) parts: Vec<Part>,
     pub(super) missing: Vec<String>,
-    /// Of the programs of all members.
+    /// The pgha version of each member.
     pub(super) versions: String,
     mask: Mask,
 }
@@ -32,7 +32,7 @@ impl Collected {
     }
 
     fn add_json<T: Serialize>(&mut self, name: &str, what: &str, value: &T) {
-        // Masked before it is written: afterwards a quote in a password has a backslash.
+        // Mask before serializing, which would escape quotes in a password.
         let written = serde_json::to_value(value).map_err(|error| error.to_string());
         let text = written.and_then(|mut value| {
             self.mask.json(&mut value);
@@ -49,7 +49,7 @@ impl Collected {
         self.missing.push(text);
     }
 
-    /// The value, if a member told it.
+    /// Returns the value, or records the item as missing.
     fn told<T>(&mut self, what: &str, answer: Result<T>) -> Option<T> {
         let answer = answer.map_err(|error| self.lacks(what, &error.to_string()));
         answer.ok()
@@ -62,7 +62,7 @@ pub(super) async fn from_members(given: &Session, contact: Contact) -> Collected
     let settings = all.told("settings", settings::with_sizes(session).await);
     let events = events::ask_of(&contact, session).await;
     let events = all.told("events", events).unwrap_or_default();
-    // What must not be shown may also stand in the words of PostgreSQL, so it has to be known first.
+    // Build the mask first, because PostgreSQL's messages may quote secrets.
     all.mask = Mask::of(settings.as_ref(), &events);
 
     let seen = Status::from(contact.status.clone());
@@ -120,7 +120,8 @@ async fn journal(session: &Session, all: &mut Collected) {
     );
 }
 
-/// What each member says by itself. A member that is cut off sees another cluster than the rest.
+/// Collects each member's own status and metrics. A partitioned member has a different view from
+/// the rest.
 async fn members(session: &Session, seen: &Status, all: &mut Collected) {
     for member in &seen.members {
         let name = &member.name;

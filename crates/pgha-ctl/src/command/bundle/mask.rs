@@ -1,4 +1,4 @@
-//! Takes passwords, tokens and keys out of what is passed on.
+//! Redacts passwords, tokens and keys from the bundle.
 
 use std::sync::LazyLock;
 
@@ -7,17 +7,17 @@ use regex_lite::Regex;
 use serde_json::Value;
 
 const MASKED: &str = "<masked>";
-/// Shorter ones would be found in words that have nothing to do with them.
+/// Shorter secrets would match unrelated words.
 const KNOWN_MIN: usize = 8;
 
-/// Names of settings and fields whose values are masked as a whole. Commands and connection strings may hold credentials
-/// in any form.
+/// Names of settings and fields whose values are masked as a whole. Commands and connection strings
+/// may hold credentials in any form.
 static SECRET_NAME: LazyLock<Regex> = LazyLock::new(|| {
     regex(
         r"(?i)command$|conninfo|passw|passphrase|secret|token|credential|(^|[._-])(api)?key|^scripts\b",
     )
 });
-/// Credentials in the middle of a text, each between the two groups.
+/// Patterns for credentials within text. The secret lies between the two capture groups.
 static IN_TEXT: LazyLock<[Regex; 4]> = LazyLock::new(|| {
     [
         // A URL with a password.
@@ -38,10 +38,11 @@ fn regex(pattern: &str) -> Regex {
     Regex::new(pattern).expect("a test runs every pattern")
 }
 
-/// What is masked wherever it stands.
+/// Redacts known secrets wherever they appear.
 #[derive(Debug, Default)]
 pub(super) struct Mask {
-    /// Secret values of settings, and their words, the longest first. PostgreSQL repeats a part of them in what it says.
+    /// Secret setting values and their words, longest first. PostgreSQL quotes parts of them in its
+    /// messages.
     known: Vec<String>,
 }
 
@@ -101,12 +102,12 @@ impl Mask {
     }
 }
 
-/// Whether the value of that name is masked. The way in which PostgreSQL stores passwords is no secret.
+/// Returns true if a value with this name is masked. `password_encryption` is not a secret.
 fn is_secret(name: &str) -> bool {
     SECRET_NAME.is_match(name) && !name.ends_with("password_encryption")
 }
 
-/// Leaves what cannot be a secret, as in `require_secret: true`.
+/// Masks a whole value, except what cannot be a secret, as in `require_secret: true`.
 fn hide(value: &mut Value) {
     match value {
         Value::String(text) if matches!(text.as_str(), "" | "true" | "false" | "on" | "off") => {}

@@ -13,7 +13,8 @@ use crate::session::Session;
 const SUPERUSER: &str = "postgres";
 const FILE: &str = "superuser.password";
 
-/// The variables that log `psql` in as the superuser. Empty unless it would prompt for a password and no other role is chosen.
+/// The variables that log `psql` in as the superuser. Empty unless it would prompt for a password
+/// and no other role is chosen.
 pub(super) fn environment(
     session: &Session,
     args: &PsqlArgs,
@@ -37,8 +38,8 @@ pub(super) fn environment(
     variables
 }
 
-/// The data directory of the member that the command talks to, if the caller can read it. The password must not go to
-/// another cluster.
+/// The data directory of the member that the command talks to, if the caller can read it. The
+/// password must not go to another cluster.
 fn local_data_dir(session: &Session) -> Option<PathBuf> {
     let mut endpoints = session.endpoints.iter().map(ToString::to_string);
     let (data_dir, is_local): (PathBuf, _) = match std::env::var_os("PGHA_DATA_DIR") {
@@ -69,7 +70,8 @@ fn chooses_role(args: &PsqlArgs) -> bool {
             .any(|name| std::env::var_os(name).is_some())
 }
 
-/// A login that works through `.pgpass`, a certificate or `trust` keeps its role. libpq does not translate this message.
+/// A login that works through `.pgpass`, a certificate or `trust` keeps its role. libpq does not
+/// translate this message.
 fn would_prompt(dsn: &str) -> bool {
     let output = Command::new("psql").args(["-Xwc", "", dsn]).output();
     output.is_ok_and(|output| {

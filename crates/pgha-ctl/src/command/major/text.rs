@@ -1,4 +1,4 @@
-//! A change of the major version, for people.
+//! Human-readable output of a major upgrade.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,10 +7,10 @@ use pgha_proto::v1;
 
 use crate::output::{self, human_bytes, on_one_line};
 
-/// So much of a statement is shown.
+/// Longer statements are truncated.
 const STATEMENT_CHARS_MAX: usize = 300;
 
-/// A line for each finding, with the members that have it. None without any.
+/// Formats one line per finding, with the affected members. Returns `None` if there are none.
 pub(super) fn listed(
     checks: &[v1::VersionCheck],
     kind: impl Fn(&v1::VersionCheck) -> &Vec<String>,
@@ -27,7 +27,7 @@ pub(super) fn listed(
     Some(lines.collect::<String>()).filter(|lines| !lines.is_empty())
 }
 
-/// What the operator agrees to.
+/// Formats the plan that the operator confirms.
 pub(super) fn plan(
     (from, to): (u32, u32),
     in_place: bool,
@@ -82,7 +82,7 @@ pub(super) fn state(state: &v1::UpgradeState) -> String {
     head + &output::of(&["MEMBER", "TWIN", "DETAIL"], rows)
 }
 
-/// How a change has ended, and what comes next.
+/// Describes the result of an upgrade, and the next step.
 pub(super) fn end(state: &v1::UpgradeState) -> String {
     let text = on_one_line(&state.text);
     match state.way_back {

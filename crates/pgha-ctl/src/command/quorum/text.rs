@@ -1,5 +1,5 @@
-//! `pgha-ctl quorum show` for people, with how the data of the asked member compares to that of the others that answer: to
-//! go on with one that has more data loses less.
+//! Human-readable output of `pgha-ctl quorum show`. It compares the queried member's data with that
+//! of other reachable members, because recovering from the most advanced one loses least.
 
 use std::fmt::Write;
 
@@ -10,7 +10,7 @@ use pgha_proto::v1::{QuorumMember, QuorumMember as Member};
 use crate::output;
 use crate::output::human_bytes;
 
-/// The member that is asked, then all members, then what speaks against going on with this one.
+/// Formats the queried member, then all members, then the reasons not to recover from it.
 pub(super) fn text(quorum: &Quorum) -> String {
     let row = |member: &QuorumMember| {
         let silent = || "does not answer".to_owned();
@@ -65,7 +65,7 @@ fn own(quorum: &Quorum) -> String {
     )
 }
 
-/// What is known to be lost by going on with this member alone.
+/// Describes the known data loss of recovering from this member alone.
 pub(super) fn loss(quorum: &Quorum) -> String {
     let left = quorum.left_line_at.map_or_else(String::new, |at| {
         format!("; its data left the cluster's line at {at}, and what it has beyond that goes on")
@@ -90,10 +90,10 @@ fn lacks(quorum: &Quorum) -> String {
     }
 }
 
-/// What a member has beyond another. The order is that of the data: any later timeline is further.
+/// How far a member is ahead of another. A later timeline sorts above any number of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Ahead {
-    /// WAL of the same line.
+    /// More WAL in the same timeline history.
     Bytes(u64),
     /// A later timeline than the other's.
     Timeline(u32),
@@ -104,8 +104,8 @@ impl Ahead {
         let (theirs, end) = member.timeline.zip(member.end_of_wal)?;
         let has = asked.left_line_at.or(asked.end_of_wal);
         let (ours, has) = asked.timeline.zip(has)?;
-        // If the data of the asked member has left the cluster's line, its timeline is not the cluster's, and
-        // says nothing.
+        // If the queried member has diverged from the cluster's history, its timeline number is not
+        // comparable.
         if theirs > ours && asked.left_line_at.is_none() {
             return Some(Self::Timeline(theirs));
         }
@@ -115,7 +115,7 @@ impl Ahead {
     }
 }
 
-/// The member that answers and has the most data, if that is more than the asked member has.
+/// Returns the reachable member with the most data, if it has more than the queried one.
 pub(super) fn furthest(asked: &Quorum) -> Option<&Member> {
     let members = asked.members.iter();
     let ahead = members.filter_map(|member| Some((Ahead::of(asked, member)?, member)));
@@ -123,8 +123,8 @@ pub(super) fn furthest(asked: &Quorum) -> Option<&Member> {
     furthest.map(|(_, member)| member)
 }
 
-/// A data member that answers without saying how far its data goes. A new host has nothing, so it does not
-/// count. A member that was promoted by hand does say it, but its data is of no use.
+/// Returns a reachable data member that reports no WAL position. A new host has no data, so it does
+/// not count. A manually promoted member does report one, but its data is unusable.
 pub(super) fn unknown(asked: &Quorum) -> Option<&Member> {
     let members = asked.members.iter();
     let others = members.filter(|member| member.name != asked.name);
@@ -135,7 +135,7 @@ pub(super) fn unknown(asked: &Quorum) -> Option<&Member> {
     })
 }
 
-/// A sentence without its end.
+/// Describes how far a member is ahead, without a final period.
 pub(super) fn has_more(asked: &Quorum, member: &Member) -> String {
     let (them, us) = (&member.name, &asked.name);
     match Ahead::of(asked, member) {
@@ -151,7 +151,7 @@ pub(super) fn has_more(asked: &Quorum, member: &Member) -> String {
     }
 }
 
-/// One line for each thing to know before the answer.
+/// Lists the consequences to read before confirming, one per line.
 pub(super) fn consequences(asked: &Quorum) -> String {
     let others = asked.members.iter();
     let others = others.filter(|member| member.name != asked.name);
@@ -187,7 +187,7 @@ fn of_silent(asked: &Quorum, silent: &[&Member]) -> String {
     )
 }
 
-/// What to say if the silent members are enough for a quorum of their own.
+/// Warns of split brain if the unreachable members could form a quorum of their own.
 fn beside(asked: &Quorum, silent: &[&Member]) -> String {
     let voters = |members: &[&Member]| members.iter().filter(|member| member.votes).count();
     let all: Vec<&Member> = asked.members.iter().collect();

@@ -1,5 +1,5 @@
-//! Settings as text: what `settings show` prints in any of its forms, what `settings edit` opens, and what people make of
-//! either.
+//! Parses settings from text: any output format of `settings show`, the file of `settings edit`,
+//! and edited versions of either.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -33,7 +33,7 @@ pub(crate) fn refusal(path: &Path, why: &str) -> CtlError {
     CtlError::Usage(format!("{}: {why}; nothing was changed", path.display()))
 }
 
-/// The text of a file, as any editor saves it.
+/// Reads a file, or standard input for `-`, as saved by any editor.
 pub(crate) fn text_of(path: &Path) -> Result<String> {
     let text = match path == Path::new(STANDARD_INPUT) {
         true => read_text_from(io::stdin().lock(), BYTES_MAX),
@@ -42,7 +42,7 @@ pub(crate) fn text_of(path: &Path) -> Result<String> {
     text.map_err(|error| refusal(path, &error.to_string()))
 }
 
-/// Reads `KEY=VALUE` lines, YAML, JSON, and the table that people see.
+/// Parses `KEY=VALUE` lines, YAML, JSON, or the human-readable table.
 pub(super) fn parse(text: &str) -> Result<Values, String> {
     let is_text = |line: &&str| !line.is_empty() && !line.starts_with('#');
     // A value may end with a space.
@@ -70,7 +70,7 @@ pub(super) fn parse(text: &str) -> Result<Values, String> {
     Ok(values)
 }
 
-/// A row of the table, up to the line that tells the version.
+/// Parses a table row. Returns `None` at the version line that follows the table.
 fn table_row(line: &str) -> Result<Option<(String, String)>, String> {
     if line.starts_with("version ") {
         return Ok(None);
@@ -89,7 +89,7 @@ fn table_row(line: &str) -> Result<Option<(String, String)>, String> {
 /// Reads YAML, which includes JSON.
 fn document(text: &str) -> Result<Vec<(String, String)>, String> {
     let mut root = yaml::parse(text)?;
-    // `settings show` has them beside other things.
+    // `settings show` nests the settings under `values`, next to other keys.
     if let Node::Map(entries) = &mut root
         && let Some(at) = entries.iter().position(|(key, _)| key == "values")
     {
@@ -119,8 +119,8 @@ fn document(text: &str) -> Result<Vec<(String, String)>, String> {
     Node::flatten(entries).into_iter().map(pair).collect()
 }
 
-/// The key and value as `settings show` has them, so that `16MB` is no change of `16MiB`. What this program does not accept
-/// stays as it is: the cluster judges it.
+/// Normalizes a key and value to the form of `settings show`, so that `16MB` equals `16MiB`. What
+/// this client cannot parse is left for the cluster to validate.
 pub(crate) fn as_shown(key: String, value: String) -> (String, String) {
     let key = match key.strip_prefix(PARAMETER_PREFIX) {
         Some(name) => format!("{PARAMETER_PREFIX}{}", name.to_ascii_lowercase()),
@@ -135,7 +135,7 @@ pub(crate) fn as_shown(key: String, value: String) -> (String, String) {
 
 const WAY_OUT: &str = "$VISUAL or $EDITOR names the editor, and `pgha-ctl settings set` needs none";
 
-/// The text after the user has edited it.
+/// Opens the text in the user's editor, and returns the result.
 pub(super) fn edit(text: &str) -> Result<String> {
     let failed = |error: io::Error| {
         CtlError::Refused(format!(
@@ -148,7 +148,7 @@ pub(super) fn edit(text: &str) -> Result<String> {
         .map_err(failed)?;
     file.write_all(text.as_bytes()).map_err(failed)?;
     let editor = ["VISUAL", "EDITOR"].iter().find_map(std::env::var_os);
-    // The variable may hold arguments (`code --wait`), so the shell takes it apart.
+    // The variable may hold arguments (`code --wait`), so let the shell split it.
     let status = Command::new("sh")
         .args(["-c", "exec $PGHA_CTL_EDITOR \"$1\"", "sh"])
         .arg(file.path())
@@ -160,7 +160,7 @@ pub(super) fn edit(text: &str) -> Result<String> {
             "the editor ended with {status}; nothing was changed; {WAY_OUT}"
         )));
     }
-    // By name: many editors write a new file in the place of the old one.
+    // Reopen by path, because many editors replace the file.
     read_text(file.path(), BYTES_MAX).map_err(failed)
 }
 

@@ -1,4 +1,4 @@
-//! The members' sizes of memory: where they come from, and `settings suggest`.
+//! The members' memory settings: where they come from, and `settings suggest`.
 
 use pgha_core::settings::MEMBER_PREFIX;
 use pgha_core::text::human_bytes;
@@ -15,7 +15,7 @@ use crate::session::Session;
 const KEY: &str = "sizes";
 const FITTED: &str = "host";
 
-/// The part of `settings show`.
+/// Formats the memory section of `settings show`.
 pub(super) fn text(settings: &Settings) -> String {
     if settings.sizes.is_empty() {
         return String::new();

@@ -11,10 +11,10 @@ use crate::output::{human_bytes, on_one_line};
 const HEADINGS: [&str; 7] = [
     "MEMBER", "ROLE", "STATE", "LAG", "CHANGE", "SESSIONS", "POOL",
 ];
-/// Below this number of columns the view says nothing.
+/// With fewer columns than this the view is useless.
 const COLUMNS_MIN: usize = 3;
 
-/// What the terminal shows: the last picture, and why there is no newer one.
+/// Renders the screen: the last snapshot, and the error that prevents a newer one.
 pub(super) fn frame(picture: Option<&Picture>, lost: Option<&str>, width: usize) -> String {
     let mut frame = lost
         .map(|why| wrapped(why, Some(width)) + "\n")
@@ -28,7 +28,7 @@ pub(super) fn frame(picture: Option<&Picture>, lost: Option<&str>, width: usize)
     frame
 }
 
-/// The picture for a terminal of this width, or for a file.
+/// Renders a snapshot for a terminal of this width, or for a file.
 pub(super) fn text(picture: &Picture, width: Option<usize>) -> String {
     let mut text = wrapped(&header(picture), width);
     text.push('\n');
@@ -70,7 +70,7 @@ fn header(picture: &Picture) -> String {
     )
 }
 
-/// With as many columns as fit: a row that goes on in the next line could not be compared with the others.
+/// Renders the member table with as many columns as fit, because wrapped rows are hard to compare.
 fn members(rows: &[Row], width: Option<usize>) -> String {
     let with = |columns: usize| {
         let mut table = output::new(&HEADINGS[..columns]);
@@ -124,7 +124,7 @@ fn last_change(entry: &HistoryEntry) -> String {
     )
 }
 
-/// A sentence in as many lines as it needs.
+/// Wraps a sentence to the given width.
 fn wrapped(text: &str, width: Option<usize>) -> String {
     let mut lines = Table::new();
     lines.load_style(presets::NOTHING);

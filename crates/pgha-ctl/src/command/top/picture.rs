@@ -1,4 +1,4 @@
-//! What one look at the cluster shows, compared with the look before.
+//! A snapshot of the cluster for `top`, with rates computed from the previous sample.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,13 +12,13 @@ use tokio::time::Instant;
 use super::Look;
 use crate::command::status;
 
-/// As many as fit into a line.
+/// As many clients as fit on one line.
 const CLIENTS_MAX: usize = 5;
 
 /// One line of `pgha-ctl top --output json`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Picture {
-    /// By the clock of this host.
+    /// The time, by this host's clock.
     pub(super) at: String,
     pub(super) cluster: String,
     pub(super) primary: Option<String>,
@@ -26,15 +26,16 @@ pub(super) struct Picture {
     pub(super) quorum: bool,
     pub(super) paused: bool,
     pub(super) answered_by: String,
-    /// What the primary writes; null in the first look, and after a change of primary.
+    /// The primary's WAL rate; null in the first sample, and after a change of primary.
     pub(super) wal_bytes_per_second: Option<u64>,
-    /// Of the primary; null until its statistics were read three times, which takes up to half a minute.
+    /// The primary's transaction rate; null until its statistics were read three times, which takes
+    /// up to half a minute.
     pub(super) transactions_per_second: Option<f64>,
     pub(super) members: Vec<Row>,
     /// The addresses with the most sessions, through all ports.
     pub(super) clients: Vec<Client>,
     pub(super) last_change: Option<HistoryEntry>,
-    /// A sentence for each thing that is not as it should be.
+    /// One sentence for each problem.
     pub(super) wrong: Vec<String>,
 }
 
@@ -44,9 +45,9 @@ pub(super) struct Row {
     pub(super) role: String,
     pub(super) state: String,
     pub(super) lag_bytes: Option<u64>,
-    /// Below 0 where the member catches up.
+    /// Negative while the member is catching up.
     pub(super) lag_bytes_per_second: Option<i64>,
-    /// Through the ports of this member; null where its HTTP port does not answer.
+    /// Sessions through this member's ports; null if its HTTP port does not answer.
     pub(super) sessions: Option<u64>,
     pub(super) pools: Vec<Pool>,
 }
@@ -57,7 +58,7 @@ pub(super) struct Client {
     pub(super) sessions: u64,
 }
 
-/// Each member knows those of its own PostgreSQL.
+/// Returns the clients with the most sessions. Each member reports those of its own PostgreSQL.
 fn busiest(look: &Look) -> Vec<Client> {
     let mut sessions = BTreeMap::<&str, f64>::new();
     for metrics in look.metrics.values() {
@@ -120,7 +121,7 @@ fn as_signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-/// By how much `value` has changed in a second.
+/// Returns the change of `value` per second between two samples.
 fn change(look: &Look, before: Option<&Look>, value: impl Fn(&Look) -> Option<i64>) -> Option<i64> {
     let before = before?;
     let seconds = look.at.duration_since(before.at).as_secs_f64();
@@ -128,12 +129,13 @@ fn change(look: &Look, before: Option<&Look>, value: impl Fn(&Look) -> Option<i6
     (seconds > 0.0).then(|| (change as f64 / seconds).round() as i64)
 }
 
-/// A member reads PostgreSQL's statistics every ten seconds at most. In between the number stands still, and the rate
-/// with it. Each reading is a transaction itself, so a new number is another one.
+/// The primary's transaction counter. A member reads PostgreSQL's statistics at most every ten
+/// seconds; in between, count and rate stay unchanged. Each reading is itself a transaction, so a
+/// new reading always changes the count.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Transactions {
     total: f64,
-    /// When this number was new. Not known of the first one.
+    /// When this count first appeared. Unknown for the first reading.
     since: Option<Instant>,
     pub(super) per_second: Option<f64>,
 }
@@ -144,7 +146,7 @@ impl Transactions {
         let ended = ["xact_commit", "xact_rollback"];
         let ended = ended.map(|name| metrics.sum(&format!("pg_stat_database_{name}")));
         let total = ended[0]? + ended[1]?;
-        // Another primary has counted others.
+        // A new primary has its own counters.
         let before = before.filter(|before| before.status.epoch == look.status.epoch);
         let Some(before) = before.and_then(|before| before.transactions) else {
             return Some(Self {

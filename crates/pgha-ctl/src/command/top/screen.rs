@@ -1,4 +1,4 @@
-//! A terminal that shows the view, and afterwards what it showed before.
+//! Shows the view on the terminal's alternate screen, and restores the terminal afterwards.
 
 use std::io::{self, IsTerminal, Read, stdout};
 
@@ -14,12 +14,12 @@ use crate::command::watch::redraw;
 use crate::error::Result;
 use crate::output::write_out;
 
-/// What a terminal sends for Ctrl-C while it hands on each key.
+/// What a terminal in raw mode sends for Ctrl-C.
 const CTRL_C: u8 = 3;
-/// Of a terminal that does not know its size: a serial console, or `script`.
+/// The size assumed for a terminal that reports none, such as a serial console or `script`.
 const SIZE: (u16, u16) = (80, 24);
 
-/// Put back when it is dropped.
+/// The terminal, restored on drop.
 pub(super) struct Screen {
     hands_on_keys: bool,
     is_new: bool,
@@ -27,14 +27,14 @@ pub(super) struct Screen {
 }
 
 impl Screen {
-    /// None where standard output is no terminal, or one that can only print.
+    /// Returns `None` if stdout is not a terminal, or is a dumb one.
     pub(super) fn open() -> Result<Option<Self>> {
         let is_dumb = std::env::var_os("TERM").is_none_or(|name| name == "dumb");
         if !stdout().is_terminal() || is_dumb {
             return Ok(None);
         }
         let resized = signal(SignalKind::window_change())?;
-        // Without an input there is no `q`, and Ctrl-C comes as a signal.
+        // Without terminal input there is no `q`, and Ctrl-C arrives as a signal.
         let hands_on_keys = io::stdin().is_terminal() && enable_raw_mode().is_ok();
         let screen = Self {
             hands_on_keys,
@@ -45,11 +45,11 @@ impl Screen {
         Ok(Some(screen))
     }
 
-    /// What ends the view.
+    /// Starts listening for the keys and signals that quit the view.
     pub(super) fn end(&self) -> Result<End> {
         let (sender, keys) = mpsc::channel(1);
         if self.hands_on_keys {
-            // A thread of its own: the runtime would wait for a read that never ends.
+            // Use a plain thread, because the runtime would wait for a read that never returns.
             std::thread::spawn(move || {
                 let mut keys = io::stdin().lock().bytes().map_while(Result::ok);
                 if keys.any(|key| matches!(key, b'q' | b'Q' | CTRL_C)) {
@@ -65,13 +65,13 @@ impl Screen {
         })
     }
 
-    /// Shows the text that `frame` makes for the width of the terminal, as far as there is room.
+    /// Draws the text that `frame` renders for the terminal's width, clipped to the screen.
     pub(super) fn draw(&mut self, frame: impl FnOnce(usize) -> String) -> Result {
         let (columns, rows) = size().unwrap_or(SIZE);
         let known = |cells: u16, otherwise: u16| if cells == 0 { otherwise } else { cells };
         let (columns, rows) = (known(columns, SIZE.0), known(rows, SIZE.1));
         let text = frame(columns.into());
-        // The line break after the last row would move all of them up.
+        // A line break after the last row would scroll the screen.
         let lines = text.lines().take(usize::from(rows).saturating_sub(1));
         let fits = |line: &str| {
             line.chars()
@@ -83,7 +83,7 @@ impl Screen {
         write_out(&redraw(&lines, std::mem::take(&mut self.is_new)))
     }
 
-    /// Waits until the terminal has another size.
+    /// Waits until the terminal is resized.
     pub(super) async fn resized(&mut self) {
         self.resized.recv().await;
         self.is_new = true;
@@ -99,7 +99,7 @@ impl Drop for Screen {
     }
 }
 
-/// A key or a signal by which the user leaves.
+/// Waits for a key or signal that quits the view.
 pub(super) struct End {
     keys: mpsc::Receiver<()>,
     interrupt: Signal,
@@ -110,7 +110,7 @@ pub(super) struct End {
 impl End {
     pub(super) async fn wait(&mut self) {
         tokio::select! {
-            // Without a sender there are no keys, but signals.
+            // Without a sender, only signals can quit.
             Some(()) = self.keys.recv() => {}
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}

@@ -1,4 +1,4 @@
-//! What the member answers to each call, and its metrics.
+//! The fake member's gRPC handlers and metrics endpoint.
 
 use pgha_proto::v1;
 use pgha_proto::v1::admin_server::Admin;

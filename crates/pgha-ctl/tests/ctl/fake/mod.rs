@@ -1,4 +1,4 @@
-//! A member that answers by script, and the real program run against it.
+//! A scripted fake member, and helpers that run the real binary against it.
 
 mod answers;
 mod replies;
@@ -33,11 +33,11 @@ pub(crate) enum Change {
     Outcome(Vec<&'static str>, Kind, &'static str),
     /// Refuses before it begins.
     Refuses(&'static str),
-    /// Reports a line and never comes to an end.
+    /// Reports a line and never finishes.
     Hangs,
     /// Reports a line and closes the stream.
     Breaks,
-    /// Has changed nothing the first two times, because the Raft lead moved.
+    /// Rejects the first two attempts without a change, because Raft leadership moved.
     Moves,
 }
 
@@ -47,19 +47,19 @@ pub(crate) struct Fake {
     pub(crate) status: v1::StatusReply,
     pub(crate) history: Vec<v1::HistoryEntry>,
     pub(crate) findings: Vec<v1::Finding>,
-    /// What operators ordered.
+    /// The event log.
     pub(crate) events: Arc<Mutex<Vec<v1::Event>>>,
     pub(crate) settings: v1::SettingsReply,
     pub(crate) change: Change,
     pub(crate) quorum: v1::QuorumReply,
-    /// What it answers before `quorum`, the last of them first.
+    /// Quorum replies to send before `quorum`, last first.
     pub(crate) earlier: Arc<Mutex<Vec<v1::QuorumReply>>>,
-    /// What questions other than the status are answered with instead.
+    /// If set, queries other than the status fail with this message.
     pub(crate) unavailable: Option<&'static str>,
     pub(crate) seen: Arc<Mutex<Vec<String>>>,
     /// Replaces the status once it is set.
     pub(crate) later: Arc<Mutex<Option<v1::StatusReply>>>,
-    /// How often the status was asked for, which is also the age of the view.
+    /// The number of status requests, which also serves as the age of the view.
     pub(crate) asked: Arc<watch::Sender<u64>>,
 }
 
@@ -89,7 +89,8 @@ impl Fake {
         address
     }
 
-    /// The same as all members of its cluster, so that the program calls no address but these. It knows orders too.
+    /// Serves as every member of its cluster, so that the client contacts no other address. Also
+    /// serves operations.
     pub(crate) async fn serve_alone(mut self, metrics: &'static str) -> String {
         let (incoming, own) = listen().await;
         let http = answers::serve_metrics(metrics).await;
@@ -104,7 +105,7 @@ impl Fake {
         own
     }
 
-    /// Serves, and runs the program, which has to end with this exit code.
+    /// Starts serving, runs `pgha-ctl`, and asserts its exit code.
     pub(crate) async fn run(self, arguments: &[&str], code: i32) -> Ended {
         run(&self.serve().await, arguments, code).await
     }
@@ -165,7 +166,7 @@ async fn listen() -> (TcpListenerStream, String) {
     (TcpListenerStream::new(listener), address)
 }
 
-/// Where nobody listens.
+/// Returns an address with no listener.
 pub(crate) async fn closed_port() -> String {
     listen().await.1
 }
@@ -173,7 +174,7 @@ pub(crate) async fn closed_port() -> String {
 type Answer<T> = Result<Response<T>, Status>;
 type Stream = ReceiverStream<Result<v1::Progress, Status>>;
 
-/// The program with these arguments, its input closed.
+/// Builds a `pgha-ctl` command with these arguments and no stdin.
 pub(crate) fn ctl(endpoints: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pgha-ctl"));
     command.args(["--endpoint", endpoints]).args(arguments);
@@ -186,20 +187,20 @@ pub(crate) fn ctl(endpoints: &str, arguments: &[&str]) -> Command {
     command
 }
 
-/// Runs it, which has to end with this exit code.
+/// Runs `pgha-ctl` and asserts its exit code.
 pub(crate) async fn run(endpoints: &str, arguments: &[&str], code: i32) -> Ended {
     let ended = ended(ctl(endpoints, arguments)).await;
     assert_eq!(ended.code, code, "{arguments:?}: {ended:?}");
     ended
 }
 
-/// Runs a command that may have been prepared further.
+/// Runs a prepared command to completion.
 pub(crate) async fn ended(mut command: Command) -> Ended {
     let output = tokio::time::timeout(DEADLINE, command.output()).await;
     Ended::from(output.expect("ends in time").expect("can be started"))
 }
 
-/// What a command that goes on prints.
+/// The stdout of a long-running command.
 pub(crate) type Printed = Lines<BufReader<ChildStdout>>;
 
 pub(crate) fn lines(child: &mut Child) -> Printed {
@@ -211,7 +212,7 @@ pub(crate) async fn next(lines: &mut Printed) -> String {
     line.expect("in time").expect("readable").expect("a line")
 }
 
-/// How it ended.
+/// The exit code and output of a command.
 #[derive(Debug)]
 pub(crate) struct Ended {
     pub(crate) code: i32,
@@ -220,7 +221,7 @@ pub(crate) struct Ended {
 }
 
 impl Ended {
-    /// What standard output has for programs.
+    /// Parses stdout as JSON.
     pub(crate) fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.out).expect("json")
     }

@@ -1,4 +1,4 @@
-//! What the members of one cluster answer.
+//! Canned replies from the members of one cluster.
 
 use pgha_proto::v1;
 
@@ -83,7 +83,7 @@ pub(crate) fn without_quorum() -> v1::StatusReply {
     status
 }
 
-/// Of a voter that does not answer.
+/// A voter that does not answer.
 pub(crate) fn silent(name: &str, kind: &str) -> v1::QuorumMember {
     v1::QuorumMember {
         name: name.into(),
@@ -94,7 +94,7 @@ pub(crate) fn silent(name: &str, kind: &str) -> v1::QuorumMember {
     }
 }
 
-/// What n1 of that cluster has.
+/// The quorum reply of n1 after the others were lost.
 pub(crate) fn survivor() -> v1::QuorumReply {
     v1::QuorumReply {
         cluster: "main".into(),
@@ -123,7 +123,7 @@ pub(crate) fn survivor() -> v1::QuorumReply {
     }
 }
 
-/// A start, and a failover that lost a little.
+/// The formation, and a failover with a small data loss.
 pub(crate) fn history() -> Vec<v1::HistoryEntry> {
     let first = v1::HistoryEntry {
         epoch: 1,
