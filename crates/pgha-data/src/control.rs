@@ -1,4 +1,4 @@
-//! What `pg_controldata` prints about a data directory (manual, "pg_controldata").
+//! Parses the output of `pg_controldata` (manual, "pg_controldata").
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -63,7 +63,7 @@ impl StandbyFloor {
     }
 }
 
-/// The control file's content, as far as pgha needs it.
+/// The fields of the control file that pgha needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlData {
     /// Chosen at random by `initdb`.
@@ -97,20 +97,20 @@ pub struct ControlData {
 /// The control file could not be read or understood.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
-    /// The system refused to look at the data directory.
+    /// The data directory could not be accessed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The program did not run, or something else ended it.
+    /// `pg_controldata` could not be started, or was killed.
     #[error("cannot run {} on {}: {reason}", program.display(), data_dir.display())]
     Run {
-        /// The program.
+        /// The path of the binary.
         program: PathBuf,
         /// The data directory.
         data_dir: PathBuf,
-        /// Why not.
+        /// The cause of the failure.
         reason: String,
     },
-    /// The program could not read the control file.
+    /// `pg_controldata` could not read the control file.
     #[error("pg_controldata cannot read the control file: {0}")]
     Unread(String),
     /// The checksum of the control file does not match, so its values mean nothing.
@@ -121,7 +121,7 @@ pub enum ControlError {
     /// A line is missing.
     #[error("pg_controldata printed no line `{0}`: is it of another PostgreSQL version?")]
     Missing(&'static str),
-    /// A line is there more than once, and nothing shows which one is true.
+    /// A line appears more than once, so its value is ambiguous.
     #[error("pg_controldata printed the line `{0}` more than once")]
     Repeated(&'static str),
     /// A line has an unexpected value.
@@ -157,8 +157,8 @@ impl ControlData {
         }
     }
 
-    /// Whether a control file of full length is there. If so, a program that cannot read it is
-    /// at fault, not the file.
+    /// Returns true if the control file exists and has its full length. If `pg_controldata` still
+    /// cannot read it, the file is not at fault.
     pub fn is_whole(data_dir: &Path) -> Result<bool, FileError> {
         let control_file = data_dir.join("global/pg_control");
         match fs::metadata(&control_file) {
@@ -167,7 +167,8 @@ impl ControlData {
         }
     }
 
-    /// Older versions print their warnings among the values, newer ones as errors. All of them exit with success.
+    /// Parses the output and checks it for warnings. Older versions print these to stdout, newer
+    /// ones to stderr; all exit with success.
     fn printed(values: &str, errors: &str) -> Result<Self, ControlError> {
         match errors.lines().find(|line| line.contains("warning: ")) {
             Some(warning) => Err(ControlError::Damaged(warning.to_owned())),

@@ -1,4 +1,4 @@
-//! What a path holds that should be a data directory.
+//! Classifies the contents of a data directory.
 
 use std::fs;
 use std::io;
@@ -12,10 +12,10 @@ use crate::control::{ControlData, ControlError};
 use crate::files::{At, FileError, read_if_present};
 use crate::swap;
 
-/// What is there.
+/// The state of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataDirectory {
-    /// Nothing at all.
+    /// The path does not exist.
     Missing,
     /// A directory with nothing in it.
     Empty,
@@ -28,12 +28,12 @@ pub enum DataDirectory {
     Cluster(Box<Cluster>),
     /// A PostgreSQL cluster of another major version.
     OtherMajor {
-        /// What its `PG_VERSION` says.
+        /// The content of its `PG_VERSION`.
         major: String,
     },
     /// A PostgreSQL cluster whose control file cannot be trusted.
     Damaged {
-        /// Why not.
+        /// Why the control file cannot be trusted.
         reason: String,
     },
     /// A directory of another operating system user: PostgreSQL refuses to start there.
@@ -102,8 +102,8 @@ impl DataDirectory {
                 standby: path.join("standby.signal").exists(),
                 backup_label: path.join("backup_label").exists(),
             }))),
-            // This says nothing about the directory: the program is missing, or the system has
-            // no process, memory or descriptor left.
+            // This does not imply corruption: the binary is missing, or the system is out of
+            // processes, memory or descriptors.
             Err(error @ ControlError::Run { .. }) => Err(error),
             Err(error @ ControlError::Unread(_)) if ControlData::is_whole(path)? => Err(error),
             Err(error) => Ok(Self::Damaged {
@@ -118,7 +118,8 @@ mod tests {
     use super::*;
     use crate::Version;
 
-    /// The result if `pg_controldata` runs this script, and the control file has this length.
+    /// Inspects a data directory with `script` as `pg_controldata` and a control file of the given
+    /// length.
     fn found(script: &str, control_file_bytes: usize) -> Result<DataDirectory, ControlError> {
         let dir = tempfile::tempdir().unwrap();
         let program = dir.path().join("pg_controldata");
@@ -138,8 +139,8 @@ mod tests {
         DataDirectory::inspect(&installation, &data_dir)
     }
 
-    /// A clone replaces damaged data. So data must not count as damaged because the machine has
-    /// no process or descriptor left to check it (P8).
+    /// Corrupt data is replaced by a clone, so running out of processes or descriptors during the
+    /// check must not count as corruption (P8).
     #[test]
     fn a_program_that_cannot_look_says_nothing_about_the_data() {
         let cut_short = found("exit 1", 100);

@@ -1,5 +1,5 @@
-//! Files that survive a crash: pgha writes a new file beside the old one, flushes it, renames
-//! it, and flushes the directory too.
+//! Crash-safe file operations: write a temporary file, fsync it, rename it over the old one, and
+//! fsync the directory.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// A file or directory could not be worked on.
+/// A file system operation failed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {}: {source}", path.display())]
 pub struct FileError {
@@ -17,14 +17,14 @@ pub struct FileError {
     pub action: &'static str,
     /// The file or directory.
     pub path: PathBuf,
-    /// What the system answered, or what does not fit.
+    /// The OS error, or the check that failed.
     #[source]
     pub source: io::Error,
 }
 
-/// Names what failed in an error of the file system.
+/// Adds context to a file system error.
 pub trait At<T> {
-    /// Names the action and the path in the error.
+    /// Adds the action and the path to the error.
     fn at(self, action: &'static str, path: &Path) -> Result<T, FileError>;
 }
 
@@ -38,19 +38,20 @@ impl<T, E: Into<io::Error>> At<T> for Result<T, E> {
     }
 }
 
-/// Runs work that may wait for a disk. Only the calling task waits: the other tasks of the same
-/// thread, Raft's among them, move to another. A stalled data disk must not silence the member.
+/// Runs work that may block on a disk. Only the calling task waits: the thread's other tasks,
+/// including Raft's, move to another thread. A stalled data disk must not make the member
+/// unresponsive.
 pub fn on_disk<T>(work: impl FnOnce() -> T) -> T {
     let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
     match flavor {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
-        // There is no other task to hold up, or no way to avoid it.
+        // Either there is no other task to block, or blocking is unavoidable.
         Ok(_) | Err(_) => work(),
     }
 }
 
-/// Replaces `path` by a file with this content and mode 0600. After a crash there is the old
-/// file or the new one, never a part.
+/// Atomically replaces `path` with a file of this content and mode 0600. A crash leaves the old
+/// file or the new one, never a partial one.
 pub fn write_atomically(path: &Path, content: &[u8]) -> Result<(), FileError> {
     let beside = sibling(path, "new");
     on_disk(|| {
@@ -68,8 +69,8 @@ pub fn write_atomically(path: &Path, content: &[u8]) -> Result<(), FileError> {
     })
 }
 
-/// Flushes every file system that may hold a part of the data directory. On a slow disk that is far quicker than one
-/// fsync for each file.
+/// Flushes every file system that may hold a part of the data directory. On a slow disk that is far
+/// quicker than one fsync for each file.
 pub fn sync_file_systems(data_dir: &Path) -> Result<(), FileError> {
     let tablespaces = data_dir.join("pg_tblspc");
     let linked = names_in(&tablespaces)?.into_iter();
@@ -83,7 +84,7 @@ pub fn sync_file_systems(data_dir: &Path) -> Result<(), FileError> {
     Ok(())
 }
 
-/// Flushes the directory itself, so that creations, renames and removals in it last.
+/// Flushes the directory itself, which makes creations, renames and removals in it durable.
 pub fn sync_directory(path: &Path) -> Result<(), FileError> {
     on_disk(|| File::open(path).and_then(|directory| directory.sync_all()))
         .at("flush directory", path)
@@ -106,7 +107,7 @@ pub fn remove_durably(path: &Path) -> Result<bool, FileError> {
     }
 }
 
-/// The names of all that is in a directory, in their order.
+/// Returns the sorted names of a directory's entries.
 pub fn names_in(directory: &Path) -> Result<Vec<OsString>, FileError> {
     let entries = fs::read_dir(directory).at("list", directory)?;
     let names = entries.map(|entry| entry.map(|entry| entry.file_name()));
@@ -126,8 +127,8 @@ pub fn read_if_present(path: &Path) -> Result<Option<String>, FileError> {
     }
 }
 
-/// `path` with `.suffix` after its last part: in the same directory, hence on the same file
-/// system, so that a rename can replace `path`.
+/// Returns `path` with `.suffix` appended. The result is in the same directory, hence on the same
+/// file system, so a rename can replace `path`.
 pub fn sibling(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".");
@@ -135,7 +136,8 @@ pub fn sibling(path: &Path, suffix: &str) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// Another test's child may inherit a file that this process is writing, and Linux runs no such file. So a child writes it.
+/// Writes an executable from a child process. Otherwise another test's child could inherit the
+/// descriptor, and Linux refuses to execute a file that is open for writing.
 #[cfg(test)]
 pub(crate) fn write_program(path: &Path, content: impl AsRef<[u8]>) {
     let draft = tempfile::NamedTempFile::new().unwrap();

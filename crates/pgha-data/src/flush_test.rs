@@ -12,15 +12,16 @@ use nix::errno::Errno;
 /// One whole block, so that the kernel need not read it first.
 const BLOCK: [u8; 4096] = [0; 4096];
 
-/// One file on each file system. The files have no name, so no backup or clone copies them and no crash leaves them behind.
+/// One file on each file system. The files have no name, so no backup or clone copies them and no
+/// crash leaves them behind.
 #[derive(Debug, Default)]
 pub struct FlushTest {
     by_device: BTreeMap<u64, File>,
 }
 
 impl FlushTest {
-    /// Overwrites and flushes one block on each file system with data, WAL or a tablespace. Calls `begins` before each step
-    /// that may block, with the directory.
+    /// Overwrites and flushes one block on each file system with data, WAL or a tablespace. Calls
+    /// `before_step` with the directory before each step that may block.
     pub fn run(&mut self, data_dir: &Path, mut begins: impl FnMut(&Path)) -> io::Result<()> {
         // After an error all files are opened again: the file system may have been mounted again.
         let mut before = std::mem::take(&mut self.by_device);
@@ -57,7 +58,8 @@ fn directories(data_dir: &Path) -> Vec<PathBuf> {
     own.into_iter().chain(tablespaces).collect()
 }
 
-/// Returns true if the error shows a failed disk. A full disk, or a limit of this process, does not.
+/// Returns true if the error shows a failed disk. A full disk, or a limit of this process, does
+/// not.
 pub fn is_disk_failure(error: &io::Error) -> bool {
     let errno = error.raw_os_error().map(Errno::from_raw);
     matches!(

@@ -1,4 +1,4 @@
-//! Finding PostgreSQL's programs, and their version.
+//! Locates the PostgreSQL binaries and determines their version.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::files::{At as _, FileError};
 
-/// The programs that pgha runs. All of them must lie in one directory: programs of different
-/// versions do not work on one data directory.
+/// The binaries that pgha runs. They must all be in one directory, because different versions
+/// cannot share a data directory.
 pub const PROGRAMS: [&str; 7] = [
     "postgres",
     "initdb",
@@ -24,19 +24,19 @@ pub const PROGRAMS: [&str; 7] = [
     "pg_waldump",
 ];
 
-/// A directory with the programs of one PostgreSQL version.
+/// A directory with the binaries of one PostgreSQL version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Installation {
-    /// Where the programs are, symbolic links resolved.
+    /// The directory of the binaries, with symbolic links resolved.
     pub bin_dir: PathBuf,
-    /// Their version.
+    /// The PostgreSQL version.
     pub version: Version,
 }
 
 /// No usable PostgreSQL.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallationError {
-    /// The named directory lacks programs.
+    /// The configured directory lacks required binaries.
     #[error(
         "postgres.bin_dir {} lacks {}: name the directory that holds PostgreSQL's server programs, \
          or install the server package (Debian: postgresql-NN, Red Hat: postgresqlNN-server)",
@@ -45,13 +45,13 @@ pub enum InstallationError {
     Incomplete {
         /// The directory.
         dir: PathBuf,
-        /// Programs that are not in it.
+        /// The missing binaries.
         missing: Vec<&'static str>,
     },
     /// `postgres --version` did not run.
     #[error(transparent)]
     CannotRun(#[from] FileError),
-    /// `postgres --version` printed something else.
+    /// `postgres --version` printed unexpected output.
     #[error(transparent)]
     Version(#[from] ParseVersionError),
     /// Too old.
@@ -88,7 +88,7 @@ pub enum InstallationError {
         list(nearly)
     )]
     NotFound {
-        /// Directories that pgha looked at, and why it cannot use them.
+        /// The directories that were searched, and why each is unusable.
         nearly: Vec<String>,
     },
 }
@@ -102,8 +102,8 @@ fn list(nearly: &[String]) -> String {
 }
 
 impl Installation {
-    /// The installation in `bin_dir`, or else the highest version found in `PATH` and in the
-    /// directories of Debian and PGDG. Versions that pgha knows go first.
+    /// Returns the installation in `bin_dir`, or else the highest version in `PATH` and the Debian
+    /// and PGDG directories. Versions that pgha knows are preferred.
     pub fn find(bin_dir: Option<&Path>) -> Result<Self, InstallationError> {
         match bin_dir {
             Some(dir) => Self::in_directory(dir),
@@ -111,8 +111,8 @@ impl Installation {
         }
     }
 
-    /// The installation of another major version: in the same path with that number, or among those that [`Self::find`]
-    /// looks at.
+    /// Finds another major version: at this path with the version number replaced, or in the
+    /// directories that [`Self::find`] searches.
     pub fn of_major(&self, major: u32) -> Option<Self> {
         let path = self.bin_dir.to_string_lossy();
         let alike = path.rsplit_once(&self.version.major.to_string());
@@ -129,7 +129,7 @@ impl Installation {
         ask_version(&self.program("postgres"))
     }
 
-    /// The full path of a program.
+    /// The full path of a binary.
     pub fn program(&self, name: &str) -> PathBuf {
         self.bin_dir.join(name)
     }
@@ -150,7 +150,7 @@ impl Installation {
     }
 
     fn in_directory(dir: &Path) -> Result<Self, InstallationError> {
-        // PATH may hold a link to `postgres` only; the directory that it points to holds the other programs.
+        // PATH may contain only a link to `postgres`; the other binaries are next to its target.
         let real = fs::canonicalize(dir.join("postgres"))
             .ok()
             .and_then(|program| program.parent().map(Path::to_owned))
@@ -188,7 +188,7 @@ fn ask_version(program: &Path) -> Result<Version, InstallationError> {
     Ok(String::from_utf8_lossy(&output.stdout).parse()?)
 }
 
-/// Directories that hold something named `postgres`, each once.
+/// Returns the distinct directories that contain an entry named `postgres`.
 fn candidates(path: Option<&OsStr>) -> BTreeSet<PathBuf> {
     let in_path = path
         .map(|path| std::env::split_paths(path).collect())
@@ -221,8 +221,8 @@ fn versions_in(parent: &Path, prefix: &str) -> Vec<PathBuf> {
         .collect()
 }
 
-/// The version of a PostgreSQL program or server (manual, 19.6 "Upgrading": the first number is
-/// the major version and names the on-disk format).
+/// The version of a PostgreSQL binary or server (manual, 19.6 "Upgrading": the first number is the
+/// major version and determines the on-disk format).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Version {
     /// Major version.
@@ -259,7 +259,7 @@ impl Version {
 impl FromStr for Version {
     type Err = ParseVersionError;
 
-    /// Parses the output of `postgres --version`, with a distribution's addition or without.
+    /// Parses the output of `postgres --version`, with or without a distribution suffix.
     fn from_str(line: &str) -> Result<Self, Self::Err> {
         let wrong = || ParseVersionError(line.trim().to_owned());
         let (_, rest) = line.split_once("(PostgreSQL)").ok_or_else(wrong)?;

@@ -1,4 +1,4 @@
-//! Where a member keeps what belongs to its PostgreSQL, and what the operating system says of it.
+//! The paths of a member's PostgreSQL, and lookups of mount points and the OS user.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use nix::unistd::{Uid, User};
 pub struct Layout {
     /// PostgreSQL's data directory (manual, 73.1 "Database File Layout").
     pub data_dir: PathBuf,
-    /// Run files, outside the data directory: the marker.
+    /// Runtime files outside the data directory: the job marker.
     pub run_dir: PathBuf,
     /// Generated `pg_hba.conf`, `pg_ident.conf` and password files, outside the data directory:
     /// `pg_rewind` and `pg_basebackup` copy everything that is in it from another member.
@@ -30,12 +30,12 @@ impl Layout {
         self.conf_dir.join("pg_ident.conf")
     }
 
-    /// The certificate that pgha makes for clients.
+    /// The server certificate that pgha generates for client connections.
     pub fn certificate(&self) -> PathBuf {
         self.conf_dir.join("server.crt")
     }
 
-    /// Its key.
+    /// The private key of the server certificate.
     pub fn certificate_key(&self) -> PathBuf {
         self.conf_dir.join("server.key")
     }
@@ -45,7 +45,7 @@ impl Layout {
         self.conf_dir.join("replication.pgpass")
     }
 
-    /// The same of the role that a standby cluster has at its source.
+    /// The password file of the role with which a standby cluster connects to its source.
     pub fn source_passfile(&self) -> PathBuf {
         self.conf_dir.join("source.pgpass")
     }

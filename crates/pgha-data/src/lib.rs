@@ -1,5 +1,5 @@
-//! The files of a PostgreSQL: its programs, its data directory with the WAL, and its configuration. Nothing here asks a server
-//! that runs.
+//! PostgreSQL on disk: its binaries, data directory, WAL and configuration. Nothing here queries a
+//! running server.
 
 pub mod config;
 pub mod control;

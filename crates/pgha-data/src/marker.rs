@@ -1,5 +1,5 @@
-//! The marker of P8: a file outside the data directory that stands during a clone, a rewind or an initialisation.
-//! PostgreSQL never starts while the marker stands, because the data may look complete without being so.
+//! The job marker (P8): a file outside the data directory that exists during a clone, pg_rewind or
+//! initdb. PostgreSQL never starts while it exists, because incomplete data may appear complete.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,15 +17,15 @@ use crate::files::{At, FileError, read_if_present, remove_durably, write_atomica
 const FILE: &str = "job.marker";
 const POLL: Duration = Duration::from_millis(10);
 
-/// What works on the data directory.
+/// The kind of job that modifies the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JobKind {
-    /// `pg_basebackup` into a directory beside it.
+    /// `pg_basebackup` into a staging directory.
     Clone,
     /// `pg_rewind` in place: after an interruption the directory is unusable.
     Rewind,
-    /// `initdb` into a directory beside it.
+    /// `initdb` into a staging directory.
     Initdb,
 }
 
@@ -46,7 +46,8 @@ pub struct Marker {
     pub kind: JobKind,
     /// The epoch for which the job was started.
     pub epoch: Epoch,
-    /// Whether this job or an earlier one left the data directory half changed. Only a complete clone repairs it.
+    /// Whether this job or an earlier one left the data directory half changed. Only a complete
+    /// clone repairs it.
     pub directory_broken: bool,
     /// The process that does the work, leader of its own process group.
     pub process: Option<JobProcess>,
@@ -55,24 +56,24 @@ pub struct Marker {
     pub staged: bool,
 }
 
-/// A process. Its start time tells it from a later one with the same id.
+/// Identifies a process. The start time guards against PID reuse.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobProcess {
     /// Its id, also that of its process group.
     pub pid: i32,
     /// Clock ticks from boot to its start (proc_pid_stat(5), field 22).
     pub started_ticks: u64,
-    /// The boot to which the ticks belong: they begin anew at each boot.
+    /// The boot to which the ticks belong, as they reset at each boot.
     pub boot_id: String,
 }
 
 /// The marker could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum MarkerError {
-    /// The system refused.
+    /// A file system operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The marker stands, but its content is lost. It still prevents a start.
+    /// The marker exists but cannot be parsed. It still prevents a start.
     #[error(
         "{} is damaged ({source}): a clone, rewind or initdb was interrupted; the data directory \
          must be cloned again", path.display()
@@ -86,20 +87,20 @@ pub enum MarkerError {
     },
 }
 
-/// A process left behind by an earlier sidecar would not end.
+/// A process left behind by an earlier sidecar did not exit.
 #[derive(Debug, thiserror::Error)]
 #[error("process {pid} of an interrupted {kind} did not end within {waited:?} after SIGKILL")]
 pub struct LeftoverError {
-    /// What it worked on.
+    /// The job that the process was running.
     pub kind: JobKind,
     /// The process.
     pub pid: i32,
-    /// How long pgha waited for its end.
+    /// How long pgha waited for the process to exit.
     pub waited: Duration,
 }
 
 impl Marker {
-    /// The marker that stands, if one does.
+    /// Reads the marker, if there is one.
     pub fn read(run_dir: &Path) -> Result<Option<Self>, MarkerError> {
         let path = run_dir.join(FILE);
         let Some(text) = read_if_present(&path)? else {
@@ -111,21 +112,21 @@ impl Marker {
         }
     }
 
-    /// Whether any marker stands, readable or not.
+    /// Returns true if a marker exists, readable or not.
     pub fn stands(run_dir: &Path) -> Result<bool, FileError> {
         let path = run_dir.join(FILE);
         fs::exists(&path).at("inspect", &path)
     }
 
-    /// Keeps PostgreSQL from starting on data that is whole and not the cluster's: only a copy may take its place.
-    /// No epoch has begun yet.
+    /// Prevents PostgreSQL from starting on data that is intact but not the cluster's; only a clone
+    /// may replace it. Used before the first epoch.
     pub fn reject_data(run_dir: &Path) -> Result<(), MarkerError> {
         let mut guard = Self::begin(run_dir, JobKind::Clone, Epoch::NONE)?;
         guard.marker.directory_broken = true;
         guard.write()
     }
 
-    /// Takes back [`Self::reject_data`]: the cluster that was to be formed never came about.
+    /// Undoes [`Self::reject_data`] when the planned cluster was never formed.
     pub fn accept_data(run_dir: &Path) -> Result<(), MarkerError> {
         match Self::read(run_dir)? {
             Some(marker) if marker.epoch == Epoch::NONE => Ok(Self::remove(run_dir)?),
@@ -138,7 +139,7 @@ impl Marker {
         remove_durably(&run_dir.join(FILE)).map(drop)
     }
 
-    /// Puts up the marker durably. It replaces a standing marker, as the job is done again.
+    /// Creates the marker durably. Replaces an existing marker, because the job is being retried.
     pub fn begin(run_dir: &Path, kind: JobKind, epoch: Epoch) -> Result<MarkerGuard, MarkerError> {
         fs::create_dir_all(run_dir).at("create", run_dir)?;
         let directory_broken = match Self::read(run_dir) {
@@ -162,8 +163,8 @@ impl Marker {
         Ok(guard)
     }
 
-    /// Kills the process group that the job of a dead sidecar left behind, and waits until it
-    /// has ended. Does nothing if the process id now belongs to another process.
+    /// Kills the process group that a dead sidecar's job left behind, and waits for it to exit.
+    /// Does nothing if the PID has been reused.
     pub async fn kill_leftover(&self, limit: Duration) -> Result<(), LeftoverError> {
         let Some(process) = &self.process else {
             return Ok(());
@@ -186,7 +187,8 @@ impl Marker {
     }
 }
 
-/// A standing marker of this process. Dropping it leaves the marker standing: only a complete job removes it.
+/// A marker created by this process. Dropping the guard leaves the marker in place: only a
+/// completed job removes it.
 #[derive(Debug)]
 pub struct MarkerGuard {
     path: PathBuf,
@@ -205,8 +207,8 @@ impl MarkerGuard {
         self.write()
     }
 
-    /// From here on a sidecar that finds the marker puts the staged directory in place
-    /// ([`finish_swap`](crate::swap::finish_swap)).
+    /// Records that staging is complete. From now on a sidecar that finds the marker moves the
+    /// staged directory into place ([`finish_swap`](crate::swap::finish_swap)).
     pub fn staged(&mut self) -> Result<(), MarkerError> {
         self.marker.process = None;
         self.marker.staged = true;
@@ -259,10 +261,10 @@ fn boot_id() -> Option<String> {
         .map(|id| id.trim().to_owned())
 }
 
-/// `None` if there is no such process or it has ended.
+/// Returns the start time of a process, or `None` if it does not exist or has exited.
 fn started_ticks(pid: i32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The program's name is in parentheses and may contain anything, parentheses included.
+    // The command name is in parentheses and may contain anything, including parentheses.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
     let state = fields.next()?;
     if matches!(state, "Z" | "X") {

@@ -1,5 +1,6 @@
-//! A PostgreSQL that is newer than pgha. The numbers of its formats change with every major version, and what pgha reads seldom does.
-//! So pgha tries its readers on a new data directory.
+//! Compatibility check for a PostgreSQL version newer than pgha knows. Format version numbers
+//! change with every major version, but the parts that pgha reads rarely do, so pgha tests its
+//! parsers on a fresh data directory.
 
 use std::error::Error;
 use std::fs::File;
@@ -14,10 +15,11 @@ use crate::{end_of_wal, segment_name};
 /// More than `initdb` takes on a slow disk.
 const INITDB_MAX: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(20);
-/// A time that is read from the wrong bytes is further from now.
+/// A timestamp parsed from the wrong bytes is further than this from the current time.
 const AGE_MAX: Duration = Duration::from_secs(3600);
 
-/// Fails unless pgha knows the version, or understands its files. Blocks for a second in the latter case.
+/// Fails unless pgha knows the version, or understands its files. Blocks for a second in the latter
+/// case.
 pub fn try_out(installation: &Installation) -> Result<(), InstallationError> {
     let version = installation.version;
     if version.is_known() {

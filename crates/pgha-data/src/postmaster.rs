@@ -1,4 +1,5 @@
-//! The postmaster of a data directory as the operating system shows it: its lock files, its processes, and what their titles tell.
+//! Inspects the postmaster of a data directory through the OS: lock files, child processes and
+//! process titles.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,14 +10,15 @@ use nix::unistd::Pid;
 
 use crate::files::{FileError, remove_durably};
 
-/// PostgreSQL does not take a process with this id for a living postmaster (`CreateLockFile` in its
-/// `miscinit.c`). It still checks that no process is attached to the shared memory of the data directory.
+/// PostgreSQL does not treat the PID in this environment variable as a live postmaster
+/// (`CreateLockFile` in `miscinit.c`). It still checks that no process is attached to the data
+/// directory's shared memory.
 pub const IGNORED_PID: &str = "PG_GRANDPARENT_PID";
 
-/// The process id in `postmaster.pid`, or else in the lock file of the socket, unless a
-/// postmaster of this data directory has it. PostgreSQL refuses to start while any process of
-/// the same user has that id, and the id of a thread counts too (kill(2)). Ids repeat after a
-/// restart of the host or the container: one of the sidecar's own threads may then have it.
+/// Returns the PID in `postmaster.pid`, or else in the socket lock file, unless it belongs to a
+/// postmaster of this data directory. PostgreSQL refuses to start while any process or thread of
+/// the same user has that id (kill(2)). Ids are reused after a host or container restart, possibly
+/// by one of the sidecar's own threads.
 pub fn dead_postmaster(data_dir: &Path, socket_lock: Option<&Path>) -> Option<u32> {
     let pid_file = data_dir.join("postmaster.pid");
     let files = std::iter::once(pid_file.as_path()).chain(socket_lock);
@@ -24,8 +26,9 @@ pub fn dead_postmaster(data_dir: &Path, socket_lock: Option<&Path>) -> Option<u3
     named.next().filter(|pid| !is_postmaster(*pid, data_dir))
 }
 
-/// Removes lock files that a power loss left empty or garbled, as PostgreSQL refuses to start with one. Does nothing while a
-/// process of PostgreSQL runs in the data directory: it may be writing the file.
+/// Removes lock files that a power loss left empty or garbled, as PostgreSQL refuses to start with
+/// one. Does nothing while a process of PostgreSQL runs in the data directory: it may be writing
+/// the file.
 pub fn remove_corrupt_lock_files(data_dir: &Path, socket_lock: &Path) -> Result<(), FileError> {
     for file in [&data_dir.join("postmaster.pid"), socket_lock] {
         let is_corrupt = fs::read(file).is_ok_and(|bytes| parse_lock_file(&bytes).is_none());
@@ -84,14 +87,14 @@ fn is_postmaster(pid: u32, data_dir: &Path) -> bool {
         && link("cwd") == data_dir.canonicalize().ok()
 }
 
-/// A consumer that reads receives the rest within this time, and disconnects by itself.
+/// An active consumer receives the remaining WAL and disconnects within this time.
 const PATIENCE: Duration = Duration::from_millis(300);
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// After this time an immediate stop replaces the orderly one, and that stop waits for no consumer.
+/// After this time the clean shutdown becomes an immediate one, which does not wait for consumers.
 const STOP_MAX: Duration = Duration::from_secs(10);
 
-/// While PostgreSQL stops, ends the WAL senders of consumers. Those of the `spared` roles
-/// get all WAL first. The consumers connect again and continue where they were.
+/// Terminates the WAL senders of consumers during shutdown. The `spared` roles receive all WAL
+/// first. Consumers reconnect and resume where they left off.
 pub async fn end_consumers(data_dir: &Path, spared: &[&str]) {
     let Some(postmaster) = running_postmaster(data_dir) else {
         return;
@@ -124,7 +127,7 @@ fn is_consumer(title: &str, member_role: &str) -> bool {
     })
 }
 
-/// Ends the `archive_command` that runs. PostgreSQL starts its archiver anew, and that repeats the file.
+/// Kills the running `archive_command`. PostgreSQL restarts the archiver, which retries the file.
 pub fn end_archive_command(data_dir: &Path) {
     let all = running_postmaster(data_dir)
         .map(processes)
@@ -153,9 +156,9 @@ pub fn replayed_segment(data_dir: &Path) -> Option<u64> {
     processes.iter().find_map(|(_, title)| of_title(title))
 }
 
-/// A number that changes while the startup process or the checkpointer of `data_dir` works. It shows progress where no WAL
-/// position moves: while PostgreSQL flushes the data directory, or writes the checkpoint that ends a crash recovery. It also
-/// changes while a standby polls for WAL.
+/// A number that changes while the startup process or the checkpointer of `data_dir` works. It
+/// shows progress where no WAL position moves: while PostgreSQL flushes the data directory, or
+/// writes the checkpoint that ends a crash recovery. It also changes while a standby polls for WAL.
 pub fn recovery_activity(data_dir: &Path) -> Option<u64> {
     let processes = processes(running_postmaster(data_dir)?);
     let recovers = |title: &str| title.contains(" startup ") || title.contains(" checkpointer ");
@@ -163,7 +166,8 @@ pub fn recovery_activity(data_dir: &Path) -> Option<u64> {
     Some(recovering.map(|(pid, _)| activity(*pid)).sum())
 }
 
-/// The bytes that a process has read and written, plus how often it has waited, as it does for each flush (proc(5)).
+/// The bytes that a process has read and written, plus how often it has waited, as it does for each
+/// flush (proc(5)).
 pub fn activity(pid: i32) -> u64 {
     let read = |name| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
     let text = read("io") + &read("status");
@@ -175,7 +179,8 @@ pub fn activity(pid: i32) -> u64 {
         .sum()
 }
 
-/// Returns true if the process is stopped, or waits uninterruptibly in the kernel: it handles no signal then (proc(5), `stat`).
+/// Returns true if the process is stopped, or waits uninterruptibly in the kernel: it handles no
+/// signal then (proc(5), `stat`).
 pub fn is_stuck(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat.rsplit_once(") ").map(|(_, rest)| rest);
@@ -207,7 +212,7 @@ mod tests {
         // The lock file of the socket belongs to another data directory.
         fs::write(&lock, content("77", Path::new("/"))).unwrap();
         assert_eq!(dead_postmaster(data_dir, Some(&lock)), None);
-        // This very test has the process id, and is no postmaster.
+        // The PID belongs to this test process, which is not a postmaster.
         let own = std::process::id();
         let pid_file = data_dir.join("postmaster.pid");
         fs::write(&pid_file, content(&format!("-{own}"), data_dir)).unwrap();

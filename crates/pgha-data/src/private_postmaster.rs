@@ -1,5 +1,5 @@
-//! Launches a postmaster that serves no clients: for init scripts, a trial start, a restore, or a shadow instance. The guard
-//! starts the one that serves.
+//! Launches a postmaster that serves no clients: for init scripts, a trial start, a restore, or a
+//! shadow instance. The guard starts the one that serves.
 
 use std::fs::File;
 use std::path::Path;
@@ -9,7 +9,8 @@ use tokio::process::{Child, Command};
 
 use crate::files::{At, FileError, write_atomically};
 
-/// The parameters that override the configuration files. Of two values for one name, the later one applies.
+/// The parameters that override the configuration files. Of two values for one name, the later one
+/// applies.
 #[derive(Clone, Debug, Default)]
 pub struct PrivatePostmaster(Vec<(String, String)>);
 
@@ -32,8 +33,8 @@ impl PrivatePostmaster {
         self
     }
 
-    /// Listens only on a socket in `directory`, and writes an `hba_file` that trusts every login there. The caller must keep
-    /// other users away from the socket.
+    /// Listens only on a socket in `directory`, and writes an `hba_file` that trusts every login
+    /// there. The caller must keep other users away from the socket.
     pub fn listen_privately(
         &mut self,
         directory: &Path,
@@ -46,7 +47,8 @@ impl PrivatePostmaster {
             .set("hba_file", hba_file.display()))
     }
 
-    /// Keeps a copy of a member's data away from that member's archive, replicas, certificate and huge pages.
+    /// Keeps a copy of a member's data away from that member's archive, replicas, certificate and
+    /// huge pages.
     pub fn detach_from_cluster(&mut self) -> &mut Self {
         self.set_all([
             ("archive_mode", "off"),

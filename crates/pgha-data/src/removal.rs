@@ -1,5 +1,6 @@
-//! Notices that a file of a running PostgreSQL is gone. PostgreSQL itself checks only once a minute whether
-//! its data directory exists; until then its old sessions write to files that no restart will find.
+//! Detects the removal of a running PostgreSQL's files. PostgreSQL itself checks its data directory
+//! only once a minute; until then existing sessions write to files that are lost at the next
+//! restart.
 
 use std::io;
 use std::path::Path;
@@ -17,14 +18,14 @@ pub async fn removed(data_dir: &Path) {
     gone(&data_dir.join("global/pg_control"), LOOK_EVERY).await;
 }
 
-/// Returns once `standby.signal` is gone, which keeps PostgreSQL a standby. A promotion removes
-/// it before the first write.
+/// Returns once `standby.signal` is gone. Promotion removes that file before the first write.
 pub async fn left_recovery(data_dir: &Path) {
     gone(&data_dir.join("standby.signal"), LOOK_EVERY).await;
 }
 
 async fn gone(file: &Path, look_every: Duration) {
-    // The watch must begin before the first look. Otherwise only the next look shows a change between the two.
+    // Start watching before the first check. Otherwise a change in between is missed until the next
+    // poll.
     let mut watch = Watch::begin(file)
         .inspect_err(|error| tracing::debug!(%error, file = %file.display(), "only looked at"))
         .ok();
@@ -44,11 +45,12 @@ async fn gone(file: &Path, look_every: Duration) {
     }
 }
 
-/// Empty only while it is dropped.
+/// An inotify watch. `None` only during drop.
 struct Watch(Option<EventStream<[u8; 256]>>);
 
 impl Drop for Watch {
-    /// Linux takes 15 ms to close a watch. Watches end during a failover, when the runtime's threads have other work.
+    /// Closes the watch on a separate thread, because Linux takes 15 ms for it. Watches are dropped
+    /// during a failover, when the runtime's threads have other work.
     fn drop(&mut self) {
         let events = self.0.take();
         let _ = std::thread::Builder::new().spawn(move || drop(events));
@@ -56,7 +58,7 @@ impl Drop for Watch {
 }
 
 impl Watch {
-    /// Watches the file's link count, which changes when a name of the file is removed, and moves.
+    /// Watches for moves and for changes of the link count, which reveal an unlink.
     fn begin(file: &Path) -> io::Result<Self> {
         let inotify = Inotify::init()?;
         let what = WatchMask::ATTRIB | WatchMask::MOVE_SELF;
@@ -64,12 +66,12 @@ impl Watch {
         Ok(Self(Some(inotify.into_event_stream([0; 256])?)))
     }
 
-    /// The kind of the event does not matter: the caller looks at the file.
+    /// Waits for any event. The caller then checks the file.
     async fn changed(&mut self) {
         if let Some(events) = &mut self.0
             && !matches!(events.next().await, Some(Ok(_)))
         {
-            // No event will come any more: only the regular looks are left.
+            // No more events will arrive; rely on polling.
             std::future::pending::<()>().await;
         }
     }
@@ -108,7 +110,7 @@ mod tests {
                 .await
                 .expect("noticed")
                 .expect("it ends");
-            // Two looks are half a second apart, so only the event can have shown the change.
+            // The next poll is half a second away, so only the event can have revealed the change.
             assert!(
                 moves || began.elapsed() < LOOK_SOON / 4,
                 "{:?}",

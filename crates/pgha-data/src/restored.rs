@@ -1,4 +1,4 @@
-//! Data from a backup beside that of a member, until it takes its place.
+//! Stages data restored from a backup (PITR) next to the member's data directory, and swaps it in.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
@@ -14,13 +14,13 @@ use crate::segment::segment_name;
 const SEGMENT_CHARS: usize = 24;
 const TIMELINE_CHARS: usize = 8;
 
-/// Where the data is, until it is put in place.
+/// The directory that holds restored data until it is swapped in.
 pub fn restored_dir(data_dir: &Path) -> PathBuf {
     sibling(data_dir, "restored")
 }
 
-/// Makes data that was replayed up to `end` end there. The WAL beyond it would be replayed at the next start, with what the
-/// restore was to undo.
+/// Truncates the WAL of data that was replayed up to `end`. Otherwise the next start would replay
+/// the later WAL, including the changes that the restore is meant to undo.
 pub fn end_wal_at(
     data_dir: &Path,
     timeline: TimelineId,
@@ -43,8 +43,9 @@ pub fn end_wal_at(
     prepare_standby(data_dir)
 }
 
-/// PostgreSQL replays a file of the newest timeline that has one, which begins with a copy of the former timeline's. Data that ends
-/// before the new timeline begins needs it under the former name.
+/// Renames a later timeline's segment to `last` if that is missing. PostgreSQL replays each segment
+/// from the newest timeline that has it, whose file starts with the previous timeline's content.
+/// Data that stops before the timeline switch needs the file under the old name.
 fn take_copy_of(wal: &Path, last: &str) -> Result<(), FileError> {
     let path = wal.join(last);
     if path.exists() {
@@ -58,14 +59,14 @@ fn take_copy_of(wal: &Path, last: &str) -> Result<(), FileError> {
     Ok(())
 }
 
-/// The names of the WAL files, in their order.
+/// Returns the sorted names of the WAL segments.
 fn segments(wal: &Path) -> Result<Vec<String>, FileError> {
     let names = names_in(wal)?.into_iter();
     let names = names.filter_map(|name| name.into_string().ok());
     Ok(names.filter(|name| name.len() == SEGMENT_CHARS).collect())
 }
 
-/// Fills the file with zeros from there on, which end WAL.
+/// Zeroes the file from `offset`, which marks the end of WAL.
 fn clear_from(path: &Path, offset: u64, length: u64) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).open(path)?;
     file.seek(SeekFrom::Start(offset))?;
@@ -79,7 +80,8 @@ fn clear_from(path: &Path, offset: u64, length: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Puts the data in place, and returns where what was there is kept. Can be repeated after a crash.
+/// Moves the restored data into place and returns where the previous data is kept. Safe to retry
+/// after a crash.
 pub fn put_restored_in_place(data_dir: &Path) -> Result<PathBuf, FileError> {
     let mut names = (1_u32..).map(|number| sibling(data_dir, &format!("before-restore-{number}")));
     let aside = names
@@ -89,7 +91,7 @@ pub fn put_restored_in_place(data_dir: &Path) -> Result<PathBuf, FileError> {
     Ok(aside)
 }
 
-/// Puts the data back that was there before the restored one.
+/// Moves the data from before the restore back into place.
 pub fn put_former_back(data_dir: &Path, former: &Path) -> Result<(), FileError> {
     exchange(data_dir, former, &restored_dir(data_dir))
 }

@@ -1,4 +1,5 @@
-//! The files of WAL (manual, 30.5 "WAL Internals"): their names, their bytes, and the commits in them.
+//! WAL segment files (manual, 30.5 "WAL Internals"): naming them, reading them and counting their
+//! commits.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,7 +14,7 @@ use tokio::process::Command;
 
 use crate::Installation;
 
-/// A page of WAL, as every packaged PostgreSQL has it (`XLOG_BLCKSZ`).
+/// The WAL page size of every packaged PostgreSQL (`XLOG_BLCKSZ`).
 pub const WAL_PAGE_BYTES: u64 = 8192;
 
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
@@ -55,9 +56,9 @@ pub fn first_missing(wal_dir: &Path, timeline: TimelineId, from: Lsn) -> Option<
     Some(Lsn(begin))
 }
 
-/// As much as is compared where it is there.
+/// How much WAL is compared, if available.
 const TAIL_BYTES: u64 = 1 << 20;
-/// Less than this may be the header of a segment, which says little.
+/// A shorter tail may be just a segment header, which proves little.
 const TAIL_BYTES_MIN: u64 = 64 << 10;
 
 /// Returns the WAL before `end`, and where it begins. `None` if its file is gone.
@@ -78,8 +79,9 @@ pub fn wal_before(data_dir: &Path, timeline: TimelineId, end: Lsn) -> Option<(Ls
     read(segment.max(end.0.saturating_sub(TAIL_BYTES)))
 }
 
-/// Returns the WAL between two positions. The file of each segment may be that of any of these timelines: a new timeline
-/// begins with a copy of the segment in which it leaves the old one. `None` if a file is gone.
+/// Returns the WAL between two positions. The file of each segment may be that of any of these
+/// timelines: a new timeline begins with a copy of the segment in which it leaves the old one.
+/// `None` if a file is gone.
 pub fn wal_between(
     data_dir: &Path,
     timelines: &[TimelineId],
@@ -113,8 +115,8 @@ const COMMIT: &str = "desc: COMMIT";
 /// The message of `pg_waldump` if WAL ends inside the last page of the range.
 const CAME_TO_THE_END: &str = "error in WAL record at ";
 
-/// Counts the commits of a stopped PostgreSQL from `from` to `to` on that timeline. `None` if its WAL
-/// does not show the number within `limit`: a member that is about to follow again does not wait for it.
+/// Counts the commits of a stopped PostgreSQL between `from` and `to` on the timeline. Returns
+/// `None` if they cannot be counted within `limit`, so that a rejoining member is not delayed.
 pub async fn commits_between(
     installation: &Installation,
     data_dir: &Path,
@@ -130,7 +132,8 @@ pub async fn commits_between(
     if first_missing(&wal_dir, timeline, from).is_some_and(|missing| missing < to) {
         return None;
     }
-    // Without a file name it reads the segment size from any file in the directory, even an empty one.
+    // Without a file name it reads the segment size from any file in the directory, even an empty
+    // one.
     let bytes = segment_bytes(&wal_dir)?;
     let segments = [from, Lsn(to.0 - 1)].map(|at| segment_name(timeline, at, bytes));
     let mut dump = Command::new(installation.program("pg_waldump"))
@@ -204,7 +207,7 @@ mod tests {
 
     const SEGMENT: u64 = 1 << 20;
 
-    /// Segments of a megabyte, each filled with a number of its own.
+    /// Creates 1 MB segments, each filled with a distinct byte.
     fn directory(segments: &[(u32, u64, u8)]) -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("pg_wal")).unwrap();
@@ -226,7 +229,7 @@ mod tests {
         let (from, bytes) = before(3 * SEGMENT + 40).unwrap();
         assert_eq!(from, Lsn(3 * SEGMENT - TAIL_BYTES_MIN));
         assert_eq!((bytes[0], *bytes.last().unwrap()), (2, 3));
-        // There is none before it.
+        // There is no previous segment.
         let (from, bytes) = before(2 * SEGMENT + 40).unwrap();
         assert_eq!((from, bytes), (Lsn(2 * SEGMENT), vec![2; 40]));
         let (from, bytes) = before(4 * SEGMENT).unwrap();

@@ -1,5 +1,5 @@
-//! The files that decide what PostgreSQL starts as (manual, 26.3.4 and 27.2.4 "Setting Up a Standby Server"), and the note that
-//! its data was rewound.
+//! The signal files that make PostgreSQL start as a standby or a primary (manual, 26.3.4 and 27.2.4
+//! "Setting Up a Standby Server"), and the flag file set after pg_rewind.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -14,8 +14,8 @@ use crate::files::{
 const NOT_REPLAYED: &str = "its backup_label shows a base backup or a rewound directory that has not been replayed yet; start it as \
                             a standby";
 
-/// Makes the next start that of a standby. Removes `recovery.signal`: it has no effect beside
-/// `standby.signal`, but if that file were removed later, PostgreSQL would start a point-in-time recovery.
+/// Makes PostgreSQL start as a standby. Removes `recovery.signal`: `standby.signal` takes
+/// precedence, but if that were removed later, PostgreSQL would start a point-in-time recovery.
 pub fn prepare_standby(data_dir: &Path) -> Result<(), FileError> {
     let signal = data_dir.join("standby.signal");
     on_disk(|| {
@@ -31,8 +31,8 @@ pub fn prepare_standby(data_dir: &Path) -> Result<(), FileError> {
     sync_directory(data_dir)
 }
 
-/// Makes the next start that of a primary: crash recovery on its own timeline. Refuses if PostgreSQL
-/// has a base backup to replay first: the primary would start before its data is complete.
+/// Makes PostgreSQL start as a primary, with crash recovery on its own timeline. Fails if a
+/// base backup must be replayed first, because the primary would start with incomplete data.
 pub fn prepare_primary(data_dir: &Path) -> Result<(), FileError> {
     if fs::exists(data_dir.join("backup_label")).at("inspect", data_dir)? {
         return Err(io::Error::other(NOT_REPLAYED)).at("make a primary of", data_dir);
@@ -42,37 +42,38 @@ pub fn prepare_primary(data_dir: &Path) -> Result<(), FileError> {
     Ok(())
 }
 
-/// A note beside the data directory: it was rewound and is not consistent yet. `pg_rewind` copies pages that are as new as its
-/// source. So PostgreSQL admits no session before it has replayed the WAL up to that point, and that WAL may have to come from
-/// the source. A sidecar that starts meanwhile has to know this: if it started the standby without an upstream, the standby
-/// would wait for the rest for ever.
+/// A flag file outside the data directory: the data was rewound and is not yet consistent.
+/// `pg_rewind` copies pages as new as its source, so PostgreSQL accepts no connections until it has
+/// replayed WAL up to that point, which may have to come from the source. A restarted sidecar must
+/// know this: without an upstream the standby would wait forever.
 const REWOUND: &str = "rewound";
 
-/// Notes that the data directory was rewound to the primary of this epoch. Durable when it returns.
+/// Durably records that the data directory was rewound to the primary of this epoch.
 ///
 /// # Errors
 ///
-/// Where the file cannot be written.
+/// Fails if the file cannot be written.
 pub fn note_rewound(run_dir: &Path, epoch: Epoch) -> Result<(), FileError> {
     write_atomically(&run_dir.join(REWOUND), format!("{}\n", epoch.0).as_bytes())
 }
 
-/// The epoch to whose primary the data directory was rewound, if the data has not been consistent since. An
-/// unreadable note returns an epoch that no primary has: it is unknown then which line the data continues.
+/// Returns the epoch to whose primary the data directory was rewound, unless it has become
+/// consistent since. An unparsable flag file yields an epoch that no primary has, because the
+/// data's timeline history is then unknown.
 ///
 /// # Errors
 ///
-/// Where the file is there and cannot be read.
+/// Fails if the file exists but cannot be read.
 pub fn rewound_to(run_dir: &Path) -> Result<Option<Epoch>, FileError> {
     let text = read_if_present(&run_dir.join(REWOUND))?;
     Ok(text.map(|text| text.trim().parse().map_or(Epoch::NONE, Epoch)))
 }
 
-/// Removes the note: the data is consistent, or another directory has taken its place.
+/// Clears the rewound flag, once the data is consistent or has been replaced.
 ///
 /// # Errors
 ///
-/// Where the file cannot be removed.
+/// Fails if the file cannot be removed.
 pub fn forget_rewound(run_dir: &Path) -> Result<(), FileError> {
     remove_durably(&run_dir.join(REWOUND)).map(drop)
 }

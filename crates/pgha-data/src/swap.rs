@@ -1,4 +1,4 @@
-//! Puts a new data directory in the place of the old one, which is moved aside.
+//! Replaces the data directory with a staged one, and moves the old one aside.
 
 pub mod inside;
 
@@ -10,8 +10,8 @@ use crate::files::{At, FileError, names_in, sibling, sync_parent};
 use crate::marker::{JobKind, Marker};
 use crate::{Layout, forget_rewound, tablespaces, wal_directory};
 
-/// In a data directory that was there before pgha, and that no member has served from yet. Nobody else may have what
-/// is in it, so it is kept until its owner deletes it.
+/// Marks a data directory that predates pgha and from which no member has served yet. It may hold
+/// the only copy of its data, so it is kept until its owner deletes it.
 pub const ADOPTED_FILE: &str = "pgha.adopted";
 
 /// A mount point cannot be renamed.
@@ -20,7 +20,7 @@ const MOUNTED: &str = "it is a mount point or lies on another file system: use a
 const FIXED: &str = "it is a mount point in the data directory, and would stay when the data is replaced: mount it elsewhere, and \
                      let a link lead there";
 
-/// Refuses a data directory that a new copy could not replace.
+/// Fails if a re-clone could not replace the data directory.
 pub fn check_replaceable(data_dir: &Path) -> Result<(), FileError> {
     let stands_alone = inside::place(data_dir, "staging").is_some();
     match inside::fixed(data_dir).filter(|_| stands_alone) {
@@ -29,18 +29,19 @@ pub fn check_replaceable(data_dir: &Path) -> Result<(), FileError> {
     }
 }
 
-/// Where new and former data is: beside the data directory, or in it if it is a mount point.
+/// The path for staged or previous data: next to the data directory, or inside it if it is a mount
+/// point.
 fn place(data_dir: &Path, what: &str) -> PathBuf {
     inside::place(data_dir, what).unwrap_or_else(|| sibling(data_dir, what))
 }
 
-/// Where data from before pgha is kept once a copy has taken its place, if the name is free.
+/// Where data that predates pgha is kept after a clone replaces it, if the name is free.
 pub fn before_pgha(data_dir: &Path) -> PathBuf {
     place(data_dir, "before-pgha-1")
 }
 
-/// The directory in which a new data directory is built. The remains of an interrupted job
-/// there are no data directory yet, and the next job deletes them.
+/// The directory in which a new data directory is built. The next job deletes whatever an
+/// interrupted one left there.
 pub fn staging_dir(data_dir: &Path) -> PathBuf {
     place(data_dir, "staging")
 }
@@ -56,9 +57,9 @@ pub fn clear_staging(data_dir: &Path) -> Result<PathBuf, FileError> {
     Ok(staging)
 }
 
-/// Moves the directory at `data_dir` aside and puts the staged one in its place. The marker must stand
-/// meanwhile: between the two renames there is no data directory. The marker must not stand while the
-/// old directory is deleted: that may take long, or fail, and the new directory is complete by then.
+/// Moves `data_dir` aside and the staged directory into its place. The marker must exist meanwhile,
+/// because there is no data directory between the two renames. It must be gone before the old
+/// directory is deleted: that can be slow or fail, and the new one is already complete.
 pub fn swap_in(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
     if let Some(staging) = inside::place(data_dir, "staging") {
         let aside = |former: &Path| free_name(data_dir, former);
@@ -71,11 +72,11 @@ pub fn swap_in(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
     Ok(aside)
 }
 
-/// Completes the swap that a dead sidecar had begun. If the job began anew instead, `initdb` would find
-/// the directory occupied by its own cluster; and a clone would replace a copy that is as good, and with
-/// it the older directory that was kept. Returns false if no swap was begun, or if a job of another
-/// `kind` began it. For example, the sidecar died after `initdb`, and the cluster was formed with the
-/// data of another member: a clone must copy that data, not put in place what `initdb` made here.
+/// Completes a swap that a dead sidecar had begun. If the job were rerun instead, `initdb` would
+/// find its own cluster in the way, and a clone would displace an equally good one and thereby the
+/// retained older directory. Returns false if no swap was begun, or if a job of another `kind`
+/// began it. For example, if the sidecar died after `initdb` and the cluster formed with another
+/// member's data, a clone must fetch that data instead of using the local `initdb` result.
 pub fn finish_swap(layout: &Layout, kind: JobKind) -> Result<bool, FileError> {
     let marker = Marker::read(&layout.run_dir).ok().flatten();
     if !marker.is_some_and(|marker| marker.staged && marker.kind == kind) {
@@ -84,8 +85,8 @@ pub fn finish_swap(layout: &Layout, kind: JobKind) -> Result<bool, FileError> {
     if staging_dir(&layout.data_dir).exists() || inside::arriving(&layout.data_dir).exists() {
         swap_in(&layout.data_dir)?;
     }
-    // PostgreSQL has not started on the new directory yet, so a copy still has its label. If
-    // the label is missing, an operator may have deleted the staged directory.
+    // PostgreSQL has not started on the new directory yet, so a clone still has its backup label.
+    // If that is missing, an operator may have deleted the staged directory.
     let own = match kind {
         JobKind::Clone => "backup_label",
         JobKind::Initdb | JobKind::Rewind => "PG_VERSION",
@@ -115,7 +116,7 @@ fn move_aside(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
     moved.map(|()| Some(aside)).at("move aside", data_dir)
 }
 
-/// Where the data that is in `former` now is moved.
+/// Returns an unused path to which the data in `former` can be moved.
 fn free_name(data_dir: &Path, former: &Path) -> Result<PathBuf, FileError> {
     if former.join(ADOPTED_FILE).exists() {
         let mut names = (1_u32..).map(|number| place(data_dir, &format!("before-pgha-{number}")));
@@ -126,8 +127,8 @@ fn free_name(data_dir: &Path, former: &Path) -> Result<PathBuf, FileError> {
     Ok(place(data_dir, &format!("aside-{number}")))
 }
 
-/// Deletes directories that were moved aside (`<dir>.aside-<n>`), but for so many of the newest. One that cannot be
-/// deleted only takes disk space.
+/// Deletes the directories that were moved aside (`<dir>.aside-<n>`), except the newest `keep`. A
+/// failed deletion only wastes disk space.
 pub fn discard_asides(data_dir: &Path, keep: usize) {
     let asides = asides(data_dir).unwrap_or_else(|error| {
         tracing::warn!(%error, "data directories that were moved aside are not looked for");
@@ -220,7 +221,7 @@ mod tests {
             assert_eq!(content(aside), "old");
         }
         assert!(!finish_swap(&layout, JobKind::Clone).unwrap());
-        // The staged copy was deleted: the directory in place is not that copy.
+        // The staged clone was deleted, so the directory in place is not that clone.
         begun(true);
         remove_tree(&staging).unwrap();
         fs::remove_file(data_dir.join("backup_label")).unwrap();

@@ -1,6 +1,7 @@
-//! Tablespaces of a copy. `pg_basebackup` refuses a tablespace directory that has files in it, and every
-//! member that ever had the data has such a directory. So a copy puts its tablespaces into new directories
-//! below it: the old data stays complete until the copy is, and only the data directory has to be swapped.
+//! Tablespaces in a clone. `pg_basebackup` refuses a non-empty tablespace directory, which every
+//! member that ever had the data has. So a clone puts its tablespaces into new subdirectories: the
+//! old data stays intact until the clone is complete, and only the data directory has to be
+//! swapped.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,13 +11,14 @@ use std::path::{Path, PathBuf};
 
 use crate::files::{At, FileError, names_in};
 
-/// The prefix of the directories that copies make.
+/// The prefix of the directories that clones create.
 const NAME: &str = "pgha-copy-";
 
 /// The parameter for tablespaces whose files are in the data directory.
 pub const INSIDE: &str = "allow_in_place_tablespaces";
 
-/// Whether a tablespace was created with an empty location: it is a directory in the place of a link.
+/// Returns true if there is an in-place tablespace: one created with an empty location, which is a
+/// directory instead of a link.
 pub fn are_inside(data_dir: &Path) -> bool {
     let entries = fs::read_dir(data_dir.join("pg_tblspc"));
     let is_directory = |entry: fs::DirEntry| entry.file_type().is_ok_and(|kind| kind.is_dir());
@@ -53,7 +55,8 @@ fn catalog_version(data_dir: &Path) -> Result<u32, FileError> {
     Ok(u32::from_ne_bytes(bytes))
 }
 
-/// Fails if a tablespace is [`missing`]. PostgreSQL would start without it, and replay would write below the empty mount point.
+/// Fails if a tablespace is [`missing`]. PostgreSQL would start without it, and replay would write
+/// below the empty mount point.
 pub fn require_all(data_dir: &Path, major: u32) -> Result<(), String> {
     let missing = missing(data_dir, major).map_err(|error| error.to_string())?;
     let Some((link, version)) = missing.first().and_then(|path| path.rsplit_once('/')) else {
@@ -68,7 +71,7 @@ pub fn require_all(data_dir: &Path, major: u32) -> Result<(), String> {
     ))
 }
 
-/// The tablespace directories of a copy in progress.
+/// The tablespace directories of a clone in progress.
 #[derive(Default)]
 pub struct Own {
     of_source: Vec<PathBuf>,
@@ -94,8 +97,9 @@ impl Own {
         pairs.map(|(from, to)| format!("--tablespace-mapping={}={}", escaped(from), escaped(to)))
     }
 
-    /// Removes the directories after a failed copy: `pg_basebackup` leaves what it has written there. The directories
-    /// of other members on this host lie beside them, so only this list shows which ones belong to the copy.
+    /// Removes the directories after a failed clone, because `pg_basebackup` leaves its files
+    /// there. Other members on this host have directories next to them, so only this list
+    /// identifies the clone's own.
     pub fn discard(&self) {
         for path in self.made.iter().filter(|path| path.exists()) {
             if let Err(error) = fs::remove_dir_all(path) {
@@ -105,7 +109,7 @@ impl Own {
     }
 }
 
-/// The directory in which the tablespace was created: the source's own data may be a copy itself.
+/// The directory in which the tablespace was created. The source may itself be a clone.
 fn home(location: &Path) -> &Path {
     let is_copy = |name: &std::ffi::OsStr| name.to_string_lossy().starts_with(NAME);
     match (location.file_name(), location.parent()) {
@@ -114,7 +118,7 @@ fn home(location: &Path) -> &Path {
     }
 }
 
-/// Whether a copy has made this location, so that no other server uses it.
+/// Returns true if a clone created this location, so that no other server uses it.
 pub(crate) fn is_of_copy(location: &Path) -> bool {
     home(location) != location
 }
@@ -139,7 +143,7 @@ fn links_beside(data_dir: &Path) -> Result<BTreeSet<PathBuf>, FileError> {
     let Some(parent) = data_dir.parent().filter(|parent| parent.exists()) else {
         return Ok(BTreeSet::new());
     };
-    // What was moved aside may be in the data directory.
+    // A directory that was moved aside may be inside the data directory.
     let mut found = parent.parent().map(links).unwrap_or_default();
     let beside = names_in(parent)?.into_iter().map(|name| parent.join(name));
     found.extend(
@@ -150,7 +154,7 @@ fn links_beside(data_dir: &Path) -> Result<BTreeSet<PathBuf>, FileError> {
     Ok(found)
 }
 
-/// Empty if this is no data directory.
+/// The targets of the tablespace links; empty if this is not a data directory.
 fn links(data_dir: &Path) -> BTreeSet<PathBuf> {
     let entries = fs::read_dir(data_dir.join("pg_tblspc"))
         .into_iter()
@@ -159,9 +163,8 @@ fn links(data_dir: &Path) -> BTreeSet<PathBuf> {
     targets.flatten().collect()
 }
 
-/// Removes the tablespaces that a copy has elsewhere, before its data directory is removed.
-/// Files in the directory where the tablespace was created stay: another server on this host
-/// may use them, and nothing here shows whether one does.
+/// Removes a clone's external tablespaces, before its data directory is removed. Files in the
+/// tablespace's original location stay, because another server on this host might use them.
 pub fn remove(data_dir: &Path) -> Result<(), FileError> {
     let own = links(data_dir);
     if own.is_empty() {
@@ -187,7 +190,7 @@ mod tests {
 
     use super::*;
 
-    /// PostgreSQL recovers such data only if it is told to.
+    /// PostgreSQL recovers such data only with `allow_in_place_tablespaces`.
     #[test]
     fn a_tablespace_without_a_location_is_a_directory() {
         let disk = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Timelines: history files, and the promotion to a number that the cluster assigned.
+//! Timeline history files, and promotion to a timeline number assigned by the cluster.
 //!
 //! PostgreSQL takes the next number that has no history file. Two standbys promoted
 //! independently take the same number, with byte-identical files. So the cluster assigns the
@@ -18,7 +18,8 @@ use crate::files::{At, FileError, names_in, read_if_present, sync_directory, wri
 pub use departures::departures;
 pub use partial::remove_partial_segments;
 
-/// The most files that one promotion may write. A larger gap is a mistake of the caller, and must not fill the disk.
+/// The most files that one promotion may write. A larger gap is a mistake of the caller, and must
+/// not fill the disk.
 const GAP_MAX: u32 = 10_000;
 
 /// One ancestor of a timeline: a line of a history file.
@@ -33,10 +34,10 @@ pub struct Ancestor {
 /// A timeline could not be blocked, read or verified.
 #[derive(Debug, thiserror::Error)]
 pub enum TimelineError {
-    /// The system refused.
+    /// A file system operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The assigned number is not above the data directory's own one.
+    /// The assigned timeline is not higher than the data directory's.
     #[error(
         "timeline {assigned} cannot be assigned to a data directory on timeline {own}: it must be higher"
     )]
@@ -98,7 +99,7 @@ pub enum TimelineError {
     Parent {
         /// The new timeline.
         timeline: TimelineId,
-        /// Its parent by the history file.
+        /// Its parent according to the history file.
         found: TimelineId,
         /// The parent it should have.
         expected: TimelineId,
@@ -115,8 +116,8 @@ pub fn history_path(data_dir: &Path, timeline: TimelineId) -> PathBuf {
     data_dir.join("pg_wal").join(history_name(timeline))
 }
 
-/// Puts empty history files for all numbers between `own` and `assigned` into `pg_wal`, so that
-/// a promotion takes exactly `assigned`. Keeps existing files. A repetition changes nothing.
+/// Creates empty history files in `pg_wal` for all numbers between `own` and `assigned`, so that a
+/// promotion picks exactly `assigned`. Keeps existing files. Idempotent.
 pub fn block_timelines(
     data_dir: &Path,
     own: TimelineId,
@@ -146,9 +147,9 @@ fn create_empty(path: &Path) -> Result<(), FileError> {
     }
 }
 
-/// Removes empty history files above `own` and above every timeline that has a real one. They
-/// remain from a promotion that was prepared and never happened. A standby that starts with
-/// `latest` would aim for the highest of them and refuse to start, because no history leads there.
+/// Removes empty history files above `own` and above every timeline that has a real one. They are
+/// left from a promotion that was prepared but never happened. A standby started with `latest`
+/// would target the highest of them and refuse to start, because that timeline has no history.
 pub fn unblock_timelines(
     data_dir: &Path,
     own: TimelineId,
@@ -173,8 +174,8 @@ pub fn newest_history(data_dir: &Path) -> Result<Option<TimelineId>, TimelineErr
     Ok(real.map(|(timeline, _)| timeline).max())
 }
 
-/// The highest timeline above `own` whose history file PostgreSQL finds: it tries one number after the other. Unlike
-/// [`newest_history`] this does not list `pg_wal`.
+/// The highest timeline above `own` whose history file PostgreSQL finds: it tries one number after
+/// the other. Unlike [`newest_history`] this does not list `pg_wal`.
 pub fn history_ahead(data_dir: &Path, own: TimelineId) -> Option<TimelineId> {
     let later = std::iter::successors(Some(own.next()), |timeline| Some(timeline.next()));
     later
@@ -203,8 +204,8 @@ pub fn timeline_of(file_name: &str) -> Option<TimelineId> {
     u32::from_str_radix(digits, 16).ok().map(TimelineId)
 }
 
-/// Parses a history file into ancestors, oldest first. Refuses a history whose numbers or
-/// positions do not increase, as it joins pieces of different lines.
+/// Parses a history file into ancestors, oldest first. Fails if the numbers or positions do not
+/// increase, which means that the file mixes different timeline histories.
 pub fn parse_history(timeline: TimelineId, text: &str) -> Result<Vec<Ancestor>, TimelineError> {
     let ancestors = parse_lines(timeline, text)?;
     let back = ancestors
@@ -219,8 +220,8 @@ pub fn parse_history(timeline: TimelineId, text: &str) -> Result<Vec<Ancestor>, 
     }
 }
 
-/// Leaves out of the history of a timeline what its data never saw. PostgreSQL writes that where replay was to follow a line of
-/// timelines, and ended before an earlier fork of it.
+/// Removes from a history file the timelines that the data never reached. PostgreSQL writes such
+/// entries if recovery targeted a later timeline but stopped before an earlier fork in its history.
 pub fn correct_history(data_dir: &Path, timeline: TimelineId) -> Result<(), TimelineError> {
     let path = history_path(data_dir, timeline);
     let text = read_if_present(&path)?.unwrap_or_default();
@@ -245,8 +246,8 @@ pub fn correct_history(data_dir: &Path, timeline: TimelineId) -> Result<(), Time
     Ok(write_atomically(&path, text.as_bytes())?)
 }
 
-/// Returns all lines, or an error for the first damaged one. Positions may go back, numbers may
-/// not: no server writes that.
+/// Returns all lines, or an error for the first corrupt one. Positions may decrease, but timeline
+/// numbers may not: no server writes that.
 fn parse_lines(timeline: TimelineId, text: &str) -> Result<Vec<Ancestor>, TimelineError> {
     let mut ancestors: Vec<Ancestor> = Vec::new();
     for line in text

@@ -1,4 +1,5 @@
-//! The directory of a member's twin: its data under another major version of PostgreSQL.
+//! The data directory of a member's shadow instance in a major upgrade: the same data under another
+//! major version of PostgreSQL.
 
 use std::fs;
 use std::io;
@@ -12,7 +13,8 @@ use crate::swap::remove_tree;
 
 const NAME: &str = "twin";
 
-/// What PostgreSQL or a copy has made in a data directory, beside all that begins with `pg_` and does not end in `.conf`.
+/// Data directory entries created by PostgreSQL or a base backup, in addition to those that begin
+/// with `pg_` and do not end in `.conf`.
 const OF_POSTGRES: [&str; 13] = [
     "PG_VERSION",
     "backup_label",
@@ -29,17 +31,17 @@ const OF_POSTGRES: [&str; 13] = [
     "tablespace_map.old",
 ];
 
-/// Where the twin of this data is.
+/// The data directory of the shadow instance.
 pub fn directory(data_dir: &Path) -> PathBuf {
     sibling(data_dir, NAME)
 }
 
-/// A directory in which the twin is built.
+/// A scratch directory for building the shadow instance.
 pub fn scratch(data_dir: &Path, what: &str) -> PathBuf {
     sibling(&directory(data_dir), what)
 }
 
-/// The twin's directory and those in which it is built, as far as they exist.
+/// Lists the shadow instance's existing data and scratch directories.
 pub fn directories(data_dir: &Path) -> Vec<PathBuf> {
     let twin = directory(data_dir);
     let (Some(parent), Some(name)) = (twin.parent(), twin.file_name()) else {
@@ -57,14 +59,14 @@ pub fn major_in(directory: &Path) -> Option<u32> {
     text.trim().parse().ok()
 }
 
-/// Makes a finished directory the twin.
+/// Renames a finished directory to the shadow instance's data directory.
 pub fn put_in_place(finished: &Path, data_dir: &Path) -> Result<(), FileError> {
     let directory = directory(data_dir);
     fs::rename(finished, &directory).at("rename into place", &directory)?;
     sync_parent(&directory)
 }
 
-/// Lets the data and its twin change places. That is one step of the file system, so a crash leaves either as it was.
+/// Atomically swaps the data directory with the shadow instance's, so a crash leaves both intact.
 pub fn exchange(data_dir: &Path) -> Result<(), FileError> {
     exchange_with(data_dir, &directory(data_dir))
 }
@@ -77,7 +79,7 @@ fn exchange_with(one: &Path, other: &Path) -> Result<(), FileError> {
     sync_parent(one)
 }
 
-/// Tries an exchange with two empty directories: NFS and older versions of ZFS have none.
+/// Tests atomic exchange on two empty directories. NFS and older versions of ZFS do not support it.
 pub fn check_exchange(data_dir: &Path) -> Result<(), FileError> {
     let [one, other] = ["one", "other"].map(|what| scratch(data_dir, what));
     let made = [&one, &other].map(|path| fs::create_dir_all(path).at("create", path));
@@ -89,7 +91,8 @@ pub fn check_exchange(data_dir: &Path) -> Result<(), FileError> {
 
 /// Deletes one of [`directories`], with its WAL and tablespaces on other disks.
 pub fn remove(directory: &Path) -> Result<(), FileError> {
-    // `pg_upgrade` puts the files of the new version beside those of the old one, so the location itself may stay in use.
+    // `pg_upgrade` puts the files of the new version beside those of the old one, so the location
+    // itself may stay in use.
     if let Some(major) = major_in(directory) {
         let own = format!("PG_{major}_");
         let tablespaces = directory.join("pg_tblspc");
@@ -108,8 +111,8 @@ pub fn remove(directory: &Path) -> Result<(), FileError> {
     remove_tree(directory)
 }
 
-/// Makes a copy that `pg_upgrade --link` has used up startable again, with its catalogs and without rows: each file that it shares
-/// with the twin is replaced by an empty one.
+/// Makes a clone that `pg_upgrade --link` has consumed startable again, with catalogs but no rows.
+/// Each file that it shares with the shadow instance is replaced by an empty one.
 pub fn reduce_to_catalogs(copy: &Path, major: u32) -> Result<(), FileError> {
     unshare(&copy.join("base"))?;
     let (tablespaces, own) = (copy.join("pg_tblspc"), format!("PG_{major}_"));
@@ -143,7 +146,8 @@ pub fn is_of_postgres(name: &str) -> bool {
     OF_POSTGRES.contains(&name) || name.starts_with("pg_") && !name.ends_with(".conf")
 }
 
-/// Brings over what `pg_upgrade` leaves behind: the files of configuration, certificates, and the marks of pgha.
+/// Copies what `pg_upgrade` leaves behind: configuration files, certificates and pgha's marker
+/// files.
 pub fn bring_files(from: &Path, to: &Path) -> Result<(), FileError> {
     let mut names = names_in(from)?;
     names.retain(|name| !is_of_postgres(&name.to_string_lossy()));

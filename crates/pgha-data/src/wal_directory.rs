@@ -1,4 +1,5 @@
-//! WAL on a disk of its own: `pg_wal` is then a link (manual, "initdb --waldir"), and a copy keeps it so.
+//! WAL on a separate disk: `pg_wal` is then a link (manual, "initdb --waldir"), and a re-clone
+//! preserves that layout.
 
 use std::fs;
 use std::io;
@@ -7,11 +8,11 @@ use std::path::{Path, PathBuf};
 use crate::files::{At, FileError};
 use crate::layout::is_mount_point;
 
-/// The prefix of the directories that copies make beside the old WAL directory, or in it.
+/// The prefix of the directories that clones create next to or inside the old WAL directory.
 const NAME: &str = "pgha-wal-";
 
-/// Makes an empty WAL directory for a copy that takes the place of `data_dir`; `None` if the
-/// copy holds its WAL itself.
+/// Creates an empty WAL directory for a clone that replaces `data_dir`. Returns `None` if the WAL
+/// is inside the data directory.
 pub fn of_copy(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
     let Ok(target) = fs::read_link(data_dir.join("pg_wal")) else {
         return Ok(None);
@@ -30,7 +31,7 @@ fn make_in(directory: &Path) -> Result<PathBuf, FileError> {
     loop {
         let made = directory.join(format!("{NAME}{number}"));
         match fs::create_dir(&made) {
-            // An earlier copy may have ended before it used its directory.
+            // An earlier clone may have stopped before it used its directory.
             Err(_) if is_empty(&made) => return Ok(made),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
             outcome => return outcome.map(|()| made).at("create", directory),
@@ -42,7 +43,7 @@ fn is_empty(directory: &Path) -> bool {
     fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_none())
 }
 
-/// Removes the WAL that a data directory has elsewhere, before the data directory itself is removed.
+/// Removes a data directory's external WAL, before the directory itself is removed.
 pub fn remove(data_dir: &Path) -> Result<(), FileError> {
     let Ok(target) = fs::read_link(data_dir.join("pg_wal")) else {
         return Ok(());
@@ -66,7 +67,7 @@ pub fn remove(data_dir: &Path) -> Result<(), FileError> {
         };
         removed.at("remove", &path)?;
     }
-    // A mount point stays, and so does a directory that holds the WAL of another copy.
+    // A mount point stays, and so does a directory that holds the WAL of another clone.
     let _stays = fs::remove_dir(&target);
     Ok(())
 }

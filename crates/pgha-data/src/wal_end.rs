@@ -1,4 +1,4 @@
-//! Where the WAL of a stopped PostgreSQL ends.
+//! Finds the end of WAL of a stopped PostgreSQL.
 
 use std::fs::File;
 use std::io;
@@ -12,11 +12,13 @@ use crate::Installation;
 use crate::files::{At as _, FileError};
 use crate::segment::{WAL_PAGE_BYTES, first_missing, segment_bytes, segment_name};
 
-/// Each page begins with a header, the first page of a segment with a longer one (`xlog_internal.h`).
+/// Each page begins with a header, the first page of a segment with a longer one
+/// (`xlog_internal.h`).
 pub const PAGE_HEADER_BYTES: u64 = 24;
-/// The longer one.
+/// The size of the long header on the first page of a segment.
 pub const SEGMENT_HEADER_BYTES: u64 = 40;
-/// The offset of the page size in the header of a segment (`XLogLongPageHeaderData.xlp_xlog_blcksz`).
+/// The offset of the page size in the header of a segment
+/// (`XLogLongPageHeaderData.xlp_xlog_blcksz`).
 const PAGE_BYTES_AT: u64 = 36;
 /// Records begin at multiples of this (`MAXIMUM_ALIGNOF`).
 pub const ALIGNMENT_BYTES: u64 = 8;
@@ -24,7 +26,7 @@ pub const ALIGNMENT_BYTES: u64 = 8;
 /// The end of WAL was not found.
 #[derive(Debug, thiserror::Error)]
 pub enum WalEndError {
-    /// The program did not run, or the segments could not be laid out for it.
+    /// `pg_waldump` could not be run, or the segments could not be prepared for it.
     #[error(transparent)]
     File(#[from] FileError),
     /// The output does not show where the WAL ends.
@@ -39,9 +41,10 @@ pub enum WalEndError {
     },
 }
 
-/// Reads `pg_wal` of a stopped PostgreSQL from `from`, a position that PostgreSQL is known to have flushed, to the
-/// first missing record. Crash recovery would end at the same point, or at the end of the segment if the last record
-/// is a forced switch of segments. Takes as long as reading that much WAL: do not run it on the runtime's threads.
+/// Reads `pg_wal` of a stopped PostgreSQL from `from`, a position that PostgreSQL is known to have
+/// flushed, to the first missing record. Crash recovery would end at the same point, or at the end
+/// of the segment if the last record is a forced switch of segments. Takes as long as reading that
+/// much WAL: do not run it on the runtime's threads.
 pub fn end_of_wal(
     installation: &Installation,
     data_dir: &Path,
@@ -51,7 +54,7 @@ pub fn end_of_wal(
     end_in(installation, &data_dir.join("pg_wal"), timeline, from)
 }
 
-/// The same for a directory of segments.
+/// Like [`end_of_wal`], for any directory of segments.
 pub fn end_in(
     installation: &Installation,
     wal_dir: &Path,
@@ -91,9 +94,9 @@ pub fn end_in(
     }
 }
 
-/// Where to begin reading instead, if `from` is the end of a page. The flushed WAL may then end
-/// in the middle of a record that is complete by now. If no record begins after it, that record
-/// is the last one. It began in the same segment, or in the one before.
+/// Returns an earlier position to read from if `from` is a page boundary. The flush position may
+/// then be inside a record that has since been completed. If no record follows it, that record is
+/// the last one. It began in the same segment or the previous one.
 fn before(wal_dir: &Path, timeline: TimelineId, from: Lsn) -> Option<Lsn> {
     if !from.0.is_multiple_of(WAL_PAGE_BYTES) {
         return None;
@@ -105,10 +108,10 @@ fn before(wal_dir: &Path, timeline: TimelineId, from: Lsn) -> Option<Lsn> {
     wal_dir.join(name).exists().then_some(begin)
 }
 
-/// The last whole record.
+/// The last complete WAL record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Last {
-    /// No record begins there or later.
+    /// No record begins at or after the start position.
     Nothing,
     At(Lsn),
     /// All records are complete up to the segment that begins there, which is missing.
@@ -149,8 +152,9 @@ fn last_record(
     })
 }
 
-/// Parses the last line of the output, which names the last whole record. The line names the position after that
-/// record only if the next record has no length: if the next record is incomplete, the line names a page, or nothing.
+/// Parses the last line of the output, which names the last whole record. The line names the
+/// position after that record only if the next record has no length: if the next record is
+/// incomplete, the line names a page, or nothing.
 fn parse(answer: &str) -> Option<Last> {
     let line = answer
         .lines()
@@ -164,7 +168,8 @@ fn parse(answer: &str) -> Option<Last> {
     Some(Last::At(last.parse().ok()?))
 }
 
-/// Where a whole record ends: the record begins with its length (`XLogRecord.xl_tot_len`).
+/// Returns the end of a complete record, from the length in its first field
+/// (`XLogRecord.xl_tot_len`).
 fn record_end(wal_dir: &Path, timeline: TimelineId, record: Lsn) -> Option<Lsn> {
     let segment_bytes = segment_bytes(wal_dir)?;
     let name = segment_name(timeline, record, segment_bytes);
@@ -271,7 +276,7 @@ mod tests {
     }
 
     proptest! {
-        /// The parser does not take other positions for that of the record.
+        /// The parser does not mistake other positions for the record's.
         #[test]
         fn the_last_record_is_the_one_in_its_last_words(
             record: u64,

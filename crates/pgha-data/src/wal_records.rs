@@ -1,5 +1,5 @@
-//! Reads WAL files record by record (`xlogrecord.h`), as far as a restore has to know them: what happened when, and which
-//! tables were locked. `pg_waldump` tells neither of a checkpoint's time, nor does it change anything.
+//! Reads WAL records (`xlogrecord.h`) as far as PITR needs them: timestamps and table locks.
+//! `pg_waldump` neither prints the time of a checkpoint nor modifies WAL.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -19,39 +19,41 @@ const HEAD_BYTES: usize = 112;
 /// PostgreSQL counts microseconds from 2000 on.
 const YEAR_2000: i64 = 946_684_800_000_000;
 
-/// The kinds of records that matter here (`rmgrlist.h`).
+/// The resource managers that matter here (`rmgrlist.h`).
 const XLOG: u8 = 0;
 const TRANSACTION: u8 = 1;
 const STANDBY: u8 = 8;
-/// Of `XLOG` (`pg_control.h`).
+/// `XLOG` record types (`pg_control.h`).
 const CHECKPOINTS: [u8; 2] = [0x00, 0x10];
 const NOTHING: u8 = 0x20;
 const SWITCH: u8 = 0x40;
 const RESTORE_POINT: u8 = 0x70;
 const WITH_TIME: [u8; 2] = [RESTORE_POINT, 0x90];
-/// Of `TRANSACTION` (`xact.h`): commits and rollbacks, also of prepared transactions.
+/// `TRANSACTION` record types (`xact.h`): commits and rollbacks, including those of prepared
+/// transactions.
 const ENDS: [u8; 4] = [0x00, 0x20, 0x30, 0x40];
-/// Of `STANDBY` (`standbydefs.h`).
+/// A `STANDBY` record type (`standbydefs.h`).
 const LOCK: u8 = 0x00;
-/// The time of a checkpoint (`CheckPoint.time`) begins so many bytes before the end of its record. Version 19 has more before it.
+/// The offset of `CheckPoint.time`, counted from the end of the record because version 19 has more
+/// data before it.
 const CHECKPOINT_TIME_FROM_END: usize = 24;
 
-/// A record that says when it was written.
+/// A WAL record with a timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimedRecord {
     /// Where it begins.
     pub at: Lsn,
     /// In microseconds since 1970.
     pub micros: i64,
-    /// A transaction ended with it.
+    /// Whether the record is a commit or a rollback.
     pub ends: bool,
 }
 
-/// WAL files next to each other.
+/// A set of consecutive WAL segments.
 #[derive(Debug, Default)]
 pub struct WalFiles {
     segment_bytes: u64,
-    /// By their number, counted from the beginning of WAL.
+    /// Keyed by segment number.
     files: BTreeMap<u64, File>,
 }
 
@@ -65,12 +67,12 @@ struct Record {
 /// What comes after a record.
 enum Next {
     At(u64),
-    /// A crash has cut the record off, and another one begins there.
+    /// A crash truncated the record, and a new one begins at this position.
     Instead(u64),
 }
 
 impl WalFiles {
-    /// None yet.
+    /// Creates an empty set.
     pub fn new(segment_bytes: u64) -> Self {
         Self {
             segment_bytes,
@@ -78,18 +80,18 @@ impl WalFiles {
         }
     }
 
-    /// Adds the file that begins so many files behind the beginning of WAL.
+    /// Adds the file with this segment number.
     pub fn add(&mut self, number: u64, file: File) {
         self.files.insert(number, file);
     }
 
-    /// Leaves the others out from now on.
+    /// Drops the segments outside this range.
     pub fn keep(&mut self, numbers: std::ops::RangeInclusive<u64>) {
         self.files.retain(|number, _| numbers.contains(number));
     }
 
-    /// The records of one file that have a time, and whether all of the file was understood. Its last record may end in the next
-    /// file.
+    /// Returns a segment's timestamped records, and whether the whole segment could be parsed. Its
+    /// last record may end in the next segment.
     pub fn times(&self, number: u64) -> (Vec<TimedRecord>, bool) {
         let mut times = Vec::new();
         let is_whole = self.each_in(number, |record| times.extend(record.time()));
@@ -107,7 +109,7 @@ impl WalFiles {
         found
     }
 
-    /// Shows each record of one file. False if some of it was not understood.
+    /// Visits each record of a segment. Returns false if part of it could not be parsed.
     fn each_in(&self, number: u64, see: impl FnMut(&Record)) -> bool {
         let begin = number * self.segment_bytes;
         let Some((first, rest)) = self.page(begin) else {
@@ -125,7 +127,8 @@ impl WalFiles {
         first.is_some_and(|first| self.each(first, end, see))
     }
 
-    /// Shows each record between two positions, of which the first is the beginning of a record. False if WAL ends before.
+    /// Visits each record between two positions; `from` must be the start of a record. Returns
+    /// false if WAL ends before `to`.
     fn each(&self, from: u64, to: u64, mut see: impl FnMut(&Record)) -> bool {
         let (mut at, mut previous) = (from, None);
         while at < to {
@@ -138,7 +141,7 @@ impl WalFiles {
             let Some((length, before, record)) = self.record(at) else {
                 return false;
             };
-            // What a file held before it was used again does not belong here.
+            // Stop at the stale content of a recycled segment.
             if (length as usize) < RECORD_HEADER_BYTES || previous.is_some_and(|at| at != before) {
                 return false;
             }
@@ -179,8 +182,8 @@ impl WalFiles {
         Some((length, before, record))
     }
 
-    /// The first byte behind a page's header, and how much of a record from earlier pages follows there. None if no such page
-    /// is there.
+    /// Returns the position after the page header and the remaining length of a record continued
+    /// from earlier pages, or `None` if the page does not exist.
     fn page(&self, begin: u64) -> Option<(u64, u64)> {
         let mut header = [0; PAGE_HEADER_BYTES as usize];
         self.raw(begin, &mut header)?;
@@ -193,7 +196,7 @@ impl WalFiles {
         (address == begin).then_some((begin + length, u64::from(rest)))
     }
 
-    /// What follows `rest` bytes of a record.
+    /// Skips `rest` bytes of a record and returns where the next one begins.
     fn after(&self, mut at: u64, mut rest: u64) -> Option<Next> {
         loop {
             let room = WAL_PAGE_BYTES - at % WAL_PAGE_BYTES;
@@ -209,7 +212,7 @@ impl WalFiles {
         }
     }
 
-    /// Reads a part of a record, which may go on behind the next page's header.
+    /// Reads part of a record, which may continue after the next page header.
     fn read(&self, at: u64, bytes: &mut [u8]) -> Option<()> {
         let here = bytes.len().min(self.room(at));
         self.raw(at, &mut bytes[..here])?;
@@ -271,14 +274,15 @@ impl Record {
         })
     }
 
-    /// Its name, if it is a restore point: behind the time, and filled up with zeros.
+    /// The name of a restore point record. It follows the timestamp and is padded with zeros.
     fn restore_point(&self) -> Option<&[u8]> {
         let is_point = (self.kind, self.info) == (XLOG, RESTORE_POINT);
         let name = self.data().filter(|_| is_point)?.get(8..)?;
         name.split(|byte| *byte == 0).next()
     }
 
-    /// What the record says itself. It has no pages, but may name its origin and its transaction.
+    /// The record's main data. The record has no block references, but may have an origin and a
+    /// transaction id.
     fn data(&self) -> Option<&[u8]> {
         let mut rest = &self.head[RECORD_HEADER_BYTES..];
         loop {
@@ -294,13 +298,14 @@ impl Record {
     }
 }
 
-/// Takes the locks out of the WAL of a stopped standby between two positions. A standby keeps a table locked as long as the
-/// transaction is open that had locked it, so that a paused one never lets go of it. No data depends on these records.
+/// Turns the lock records between two positions in a stopped standby's WAL into no-ops. A standby
+/// holds a table lock until the locking transaction ends, so a paused standby would never release
+/// it. No data depends on these records.
 pub fn forget_locks(data_dir: &Path, from: Lsn, to: Lsn) -> Result<(), FileError> {
     let wal = data_dir.join("pg_wal");
     let bytes = segment_bytes(&wal).unwrap_or(16 << 20);
     let mut files = WalFiles::new(bytes);
-    // Of two files for one position the newer timeline's counts: it comes last.
+    // If two timelines have the same segment, the newer one sorts last and wins.
     for name in names_in(&wal)? {
         let Some(number) = name.to_str().and_then(|name| segment_number(name, bytes)) else {
             continue;
@@ -319,7 +324,7 @@ pub fn forget_locks(data_dir: &Path, from: Lsn, to: Lsn) -> Result<(), FileError
     });
     for (at, head) in locks {
         let checksum = u32::from_ne_bytes([head[20], head[21], head[22], head[23]]);
-        // The checksum ends with these two bytes and two that stay.
+        // The checksummed data ends with these two bytes and two unchanged ones.
         let change = crc32c_of_change(&[NOTHING, STANDBY ^ XLOG, 0, 0]);
         let new = (checksum ^ change).to_ne_bytes();
         let changed = [head[16] | NOTHING, XLOG, head[18], head[19]];
@@ -330,7 +335,7 @@ pub fn forget_locks(data_dir: &Path, from: Lsn, to: Lsn) -> Result<(), FileError
     Ok(())
 }
 
-/// How many files of WAL come before the one of this name.
+/// Parses the segment number from a WAL file name.
 pub fn segment_number(name: &str, segment_bytes: u64) -> Option<u64> {
     if name.len() != 24 {
         return None;
@@ -339,7 +344,8 @@ pub fn segment_number(name: &str, segment_bytes: u64) -> Option<u64> {
     Some(part(8..16)? * ((1 << 32) / segment_bytes) + part(16..24)?)
 }
 
-/// By how much the checksum of a record changes (CRC-32C) if its last bytes do, as it is linear.
+/// Returns the change of a record's CRC-32C for a change of its last bytes. This works because the
+/// CRC is linear.
 fn crc32c_of_change(bytes: &[u8]) -> u32 {
     bytes.iter().fold(0, |sum, byte| {
         (0..8).fold(sum ^ u32::from(*byte), |sum, _| {

@@ -28,12 +28,12 @@ pub struct WalTail {
     scratch_dir: PathBuf,
     segment_bytes: Option<u64>,
     held: BTreeMap<String, File>,
-    /// The position of the last search: there is nothing new while the primary writes nothing.
+    /// The position of the last lookup, which need not be repeated while the primary is idle.
     seen: Option<(TimelineId, Lsn)>,
 }
 
 impl WalTail {
-    /// For the PostgreSQL of that layout; holds no segment yet.
+    /// Creates a tail with no open segments.
     pub fn new(layout: &Layout) -> Self {
         Self {
             wal_dir: layout.data_dir.join("pg_wal"),
@@ -77,8 +77,8 @@ impl WalTail {
         }
     }
 
-    /// How far the held primary has written, as the pages of its WAL show: cheap, and without a
-    /// query. The primary may not have flushed the last part yet.
+    /// Returns the primary's write position from its WAL pages, which is cheap and needs no query.
+    /// The last part may not be flushed yet.
     pub fn written(&mut self) -> Option<Lsn> {
         let (timeline, from) = self.seen?;
         let end = on_disk(|| self.read_on(timeline, from));
@@ -95,7 +95,8 @@ impl WalTail {
                 begin += WAL_PAGE_BYTES;
                 continue;
             }
-            // After a forced switch of segments the rest of the segment is empty, and WAL continues in the next one.
+            // After a forced switch of segments the rest of the segment is empty, and WAL continues
+            // in the next one.
             match self.segment_bytes {
                 Some(bytes) if !begin.is_multiple_of(bytes) => {
                     begin = begin.next_multiple_of(bytes);
@@ -105,12 +106,13 @@ impl WalTail {
         }
     }
 
-    /// How much of the page that begins at `begin` is written. `None` if the page is not begun:
-    /// the old content of a recycled segment has another address.
+    /// Returns how many bytes of the page at `begin` are written, or `None` if the page is unused.
+    /// Stale pages of a recycled segment have a different address.
     fn used_of_page(&mut self, timeline: TimelineId, begin: u64) -> Option<u64> {
         let segment_bytes = self.segment_bytes?;
         let name = segment_name(timeline, Lsn(begin), segment_bytes);
-        // `hold` would not do here: it would close the segment before, which may be gone from its directory.
+        // Do not use `hold` here: it would close the previous segment, which may have been
+        // unlinked.
         if !self.held.contains_key(&name)
             && let Ok(file) = File::open(self.wal_dir.join(&name))
         {
@@ -130,7 +132,8 @@ impl WalTail {
         Some((last + 1).next_multiple_of(ALIGNMENT_BYTES))
     }
 
-    /// Where the held WAL ends: the result that [`crate::end_of_wal`] would give if the directory still existed.
+    /// Where the held WAL ends: the result that [`crate::end_of_wal`] would give if the directory
+    /// still existed.
     pub fn end(
         &self,
         installation: &Installation,

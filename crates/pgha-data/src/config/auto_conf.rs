@@ -1,5 +1,6 @@
-//! `postgresql.auto.conf` is read last and overrides every other file. So pgha removes the settings that it owns
-//! from it: an `ALTER SYSTEM`, or a copy from another member, must not point a standby to another upstream.
+//! `postgresql.auto.conf` is read last and overrides every other file, so pgha removes the settings
+//! that it owns from it. Neither `ALTER SYSTEM` nor a clone from another member may point a standby
+//! to another upstream.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,7 +13,8 @@ use crate::files::{At as _, FileError, write_atomically};
 /// Where `ALTER SYSTEM` writes, in the data directory.
 pub const FILE: &str = "postgresql.auto.conf";
 
-/// Settings that pgha owns and changes by a reload. Those on the command line override this file anyway.
+/// Settings that pgha owns and changes by a reload. Those on the command line override this file
+/// anyway.
 const OWNED: [&str; 10] = [
     "archive_cleanup_command",
     "primary_conninfo",
@@ -31,7 +33,7 @@ pub(crate) fn strip_owned(data_dir: &Path) -> Result<(), FileError> {
     let path = data_dir.join(FILE);
     let text = match fs::read(&path) {
         Ok(text) => text,
-        // PostgreSQL leaves out a file that is not there or that it may not read.
+        // PostgreSQL skips this file if it is missing or unreadable.
         Err(error)
             if matches!(
                 error.kind(),
@@ -55,7 +57,8 @@ pub fn altered(data_dir: &Path) -> BTreeMap<String, String> {
     each.map(|given| (given.name, given.value)).collect()
 }
 
-/// A whole number that `ALTER SYSTEM` set. It takes effect at the next start, whatever the other files say.
+/// Returns an integer set by `ALTER SYSTEM`. It takes effect at the next start, regardless of the
+/// other files.
 pub(crate) fn number(data_dir: &Path, name: &str) -> Option<u32> {
     let given = read_conf(&data_dir.join(FILE)).unwrap_or_default();
     whole_number(&given.iter().rfind(|given| given.name == name)?.value)

@@ -1,12 +1,14 @@
-//! How much memory the control group of this process may use: that of a container, or of a service.
+//! The cgroup memory limit of this process, as set for a container or a service.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-/// The limit in bytes, the lowest of the group and of those that it is in. `None`: there is none.
+/// Returns the lowest limit in bytes of this cgroup and its ancestors, or `None` if there is no
+/// limit.
 pub(super) fn memory_limit() -> Option<u64> {
-    // Limits change while a process runs, and its group does not. A host may have thousands of mounts.
+    // Cache the paths, as a host may have thousands of mounts. Limits change at run time, but the
+    // cgroup does not.
     static FILES: LazyLock<Vec<PathBuf>> = LazyLock::new(|| {
         let read = |name| fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
         files(&read("cgroup"), &read("mountinfo"))
@@ -14,7 +16,7 @@ pub(super) fn memory_limit() -> Option<u64> {
     lowest(&FILES)
 }
 
-/// Those with the limits of the group and of the groups above it.
+/// Returns the memory limit files of this cgroup and its ancestors.
 fn files(groups: &str, mounts: &str) -> Vec<PathBuf> {
     let of_mounts = mounts.lines().filter_map(|mount| {
         let (place, kind) = mount.split_once(" - ")?;
@@ -35,7 +37,8 @@ fn files(groups: &str, mounts: &str) -> Vec<PathBuf> {
                 .any(|one| one == controller)
                 .then_some(path)
         })?;
-        // In a container the mount shows the part below `root`, and the group may be named from there or from the top.
+        // In a container the mount exposes only the subtree below `root`, and the cgroup path may
+        // be relative to that or to the top.
         let below = Path::new(own)
             .strip_prefix(root)
             .or_else(|_| Path::new(own).strip_prefix("/"));
@@ -55,7 +58,7 @@ fn lowest(files: &[PathBuf]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// In both versions, and where only the group above has a limit.
+    /// Covers cgroup v1 and v2, and a limit on the parent only.
     #[test]
     fn the_lowest_limit_counts() {
         let top = tempfile::tempdir().expect("a directory");

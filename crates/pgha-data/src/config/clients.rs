@@ -1,4 +1,4 @@
-//! Addresses as `pg_hba.conf` takes them, and whom they mean.
+//! Addresses in `pg_hba.conf`, and the clients that they match.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -10,10 +10,10 @@ use pgha_core::stand_in::Clients;
 
 use super::hba_line::HbaLine;
 
-/// An address as `pg_hba.conf` takes it.
+/// An address in `pg_hba.conf`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HbaAddress {
-    /// All addresses of a network, which may be one.
+    /// A network or a single address.
     Network(IpNet),
     /// A host name; PostgreSQL resolves it both ways at each login.
     Name(String),
@@ -46,10 +46,11 @@ impl FromStr for HbaAddress {
 }
 
 impl HbaAddress {
-    /// Where a member with this address connects from, as one field of `pg_hba.conf`. For a host name PostgreSQL
-    /// would admit only an address that the resolver maps back to exactly that name (manual, 21.1). Containers,
-    /// clouds and `/etc/hosts` seldom do that, and no replica could stream. So a name becomes `all`: the cluster
-    /// draws the secret of the replication role, and the role reads nothing but the WAL and the files.
+    /// The `pg_hba.conf` address field for a member with this address. For a host name, PostgreSQL
+    /// requires the reverse lookup to return exactly that name (manual, 21.1). That is rare with
+    /// containers, clouds and `/etc/hosts`, and no replica could stream. So a name becomes `all`:
+    /// the cluster generates the replication role's password, and the role can read only WAL and
+    /// files.
     pub(super) fn field(&self) -> String {
         match self {
             Self::Network(network) => network.to_string(),
@@ -71,14 +72,14 @@ impl HbaAddress {
 /// The addresses of this host, and the networks that it is in: what `samehost` and `samenet` mean.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct OwnNetworks {
-    /// Each address as a network of one.
+    /// Each address as a single-host network.
     pub hosts: Vec<IpNet>,
     /// The networks.
     pub networks: Vec<IpNet>,
 }
 
 impl OwnNetworks {
-    /// Asks the kernel.
+    /// Reads the interface addresses from the kernel.
     pub fn read() -> io::Result<Self> {
         let mut own = Self::default();
         for interface in getifaddrs()? {
@@ -93,7 +94,7 @@ impl OwnNetworks {
             own.hosts.push(address.into());
             let network =
                 ip(interface.netmask).and_then(|mask| IpNet::with_netmask(address, mask).ok());
-            // To PostgreSQL, too, an interface without a network has one host.
+            // Like PostgreSQL, treat an interface without a netmask as a single host.
             let network = network.filter(|network| network.prefix_len() > 0);
             own.networks
                 .push(network.unwrap_or_else(|| address.into()).trunc());
@@ -106,7 +107,8 @@ impl OwnNetworks {
 }
 
 impl HbaLine<'_> {
-    /// The clients that the line means. The error is what PostgreSQL understands and pgha cannot keep.
+    /// Returns the clients that the line matches. Fails for forms that PostgreSQL accepts but pgha
+    /// cannot preserve.
     pub fn clients(&self, own: &OwnNetworks) -> Result<Clients, &'static str> {
         let Some(address) = &self.address else {
             return Ok(Clients::In(Vec::new()));
@@ -140,7 +142,7 @@ impl HbaLine<'_> {
             _ if !has_letter || !text.chars().all(is_name) => {
                 Err("the address is neither a network such as 10.0.0.0/8 nor the name of a host")
             }
-            // As every host has it.
+            // This name resolves the same on every host.
             "localhost" => {
                 let loopbacks: [IpAddr; 2] =
                     [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
@@ -151,7 +153,7 @@ impl HbaLine<'_> {
     }
 }
 
-/// Whether a line means the clients at certain addresses, and not all.
+/// Returns true if a line matches only clients at specific addresses.
 pub fn means_some(line: &str) -> bool {
     let Ok(Some(rule)) = HbaLine::read(line) else {
         return false;

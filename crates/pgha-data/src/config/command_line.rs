@@ -1,4 +1,5 @@
-//! The command line of the postmaster, which the guard spawns, and whether a running one has the same.
+//! Builds the postmaster command line that the guard spawns, and compares it with that of a running
+//! postmaster.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,7 +13,7 @@ use crate::files::FileError;
 use crate::marker::Marker;
 use crate::{Installation, Layout, tablespaces};
 
-/// What a start needs to know.
+/// Options for starting PostgreSQL.
 #[derive(Clone, Debug)]
 pub struct StartOptions {
     /// `listen_addresses`: comma-separated, `*` for all.
@@ -21,8 +22,8 @@ pub struct StartOptions {
     pub port: u16,
     /// `cluster_name`: shows in the process list.
     pub cluster_name: String,
-    /// A standby's limits are raised to those of its primary, which the control file holds. The signal files decide what
-    /// PostgreSQL starts as.
+    /// The primary's limits from the control file, to which a standby's are raised. The signal
+    /// files, not this field, determine the role.
     pub floor: Option<StandbyFloor>,
     /// The users' parameters.
     pub parameters: UserParameters,
@@ -43,7 +44,7 @@ pub struct PostgresCommand {
 /// PostgreSQL must not or cannot be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The marker stands (P8).
+    /// The job marker exists (P8).
     #[error(
         "PostgreSQL is not started: a clone, rewind or initdb of {} has not finished; it must be \
          done again first", data_dir.display()
@@ -52,10 +53,10 @@ pub enum StartError {
         /// The data directory.
         data_dir: PathBuf,
     },
-    /// The system refused.
+    /// A file system operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// A value does not fit.
+    /// A value cannot be quoted.
     #[error(transparent)]
     Quote(#[from] QuoteError),
 }
@@ -71,7 +72,7 @@ const ENV_REMOVE: [&str; 8] = [
     "PGPASSFILE",
 ];
 
-/// Refuses while a marker stands (P8).
+/// Fails if a job marker exists (P8).
 pub fn refuse_unfinished(layout: &Layout) -> Result<(), StartError> {
     if Marker::stands(&layout.run_dir)? {
         return Err(StartError::JobUnfinished {
@@ -81,7 +82,7 @@ pub fn refuse_unfinished(layout: &Layout) -> Result<(), StartError> {
     Ok(())
 }
 
-/// The command that starts PostgreSQL. Refused while a marker stands.
+/// Builds the command that starts PostgreSQL. Fails if a job marker exists.
 pub fn postgres_command(
     installation: &Installation,
     layout: &Layout,
@@ -99,7 +100,7 @@ pub fn postgres_command(
         settings.push(("track_activities", "on".to_owned()));
     }
     if installation.version.major >= 18 {
-        // The reader of a slot would lose it, wherever the time limit was set.
+        // Override the timeout wherever it was set: a consumer would otherwise lose its slot.
         settings.push((SLOTS_END, "0".to_owned()));
     }
     for (name, value) in settings {
@@ -131,7 +132,8 @@ fn settings(layout: &Layout, options: &StartOptions) -> Vec<(&'static str, Strin
             layout.ident_file().to_string_lossy().into_owned(),
         ),
         ("cluster_name", options.cluster_name.clone()),
-        // After a crash the postmaster exits, so that the next start takes the one path that has an epoch.
+        // The postmaster exits after a crash, so that every start goes through the code path that
+        // has an epoch.
         ("restart_after_crash", "off".to_owned()),
         ("hot_standby", "on".to_owned()),
         ("fsync", "on".to_owned()),
@@ -146,7 +148,7 @@ fn settings(layout: &Layout, options: &StartOptions) -> Vec<(&'static str, Strin
         ),
     ];
     if tablespaces::are_inside(&layout.data_dir) {
-        // Without it recovery ends at the first of them.
+        // Without this, recovery stops at the first in-place tablespace.
         settings.push((tablespaces::INSIDE, "on".to_owned()));
     }
     if let Some(floor) = options.floor {
@@ -179,9 +181,9 @@ fn raise_to_floor(
     }
 }
 
-/// Limits that a start takes from the users' parameters and from the control file. A reload
-/// reports whether they wait for a restart. The parameter for tablespaces matters to recovery only, and the
-/// one that ends idle slots is off unless the users set it.
+/// Limits that come from user parameters and the control file at startup. A reload reports whether
+/// they are pending a restart. The tablespace parameter matters only to recovery, and the idle slot
+/// timeout is off unless users set it.
 const LIMITS: [&str; 9] = [
     tablespaces::INSIDE,
     "max_connections",
@@ -194,8 +196,8 @@ const LIMITS: [&str; 9] = [
     "wal_level",
 ];
 
-/// The first setting on the command line that differs between the `running` arguments and those of `command`,
-/// apart from limits: no file and no reload can change it.
+/// The first setting on the command line that differs between the `running` arguments and those of
+/// `command`, apart from limits: no file and no reload can change it.
 pub fn changed_argument(running: &[String], command: &PostgresCommand) -> Option<String> {
     let (before, now) = (given(running), given(&command.args));
     let names = before.keys().chain(now.keys());
@@ -203,8 +205,8 @@ pub fn changed_argument(running: &[String], command: &PostgresCommand) -> Option
     changed.next().map(|name| (*name).to_owned())
 }
 
-/// Whether these are arguments that pgha starts PostgreSQL with. Each release gives both settings, and who starts a
-/// server by hand has no reason to.
+/// Returns true if the arguments are those of a server started by pgha. Every release passes both
+/// settings, and a manual start has no reason to.
 pub fn is_started_by_pgha(args: &[String]) -> bool {
     let settings = given(args);
     let is_off = |name: &str| settings.get(name) == Some(&"off");
@@ -236,7 +238,7 @@ mod tests {
         args_of(15, run_dir, floor, parameters)
     }
 
-    /// The data directory is the one of the markers, too.
+    /// The arguments for a major version. `run_dir` doubles as the data directory.
     fn args_of(
         major: u32,
         run_dir: &std::path::Path,

@@ -1,5 +1,6 @@
-//! Reads `postgresql.conf` with all that it includes (manual, 20.1.2 "Parameter Interaction via the Configuration File"), and the
-//! numbers in it: `0x40`, `0100` (which is 64) and `1e2` are legal, too.
+//! Reads `postgresql.conf` with all that it includes (manual, 20.1.2 "Parameter Interaction via the
+//! Configuration File"), and the numbers in it: `0x40`, `0100` (which is 64) and `1e2` are legal,
+//! too.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,17 +10,17 @@ use pgha_input::{CONFIG_BYTES_MAX, read_bytes};
 
 use crate::files::{At, FileError};
 
-/// Files that include each other would have no end. PostgreSQL has the same limit.
+/// The maximum include depth, which stops include cycles. PostgreSQL has the same limit.
 const DEPTH_MAX: usize = 10;
 
-/// A setting as a file or a command line gives it.
+/// A setting from a configuration file or the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Given {
-    /// Its name, in small letters.
+    /// The name, in lower case.
     pub name: String,
     /// Its value, without quotes.
     pub value: String,
-    /// The file that gives it; `None` for a command line.
+    /// The source file; `None` for the command line.
     pub file: Option<PathBuf>,
 }
 
@@ -35,7 +36,7 @@ pub(crate) fn read_lossy(path: &Path) -> Result<String, FileError> {
     let bytes = read_bytes(path, CONFIG_BYTES_MAX).at("read", path)?;
     let text = pgha_core::text::decode(&bytes);
     let text = text.unwrap_or_else(|| String::from_utf8_lossy(&bytes).into_owned());
-    // Beside LF, PostgreSQL treats CR as a space.
+    // If the file has LFs, PostgreSQL treats CR as white space.
     Ok(match text.contains('\n') {
         true => text,
         false => text.replace('\r', "\n"),
@@ -66,7 +67,7 @@ fn read_into(settings: &mut Vec<Given>, path: &Path, depth: usize) -> Result<(),
     Ok(())
 }
 
-/// The files that `include_dir` takes, in its order.
+/// The files that `include_dir` reads, sorted as PostgreSQL does.
 pub fn conf_files(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
     let entries = fs::read_dir(directory).at("list", directory)?;
     let names = entries.flatten().map(|entry| entry.file_name());
@@ -78,7 +79,7 @@ pub fn conf_files(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
     Ok(names.iter().map(|name| directory.join(name)).collect())
 }
 
-/// The setting in a line: its name, perhaps `=`, and its value.
+/// Parses a line: a name, an optional `=`, and a value.
 pub fn entry(line: &str) -> Option<(String, String)> {
     let line = line.trim_start();
     let is_part = |c: char| c.is_alphanumeric() || matches!(c, '_' | '.' | '$');
@@ -121,7 +122,8 @@ pub(super) fn whole_number(text: &str) -> Option<u32> {
     })
 }
 
-/// Reads a size of which PostgreSQL counts megabytes, as `64`, `65536kB` or `1GB`; `None` if it is negative or none.
+/// Parses a size whose default unit is megabytes, such as `64`, `65536kB` or `1GB`. Returns `None`
+/// if it is negative or invalid.
 pub(super) fn megabytes(text: &str) -> Option<f64> {
     let (number, unit) = split_unit(text)?;
     let factor = match unit {
@@ -135,7 +137,7 @@ pub(super) fn megabytes(text: &str) -> Option<f64> {
     Some(number * factor)
 }
 
-/// Whether it is nothing, in any unit.
+/// Returns true if the value is zero, in any unit.
 pub(super) fn is_zero(text: &str) -> bool {
     split_unit(text).is_some_and(|(number, _)| number == 0.0)
 }

@@ -8,14 +8,15 @@ use pgha_core::Secret;
 use super::quote::{QuoteError, refuse_control};
 use crate::files::{At as _, FileError, write_atomically};
 
-/// For `options`: no library that users load into all sessions, as it may be missing there.
+/// For `options`: disables the libraries that users preload into all sessions, as they may be
+/// missing on that server.
 pub const NO_LIBRARIES: &str = "-c local_preload_libraries=";
 
-/// There can be no file below a device.
+/// A path that cannot exist, because it is below a device.
 const NO_FILE: &str = "/dev/null/none";
 
-/// The `options` of a replication connection to a server of this major version. PostgreSQL gives such a connection what users set
-/// for the whole server, and nothing that is set for its role.
+/// The `options` of a replication connection to a server of this major version. Such connections
+/// get server-wide settings, but not those of their role.
 pub fn replication_options(major: u32, wal_sender_timeout: &str) -> String {
     let limits = [(14, "idle_session_timeout"), (17, "transaction_timeout")];
     let known = limits.into_iter().filter(|(since, _)| major >= *since);
@@ -29,7 +30,7 @@ pub fn replication_options(major: u32, wal_sender_timeout: &str) -> String {
 pub struct Conninfo(String);
 
 impl Conninfo {
-    /// An empty one.
+    /// Creates an empty connection string.
     pub const fn new() -> Self {
         Self(String::new())
     }
@@ -46,7 +47,7 @@ impl Conninfo {
         Ok(self)
     }
 
-    /// Adds limits that expose a dead peer within seconds: the kernel would otherwise keep a
+    /// Adds timeouts that detect a dead peer within seconds. The kernel would otherwise keep a
     /// half-open connection for hours.
     pub fn with_dead_peer_limits(self) -> Result<Self, QuoteError> {
         self.with("connect_timeout", "3")?
@@ -56,7 +57,7 @@ impl Conninfo {
             .with("tcp_user_timeout", "5000")
     }
 
-    /// Adds limits that outlast a network outage of 20 s, for work that would have to start over.
+    /// Adds timeouts that outlast a network outage of 20 s, for work that would have to start over.
     pub fn with_patient_limits(self) -> Result<Self, QuoteError> {
         self.with("connect_timeout", "10")?
             .with("keepalives_idle", "2")?
@@ -65,15 +66,16 @@ impl Conninfo {
             .with("tcp_user_timeout", "40000")
     }
 
-    /// Demands TLS to a server that knows the password as well. It proves that within the same connection, so no other host
-    /// can be in between, whatever certificate the server has.
+    /// Requires TLS with channel binding. The server proves on the same connection that it knows
+    /// the password, which rules out a man in the middle whatever its certificate.
     pub fn with_tls(self, required: bool) -> Result<Self, QuoteError> {
         if !required {
-            // It would prove nothing to one that takes any server, and libpq knows none for some certificates (Ed25519).
+            // Channel binding proves nothing if any server is accepted, and libpq does not support
+            // it for some certificates (Ed25519).
             return self.with("channel_binding", "disable");
         }
-        // libpq would look for files of the account below `HOME`: a `root.crt` for other servers refuses this one, and a
-        // service may have the home of an account whose files it cannot read.
+        // Keep libpq from using files under `HOME`: a `root.crt` for other servers would reject
+        // this one, and a service may not be able to read its home directory.
         self.with("sslmode", "require")?
             .with("channel_binding", "require")?
             .with("sslcert", NO_FILE)?
@@ -92,8 +94,9 @@ impl fmt::Display for Conninfo {
     }
 }
 
-/// Writes a file with the password of one role, for any host that the role connects to. Its mode is 0600: libpq ignores
-/// it otherwise. The password is in no argument list, no environment and no PostgreSQL setting, and so in no log either.
+/// Writes a file with the password of one role, for any host that the role connects to. Its mode is
+/// 0600: libpq ignores it otherwise. The password is in no argument list, no environment and no
+/// PostgreSQL setting, and so in no log either.
 pub fn write_passfile(path: &Path, user: &str, password: &Secret) -> Result<(), FileError> {
     let line = passfile_line(user, password.expose()).at("write", path)?;
     write_atomically(path, line.as_bytes())
@@ -188,7 +191,7 @@ mod tests {
             prop_assert_eq!(parsed.get_application_name(), Some(application.as_str()));
         }
 
-        /// As the manual describes them, 34.1.1.1 "Keyword/Value Connection Strings".
+        /// Follows the manual, 34.1.1.1 "Keyword/Value Connection Strings".
         #[test]
         fn each_pair_is_read_back(values in prop::collection::vec(nasty(), 0..5)) {
             let built = values
@@ -200,7 +203,7 @@ mod tests {
             prop_assert_eq!(read, Some(wanted.collect()));
         }
 
-        /// As the manual describes it, 34.16 "The Password File".
+        /// Follows the manual, 34.16 "The Password File".
         #[test]
         fn libpq_finds_the_password_of_the_user_and_of_nobody_else(
             user in prop_oneof![nasty(), Just("*".to_owned())],

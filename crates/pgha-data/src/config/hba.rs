@@ -16,10 +16,11 @@ use super::server_rules::rules_behind_ports;
 use crate::Layout;
 use crate::files::{At, FileError, write_atomically};
 
-/// The superuser that pgha itself logs in as. It has no password, and `pg_hba.conf` admits it over the socket only.
+/// The superuser that pgha itself logs in as. It has no password, and `pg_hba.conf` admits it over
+/// the socket only.
 pub const OWN_ROLE: &str = "pgha_sidecar";
 
-/// What the generated files are made of.
+/// The inputs for the generated files.
 #[derive(Clone, Debug, Default)]
 pub struct HbaOptions {
     /// The operating system user that is the superuser over the socket.
@@ -28,37 +29,40 @@ pub struct HbaOptions {
     pub superuser: String,
     /// The replication role.
     pub replication_user: String,
-    /// The role that the members of a standby cluster have at their source. They use it among themselves too, as the
-    /// replicated data has no other password that they know.
+    /// The role that the members of a standby cluster have at their source. They use it among
+    /// themselves too, as the replicated data has no other password that they know.
     pub source_user: Option<String>,
     /// The addresses of the members: replication connections come from there.
     pub members: Vec<HbaAddress>,
-    /// Members are admitted by TLS alone.
+    /// Members must connect with TLS.
     pub require_tls: bool,
-    /// Whether logins from other hosts are admitted (`postgres.direct`). Such sessions pass no gate.
+    /// Whether direct connections from other hosts are allowed (`postgres.direct`). Such sessions
+    /// bypass the gate.
     pub direct: bool,
-    /// How clients of the ports log in.
+    /// How clients of the proxy ports authenticate.
     pub client_auth: ClientAuth,
-    /// The `local` lines of the users also apply to the superuser. Without server lines, a client that none matches is trusted.
+    /// User `local` rules also apply to the superuser. Without `server_lines`, a client that
+    /// matches no rule is trusted.
     pub local_trust: bool,
     /// [`OWN_ROLE`] can log in, so pgha does not need the superuser.
     pub has_own_role: bool,
     /// The users' own lines, from the configuration of this member.
     pub user_lines: Vec<String>,
-    /// Lines as a server without pgha had them: whom none of them means stays out.
+    /// The rules that the server had without pgha. A client that matches none of them is rejected.
     pub server_lines: Vec<String>,
-    /// Clients of the ports are judged by their own addresses. None: they have that of this host.
+    /// Set if proxy clients are matched by their real addresses. With `None` they appear to come
+    /// from this host.
     pub own: Option<OwnNetworks>,
-    /// Their own lines for `pg_ident.conf`.
+    /// User lines for `pg_ident.conf`.
     pub ident_lines: Vec<String>,
-    /// Lines from the settings of the cluster, checked.
+    /// Validated `pg_hba.conf` lines from the cluster settings.
     pub shared_lines: Vec<String>,
-    /// The same for `pg_ident.conf`.
+    /// Validated `pg_ident.conf` lines from the cluster settings.
     pub shared_maps: Vec<String>,
 }
 
-/// Writes both files. They take effect at the next start or reload. `ports` are the rules for clients of the ports, where these
-/// are judged by their own addresses.
+/// Writes both files. They take effect at the next start or reload. `ports` holds the rules for
+/// proxy clients, if these are matched by their real addresses.
 pub fn write_authentication(
     layout: &Layout,
     options: &HbaOptions,
@@ -99,7 +103,8 @@ impl HbaOptions {
             let roles = [Some(&replication), of_source.as_ref()];
             for role in roles.into_iter().flatten() {
                 lines.push(format!("{host} replication {role} {address} scram-sha-256"));
-                // pg_rewind reads files through an ordinary session, and so do copies of slots. People may drop any database.
+                // pg_rewind and slot copying read files through an ordinary session. Allow all
+                // databases, because operators may drop any of them.
                 lines.push(format!("{host} all {role} {address} scram-sha-256"));
             }
         }
@@ -130,8 +135,8 @@ impl HbaOptions {
         lines.push("# What remains.".to_owned());
         lines.push("local all all peer map=pgha".to_owned());
         lines.push(format!("host all all samehost {}", self.client_auth));
-        // Backups and standby clusters come through the ports, as a role that may replicate. Its password is asked for in
-        // any case.
+        // Backups and standby clusters connect through the proxy with a replication role, which
+        // always needs a password.
         lines.push(format!(
             "host replication all samehost {}",
             self.client_auth.asking()
@@ -158,13 +163,13 @@ impl HbaOptions {
         lines
     }
 
-    /// All lines of users, in their order.
+    /// All user-supplied lines, highest precedence first.
     pub fn lines(&self) -> Vec<String> {
         let lines = self.user_lines.iter().chain(&self.server_lines);
         lines.chain(&self.shared_lines).cloned().collect()
     }
 
-    /// The rules for clients of the ports who are judged by their own addresses.
+    /// The rules for proxy clients that are matched by their real addresses.
     pub fn port_rules(&self, turn: Turn) -> Result<PortRules, HbaError> {
         let own = self.own.clone().unwrap_or_default();
         let others = self.server_lines.is_empty().then_some(self.client_auth);
@@ -178,7 +183,7 @@ impl HbaOptions {
             quote_hba(&self.superuser)?,
             user = quote_hba(&self.system_user)?,
         );
-        // A line for pgha's own map would make others its superuser.
+        // A line for pgha's own map would let other users log in as its superuser.
         let is_theirs = |line: &&String| {
             let map = line.split_whitespace().next().unwrap_or_default();
             map.trim_matches('"') != "pgha"

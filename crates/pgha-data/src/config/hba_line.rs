@@ -1,9 +1,9 @@
-//! A line of `pg_hba.conf`, field by field.
+//! Parses a line of `pg_hba.conf` into fields.
 
 /// The kinds of lines for logins over TCP.
 pub const HOST_KINDS: [&str; 5] = ["host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"];
 
-/// How clients may prove who they are.
+/// The authentication methods.
 const METHODS: [&str; 14] = [
     "trust",
     "reject",
@@ -24,7 +24,7 @@ const METHODS: [&str; 14] = [
 /// A field as PostgreSQL reads it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Field<'a> {
-    /// As it stands in the line, quotes included.
+    /// The original text, including quotes.
     pub written: &'a str,
     /// Without quotes.
     pub text: String,
@@ -39,7 +39,7 @@ impl Field<'_> {
     }
 }
 
-/// A line that gives a rule.
+/// A parsed rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HbaLine<'a> {
     /// `local`, or one of [`HOST_KINDS`].
@@ -50,16 +50,17 @@ pub struct HbaLine<'a> {
     pub users: Field<'a>,
     /// None for `local`.
     pub address: Option<Field<'a>>,
-    /// Where it stands apart from the address.
+    /// The netmask, if it is a separate field.
     pub mask: Option<Field<'a>>,
-    /// How the client proves who it is.
+    /// The authentication method.
     pub method: Field<'a>,
     /// The options of the method.
     pub options: Vec<Field<'a>>,
 }
 
 impl<'a> HbaLine<'a> {
-    /// Reads a line. None: it says nothing. The error is what is wrong.
+    /// Parses a line. Returns `None` for a blank line or a comment; the error describes the
+    /// problem.
     pub fn read(line: &'a str) -> Result<Option<Self>, &'static str> {
         if line.contains(['\n', '\r', '\0']) {
             return Err("one line is expected");
@@ -103,7 +104,8 @@ impl<'a> HbaLine<'a> {
         }))
     }
 
-    /// The same rule with another address and another method. The options of a method mean nothing to others.
+    /// Renders the rule with the given databases, address and method. Options are specific to a
+    /// method, so they are dropped if it changes.
     pub fn with(&self, databases: &str, address: &str, method: &str) -> String {
         let kept = method == self.method.written;
         let options = self.options.iter().filter(|_| kept);
@@ -113,7 +115,7 @@ impl<'a> HbaLine<'a> {
         fields.chain(options).collect::<Vec<_>>().join(" ")
     }
 
-    /// The address with its mask, as they stand in the line.
+    /// The address and its mask, as written.
     pub fn place(&self) -> String {
         let fields = self.address.iter().chain(&self.mask);
         let fields: Vec<_> = fields.map(|field| field.written).collect();
@@ -121,11 +123,12 @@ impl<'a> HbaLine<'a> {
     }
 }
 
-/// Splits a line as PostgreSQL does: white space ends a field, quotes keep it together, `#` begins a comment. Commas join list
-/// elements, also with white space after them. `None` if a quote is left open.
+/// Splits a line as PostgreSQL does: white space ends a field, quotes keep it together, `#` begins
+/// a comment. Commas join list elements, also with white space after them. `None` if a quote is
+/// left open.
 pub fn fields(line: &str) -> Option<Vec<Field<'_>>> {
     let mut fields = Vec::new();
-    // Where the present field begins, and the end of what belongs to it.
+    // The start and end offsets of the current field.
     let mut current: Option<(usize, usize, String, bool)> = None;
     let (mut in_quote, mut after_comma) = (false, false);
     let field = |(begin, end, text, is_quoted): (usize, usize, String, bool)| Field {
@@ -147,7 +150,7 @@ pub fn fields(line: &str) -> Option<Vec<Field<'_>>> {
         let (_, end, text, is_quoted) =
             current.get_or_insert_with(|| (at, at, String::new(), false));
         *end = at + c.len_utf8();
-        // Two quotes within quotes are one that belongs to the name.
+        // A doubled quote inside quotes is a literal quote.
         if c != '"' || (!in_quote && line[..at].ends_with('"')) {
             text.push(c);
         }
@@ -158,7 +161,7 @@ pub fn fields(line: &str) -> Option<Vec<Field<'_>>> {
     (!in_quote).then_some(fields)
 }
 
-/// The elements of a list, as they stand in it.
+/// The elements of a comma-separated list, as written.
 pub fn elements(list: &str) -> Vec<&str> {
     let mut in_quote = false;
     let parts = list.split(|c| {

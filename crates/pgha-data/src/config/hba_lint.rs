@@ -1,10 +1,11 @@
 //! Checking the users' lines for `pg_hba.conf` and `pg_ident.conf`.
 //!
-//! To PostgreSQL, every client of the ports has a member's address. A line that admits a
-//! member's address without a proof of identity admits all of these clients.
+//! To PostgreSQL, every proxy client has a member's address. A line that admits a member's address
+//! without authentication admits all of these clients.
 //!
-//! Who may change the settings of the cluster may not run programs on the members, which every superuser may. So a line from
-//! there must not leave the proof of identity to a server that the line names, as `ldap` and `ident` do.
+//! Permission to change cluster settings must not imply running commands on the members, which
+//! every superuser can. So a line from the settings must not delegate authentication to a server
+//! that it names, as `ldap` and `ident` do.
 
 use std::io;
 use std::net::IpAddr;
@@ -25,7 +26,7 @@ pub enum HbaError {
         /// What is wrong.
         reason: &'static str,
     },
-    /// The line admits a client without a proof of identity.
+    /// The line admits a client without authentication.
     #[error(
         "hba line `{line}` is refused: method `{method}` for members' addresses would admit \
          everybody who connects through the ports; use scram-sha-256 or cert"
@@ -36,7 +37,7 @@ pub enum HbaError {
         /// Its method.
         method: String,
     },
-    /// The lines together cannot be kept.
+    /// The lines in combination exceed what alias addresses can represent.
     #[error(transparent)]
     TooMany(TooMany),
 }
@@ -50,9 +51,10 @@ impl From<HbaError> for io::Error {
 /// Methods that prove nothing about the client behind the proxy, or send a password in clear.
 pub(super) const WEAK: [&str; 3] = ["trust", "password", "ident"];
 
-/// Checks the users' lines. Where `members` are given, clients of the ports have the addresses of these: none of the lines may
-/// have a weak method for such an address, nor for the socket, where it would admit every user of the host. Where they are not
-/// given, clients are judged by their own addresses, and a line may say what PostgreSQL accepts.
+/// Checks user-supplied lines. If `members` is given, proxy clients appear with those addresses: no
+/// line may use a weak method for them, nor for the socket, where it would admit every user of the
+/// host. Otherwise clients are matched by their real addresses, and a line may contain what
+/// PostgreSQL accepts.
 pub fn lint_hba(lines: &[String], members: Option<&[HbaAddress]>) -> Result<(), HbaError> {
     lines.iter().try_for_each(|line| lint_line(line, members))
 }
@@ -89,7 +91,7 @@ fn reaches(rule: &HbaLine<'_>, members: &[HbaAddress]) -> bool {
     let Some(address) = &rule.address else {
         return true;
     };
-    // Each of these words includes the member's own address.
+    // Each of these keywords matches the member's own address.
     let mut own = ["all", "samehost", "samenet"].iter();
     if own.any(|word| address.is(word)) {
         return true;
@@ -121,7 +123,8 @@ fn ones(mask: IpAddr) -> u32 {
     }
 }
 
-/// Methods by which a client proves something to this host, or to what its administrators have set up.
+/// Methods that authenticate against this host, or against a service that its administrators
+/// configured.
 const METHODS: [&str; 8] = [
     "cert",
     "gss",
@@ -136,7 +139,8 @@ const METHODS: [&str; 8] = [
 const OWN_MAP: &str = "pgha";
 const NOT_READ: &str = "a quote is not closed, or the line would continue on the next one";
 
-/// Checks a line for `pg_hba.conf`. The error is what is accepted, or what to do instead.
+/// Checks a `pg_hba.conf` line from the cluster settings. The error lists the accepted forms or
+/// gives a hint.
 pub fn check_shared_hba(line: &str, members: Option<&[HbaAddress]>) -> Result<(), String> {
     lint_hba(&[line.to_owned()], members).map_err(|error| error.to_string())?;
     let fields = fields(line).ok_or(NOT_READ)?;
@@ -152,12 +156,13 @@ pub fn check_shared_hba(line: &str, members: Option<&[HbaAddress]>) -> Result<()
             method,
             METHODS.join(", ")
         )),
-        // A comment has none.
+        // A comment has no method.
         Some(_) | None => Ok(()),
     }
 }
 
-/// Checks a line for `pg_ident.conf`. The error is what is accepted, or what to do instead.
+/// Checks a `pg_ident.conf` line from the cluster settings. The error lists the accepted forms or
+/// gives a hint.
 pub fn check_shared_ident(line: &str) -> Result<(), String> {
     if line.trim_end().ends_with('\\') {
         return Err(NOT_READ.to_owned());

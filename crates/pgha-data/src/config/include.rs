@@ -1,5 +1,6 @@
-//! What pgha writes into files that people may edit: the line of `postgresql.conf` by which PostgreSQL reads `pgha.conf` last, and
-//! the first one of a `pg_hba.conf` that it does not read. Beside them is the file as it is without pgha.
+//! pgha's edits to files that operators may also edit: the final include of `pgha.conf` in
+//! `postgresql.conf`, and the warning at the top of the unused `pg_hba.conf`. A copy of
+//! `postgresql.conf` without the include is kept alongside.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -12,15 +13,16 @@ use crate::files::{At as _, FileError, sibling, write_atomically};
 /// The include file's name, inside the data directory.
 pub const INCLUDE_FILE: &str = "pgha.conf";
 const LINE: &str = "include 'pgha.conf'";
-/// After the names of files that were there before pgha and had to be replaced.
+/// The suffix for the originals of files that pgha had to replace.
 pub const BEFORE: &str = "before-pgha";
-/// How the files begin that replace them.
+/// The first line of the files that replace the originals.
 pub const WRITTEN_BY: &str = "# Written by pgha from the settings that this server had before";
-/// Begins the comment that a refused line becomes.
+/// The prefix with which a rejected line is commented out.
 pub(super) const MARK: &str = "# pgha left this line out, as PostgreSQL refuses it: ";
 
-/// Brings the include back where a user wrote `postgresql.conf` anew. Returns whether it was gone. One that is not the last line
-/// any more waits until pgha has PostgreSQL read its files: people may still be at work on theirs.
+/// Restores the include if a user has rewritten `postgresql.conf`, and returns true if it was
+/// missing. An include that is merely no longer last is left until pgha next has PostgreSQL read
+/// its files, because an operator may still be editing.
 pub fn restore_include(data_dir: &Path) -> Result<bool, FileError> {
     let text = fs::read(data_dir.join("postgresql.conf")).unwrap_or_default();
     let mut lines = text.split(|byte| *byte == b'\n');
@@ -37,11 +39,11 @@ pub(super) fn keep_include(data_dir: &Path) -> Result<bool, FileError> {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => set_aside(&path, &error)?,
-        // A disk or a limit that refuses now may let it be read at the next try.
+        // A disk error or resource limit may be gone at the next attempt.
         error => error.at("read", &path)?,
     };
     if let Err(error) = keep_plain(&path, &text) {
-        // No member has to wait for it.
+        // This failure need not block the member.
         tracing::debug!(%error, "the file for a way back to a plain server is not written");
     }
     match with_include_last(&text) {
@@ -50,8 +52,8 @@ pub(super) fn keep_include(data_dir: &Path) -> Result<bool, FileError> {
     }
 }
 
-/// Keeps the file as it is without pgha beside it, for a way back to a plain server. That of a server that moved in is there
-/// already.
+/// Saves a copy of the file without the include, for a rollback to plain PostgreSQL. An adopted
+/// server already has one.
 fn keep_plain(path: &Path, text: &[u8]) -> Result<(), FileError> {
     if text.starts_with(WRITTEN_BY.as_bytes()) {
         return Ok(());
@@ -69,8 +71,9 @@ fn keep_plain(path: &Path, text: &[u8]) -> Result<(), FileError> {
     }
 }
 
-/// PostgreSQL does not start with a file that it may not read. Returns the text of the file where it can be read all the same,
-/// or else that of a file which says where the other one is now.
+/// Handles an unreadable file, with which PostgreSQL would not start. Returns its text if fixing
+/// the permissions helps. Otherwise moves it aside and returns a comment that names the new
+/// location.
 fn set_aside(path: &Path, why: &io::Error) -> Result<Vec<u8>, FileError> {
     let readable = fs::set_permissions(path, fs::Permissions::from_mode(0o600));
     if let Ok(text) = readable.and_then(|()| fs::read(path)) {
@@ -104,11 +107,12 @@ fn with_include_last(text: &[u8]) -> Option<Vec<u8>> {
     Some([lines.join(&b'\n').as_slice(), b"\n"].concat())
 }
 
-/// PostgreSQL reads the rules that pgha writes, and not this file in the data directory. People who edit it have to hear of it.
+/// PostgreSQL reads pgha's generated rules, not this file in the data directory. Operators who edit
+/// it must be warned.
 const HBA_FILE: &str = "pg_hba.conf";
 const HEAD: &str = "# Not read while pgha runs this server: `pgha-ctl settings set postgres.hba.NAME=LINE` adds a rule. ";
 
-/// Says so in the first line of the file.
+/// Prepends a warning to the data directory's `pg_hba.conf` that it is not read.
 pub fn mark_unread(data_dir: &Path) -> Result<(), FileError> {
     let file = data_dir.join(HBA_FILE);
     let text = fs::read(&file).at("read", &file)?;
@@ -116,7 +120,7 @@ pub fn mark_unread(data_dir: &Path) -> Result<(), FileError> {
     write_atomically(&file, &[head.as_bytes(), &text].concat())
 }
 
-/// Whether people have edited the file since, in vain.
+/// Returns true if the unused `pg_hba.conf` was edited after it was marked.
 pub fn has_unread_rules(data_dir: &Path) -> bool {
     let text = fs::read(data_dir.join(HBA_FILE)).unwrap_or_default();
     let Some(rest) = text.strip_prefix(HEAD.as_bytes()) else {

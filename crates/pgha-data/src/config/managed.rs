@@ -15,24 +15,27 @@ use super::quote::{QuoteError, quote_setting};
 use crate::Version;
 use crate::files::{At as _, FileError, write_atomically};
 
-/// A parameter without meaning to PostgreSQL. It shows which version of the file a process has loaded.
+/// A parameter without meaning to PostgreSQL. It shows which version of the file a process has
+/// loaded.
 pub(crate) const REVISION: &str = "pgha.revision";
 
-/// Another such parameter. It names the sizes in the file that fit this host, and so no other.
+/// A custom parameter that lists the sizes in the file that were tuned for this host and suit no
+/// other.
 pub(crate) const FITTED: &str = "pgha.fitted";
 
-/// What a standby streams from.
+/// The server that a standby streams from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upstream {
     /// Name or address.
     pub host: String,
     /// Port.
     pub port: u16,
-    /// PostgreSQL's major version, there as here.
+    /// The major version of both the upstream and the standby.
     pub major: u32,
     /// The replication role.
     pub user: String,
-    /// Streaming needs none; the worker that synchronises logical slots to a replica reads them there (PostgreSQL 17).
+    /// The database to connect to. Only the logical slot synchronisation worker needs it
+    /// (PostgreSQL 17).
     pub database: String,
     /// The name of this standby at the upstream: `synchronous_standby_names` lists it.
     pub application_name: String,
@@ -40,7 +43,7 @@ pub struct Upstream {
     pub slot: Option<String>,
     /// File with the password, outside the data directory.
     pub passfile: PathBuf,
-    /// Whether to stream by TLS alone; absent: as all members do.
+    /// Whether streaming requires TLS; `None` uses the cluster-wide value.
     pub require_tls: Option<bool>,
 }
 
@@ -49,38 +52,42 @@ pub struct Upstream {
 pub struct ManagedSettings {
     /// What the standby streams from; without one there is no WAL receiver.
     pub upstream: Option<Upstream>,
-    /// The timeline that recovery stays on (`recovery_target_timeline`: read at start only). Without one it follows the
-    /// upstream to any. Then a candidate could be promoted with a history that goes back: it may hold the history file of a
-    /// timeline without having received the WAL up to its fork.
+    /// `recovery_target_timeline`, read only at startup. With `None`, recovery follows the upstream
+    /// to any timeline. A candidate could then be promoted with a history whose positions decrease:
+    /// it may have a timeline's history file without the WAL up to its fork.
     pub pinned: Option<TimelineId>,
     /// `synchronous_standby_names` (manual, 20.6.2 "Primary Server").
     pub synchronous_standby_names: String,
-    /// The members in that list. Consumers of failover slots get a change only once all of them have it.
+    /// The members in that list. Consumers of failover slots get a change only once all of them
+    /// have it.
     pub synchronous_members: Vec<MemberName>,
     /// The version of the PostgreSQL that reads the file.
     pub version: Option<Version>,
-    /// How much later the standby replays, in milliseconds.
+    /// The standby's replay delay, in milliseconds.
     pub apply_delay_ms: u64,
-    /// How many bytes of WAL a slot keeps at most, 0 for any number; absent: as many as in release 0.1.0.
+    /// The most WAL that a slot retains, in bytes. 0 is unlimited; `None` is the default of release
+    /// 0.1.0.
     pub max_slot_wal: Option<u64>,
-    /// What the room on the disk allows of WAL.
+    /// WAL limits derived from the free disk space.
     pub wal_bounds: WalBounds,
-    /// What PostgreSQL offers TLS with, where the users' parameters say nothing of it.
+    /// The TLS certificate, unless user parameters configure TLS.
     pub certificate: Option<ServerCertificate>,
-    /// Members talk to this PostgreSQL, and it to them, by TLS alone.
+    /// Connections between members and this PostgreSQL require TLS in both directions.
     pub require_tls: bool,
-    /// On a primary whose opening the members have committed, its timeline. Until then the next primary may go on with commits
-    /// that this one lacks, so `pgha_commits.status` calls none rolled back.
+    /// The primary's timeline, once Raft has committed that it is open. Until then the next primary
+    /// may have commits that this one lacks, so `pgha_commits.status` reports none as rolled back.
     pub opened: Option<TimelineId>,
-    /// PostgreSQL can flush its file systems as a whole after a crash, as from version 14 on. File by file, 120,000 take half a minute.
+    /// Whether PostgreSQL can sync whole file systems after a crash (version 14 and later). Syncing
+    /// 120,000 files one by one takes 30 s.
     pub knows_syncfs: bool,
     /// The users' parameters.
     pub parameters: UserParameters,
-    /// The names of those among them that pgha has fitted to this host.
+    /// The names of the parameters that pgha has tuned for this host.
     pub fitted: Vec<String>,
 }
 
-/// Limits in bytes that replace the defaults where a disk has too little room for these. The users' parameters go before them.
+/// WAL limits in bytes that replace the defaults if the disk has too little free space for those.
+/// User parameters take precedence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalBounds {
     /// `max_wal_size`.
@@ -103,7 +110,7 @@ impl WalBounds {
     }
 }
 
-/// Files in PEM.
+/// The server's certificate and key, as PEM files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerCertificate {
     /// The certificate.
@@ -119,8 +126,8 @@ const SYNCFS: (&str, &str) = ("recovery_init_sync_method", "syncfs");
 
 const STANDBY_SLOTS: &str = "synchronized_standby_slots";
 
-/// Whether `synchronized_standby_slots` exists and may name a missing slot. In earlier minor versions such a name makes
-/// parallel queries fail.
+/// Whether `synchronized_standby_slots` exists and may name a missing slot. In earlier minor
+/// versions such a name makes parallel queries fail.
 const fn can_hold_back_consumers(version: Version) -> bool {
     matches!(
         (version.major, version.minor),
@@ -130,7 +137,8 @@ const fn can_hold_back_consumers(version: Version) -> bool {
 
 /// Defaults that users may override.
 pub(super) const DEFAULTS: [(&str, &str); 11] = [
-    // A commit in the memory of a crashed PostgreSQL is worth little: detect a dead peer within seconds.
+    // A commit in the memory of a crashed PostgreSQL is worth little: detect a dead peer within
+    // seconds.
     ("wal_receiver_timeout", "5s"),
     ("wal_receiver_status_interval", "1s"),
     // The fallback if the standby misses a change of its upstream; the default of 5 s would be
@@ -158,8 +166,9 @@ impl ManagedSettings {
         };
     }
 
-    /// `synchronized_standby_slots`: the synchronous members' slots and the user's. Until the primary has opened, the
-    /// names are those of timeline 0. No such slot exists, so consumers wait.
+    /// `synchronized_standby_slots`: the synchronous members' slots and the user's. Until the
+    /// primary has opened, the names are those of timeline 0. No such slot exists, so consumers
+    /// wait.
     fn standby_slots(&self) -> Option<String> {
         if !self.version.is_some_and(can_hold_back_consumers) || self.synchronous_members.is_empty()
         {
@@ -238,8 +247,9 @@ impl ManagedSettings {
         Ok(text)
     }
 
-    /// `primary_conninfo`. It names the file that holds the password. A primary that does not hear from a member for
-    /// a while ends its stream. Consumers of changes and backups, which may be slow, keep PostgreSQL's own limit.
+    /// Builds `primary_conninfo`, which refers to the password file. It sets the timeout after
+    /// which the primary disconnects a silent member. Logical consumers and backups, which may be
+    /// slow, keep PostgreSQL's own timeout.
     fn conninfo(&self, upstream: &Upstream) -> Result<Conninfo, QuoteError> {
         let patience = self.parameters.get("wal_sender_timeout");
         let patience = patience.unwrap_or(SENDER_PATIENCE);
@@ -255,8 +265,8 @@ impl ManagedSettings {
             .with_dead_peer_limits()
     }
 
-    /// The settings for pgha's own certificate. Users who turned TLS on have one of their own, and those who turned it off
-    /// or named a file meant that, as long as the members do not need it.
+    /// The settings that enable pgha's own certificate. Users who turned TLS on have their own. If
+    /// they turned it off or named a file, that is respected unless the members require TLS.
     fn tls(&self) -> Vec<(&'static str, Cow<'_, str>)> {
         let Some(files) = &self.certificate else {
             return Vec::new();
@@ -275,10 +285,11 @@ impl ManagedSettings {
         ]
     }
 
-    /// Writes the file durably, and has PostgreSQL read it last. It takes effect at the next start or reload. Call it before
-    /// each start: `pg_basebackup` and `pg_rewind` bring another member's files. A directory whose `postgresql.conf` lies
-    /// elsewhere (Debian's own clusters) gets a file of its own. Returns the revision, by which a process shows that it has
-    /// loaded this file.
+    /// Writes the file durably, and has PostgreSQL read it last. It takes effect at the next start
+    /// or reload. Call it before each start: `pg_basebackup` and `pg_rewind` bring another member's
+    /// files. A directory whose `postgresql.conf` lies elsewhere (Debian's own clusters) gets a
+    /// file of its own. Returns the revision, by which a process shows that it has loaded this
+    /// file.
     pub fn write(&self, data_dir: &Path) -> Result<String, FileError> {
         let revision = format!("{:016x}", rand::random::<u64>());
         let path = data_dir.join(INCLUDE_FILE);
@@ -292,18 +303,18 @@ impl ManagedSettings {
     }
 }
 
-/// Who decides about a setting.
+/// Who controls a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// pgha, whatever files say.
+    /// pgha, regardless of configuration files.
     Owned,
-    /// pgha, unless the settings of the cluster say otherwise; with its value.
+    /// pgha sets this default value; the cluster settings can override it.
     Tuned(String),
-    /// The files of the data directory, unless the settings of the cluster say otherwise.
+    /// The files in the data directory; the cluster settings can override them.
     Free,
 }
 
-/// Who decides about the setting of this name, given in small letters.
+/// Returns who controls a setting. `name` must be in lower case.
 pub fn place_of(name: &str) -> Place {
     let limits = ["max_wal_senders", "max_replication_slots"];
     let own = DEFAULTS
@@ -319,11 +330,11 @@ pub fn place_of(name: &str) -> Place {
     }
 }
 
-/// A list that no standby is on. A standby runs with it, so that backends wait from the moment in which it is promoted,
-/// until it is told which standbys to wait for.
+/// A `synchronous_standby_names` value that matches no standby. Standbys run with it, so that after
+/// a promotion commits wait until the real list is set.
 pub const NO_STANDBY: &str = "FIRST 1 (\"no standby yet\")";
 
-/// The list for a set; empty where no commit waits.
+/// Formats `synchronous_standby_names` for a set; empty if commits do not wait.
 pub fn standby_names(set: &SyncSet<MemberName>) -> String {
     if set.confirmations() == 0 {
         return String::new();
@@ -366,7 +377,7 @@ mod tests {
         }
     }
 
-    /// A slot without a limit fills the disk, one with too low a limit costs a copy.
+    /// An unlimited slot fills the disk; too low a limit forces a re-clone.
     #[test]
     fn slots_keep_what_the_cluster_says_unless_a_parameter_says_otherwise() {
         let kept = |max_slot_wal, own: Option<&str>| {
@@ -384,7 +395,8 @@ mod tests {
         assert_eq!(kept(Some(1 << 30), Some("5GB")), "'5GB'");
     }
 
-    /// Users keep their own certificate. TLS that a user turned off stays off until the members need it.
+    /// Users keep their own certificate. TLS that a user turned off stays off until the members
+    /// need it.
     #[test]
     fn the_certificate_of_the_user_goes_before_that_of_pgha() {
         let render = |require_tls, given: &[(&str, &str)]| {

@@ -1,8 +1,8 @@
 //! Configuration of a local PostgreSQL: what pgha owns, what users may set, and how both reach it.
 //!
-//! There are three places, the strongest first: the command line that the guard runs (nothing
-//! overrides it), `pgha.conf` in the data directory (included last, reloadable), and files
-//! outside the data directory for client authentication.
+//! Settings live in three places, highest precedence first: the command line that the guard runs
+//! (nothing overrides it), `pgha.conf` in the data directory (included last, reloadable), and
+//! client authentication files outside the data directory.
 
 mod auto_conf;
 mod cgroup;

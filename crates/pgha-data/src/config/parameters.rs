@@ -1,5 +1,5 @@
-//! `postgres.parameters.*`: the values that users may give to PostgreSQL. `pgha-core` knows the parameters that pgha
-//! keeps to itself.
+//! Validates `postgres.parameters.*`, the PostgreSQL settings that users may set. `pgha-core` lists
+//! the parameters reserved for pgha.
 
 mod own;
 mod relied_on;
@@ -16,10 +16,11 @@ use super::quote::{QuoteError, quote_setting};
 
 pub use own::is_shared;
 
-/// The fewest WAL senders and slots: enough for the members, for clones of them (two each) and for others.
+/// The fewest WAL senders and slots: enough for the members, for clones of them (two each) and for
+/// others.
 pub(crate) const WAL_SENDERS_MIN: u32 = 10;
 
-/// PostgreSQL 18 and later: when it takes a slot that has no reader.
+/// PostgreSQL 18 and later: the time after which an idle slot is invalidated.
 pub(super) const SLOTS_END: &str = "idle_replication_slot_timeout";
 
 /// Settings by which PostgreSQL runs programs or loads code.
@@ -50,18 +51,18 @@ const RESERVED_CONNECTIONS: u64 = 5;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("postgres.parameters.{} = {value:?} is refused: {why}", .name.escape_debug())]
 pub struct ParameterError {
-    /// Its name, in lower case where it is a name at all.
+    /// The name, in lower case if it is valid.
     pub name: String,
-    /// The refused value, or the default if the default does not fit.
+    /// The rejected value, or the default if that is what conflicts.
     pub value: String,
-    /// Why, and the way out.
+    /// The reason, with a hint.
     pub why: ParameterRefusal,
 }
 
-/// Why a parameter is refused, and the way out.
+/// Why a parameter is rejected. Each message includes a hint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParameterRefusal {
-    /// Not a name, or that of a parameter which pgha owns.
+    /// An invalid name, or a parameter that pgha owns.
     #[error(transparent)]
     Name(#[from] ParameterNameError),
     /// The parameter would make PostgreSQL run programs.
@@ -81,7 +82,7 @@ pub enum ParameterRefusal {
         /// The value that was given.
         value: String,
     },
-    /// The value does not fit.
+    /// The value is invalid.
     #[error("accepted is {0}")]
     Value(String),
     /// The value cannot be quoted.
@@ -89,18 +90,18 @@ pub enum ParameterRefusal {
     Quote(#[from] QuoteError),
 }
 
-/// Where parameters come from.
+/// How far the source of the parameters is trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ParameterTrust {
     /// Users who may change the parameters may also run programs on every member: settings that
     /// run code are accepted.
     MayRunCode,
-    /// They may not run programs: settings that run code are refused.
+    /// Users may not run commands on the members: settings that run code are rejected.
     DataOnly,
 }
 
 impl From<&Settings> for ParameterTrust {
-    /// Only admins change the settings of a closed cluster, and every host those of an open one.
+    /// Only admins can change the settings of a closed cluster, but any host can in an open one.
     fn from(settings: &Settings) -> Self {
         match settings.require_secret {
             true => Self::MayRunCode,
@@ -114,7 +115,7 @@ impl From<&Settings> for ParameterTrust {
 pub struct UserParameters(BTreeMap<String, String>);
 
 impl UserParameters {
-    /// Checks new parameters; one refusal refuses them all.
+    /// Validates new parameters. Fails if any is rejected.
     pub fn parse(
         parameters: &BTreeMap<String, String>,
         trust: ParameterTrust,
@@ -123,11 +124,11 @@ impl UserParameters {
         refused.into_iter().next().map_or(Ok(taken), Err)
     }
 
-    /// Checks a change of the cluster's parameters by what it changes. A value that stands is not judged again: an earlier
-    /// version may have taken it.
+    /// Validates only what changed in the cluster's parameters. Existing values are not checked
+    /// again, because an earlier version may have accepted them.
     pub fn changed(before: &Settings, after: &Settings) -> Result<Self, ParameterError> {
         let (old, new) = (ParameterTrust::from(before), ParameterTrust::from(after));
-        // An open cluster would leave out what a closed one could set, the archive of its WAL for one.
+        // Opening a cluster would drop what only a closed one may set, such as WAL archiving.
         let judged = match old == new {
             true => new,
             false => ParameterTrust::MayRunCode,
@@ -138,7 +139,8 @@ impl UserParameters {
         news.next().map_or(Ok(taken), Err)
     }
 
-    /// Checks the parameters of a file, which may be from an earlier release; one refusal refuses them all.
+    /// Validates parameters from a file, which may be from an earlier release. Fails if any is
+    /// rejected.
     pub fn of_file(parameters: &BTreeMap<String, String>) -> Result<Self, ParameterError> {
         let (taken, refused) = Self::sift(parameters, ParameterTrust::MayRunCode);
         let unarchived = || taken.unarchived(ParameterTrust::MayRunCode);
@@ -148,7 +150,7 @@ impl UserParameters {
         }
     }
 
-    /// As new values are judged.
+    /// Applies all checks for new values. Returns the accepted parameters and the errors.
     fn judge(
         parameters: &BTreeMap<String, String>,
         trust: ParameterTrust,
@@ -159,8 +161,9 @@ impl UserParameters {
         (taken, refused)
     }
 
-    /// Keeps the parameters that can be in force, and returns the reason for each of the others. This is for parameters that
-    /// are stored: a value that would be refused today stays in force until somebody changes it.
+    /// Returns the usable parameters, and an error for each of the others. Meant for stored
+    /// parameters: a value that would be rejected if it were new stays in effect until it is
+    /// changed.
     pub fn sift(
         parameters: &BTreeMap<String, String>,
         trust: ParameterTrust,
@@ -213,7 +216,7 @@ impl UserParameters {
         self.0.get(name).map(String::as_str)
     }
 
-    /// All of them, by name.
+    /// Iterates over all parameters, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0
             .iter()
@@ -223,20 +226,20 @@ impl UserParameters {
 
 #[cfg(test)]
 impl UserParameters {
-    /// Good ones, as whoever may not run programs gives them.
+    /// Builds valid parameters at the `DataOnly` trust level.
     pub(crate) fn of_pairs(pairs: &[(&str, &str)]) -> Self {
         Self::parse(&owned(pairs), ParameterTrust::DataOnly).expect("good parameters")
     }
 }
 
-/// Parameters as a file or a setting has them.
+/// Converts pairs to the map that files and cluster settings use.
 #[cfg(test)]
 pub(crate) fn owned(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
     pairs.iter().map(owned).collect()
 }
 
-/// Returns the name as PostgreSQL compares it.
+/// Validates one parameter and returns its normalised name.
 fn check(name: &str, value: &str, trust: ParameterTrust) -> Result<String, ParameterRefusal> {
     let name = parameter_name(name)?;
     if trust == ParameterTrust::DataOnly && runs_code(&name) {
@@ -255,13 +258,13 @@ fn check(name: &str, value: &str, trust: ParameterTrust) -> Result<String, Param
     Err(ParameterRefusal::Value(accepted))
 }
 
-/// Whether pgha keeps the parameter to itself.
+/// Returns true if the parameter is reserved for pgha.
 pub(super) fn is_owned(name: &str) -> bool {
     matches!(parameter_name(name), Err(ParameterNameError::Owned { .. }))
 }
 
-/// Includes what a procedural language runs when PostgreSQL loads it: `plperl.on_init` and the
-/// like, `pltcl.start_proc`.
+/// Returns true if the parameter runs code. This includes the hooks of procedural languages, such
+/// as `plperl.on_init` and `pltcl.start_proc`.
 fn runs_code(name: &str) -> bool {
     let of_language = name
         .strip_prefix("pl")

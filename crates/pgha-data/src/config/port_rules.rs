@@ -1,4 +1,4 @@
-//! Rules for the clients of the ports, written for the addresses that stand in for them.
+//! `pg_hba.conf` rules for proxy clients, rewritten for their alias addresses.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,19 +10,20 @@ use super::clients::OwnNetworks;
 use super::hba_line::{HbaLine, elements};
 use super::hba_lint::HbaError;
 
-/// A role and a database that do not exist. PostgreSQL asks them for a password once it has read the rules.
+/// A role and a database that do not exist. A password request for them shows that PostgreSQL has
+/// loaded the rules.
 pub const PROBE: &str = "pgha_rules";
 
 /// A part of `pg_hba.conf`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PortRules {
-    /// Who stands in for whom.
+    /// The mapping from clients to alias addresses.
     pub stand_ins: Arc<StandIns>,
     /// The lines.
     pub text: String,
 }
 
-/// The lines of users for logins over TCP, read.
+/// Parsed user rules for TCP connections.
 pub(super) struct HostRules<'a> {
     rules: Vec<(&'a str, HbaLine<'a>, Clients)>,
 }
@@ -43,7 +44,8 @@ impl<'a> HostRules<'a> {
         Ok(Self { rules })
     }
 
-    /// For connections through the ports. `others` is how clients log in whom no line means; None: not at all.
+    /// Builds the rules for connections through the proxy. `others` is the method for clients that
+    /// match no rule; `None` rejects them.
     pub(super) fn of_ports(
         &self,
         turn: Turn,
@@ -69,12 +71,12 @@ impl<'a> HostRules<'a> {
             ));
         };
         for block in stand_ins.written(&pooled) {
-            // Roles may have a password of either kind.
+            // Roles may have an MD5 or a SCRAM password.
             admit(block, others.unwrap_or_default().max(ClientAuth::Md5));
         }
         for (line, rule, clients) in rules() {
             let mut blocks = stand_ins.written(clients);
-            // Who may be meant by a refusal is refused.
+            // Also reject unidentified clients, which the rule might match.
             if rule.method.is("reject") && *clients != Clients::All {
                 blocks.push(stand_ins.unknown());
             }
@@ -100,7 +102,8 @@ impl<'a> HostRules<'a> {
         })
     }
 
-    /// For connections to PostgreSQL's own port. Only those of this host are let in past the gate, and replication.
+    /// Builds the rules for PostgreSQL's own port. Only local and replication connections may
+    /// bypass the gate.
     pub(super) fn of_own_port(&self, own: &OwnNetworks, direct: bool) -> Vec<String> {
         let mut lines = Vec::new();
         for (line, rule, clients) in &self.rules {
@@ -119,7 +122,7 @@ impl<'a> HostRules<'a> {
                 continue;
             }
             let is_meant = |host: &&ipnet::IpNet| match clients {
-                // It may be this host that the name stands for.
+                // The name may refer to this host.
                 Clients::Named(_) => rule.method.is("reject"),
                 clients => clients.has(host.addr()),
             };
@@ -140,25 +143,25 @@ fn place(Block(address, mask): Block) -> String {
     format!("{address} {mask}")
 }
 
-/// Whether the text of a `pg_hba.conf` has rules of this turn.
+/// Returns true if the `pg_hba.conf` text has rules for this range of alias addresses.
 pub fn has_turn(text: &str, turn: Turn) -> bool {
     text.contains(&format!(" {} reject", place(turn.network())))
 }
 
-/// How clients of the ports log in, where no line of the users says more.
+/// How proxy clients authenticate if no user rule matches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClientAuth {
-    /// By a password.
+    /// With a SCRAM password.
     #[default]
     Scram,
-    /// By a password of either kind.
+    /// With an MD5 or a SCRAM password.
     Md5,
-    /// Not at all: everybody is let in as any user.
+    /// No authentication: any client may connect as any user.
     Trust,
 }
 
 impl ClientAuth {
-    /// The same for connections that have to prove who they are in any case.
+    /// The method for connections that must always authenticate: replaces trust with SCRAM.
     pub(crate) const fn asking(self) -> Self {
         match self {
             Self::Trust => Self::Scram,

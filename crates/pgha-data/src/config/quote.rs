@@ -18,7 +18,8 @@ impl From<QuoteError> for io::Error {
     }
 }
 
-/// Refuses line breaks, which would begin another setting or line, and NUL, which would end the text in C.
+/// Refuses line breaks, which would begin another setting or line, and NUL, which would end the
+/// text in C.
 pub(crate) fn refuse_control(text: &str) -> Result<&str, QuoteError> {
     if text.chars().any(|c| c.is_control() && c != '\t') {
         return Err(QuoteError {
@@ -29,8 +30,9 @@ pub(crate) fn refuse_control(text: &str) -> Result<&str, QuoteError> {
     Ok(text)
 }
 
-/// Quotes a value for `postgresql.conf` (manual, 20.1.2 "Parameter Interaction via the Configuration
-/// File"). Quotes are doubled, and so are backslashes, because PostgreSQL reads them as escapes.
+/// Quotes a value for `postgresql.conf` (manual, 20.1.2 "Parameter Interaction via the
+/// Configuration File"). Quotes are doubled, and so are backslashes, because PostgreSQL reads them
+/// as escapes.
 pub fn quote_setting(value: &str) -> Result<String, QuoteError> {
     let value = refuse_control(value)?
         .replace('\\', "\\\\")
@@ -76,7 +78,7 @@ mod tests {
 
     const ALL: [Quote; 4] = [quote_setting, quote_literal, quote_identifier, quote_hba];
 
-    /// Text that is full of what means something to one of the readers.
+    /// Generates text full of characters that are special to one of the parsers.
     fn nasty() -> impl Strategy<Value = String> {
         let part = prop_oneof![
             4 => "['\"\\\\$;#,:/*+@=%&!{}() \t-]",
@@ -86,8 +88,9 @@ mod tests {
         prop::collection::vec(part, 0..12).prop_map(|parts| parts.concat())
     }
 
-    /// Between `quote`s, where two stand for one (manual, 4.1.2.1 "String Constants" and 4.1.1
-    /// "Identifiers and Key Words"). `None` unless the end of the text is the end of the constant.
+    /// Unquotes text in which `quote` is escaped by doubling (manual, 4.1.2.1 "String Constants"
+    /// and 4.1.1 "Identifiers and Key Words"). Returns `None` unless the closing quote is the last
+    /// character.
     fn unquote(text: &str, quote: char) -> Option<String> {
         let mut chars = text.strip_prefix(quote)?.chars();
         let mut value = String::new();
@@ -103,7 +106,7 @@ mod tests {
         }
     }
 
-    /// A value of `postgresql.conf` (`GUC_scanstr`): escapes as in C are read there.
+    /// Unquotes a `postgresql.conf` value, including C-style escapes (`GUC_scanstr`).
     fn unquote_setting(text: &str) -> Option<String> {
         let inner = text.strip_prefix('\'')?.strip_suffix('\'')?;
         let mut chars = inner.chars().peekable();
@@ -149,8 +152,9 @@ mod tests {
         }
     }
 
-    /// The fields of a line, each a list (manual, 21.1 "The pg_hba.conf File"): blanks end a field,
-    /// commas a word, `#` the line, unless they are quoted. Of two quotes within quotes one remains.
+    /// Splits a line into fields, each a list (manual, 21.1 "The pg_hba.conf File"). Unless quoted,
+    /// blanks end a field, commas a word, and `#` the line. A doubled quote inside quotes is a
+    /// literal quote.
     fn fields(line: &str) -> Option<Vec<Vec<Word>>> {
         let mut fields = Vec::new();
         let mut chars = line.chars().peekable();
@@ -203,7 +207,8 @@ mod tests {
             prop_assert_eq!(unquote_setting(&setting), Some(text));
         }
 
-        /// Whatever it holds, a name is one field of its line and no keyword, and the others stay.
+        /// Any name becomes exactly one field, is never a keyword, and leaves the other fields
+        /// intact.
         #[test]
         fn a_name_is_one_quoted_word_of_its_line(text in nasty()) {
             let Ok(quoted) = quote_hba(&text) else {
@@ -224,7 +229,7 @@ mod tests {
             prop_assert_eq!(fields(&line), Some(expected), "{}", line);
         }
 
-        /// None of the formats can say NUL, and of a line break each makes a line of its own.
+        /// No format can represent NUL, and in each a line break would start a new line.
         #[test]
         fn what_ends_a_line_or_the_text_is_refused(
             mut text in nasty(),

@@ -1,6 +1,6 @@
-//! Lines that PostgreSQL refuses in the files that people may edit. While one of these files has such a line, PostgreSQL takes no
-//! new settings from any file, and does not start. A replica could not leave a lost primary. So pgha turns such a line into a
-//! comment where PostgreSQL has to read its files.
+//! Comments out configuration lines that PostgreSQL rejects in files that operators may edit. With
+//! such a line PostgreSQL neither reloads any file nor starts, so a replica could not switch away
+//! from a failed primary. pgha does this whenever PostgreSQL has to read its files.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,11 +14,12 @@ use super::conf::{conf_files, entry};
 use super::include::{INCLUDE_FILE, MARK, keep_include};
 use crate::files::{At as _, FileError, write_atomically};
 
-/// Files that include each other would have no end. PostgreSQL has the same limit.
+/// The maximum include depth, which stops include cycles. PostgreSQL has the same limit.
 const DEPTH_MAX: usize = 10;
-/// PostgreSQL names the errors of one kind at a time. A file with more wrong lines than this is no configuration file.
+/// PostgreSQL reports one kind of error at a time. A file that needs more rounds than this is not a
+/// configuration file.
 const ROUNDS_MAX: usize = 100;
-/// PostgreSQL writes its messages to where pgha reads them, as pgha knows them, whatever the files say.
+/// Overrides that send PostgreSQL's messages to stderr in a known format, regardless of the files.
 const TELLS: [&str; 6] = [
     "lc_messages=C",
     "log_destination=stderr",
@@ -28,16 +29,16 @@ const TELLS: [&str; 6] = [
     "logging_collector=off",
 ];
 
-/// Why PostgreSQL may refuse its files.
+/// Why rejected lines could not be disabled.
 #[derive(Debug, thiserror::Error)]
 pub enum RefusedError {
-    /// It refuses what pgha cannot leave out.
+    /// PostgreSQL rejects something that pgha cannot comment out.
     #[error("{0}")]
     Stays(String),
-    /// What it refuses is not known.
+    /// The check could not be run.
     #[error("PostgreSQL was not asked about its files: {0}")]
     Unknown(#[from] io::Error),
-    /// The system refused.
+    /// A file system operation failed.
     #[error(transparent)]
     File(#[from] FileError),
 }
@@ -80,7 +81,7 @@ pub fn leave_out_refused(postgres: &Path, data_dir: &Path) -> Result<bool, Refus
     )))
 }
 
-/// What stands in the files that people may edit. It changes with them.
+/// A hash of the files that operators may edit.
 pub fn fingerprint(data_dir: &Path) -> u64 {
     let mut hasher = DefaultHasher::new();
     each_line(data_dir, &mut |file, number, text| {
@@ -90,7 +91,7 @@ pub fn fingerprint(data_dir: &Path) -> u64 {
     hasher.finish()
 }
 
-/// The lines that are left out, each with its file and the reason.
+/// Describes each line that pgha has commented out, with its file and the reason.
 pub fn lines_left_out(data_dir: &Path) -> Vec<String> {
     let mut found = Vec::new();
     each_line(data_dir, &mut |file, number, text| {
@@ -102,10 +103,10 @@ pub fn lines_left_out(data_dir: &Path) -> Vec<String> {
     found
 }
 
-/// Has PostgreSQL read its files without starting. Returns what it refuses.
+/// Has PostgreSQL parse its files without starting, and returns its errors.
 pub fn refused_lines(postgres: &Path, data_dir: &Path) -> io::Result<Vec<String>> {
     let output = Command::new(postgres)
-        // With this option first, root may ask as well.
+        // With `-C` first, this also works as root.
         .args(["-C", "data_directory", "-D"])
         .arg(data_dir)
         .args(TELLS.iter().flat_map(|setting| ["-c", setting]))
@@ -120,18 +121,18 @@ pub fn refused_lines(postgres: &Path, data_dir: &Path) -> io::Result<Vec<String>
     let reasons = said.filter(|(level, _)| matches!(*level, "LOG" | "FATAL"));
     let mut reasons: Vec<String> = reasons.map(|(_, text)| text.to_owned()).collect();
     if reasons.len() > 1 {
-        // The last words on a file whose lines were named.
+        // Drop the summary message for a file whose lines were reported individually.
         reasons.retain(|text| !text.ends_with("contains errors"));
     }
     if reasons.is_empty() {
-        // It was killed, or did not even begin.
+        // The process was killed or never started.
         let ended = format!("{} ended with {}", postgres.display(), output.status);
         return Err(io::Error::other(ended));
     }
     Ok(reasons)
 }
 
-/// Adds what is missing at the end of files. Returns whether anything was.
+/// Adds missing final newlines. Returns true if a file changed.
 fn end_last_lines(data_dir: &Path) -> Result<bool, FileError> {
     let mut files = BTreeSet::new();
     each_line(data_dir, &mut |file, _, _| {
@@ -149,7 +150,7 @@ fn end_last_lines(data_dir: &Path) -> Result<bool, FileError> {
     Ok(changed)
 }
 
-/// Leaves out the line that a message of PostgreSQL is about. False where the message is about none.
+/// Comments out the line that a PostgreSQL error refers to. Returns false if there is none.
 fn leave_out(data_dir: &Path, refusal: &str) -> Result<bool, FileError> {
     if let Some((file, number)) = place(refusal) {
         return comment_out(data_dir, &data_dir.join(file), number, refusal);
@@ -162,7 +163,7 @@ fn leave_out(data_dir: &Path, refusal: &str) -> Result<bool, FileError> {
     let is_unread = unread.iter().any(|start| refusal.starts_with(start));
     let line = match (is_unread, refusal.split('"').nth(1)) {
         (true, Some(file)) => lines.iter().rfind(|line| line.brings(Path::new(file))),
-        // The last line of a name is the one that counts.
+        // The last occurrence of a setting wins.
         (false, _) => quoted(refusal, "parameter \"").and_then(|name| {
             lines
                 .iter()
@@ -176,7 +177,8 @@ fn leave_out(data_dir: &Path, refusal: &str) -> Result<bool, FileError> {
     }
 }
 
-/// The place in a message such as `syntax error in file "/data/postgresql.conf" line 3, near token "="`.
+/// Extracts the file and line from a message such as
+/// `syntax error in file "/data/postgresql.conf" line 3, near token "="`.
 fn place(refusal: &str) -> Option<(&str, usize)> {
     let (_, rest) = refusal.split_once("in file \"")?;
     let (file, rest) = rest.split_once("\" line ")?;
@@ -190,7 +192,8 @@ fn quoted<'a>(text: &'a str, before: &str) -> Option<&'a str> {
     Some(rest.split_once('"')?.0)
 }
 
-/// Turns a line into a comment. A file outside the data directory is not pgha's to change: the line that includes it is left out.
+/// Comments out a line. pgha does not edit files outside the data directory; it comments out their
+/// include instead.
 fn comment_out(data_dir: &Path, file: &Path, number: usize, why: &str) -> Result<bool, FileError> {
     if file == data_dir.join(INCLUDE_FILE) {
         return Ok(false);
@@ -251,7 +254,7 @@ impl Line {
     }
 }
 
-/// Shows each line of the files that people may edit.
+/// Visits each line of the files that operators may edit.
 pub(super) fn each_line(data_dir: &Path, seen: &mut dyn FnMut(&Path, usize, &str)) {
     for name in ["postgresql.conf", auto_conf::FILE] {
         read_into(&data_dir.join(name), 0, seen);
@@ -259,7 +262,7 @@ pub(super) fn each_line(data_dir: &Path, seen: &mut dyn FnMut(&Path, usize, &str
 }
 
 fn read_into(path: &Path, depth: usize, seen: &mut dyn FnMut(&Path, usize, &str)) {
-    // PostgreSQL names what cannot be read.
+    // PostgreSQL reports unreadable files itself.
     let Ok(bytes) = fs::read(path) else {
         return;
     };

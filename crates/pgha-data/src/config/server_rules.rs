@@ -1,34 +1,34 @@
-//! The rules that a server had before pgha, as they go on behind pgha's ports.
+//! Translates the `pg_hba.conf` rules of an adopted server for use behind pgha's proxy.
 
 use std::collections::HashSet;
 
 use super::hba_line::HbaLine;
 use super::hba_lint::{WEAK, lint_hba};
 
-/// Takes a password of either kind: roles from before version 14 have the older one.
+/// Accepts both SCRAM and MD5 passwords; roles from before version 14 have MD5.
 const PASSWORD: &str = "md5";
-/// Addresses that every client has.
+/// Addresses that match every client.
 const ANY: [&str; 3] = ["all", "0.0.0.0/0", "::/0"];
 /// What the proxy's connections match.
 const PORTS: &str = "samehost";
-/// The last line of all.
+/// The final rule, which rejects all other clients.
 pub(crate) const NOBODY_ELSE: &str = "host all all samehost reject";
 
-/// Rules for pgha, and what has changed.
+/// The translated rules, and what changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
     /// Lines for `postgres.hba`.
     pub lines: Vec<String>,
-    /// The lines that could not be kept as they were, each with what it is now.
+    /// The lines that could not be kept unchanged, each with its replacement.
     pub changed: Vec<(String, String)>,
-    /// Those that let users in from certain addresses, and now from all.
+    /// The lines that allowed specific addresses and now allow all.
     pub widened: Vec<String>,
 }
 
 const LEFT_OUT: &str = "left out: ";
 
-/// The line as it judges clients by their own addresses. `ident` asks the client's host, which cannot be asked through the ports:
-/// the client gives a password.
+/// Adapts a line for matching by real client address. `ident` queries the client's host, which is
+/// impossible through the proxy, so it becomes password authentication.
 pub fn by_password(line: &str) -> String {
     match HbaLine::read(line) {
         Ok(Some(rule)) if rule.address.is_some() && rule.method.is("ident") => {
@@ -38,7 +38,8 @@ pub fn by_password(line: &str) -> String {
     }
 }
 
-/// What changes of the lines of a server in a cluster that judges clients by their own addresses.
+/// Returns the changes to a server's rules in a cluster that matches clients by their real
+/// addresses.
 pub fn rules_by_address(lines: &[String]) -> Rules {
     let changed = lines.iter().filter_map(|line| {
         let now = by_password(line);
@@ -53,9 +54,9 @@ pub fn rules_by_address(lines: &[String]) -> Rules {
     }
 }
 
-/// Translates the lines of a server for a cluster that does not know the addresses of clients: to PostgreSQL, all of them are on
-/// its own host, so a line for their addresses becomes one for this host. Replication goes past the ports, and keeps its addresses. Whom no line lets
-/// in stays out.
+/// Translates a server's rules for a cluster that does not know client addresses. To PostgreSQL all
+/// clients are local, so rules for their addresses become rules for this host. Replication bypasses
+/// the proxy and keeps its addresses. Clients that match no rule are rejected.
 pub fn rules_behind_ports(lines: &[String]) -> Rules {
     let mut rules = Rules::default();
     for line in lines {
@@ -72,8 +73,8 @@ pub fn rules_behind_ports(lines: &[String]) -> Rules {
         };
         let place = rule.place();
         let is_for_clients = rule.address.is_some() && rule.databases.text != "replication";
-        // A refusal by address would refuse everybody who comes through the ports. One for all addresses has to stay: a
-        // later line may be for all users.
+        // A `reject` for specific addresses would reject every proxy client. One for all addresses
+        // must stay, because a later line may admit all users.
         let is_for_any = ANY.contains(&place.replace('"', "").to_ascii_lowercase().as_str());
         if is_for_clients && !is_for_any && rule.method.text == "reject" {
             let now = format!("{LEFT_OUT}the ports hide the addresses of clients");
@@ -99,7 +100,8 @@ pub fn rules_behind_ports(lines: &[String]) -> Rules {
 }
 
 impl Rules {
-    /// The lines without which others would get in, or users stay out, with the reason.
+    /// The dropped lines, each with the reason. Without them clients may be wrongly admitted or
+    /// rejected.
     pub fn left_out(&self) -> impl Iterator<Item = (&str, &str)> {
         let changed = self.changed.iter();
         changed.filter_map(|(line, now)| Some((line.as_str(), now.strip_prefix(LEFT_OUT)?)))
@@ -113,7 +115,7 @@ mod tests {
     fn translated(lines: &[&str]) -> Rules {
         let lines: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
         let rules = rules_behind_ports(&lines);
-        // pgha takes them whatever the members' addresses are.
+        // The result passes the lint whatever the members' addresses are.
         let members = ["10.0.0.1".parse().unwrap()];
         lint_hba(&rules.lines, Some(&members)).expect("accepted");
         rules
@@ -183,7 +185,7 @@ mod tests {
         assert!(rules.changed[1].1.starts_with("left out"), "{rules:?}");
     }
 
-    /// As `initdb` writes them where it is called with `--auth=trust`, or without any.
+    /// The rules that `initdb` writes with `--auth=trust` or without `--auth`.
     #[test]
     fn trust_becomes_a_password() {
         let rules = translated(&[

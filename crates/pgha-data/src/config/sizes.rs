@@ -1,4 +1,4 @@
-//! Sizes of memory that fit a host. PostgreSQL's own defaults are the same on every machine.
+//! Tunes memory settings to the host. PostgreSQL's own defaults are the same on every machine.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -7,7 +7,7 @@ use super::cgroup;
 use super::conf::{Given, entry, whole_number};
 use super::refused_lines::each_line;
 
-/// The parameters that pgha fits, with PostgreSQL's defaults.
+/// The parameters that pgha tunes, with PostgreSQL's defaults.
 pub const DEFAULTS: [(&str, &str); 4] = [
     ("shared_buffers", "128MB"),
     ("effective_cache_size", "4GB"),
@@ -21,19 +21,20 @@ const MAINTENANCE_MAX: u64 = 2048;
 /// One query may have many sorts, each with its parallel workers.
 const WORK_MAX: u64 = 256;
 
-/// What this process and its PostgreSQL may use.
+/// The memory available to this process and its PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memory {
-    /// How much.
+    /// The amount in bytes.
     pub bytes: u64,
-    /// It is the limit of a container or service, and less than the host has.
+    /// Whether this is a container or service limit below the host's memory.
     pub is_limit: bool,
-    /// The size of `/dev/shm`, where parallel workers keep what they share. Docker gives 64 MB, whatever the limit is.
+    /// The size of `/dev/shm`, which holds the shared memory of parallel workers. Docker provides
+    /// 64 MB regardless of the memory limit.
     pub for_workers: Option<u64>,
 }
 
 impl Memory {
-    /// `None` where `/proc` does not say.
+    /// Detects the available memory. Returns `None` if `/proc` does not report it.
     pub fn find() -> Option<Self> {
         let of_host = meminfo("MemTotal:")? << 10;
         let limit = cgroup::memory_limit().filter(|limit| *limit < of_host);
@@ -47,15 +48,17 @@ impl Memory {
         })
     }
 
-    /// The values for the parameters of [`DEFAULTS`], in their order, for one of so many `members` that share the memory. A quarter
-    /// goes to the buffers, a quarter to three autovacuum workers and one index build, and a quarter to one sort of each connection.
+    /// Returns a value for each parameter in [`DEFAULTS`], for one of `members` that share the
+    /// memory. 25% goes to shared buffers, 25% to three autovacuum workers and one index build, and
+    /// 25% to one sort per connection.
     pub fn fit(self, members: u32, max_connections: Option<&str>) -> [String; 4] {
         let megabytes = |bytes: u64| (bytes / u64::from(members)) >> 20;
         let memory = megabytes(self.bytes);
         let for_workers = megabytes(self.for_workers.unwrap_or(u64::MAX));
         let connections = max_connections.and_then(whole_number);
         let connections = u64::from(connections.unwrap_or(CONNECTIONS).max(1));
-        // A parallel VACUUM takes all of its size in `/dev/shm`, and a parallel hash join six times its size.
+        // A parallel VACUUM takes all of its size in `/dev/shm`, and a parallel hash join six times
+        // its size.
         let maintenance = (memory / 16).min(for_workers / 4 * 3);
         let work = (memory / 4 / connections).min(for_workers / 16);
         [
@@ -68,14 +71,14 @@ impl Memory {
     }
 }
 
-/// A number of `/proc/meminfo`; sizes are in KiB.
+/// Reads a value from `/proc/meminfo`; sizes are in KiB.
 pub(super) fn meminfo(name: &str) -> Option<u64> {
     let text = std::fs::read_to_string("/proc/meminfo").ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// What people have set in PostgreSQL's own files, by name.
+/// The settings that operators have made in PostgreSQL's own files, by name.
 pub fn set_in_files(data_dir: &Path) -> BTreeMap<String, Given> {
     let mut found = BTreeMap::new();
     each_line(data_dir, &mut |file, _, line| {

@@ -1,6 +1,6 @@
-//! Asks PostgreSQL whether it would start, without touching any data. To read its parameters exposes values that it refuses. To
-//! try a start exposes whatever else prevents one: a certificate, memory, a library, a port, a line of `pg_hba.conf`. PostgreSQL
-//! checks all of these before it reads the data.
+//! Checks whether PostgreSQL would start, without touching any data. Parsing the parameters reveals
+//! invalid values. A trial start reveals other problems: a certificate, memory, a library, a port,
+//! a line of `pg_hba.conf`. PostgreSQL checks all of these before it reads the data.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -21,10 +21,10 @@ use crate::{Installation, Layout};
 
 /// The last line that PostgreSQL logs once it has begun recovery and found no WAL.
 const CAME_TO_THE_DATA: &str = "startup process (PID ";
-/// What it says of a pattern in `pg_ident.conf`.
+/// PostgreSQL's message for an invalid pattern in `pg_ident.conf`.
 const BAD_EXPRESSION: &str = "invalid regular expression";
-/// The entries of a data directory that the trial must not find. Those that end in `.new` are being written for the real
-/// server: through a link the trial would write its own settings there.
+/// The data directory entries that are hidden from the trial. Those ending in `.new` are being
+/// written for the real server, and the trial would overwrite them through a link.
 const DATA: [&str; 12] = [
     "PG_VERSION",
     "backup_label",
@@ -45,14 +45,16 @@ const DATA: [&str; 12] = [
 pub enum Trial {
     /// With the real settings: no other PostgreSQL runs.
     InPlace,
-    /// Beside the running PostgreSQL: without a TCP port, and with next to no memory unless `memory` is set.
+    /// While PostgreSQL is running: without a TCP port, and with minimal memory unless `memory` is
+    /// set.
     Beside {
         /// Ask for as much memory as the real start would.
         memory: bool,
     },
 }
 
-/// Tries to start PostgreSQL with these settings. Without a data directory there is nothing to report.
+/// Tries to start PostgreSQL with these settings. Without a data directory there is nothing to
+/// report.
 pub async fn try_start(
     installation: &Installation,
     layout: &Layout,
@@ -88,7 +90,7 @@ pub async fn try_start(
         .set_all([("external_pid_file", ""), ("log_line_prefix", "")])
         .set("data_directory", scratch.path().display());
     if let Trial::Beside { memory } = trial {
-        // The port names a socket beside the one in use, for some milliseconds.
+        // The port only names a second socket, which exists for a few milliseconds.
         let port = (options.port ^ rand::random_range(1..1024)).max(1);
         postmaster.set("listen_addresses", "").set("port", port);
         if !memory || huge_pages_are_taken() {
@@ -107,7 +109,8 @@ pub async fn try_start(
         .env("LC_ALL", "C");
     let output = answer_of(&program, &mut process, limit).await?;
     let said = String::from_utf8_lossy(&output.stderr);
-    // PostgreSQL starts without a user name map that it does not understand, and nobody gets in by one, the sidecar included.
+    // PostgreSQL starts even if it cannot parse the user name maps, but then every mapped login
+    // fails, including the sidecar's.
     let ident = layout.ident_file().display().to_string();
     let is_without_map = said.contains(BAD_EXPRESSION) || said.contains(&ident);
     if said.contains(CAME_TO_THE_DATA) && !is_without_map {
@@ -116,7 +119,8 @@ pub async fn try_start(
     Err(CheckError::Refused(reasons(&said)))
 }
 
-/// In a container the kernel promises memory beyond the limit, and kills PostgreSQL once it uses that.
+/// Fails if `shared_buffers` exceeds the cgroup limit. The kernel would overcommit, and kill
+/// PostgreSQL once it used the memory.
 fn fits_the_group(settings: &ManagedSettings, limit: Option<u64>) -> Result<(), CheckError> {
     /// PostgreSQL counts blocks of 8 KiB.
     const BLOCKS_PER_MB: f64 = 128.0;
@@ -156,17 +160,18 @@ fn prepare(
         let entry = entry?;
         let name = entry.file_name();
         if name == "postgresql.conf" || name == "postgresql.auto.conf" {
-            // A file that cannot be read is left out by a real start as well.
+            // A real start also skips an unreadable file.
             let _ = fs::copy(entry.path(), there.join(name));
         } else if !name.to_str().is_some_and(is_data) {
             symlink(entry.path(), there.join(name))?;
         } else if name != "pg_wal" && name != "global" && entry.path().is_dir() {
-            // PostgreSQL clears some of these directories at each start. Without WAL it then ends.
+            // PostgreSQL clears some of these directories at each start. It then exits because
+            // there is no WAL.
             fs::create_dir(there.join(name))?;
         }
     }
     settings.write(there)?;
-    // As before a real start.
+    // Disable rejected lines, as before a real start.
     if let Err(error) = leave_out_refused(&installation.program("postgres"), there) {
         tracing::debug!(%error, "PostgreSQL refuses a file");
     }
@@ -187,10 +192,10 @@ fn is_data(name: &str) -> bool {
     DATA.contains(&name) || (name.starts_with("pg_") && !is_configuration)
 }
 
-/// What a process may ask for on this host. Where `vm.overcommit_memory` is 1, as on every node of Kubernetes, the kernel promises
-/// any amount, and kills PostgreSQL once it uses what is not there.
+/// The `ulimit -v` value for this host. With `vm.overcommit_memory` = 1, as on every Kubernetes
+/// node, the kernel grants any amount and kills PostgreSQL once memory runs out.
 fn memory_limit() -> String {
-    /// For programs and libraries, in KiB.
+    /// For binaries and libraries, in KiB.
     const ROOM: u64 = 2 << 20;
     let swap = meminfo("SwapTotal:").unwrap_or_default();
     meminfo("MemTotal:").map_or_else(
@@ -199,8 +204,8 @@ fn memory_limit() -> String {
     )
 }
 
-/// Whether the running PostgreSQL uses huge pages. If so, the number left for the next one is
-/// unknown until it has ended.
+/// Returns true if the running PostgreSQL uses huge pages. The number available to the next one is
+/// then unknown until it exits.
 fn huge_pages_are_taken() -> bool {
     meminfo("HugePages_Free:") < meminfo("HugePages_Total:")
 }
@@ -213,34 +218,34 @@ fn reasons(said: &str) -> String {
             "LOG:  listening on ",
             "LOG:  database system is shut down",
             "postgres: could not write external PID file",
-            // Of a generated file.
+            // Line numbers in a generated file.
             "CONTEXT:  line ",
         ];
         !line.trim().is_empty() && !chatter.iter().any(|start| line.starts_with(start))
     };
     let mut lines: Vec<&str> = said.lines().filter(is_reason).map(str::trim).collect();
-    // A line of the users may stand for several of the file.
+    // One user rule may expand to several generated lines.
     lines.dedup();
     lines.join("; ")
 }
 
-/// PostgreSQL would not start with these parameters, or could not be asked.
+/// PostgreSQL would not start with these parameters, or the check failed to run.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
     /// PostgreSQL refuses the parameters.
     #[error("PostgreSQL does not accept the parameters: {0}")]
     Refused(String),
-    /// The `postgres` program could not be run.
+    /// The `postgres` binary could not be run.
     #[error("cannot run {} to check parameters: {reason}", program.display())]
     CannotRun {
-        /// The program.
+        /// The path of the binary.
         program: PathBuf,
-        /// Why not.
+        /// The cause of the failure.
         reason: String,
     },
 }
 
-/// Runs the program to its end, within `limit`.
+/// Runs the command to completion, within `limit`.
 pub(super) async fn answer_of(
     program: &Path,
     command: &mut Command,
@@ -257,8 +262,8 @@ pub(super) async fn answer_of(
     }
 }
 
-/// Whether PostgreSQL's own files give it a command for WAL, or a library: `ALTER SYSTEM` writes to one of them. `None` where
-/// PostgreSQL cannot read them.
+/// Returns whether PostgreSQL's own files, including that of `ALTER SYSTEM`, set an archive command
+/// or library. Returns `None` if PostgreSQL cannot read them.
 pub async fn archives_by_file(
     installation: &Installation,
     data_dir: &Path,
@@ -281,8 +286,8 @@ pub async fn archives_by_file(
     Some(false)
 }
 
-/// Has PostgreSQL parse the parameters without starting. At a reload a value that PostgreSQL refuses
-/// is harmless, but it prevents the next start: with a setting of the whole cluster, on every member.
+/// Has PostgreSQL parse the parameters without starting. An invalid value is harmless at a reload
+/// but prevents the next start, on every member if it is a cluster setting.
 pub async fn check_parameters(
     installation: &Installation,
     data_dir: &Path,
@@ -291,7 +296,7 @@ pub async fn check_parameters(
 ) -> Result<(), CheckError> {
     let program = installation.program("postgres");
     let mut command = Command::new(&program);
-    // With this option first, root may ask as well.
+    // With `-C` first, this also works as root.
     command
         .args(["-C", "data_directory"])
         .arg("-D")

@@ -5,7 +5,8 @@ use super::*;
 /// What version 15 prints for a fresh cluster.
 const FIFTEEN: &str = include_str!("../../tests/fixtures/controldata-15.txt");
 
-/// The same for a fresh cluster each of the others. Of 14 none was at hand: its control file has 13's number.
+/// The output of other versions for a fresh cluster. Version 14 was not available; it has the same
+/// control file version as 13.
 const OTHERS: [(&str, u64, &str); 4] = [
     (
         include_str!("../../tests/fixtures/controldata-13.txt"),
@@ -91,7 +92,7 @@ fn an_unknown_state_is_an_error() {
     );
 }
 
-/// A mangled word must not come to mean the harmless one of two.
+/// A mangled boolean must not default to the harmless value.
 #[test]
 fn each_pair_of_words_has_its_own_lines() {
     for (line, foreign) in [
@@ -116,7 +117,7 @@ fn each_pair_of_words_has_its_own_lines() {
     }
 }
 
-/// Later versions print the warning elsewhere, and the values as if nothing were wrong.
+/// Later versions print the warning to stderr, and the values as if nothing were wrong.
 #[test]
 fn a_warning_beside_the_values_is_heard() {
     let warning = "pg_controldata: warning: calculated CRC checksum does not match value stored \

@@ -8,14 +8,14 @@ use crate::files::FileError;
 
 const DEPTH_MAX: usize = 10;
 
-/// The lines of an access file that mean something, each in one piece and without its comment.
+/// Reads the rules of an authentication file, with continuation lines joined and comments removed.
 pub fn read_access(path: &Path) -> Result<Vec<String>, FileError> {
     let mut lines = Vec::new();
     read_into(&mut lines, path, 0)?;
     Ok(lines)
 }
 
-/// The lines of such a text, without what they include.
+/// Returns the rules in the text of an authentication file, without expanding includes.
 pub fn access_lines(text: &str) -> Vec<String> {
     // Since version 14 a backslash joins a line with the next one.
     let lines: Vec<_> = text
@@ -32,7 +32,7 @@ fn read_into(lines: &mut Vec<String>, path: &Path, depth: usize) -> Result<(), F
     for line in access_lines(&read_lossy(path)?) {
         let line = line.as_str();
         let (word, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
-        // Since version 16 they may include others.
+        // Since version 16 these files support includes.
         let named = |rest: &str| {
             path.parent()
                 .unwrap_or(path)
@@ -54,7 +54,8 @@ fn read_into(lines: &mut Vec<String>, path: &Path, depth: usize) -> Result<(), F
     Ok(())
 }
 
-/// The line with the names that it takes from files (`@admins`), which stand beside its own file. None: they have no name.
+/// Expands file references such as `@admins`, which are relative to `path`. Returns `None` if a
+/// field expands to no names.
 pub fn with_names(line: &str, path: &Path) -> Result<Option<String>, FileError> {
     // A malformed line is kept, so that the caller rejects it.
     let Some(fields) = line.contains('@').then(|| fields(line)).flatten() else {

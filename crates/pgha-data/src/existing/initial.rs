@@ -1,7 +1,8 @@
 //! The authentication rules of a database that was created in a container.
 //!
-//! With the official image, `initdb --auth` and init scripts edit `pg_hba.conf`. pgha generates that file, so it stores their
-//! result in the data directory, where replicas, backups and later starts find it.
+//! With the official image, `initdb --auth` and init scripts edit `pg_hba.conf`. pgha generates
+//! that file, so it stores their result in the data directory, where replicas, backups and later
+//! starts find it.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +11,8 @@ use super::{HBA_FILE, IDENT_FILE, access_lines, by_password, read_access};
 use crate::config::{ClientAuth, lint_hba};
 use crate::files::{At as _, FileError, read_if_present, write_atomically};
 
-/// Releases up to 0.2.0 translated the rules for clients with unknown addresses, and did not write this line.
+/// Releases up to 0.2.0 translated the rules for clients with unknown addresses, and did not write
+/// this line.
 pub(super) const AS_THEY_WERE: &str = "# The lines are those that the server had.";
 /// Marks the stored rules, and is followed by the method that unchanged `host` lines have.
 const HEADER: &str = "# Rules of the first start. Default method: ";
@@ -56,7 +58,8 @@ pub(super) fn are_default(rules: &[String], method: ClientAuth) -> bool {
     rules.len() == defaults.len() && rules.iter().zip(&defaults).all(is_default)
 }
 
-/// Appends the rule for remote clients to the `pg_hba.conf` of `initdb`, where init scripts expect it.
+/// Appends the rule for remote clients to the `pg_hba.conf` of `initdb`, where init scripts expect
+/// it.
 pub fn append_host_rule(data_dir: &Path, method: ClientAuth) -> Result<(), FileError> {
     let file = data_dir.join(PG_HBA);
     let text = fs::read_to_string(&file).at("read", &file)?;
@@ -77,7 +80,8 @@ fn host_method(pg_hba: &str, method: ClientAuth) -> ClientAuth {
     }
 }
 
-/// Stores `pg_hba.conf` and `pg_ident.conf` as the init scripts left them. Fails on a rule that pgha cannot apply.
+/// Stores `pg_hba.conf` and `pg_ident.conf` as the init scripts left them. Fails on a rule that
+/// pgha cannot apply.
 pub fn store_initial_rules(data_dir: &Path, method: ClientAuth) -> Result<(), FileError> {
     let file = data_dir.join(PG_HBA);
     let rules = read_access(&file)?;
@@ -88,8 +92,8 @@ pub fn store_initial_rules(data_dir: &Path, method: ClientAuth) -> Result<(), Fi
     store(data_dir, &rules, method)
 }
 
-/// Stores the rules for data of a release up to 0.3.0, which ignored `--auth-local`. Those releases passed `peer` to `initdb` by
-/// default, so that method only counts with `wants_peer`.
+/// Stores the rules for data of a release up to 0.3.0, which ignored `--auth-local`. Those releases
+/// passed `peer` to `initdb` by default, so that method only counts with `wants_peer`.
 pub fn migrate_initial_rules(
     data_dir: &Path,
     method: ClientAuth,

@@ -1,11 +1,12 @@
-//! What becomes of a server's settings under pgha.
+//! Maps the settings of an adopted server to their place under pgha.
 
 use std::collections::BTreeMap;
 
 use super::{Given, StoredSlot};
 use crate::config::{ParameterTrust, Place, QuoteError, UserParameters, place_of, quote_setting};
 
-/// Settings of pgha's own that matter to whoever had others, with their values.
+/// Settings that pgha enforces, with their values. The operator is warned if the server had
+/// different ones.
 const TOLD: [(&str, &str); 7] = [
     ("archive_cleanup_command", ""),
     ("fsync", "on"),
@@ -17,7 +18,7 @@ const TOLD: [(&str, &str); 7] = [
 ];
 /// `ALTER SYSTEM` writes to this file, which stays as it is.
 const AUTO_CONF: &str = "postgresql.auto.conf";
-/// What a slot may hold back unless a setting says otherwise.
+/// The parameter that limits the WAL retained by a slot, followed by pgha's default.
 pub(super) const SLOT_LIMIT: &str = "max_slot_wal_keep_size";
 const SLOT_LIMIT_BYTES: u64 = 16 << 30;
 
@@ -26,25 +27,27 @@ const SLOT_LIMIT_BYTES: u64 = 16 << 30;
 pub struct Changed {
     /// Its name.
     pub name: String,
-    /// Its value so far.
+    /// Its value before adoption.
     pub was: String,
     /// Its value under pgha.
     pub now: String,
 }
 
-/// The settings of a server, sorted by who keeps them.
+/// The settings of an adopted server, grouped by where they will be stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeptSettings {
     /// For the `postgresql.conf` of the data directory.
     pub own: BTreeMap<String, String>,
-    /// For the settings of the cluster: pgha would override them in any file. Parameters, and names of settings.
+    /// For the cluster settings, because pgha would override them in any file. Keys are PostgreSQL
+    /// parameters or pgha settings.
     pub cluster: BTreeMap<String, String>,
-    /// Those that cannot be kept.
+    /// The settings that cannot be kept.
     pub changed: Vec<Changed>,
 }
 
 impl KeptSettings {
-    /// Sorts what files and command line give. The last value of a name is in force.
+    /// Classifies the settings from the files and the command line. The last occurrence of a name
+    /// wins.
     pub fn sort(given: &[Given]) -> Self {
         let in_force: BTreeMap<&str, &Given> = given
             .iter()
@@ -107,8 +110,8 @@ impl KeptSettings {
         });
     }
 
-    /// Lifts pgha's limit on what slots hold back where one of these is beyond it: PostgreSQL would give up that slot at
-    /// its first checkpoint.
+    /// Lifts pgha's limit on slot WAL retention if a slot already exceeds it. PostgreSQL would
+    /// otherwise invalidate that slot at its first checkpoint.
     pub fn spare(&mut self, slots: &[StoredSlot], end: pgha_core::Lsn) {
         let held_back = slots.iter().filter_map(|slot| slot.restart);
         let most = held_back.map(|restart| restart.bytes_behind(end)).max();
@@ -120,7 +123,7 @@ impl KeptSettings {
         }
     }
 
-    /// The text of `postgresql.conf`, below a comment that says where it comes from.
+    /// Renders `postgresql.conf` with `comment` as its header.
     pub fn conf(&self, comment: &str) -> Result<String, QuoteError> {
         let mut text = format!("# {comment}\n");
         for (name, value) in &self.own {
@@ -130,7 +133,8 @@ impl KeptSettings {
     }
 }
 
-/// How many standbys a commit waits for by `synchronous_standby_names` (manual, 20.6.2 "Primary Server").
+/// How many standbys a commit waits for by `synchronous_standby_names` (manual, 20.6.2 "Primary
+/// Server").
 pub fn standbys_waited_for(names: &str) -> Option<u32> {
     let names = names.trim().to_ascii_lowercase();
     if names.is_empty() {
@@ -141,7 +145,7 @@ pub fn standbys_waited_for(names: &str) -> Option<u32> {
         .filter(|word| !word.is_empty());
     let mut words = words.skip_while(|word| ["any", "first"].contains(word));
     let count = words.next().and_then(|word| word.parse().ok());
-    // A number that is no count is the name of a standby.
+    // Without parentheses, a number is the name of a standby.
     Some(count.filter(|_| names.contains('(')).unwrap_or(1))
 }
 

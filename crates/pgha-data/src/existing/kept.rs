@@ -1,6 +1,6 @@
-//! All that a server keeps when pgha takes it over, and the files that keep it.
+//! The configuration that a server keeps when pgha adopts it, and the files that store it.
 //!
-//! They are in the data directory, so every copy of it has them as well.
+//! These files are in the data directory, so every clone has them too.
 
 use std::fs;
 use std::path::Path;
@@ -14,29 +14,29 @@ use crate::config::server_rules::NOBODY_ELSE;
 use crate::config::{BEFORE, WRITTEN_BY};
 use crate::files::{At, FileError, read_if_present, sibling, write_atomically};
 
-/// Settings that name a file, and its usual name.
+/// A setting that names a file, with the default file name.
 const HBA: (&str, &str) = ("hba_file", "pg_hba.conf");
 const IDENT: (&str, &str) = ("ident_file", "pg_ident.conf");
-/// How all files begin that pgha writes for PostgreSQL.
+/// The prefix of every file that pgha generates for PostgreSQL.
 pub(super) const BY_PGHA: &str = "# Written by pgha";
 
-/// What a server keeps.
+/// The configuration and slots of a server that pgha adopts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Kept {
     /// Its settings.
     pub settings: KeptSettings,
-    /// Who may log in, as its lines say it.
+    /// Its `pg_hba.conf` rules.
     pub access: Vec<String>,
     /// Its map of user names.
     pub ident: Vec<String>,
-    /// Its replication slots. PostgreSQL keeps them by itself.
+    /// Its replication slots, which PostgreSQL itself preserves.
     pub slots: Vec<StoredSlot>,
-    /// Where it listened.
+    /// The port on which it listened.
     pub port: u16,
 }
 
 impl Kept {
-    /// Reads what a server has, which may run or not.
+    /// Reads the configuration of a running or stopped server.
     pub fn of(data_dir: &Path) -> Result<Self, FileError> {
         let given = settings_of(data_dir)?;
         let port = given.iter().rfind(|given| given.name == "port");
@@ -44,7 +44,7 @@ impl Kept {
         let kept = kept_access(data_dir)?;
         let (access, ident) = match kept.is_initial || is_by_pgha(&data_dir.join("postgresql.conf"))
         {
-            // People may have edited what pgha has kept of this server.
+            // Operators may have edited the rules that pgha stored for this server.
             true => (kept.rules, kept.ident),
             false => {
                 let mut access = lines_of(data_dir, &given, HBA)?;
@@ -63,9 +63,9 @@ impl Kept {
         })
     }
 
-    /// Writes the files. The `postgresql.conf` that was in the data directory stays beside the new one. After a crash the
-    /// same is written again. `by_address`: all members judge clients by their own addresses; others read the rules as earlier
-    /// releases wrote them.
+    /// Writes the files, keeping the original `postgresql.conf` next to the new one. Safe to repeat
+    /// after a crash. `by_address` means that all members match clients by real address; otherwise
+    /// the rules are written in the format of earlier releases.
     pub fn write(&self, data_dir: &Path, by_address: bool) -> Result<(), FileError> {
         let conf = data_dir.join("postgresql.conf");
         let comment = WRITTEN_BY.trim_start_matches("# ");
@@ -87,7 +87,7 @@ impl Kept {
     }
 }
 
-/// The lines of the file that `setting` names. pgha names its own on the command line.
+/// Reads the file that `setting` names, skipping the generated one from pgha's command line.
 fn lines_of(
     data_dir: &Path,
     given: &[Given],
@@ -107,8 +107,8 @@ fn is_by_pgha(file: &Path) -> bool {
     text.is_some_and(|text| text.starts_with(BY_PGHA))
 }
 
-/// Whether pgha made this data, as that of a backup may be: then these lines of `initdb` were never in force, and no other
-/// host could log in by them.
+/// Returns true if these are the `initdb` rules of data that pgha created, for example in a backup.
+/// They were never in effect, and would admit no other host.
 fn is_unread(data_dir: &Path, lines: &[String]) -> bool {
     let is_of_initdb = |line: &String| {
         let mut fields: Vec<&str> = line.split_whitespace().collect();
@@ -121,14 +121,15 @@ fn is_unread(data_dir: &Path, lines: &[String]) -> bool {
             .any(|role| role == OWN_ROLE)
 }
 
-/// What a data directory has kept of the rules of its former server.
+/// The authentication rules that a data directory stores from before adoption.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeptAccess {
     /// Lines as the server had them.
     pub rules: Vec<String>,
-    /// The same as an earlier release wrote them, for clients whose addresses it did not know.
+    /// The rules as translated by an earlier release, which did not know client addresses.
     pub translated: Vec<String>,
-    /// Lines of those that admit everybody, as the addresses that they meant are not known here.
+    /// The translated rules that now match all clients, because their original addresses are
+    /// unknown.
     pub widened: Vec<String>,
     /// The rules come from the first start of a container, not from an adopted server.
     pub is_initial: bool,
@@ -136,7 +137,7 @@ pub struct KeptAccess {
     pub ident: Vec<String>,
 }
 
-/// Reads what this data directory has kept.
+/// Reads the authentication rules stored in the data directory.
 pub fn kept_access(data_dir: &Path) -> Result<KeptAccess, FileError> {
     let read = |name: &str| -> Result<(String, Vec<String>), FileError> {
         let file = data_dir.join(name);
@@ -163,7 +164,7 @@ pub fn kept_access(data_dir: &Path) -> Result<KeptAccess, FileError> {
             ..KeptAccess::default()
         });
     }
-    // People may have edited them since: then there is no way back to what they were.
+    // If operators have edited the translated rules, the originals can no longer be used.
     let before = settings_of(data_dir).and_then(|given| lines_of(data_dir, &given, HBA));
     let before = before.unwrap_or_default();
     let is_edited = rules_behind_ports(&before).lines != lines;
@@ -218,7 +219,7 @@ mod tests {
         assert_eq!(access.translated.len(), 0);
         assert_eq!(access.ident, ["m root app"]);
 
-        // As 692f19c has written it, and as people have edited that.
+        // The file as commit 692f19c wrote it, and then with an operator's edit.
         let old = "local all all peer\nhost all app samehost md5\nhost all all samehost reject\n";
         write(HBA_FILE, &format!("{WRITTEN_BY}\n{old}"));
         let access = kept_access(dir.path()).unwrap();

@@ -1,4 +1,5 @@
-//! A PostgreSQL that pgha did not make: its settings, rules and roles, read from a stopped or running server's files.
+//! Adoption of an existing PostgreSQL server: reads its settings, authentication rules and roles
+//! from its files, whether it is stopped or running.
 
 mod access;
 mod initial;
@@ -21,14 +22,16 @@ pub use kept::{Kept, KeptAccess, kept_access};
 pub use restored::forget_cluster;
 pub use stored::{StoredSlot, stored_slots, stored_superusers};
 
-/// The file in the data directory with lines for `pg_hba.conf`, which follow those of `postgres.hba`.
+/// The file in the data directory with lines for `pg_hba.conf`, which follow those of
+/// `postgres.hba`.
 pub const HBA_FILE: &str = "pgha.hba";
 /// The file in the data directory with lines for `pg_ident.conf`.
 pub const IDENT_FILE: &str = "pgha.ident";
 /// Where Debian keeps the configuration of its clusters: `15/main/postgresql.conf`.
 const DEBIAN: &str = "/etc/postgresql";
 
-/// The settings that a server has by its files and its last command line. The last one of a name is in force.
+/// Reads a server's settings from its files and its last command line. The last occurrence of a
+/// name wins.
 pub fn settings_of(data_dir: &Path) -> Result<Vec<Given>, FileError> {
     let mut settings = Vec::new();
     let conf = conf_of(data_dir);
@@ -42,8 +45,8 @@ pub fn settings_of(data_dir: &Path) -> Result<Vec<Given>, FileError> {
     Ok(settings)
 }
 
-/// The configuration file of a server: as it was before pgha, as its last command line names it, in the data directory,
-/// or where Debian keeps it.
+/// Finds a server's configuration file. Tries the original saved by pgha, the file named on the
+/// last command line, the data directory, and Debian's location.
 pub fn conf_of(data_dir: &Path) -> Option<PathBuf> {
     let own = data_dir.join("postgresql.conf");
     let given = read_opts(data_dir).unwrap_or_default();
@@ -82,7 +85,7 @@ fn debian_conf(data_dir: &Path, directory: &Path) -> Option<PathBuf> {
     })
 }
 
-/// Options with a letter of their own, and the setting that each of them means (manual, "postgres").
+/// Short options and their equivalent settings (manual, "postgres").
 const LETTERS: [(&str, &str); 6] = [
     ("B", "shared_buffers"),
     ("D", "data_directory"),
@@ -174,7 +177,7 @@ mod tests {
         let before = data.join("postgresql.conf.before-pgha");
         fs::write(&before, "port = 1").unwrap();
         assert_eq!(conf_of(&data), Some(before));
-        // It went back to a plain server, whose owner wrote another one.
+        // After a rollback to plain PostgreSQL, the owner wrote a new file.
         fs::remove_file(data.join("postmaster.opts")).unwrap();
         fs::write(&own, "port = 2").unwrap();
         assert_eq!(conf_of(&data), Some(own));

@@ -1,4 +1,5 @@
-//! Data from a backup becomes that of a plain server, which a new cluster takes over as it does any other.
+//! Turns data restored from a backup into a plain server, which a new cluster then adopts like any
+//! other.
 
 use std::fs;
 use std::path::Path;
@@ -10,17 +11,20 @@ use crate::config::include::is_include;
 use crate::config::{FITTED, INCLUDE_FILE, Place, WRITTEN_BY, place_of, quote_setting};
 use crate::files::{At, FileError, write_atomically};
 
-/// The archive is that of the former cluster, and the certificate was on its hosts.
+/// Disables archiving and TLS: the archive belongs to the old cluster, and the certificate was on
+/// its hosts.
 const SWITCHED_OFF: &str = "archive_mode = off\narchive_command = ''\nssl = off\n";
 
-/// Moves the parameters that the former cluster gave into `postgresql.conf`, and removes its marks. Rules for logins stay.
+/// Moves the old cluster's parameters into `postgresql.conf` and removes its marker files.
+/// Authentication rules stay.
 pub fn forget_cluster(data_dir: &Path) -> Result<(), FileError> {
     let conf = data_dir.join("postgresql.conf");
     let own = fs::read(&conf).at("read", &conf)?;
     let mut text = Vec::new();
     for line in own.split_inclusive(|byte| *byte == b'\n') {
         if line.starts_with(WRITTEN_BY.as_bytes()) {
-            // With that line the file from before pgha would count, and none of the changes since.
+            // With that header, adoption would use the file from before pgha and lose all later
+            // changes.
             text.extend(format!("{BY_PGHA} when it restored this data\n").bytes());
         } else if !is_include(line) {
             text.extend(line);
@@ -57,7 +61,7 @@ fn goes_on(given: &Given) -> bool {
     let is_of_host = name.starts_with("archive_") || name.starts_with("ssl");
     match place_of(name) {
         Place::Free => !is_of_host,
-        // pgha writes the limit of slots from a setting of its own.
+        // pgha derives the slot limit from one of its own settings.
         Place::Tuned(usual) => given.value != usual && name != SLOT_LIMIT,
         Place::Owned => false,
     }

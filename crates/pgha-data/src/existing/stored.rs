@@ -1,9 +1,10 @@
-//! What a stopped server has stored: its superusers and its replication slots. Only a running one could be asked, and a standby
-//! runs no statement that would tell who `initdb` made.
+//! Reads the superusers and replication slots of a stopped server from its files. Only a running
+//! server could be queried, and a standby runs no statement that would reveal the superuser created
+//! by `initdb`.
 //!
-//! `pg_authid` is read as it lies on disk (manual, 73.6 "Database Page Layout"): a clean stop has written every page of
-//! it. Its first columns are the same in all versions that pgha works with. PostgreSQL keeps one file for each slot
-//! (`replication/slot.c`).
+//! `pg_authid` is read directly from disk (manual, 73.6 "Database Page Layout"); a clean shutdown
+//! has written all its pages. Its first columns are the same in all supported versions. PostgreSQL
+//! keeps one file for each slot (`replication/slot.c`).
 
 use std::fs;
 use std::ops::Range;
@@ -11,27 +12,28 @@ use std::path::Path;
 
 use pgha_core::Lsn;
 
-/// The object id of `pg_authid`, and the number of its file until it is rewritten.
+/// The OID of `pg_authid`, which is also its filenode until it is rewritten.
 const AUTHID: u32 = 1260;
 const PAGE_BYTES: usize = 8192;
 const PAGE_HEADER_BYTES: usize = 24;
-/// An item is in use, and no redirection (`ItemIdData.lp_flags`).
+/// The item is in use and not a redirect (`ItemIdData.lp_flags`).
 const NORMAL: u32 = 1;
-/// The header of a row: its deleting transaction, its flags, and where its columns begin.
+/// Offsets in the tuple header: the deleting transaction, the flags, and the start of the columns.
 const XMAX_AT: usize = 4;
 const INFOMASK_AT: usize = 20;
 const COLUMNS_AT: usize = 22;
 /// The deleting transaction was rolled back, or only locked the row.
 const XMAX_INVALID: u16 = 0x0800;
 const XMAX_LOCK_ONLY: u16 = 0x0080;
-/// Columns: the object id, the name, and then one byte each for `rolsuper`, `rolinherit`, `rolcreaterole`, `rolcreatedb`
-/// and `rolcanlogin`.
+/// Columns: the object id, the name, and then one byte each for `rolsuper`, `rolinherit`,
+/// `rolcreaterole`, `rolcreatedb` and `rolcanlogin`.
 const SUPERUSER_AT: usize = 4 + 64;
 const LOGIN_AT: usize = SUPERUSER_AT + 4;
 /// The object id of the superuser that `initdb` makes.
 const BOOTSTRAP: u32 = 10;
 
-/// The superusers that may log in, the one that `initdb` made first. Empty where the file is not understood.
+/// Returns the superusers that can log in, with the bootstrap superuser first. Empty if the file
+/// cannot be parsed.
 pub fn stored_superusers(data_dir: &Path) -> Vec<String> {
     let global = data_dir.join("global");
     let map = fs::read(global.join("pg_filenode.map")).unwrap_or_default();
@@ -43,10 +45,11 @@ pub fn stored_superusers(data_dir: &Path) -> Vec<String> {
     found.into_iter().map(|(_, name)| name).collect()
 }
 
-/// The file of a shared catalog: after two numbers come pairs of an object id and a file.
+/// Finds a shared catalog in `pg_filenode.map`, which has two header words followed by pairs of OID
+/// and filenode.
 fn file_of(catalog: u32, map: &[u8]) -> Option<u32> {
     let count = usize::try_from(number(map, 4)?).ok()?;
-    // A damaged file may count billions.
+    // The count in a corrupt file may be in the billions.
     let mut pairs = (8..map.len()).step_by(8).take(count);
     let at = pairs.find(|at| number(map, *at) == Some(catalog))?;
     number(map, at + 4)
@@ -62,7 +65,7 @@ fn superusers(page: &[u8]) -> Vec<(u32, String)> {
     rows.filter_map(superuser).collect()
 }
 
-/// The row's role, if the row is in force and the role is a superuser who may log in.
+/// Returns the role if the tuple is live and the role is a superuser that can log in.
 fn superuser(row: &[u8]) -> Option<(u32, String)> {
     let flags = short(row, INFOMASK_AT)?;
     let is_deleted = number(row, XMAX_AT)? != 0 && flags & (XMAX_INVALID | XMAX_LOCK_ONLY) == 0;
@@ -91,7 +94,7 @@ fn short(bytes: &[u8], at: usize) -> Option<u16> {
 const SLOT_NAME: Range<usize> = 16..80;
 /// The database of a logical slot, 0 for a physical one.
 const SLOT_DATABASE: Range<usize> = 80..84;
-/// After the database: how durable the slot is, and two transactions.
+/// The restart LSN. It follows the database, the persistency and two transaction ids.
 const SLOT_RESTART: Range<usize> = 96..104;
 
 /// A replication slot of a stopped server.
@@ -105,7 +108,7 @@ pub struct StoredSlot {
     pub restart: Option<Lsn>,
 }
 
-/// All slots, by name.
+/// Returns all slots, sorted by name.
 pub fn stored_slots(data_dir: &Path) -> Vec<StoredSlot> {
     let entries = fs::read_dir(data_dir.join("pg_replslot"));
     let entries = entries.into_iter().flatten().flatten();
@@ -116,7 +119,7 @@ pub fn stored_slots(data_dir: &Path) -> Vec<StoredSlot> {
 }
 
 impl StoredSlot {
-    /// Reads the file of a slot. `None` where it is none.
+    /// Parses a slot's state file. Returns `None` if it is invalid.
     pub fn read(file: &[u8]) -> Option<Self> {
         let name = file.get(SLOT_NAME)?.split(|byte| *byte == 0).next()?;
         let database = u32::from_ne_bytes(file.get(SLOT_DATABASE)?.try_into().ok()?);

@@ -1,6 +1,7 @@
-//! Whether PostgreSQL would accept a page (manual, "Database Page Layout" and "Data Checksums").
+//! Verifies page headers and checksums as PostgreSQL does (manual, "Database Page Layout" and "Data
+//! Checksums").
 
-/// PostgreSQL's own choice of a start for each of its 32 hashes.
+/// PostgreSQL's initial values for its 32 parallel hashes.
 #[rustfmt::skip]
 const STARTS: [u32; 32] = [
     0x5B1F_36E9, 0xB852_5960, 0x02AB_50AA, 0x1DE6_6D2A, 0x79FF_467A, 0x9BB9_F8A3, 0x217E_7CD2, 0x83E1_3D2C,
@@ -20,11 +21,12 @@ const UPPER: usize = 14;
 const SPECIAL: usize = 16;
 const KNOWN_FLAGS: u16 = 0b111;
 
-/// `block` counts from the beginning of the relation. Without `checksums` only the header can be judged.
+/// Returns true if the page is valid. `block` counts from the start of the relation. Without
+/// `checksums` only the header is checked.
 pub(super) fn is_sound(page: &[u8], block: u32, checksums: bool) -> bool {
     let field = |at: usize| u16::from_ne_bytes([page[at], page[at + 1]]);
     if field(UPPER) == 0 {
-        // PostgreSQL extends files by zeros.
+        // PostgreSQL extends files with zeroed pages.
         return page.iter().all(|byte| *byte == 0);
     }
     let bounds = [field(LOWER), field(UPPER), field(SPECIAL)].map(usize::from);

@@ -1,5 +1,5 @@
-//! Finds damaged pages in the files of a running PostgreSQL. `pg_checksums` needs a stopped server, and a base backup
-//! names no more than five pages of a file, in its log.
+//! Scrubs the files of a running PostgreSQL for corrupt pages. `pg_checksums` needs a stopped
+//! server, and a base backup logs at most five pages per file.
 
 mod checksum;
 mod replayed;
@@ -17,14 +17,15 @@ use crate::files::{At, FileError};
 pub use replayed::{WalRange, replayed_blocks};
 pub use required::RequiredFile;
 
-/// What direct reads have to be aligned to, on any disk.
+/// An alignment that suits direct I/O on any disk.
 const ALIGNMENT: usize = 4096;
-/// PostgreSQL may be writing a page while it is read. A page is damaged if it stays the same over these pauses.
+/// PostgreSQL may be writing a page while it is read. An invalid page counts as corrupt only if it
+/// is unchanged after each of these delays.
 const REREAD_PAUSE: Duration = Duration::from_millis(50);
 const REREADS: u32 = 3;
 const GLOBAL_TABLESPACE: u32 = 1664;
 
-/// What PostgreSQL was built and initialised with.
+/// The page format, fixed at build time and by `initdb`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageFormat {
     /// The size of a page.
@@ -35,23 +36,24 @@ pub struct PageFormat {
     pub checksums: bool,
 }
 
-/// A file with rows of a table or entries of an index.
+/// A segment file of a table or an index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RelationFile {
-    /// Below the data directory, as PostgreSQL's messages have it.
+    /// Relative to the data directory, as in PostgreSQL's messages.
     pub path: String,
-    /// Its database; 0 for a catalog of all databases.
+    /// The database OID; 0 for a shared catalog.
     pub database: u32,
     /// Its tablespace; 0 for the default one.
     pub tablespace: u32,
     /// The number that `pg_filenode_relation` takes.
     pub filenode: u32,
-    /// Which part of the relation it is.
+    /// The segment number within the relation.
     pub segment: u32,
 }
 
 impl RelationFile {
-    /// None for any other file. PostgreSQL makes maps of free space and of visibility anew where they are damaged.
+    /// Parses the path of a main fork file; returns `None` for any other. PostgreSQL rebuilds
+    /// corrupt free space and visibility maps.
     pub fn parse(path: &str) -> Option<Self> {
         let parts: Vec<&str> = path.split('/').collect();
         let (tablespace, database, name) = match parts[..] {
@@ -73,7 +75,7 @@ impl RelationFile {
     }
 }
 
-/// The files of PostgreSQL `major` that other members have as well, with their sizes, in the order of their paths.
+/// Lists the replicated relation files of PostgreSQL `major` with their sizes, sorted by path.
 pub fn relation_files(data_dir: &Path, major: u32) -> Result<Vec<(RelationFile, u64)>, FileError> {
     let mut parents = vec!["base".to_owned()];
     for space in entries(data_dir, "pg_tblspc")? {
@@ -88,7 +90,7 @@ pub fn relation_files(data_dir: &Path, major: u32) -> Result<Vec<(RelationFile, 
     for directory in directories {
         let paths = entries(data_dir, &directory)?;
         for file in paths.iter().filter_map(|path| RelationFile::parse(path)) {
-            // An unlogged table is on the primary alone, and a handover would empty it.
+            // An unlogged table exists only on the primary, and a handover would empty it.
             let unlogged = format!("{directory}/{}_init", file.filenode);
             let size = fs::metadata(data_dir.join(&file.path)).map(|it| it.len());
             if paths.binary_search(&unlogged).is_err() {
@@ -100,7 +102,7 @@ pub fn relation_files(data_dir: &Path, major: u32) -> Result<Vec<(RelationFile, 
     Ok(files)
 }
 
-/// Sorted. A directory may be dropped meanwhile.
+/// Returns the sorted entries of a directory, or none if it was dropped meanwhile.
 fn entries(data_dir: &Path, directory: &str) -> Result<Vec<String>, FileError> {
     let path = data_dir.join(directory);
     let listed = match fs::read_dir(&path) {
@@ -120,8 +122,8 @@ fn is_gone(error: &io::Error) -> bool {
     [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&error.kind())
 }
 
-/// Direct reads pass on the block layer's codes: ENODATA for a medium error, EILSEQ for a failed integrity check. File systems
-/// report their own corruption as EBADMSG or EUCLEAN.
+/// Direct reads return the block layer's codes: ENODATA for a medium error, EILSEQ for a failed
+/// integrity check. File systems report their own corruption as EBADMSG or EUCLEAN.
 fn is_corruption(error: &io::Error) -> bool {
     let codes = [
         libc::EIO,
@@ -138,13 +140,13 @@ fn is_corruption(error: &io::Error) -> bool {
 /// The result of [`check_pages`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checked {
-    /// How many pages were there. Fewer than were asked for at the end of the file.
+    /// The number of pages read; fewer than requested at the end of the file.
     pub pages: u32,
-    /// The damaged ones, counted from the beginning of the file.
+    /// The corrupt pages, numbered from the start of the file.
     pub damaged: Vec<u32>,
 }
 
-/// Reads up to `count` pages from `first` on. Blocks.
+/// Verifies up to `count` pages starting at `first`. This call blocks.
 pub fn check_pages(
     data_dir: &Path,
     file: &RelationFile,
@@ -152,7 +154,8 @@ pub fn check_pages(
     (first, count): (u32, u32),
 ) -> Result<Checked, FileError> {
     let path = data_dir.join(&file.path);
-    // Past the kernel's cache: it would hide the disk, and lose what clients read.
+    // Bypass the page cache: it would hide disk errors, and the scrub would evict what clients
+    // read.
     let mut options = File::options();
     let direct = options.read(true).custom_flags(libc::O_DIRECT).open(&path);
     let source = match direct.or_else(|_| File::open(&path)) {
@@ -196,7 +199,8 @@ impl Reader {
         Ok(Checked { pages, damaged })
     }
 
-    /// The pages that PostgreSQL would refuse, with their bytes: none where the disk cannot read them.
+    /// Returns the pages that PostgreSQL would reject, with their content, which is empty if the
+    /// disk cannot read it.
     fn suspects(&self, first: u32, count: u32) -> io::Result<Vec<(u32, Vec<u8>)>> {
         let size = self.format.page_bytes;
         let mut memory = vec![0; size * count as usize + ALIGNMENT];

@@ -1,4 +1,5 @@
-//! Finds the blocks that replay has changed. Their files may hold a torn version until the next restartpoint.
+//! Finds the blocks that replay has changed. Their files may hold a torn version until the next
+//! restartpoint.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader};

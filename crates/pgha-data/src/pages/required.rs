@@ -31,7 +31,8 @@ impl RequiredFile {
                 Some(0) if segment == 0 && !self.may_be_empty => return Ok(Some(path)),
                 Some(bytes) if bytes < segment_pages * format.page_bytes as u64 => return Ok(None),
                 Some(_) => segment += 1,
-                // Truncation empties segments and keeps their files, so an outdated size is still evidence.
+                // Truncation empties segments and keeps their files, so an outdated size is still
+                // evidence.
                 None if segment == 0 || self.pages > segment * segment_pages => {
                     return Ok(Some(path));
                 }

@@ -1,5 +1,6 @@
-//! A mount point cannot be renamed, and what is beside it is on another file system. So new data is built in it, what it held
-//! is kept in it, and the two change places entry by entry.
+//! Swaps the content of a data directory that is a mount point. It cannot be renamed, and its
+//! siblings are on another file system, so both the staged and the old data are kept inside it and
+//! swapped entry by entry.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,30 +8,31 @@ use std::path::{Path, PathBuf};
 use crate::files::{At, FileError, names_in, sync_directory};
 use crate::layout::{is_mount_point, mount_points};
 
-/// Holds new and former data. PostgreSQL's programs leave out what is called like this when they copy a data directory
-/// (`PG_TEMP_FILE_PREFIX`), and so does pgBackRest.
+/// Holds staged and old data. PostgreSQL's tools and pgBackRest skip names with this prefix when
+/// they copy a data directory (`PG_TEMP_FILE_PREFIX`).
 const HOME: &str = "pgsql_tmp.pgha";
-/// `pg_rewind` goes by the names in a directory, not by that of the directory.
+/// The entries need the prefix too: `pg_rewind` checks their names, not that of the parent
+/// directory.
 const PREFIX: &str = "pgsql_tmp.";
-/// What the directory held, while it moves out.
+/// The old data, while it is moved out.
 const LEAVING: &str = "pgsql_tmp.leaving";
-/// The new data, while it moves in.
+/// The new data, while it is moved in.
 const ARRIVING: &str = "pgsql_tmp.arriving";
-/// Without it nothing starts on the data, so it moves out first and in last.
+/// PostgreSQL cannot start without this directory, so it is moved out first and in last.
 const CONTROL: &str = "global";
-/// Shows whose directory it is. It stays until that of the new data takes its place.
+/// Identifies the directory as PostgreSQL's. It stays until the new data's file replaces it.
 const VERSION: &str = "PG_VERSION";
-/// A file system has it in its uppermost directory, and it is not the user's.
+/// Exists in the root of a file system, and does not belong to the user.
 const LOST: &str = "lost+found";
 
-/// The place of `what`, if it is in the data directory.
+/// Returns the path for staged or old data, if that has to be inside the data directory.
 pub(super) fn place(data_dir: &Path, what: &str) -> Option<PathBuf> {
     let home = data_dir.join(HOME);
     is_needed(data_dir, &home).then(|| home.join(format!("{PREFIX}{what}")))
 }
 
 fn is_needed(data_dir: &Path, home: &Path) -> bool {
-    // An exchange goes on where it was begun.
+    // An interrupted swap continues where it was begun.
     let is_half_done = || {
         [LEAVING, ARRIVING]
             .iter()
@@ -39,12 +41,12 @@ fn is_needed(data_dir: &Path, home: &Path) -> bool {
     is_mount_point(data_dir) || is_half_done()
 }
 
-/// Whether an entry of a data directory holds new and former data, and is no part of the data.
+/// Returns true for the swap directory, which is not part of the data.
 pub fn is_home(entry: &fs::DirEntry) -> bool {
     entry.file_name() == HOME
 }
 
-/// What is kept in the data directory, if anything is.
+/// Returns the swap directory if it contains anything.
 pub fn kept(data_dir: &Path) -> Option<PathBuf> {
     let home = data_dir.join(HOME);
     let mut entries = fs::read_dir(&home).ok()?;
@@ -57,13 +59,14 @@ pub(super) fn fixed(data_dir: &Path) -> Option<PathBuf> {
     mount_points().into_iter().find(is_in_it)
 }
 
-/// Where new data is while it moves in.
+/// The location of new data while it is moved in.
 pub(super) fn arriving(data_dir: &Path) -> PathBuf {
     data_dir.join(HOME).join(ARRIVING)
 }
 
-/// Exchanges the content of the data directory for the staged data. `aside` names the place for the former data, which is
-/// in the directory that it gets. Repeated after a crash, this goes on where it was: the names show how far it came.
+/// Swaps the content of the data directory with the staged data. `aside` receives the directory
+/// with the old data and returns where to keep it. After a crash another call resumes the swap; the
+/// directory names record its progress.
 pub(super) fn exchange(
     data_dir: &Path,
     staging: &Path,
@@ -83,7 +86,8 @@ pub(super) fn exchange(
         sync_directory(&home)?;
     }
     let mut entries = names_in(&arriving)?;
-    // By the first of them an empty directory is PostgreSQL's, whatever happens then.
+    // Move `PG_VERSION` first, so that an empty directory is recognised as PostgreSQL's whatever
+    // happens next.
     entries.sort_by_key(|name| (name == CONTROL, name != VERSION));
     move_all(&entries, &arriving, data_dir)?;
     fs::remove_dir(&arriving).at("remove", &arriving)?;
@@ -139,8 +143,8 @@ mod tests {
         found == expected && control == content
     }
 
-    /// After each step in turn the sidecar dies. What it leaves never passes for data that can be started, and the next one
-    /// gets to the same end.
+    /// Simulates a crash after each step. A partial result never appears startable, and the next
+    /// sidecar reaches the same final state.
     #[test]
     fn an_exchange_goes_on_wherever_it_was_interrupted() {
         for steps in 0.. {

@@ -1,4 +1,5 @@
-//! Where data left each of its earlier timelines, whatever promotions it went through.
+//! The switch points at which a data directory left its earlier timelines, after any kind of
+//! promotion.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,13 +11,14 @@ use super::{TimelineError, history_text, parse_lines};
 /// `initdb` begins with this timeline, so it has no history.
 const FIRST: TimelineId = TimelineId(1);
 
-/// Where data on `timeline` left each earlier timeline, by its history file. Empty if that is
-/// unknown: half a history would hide what was lost on the rest.
+/// Returns where data on `timeline` left each earlier timeline, according to its history file.
+/// Empty if that is unknown, because a partial history would hide data loss on the remaining
+/// timelines.
 ///
-/// Never an error, because callers ask this about data of any origin. A standby may have fetched
-/// a history file without having received the WAL up to the fork in it. If it is then promoted
-/// by hand, it writes a history that goes back. Such a history voids a promotion, but still
-/// shows how far the data follows an ancestor: not beyond the point where it left a later one.
+/// Never fails, because the data may be of any origin. A standby may have fetched a history file
+/// without receiving the WAL up to its fork. If it is then promoted manually, it writes a history
+/// whose positions decrease. That invalidates a promotion, but still bounds how far the data
+/// follows an ancestor: no further than where it left a later one.
 pub fn departures(data_dir: &Path, timeline: TimelineId) -> BTreeMap<TimelineId, Lsn> {
     if timeline <= FIRST {
         return BTreeMap::new();
@@ -103,8 +105,8 @@ mod tests {
     }
 
     proptest! {
-        /// The rest of a cut history may be the complete history of another timeline, but never
-        /// contain a wrong position.
+        /// A truncated history may equal the complete history of another timeline, but never yields
+        /// a wrong position.
         #[test]
         fn one_that_was_cut_is_unknown_unless_whole_lines_are_left(lines in any_lines(), cut: Index) {
             let text = lines.concat();

@@ -1,7 +1,8 @@
 //! The first WAL segment of a new timeline, on a standby that was stopped while it received it.
 //!
-//! That segment begins as a copy of its parent's, and is streamed from its start. PostgreSQL prefers it at the next start even if
-//! it ends before the switch point. It then misses WAL that it has replayed, and without an upstream never becomes consistent.
+//! That segment begins as a copy of its parent's, and is streamed from its start. PostgreSQL
+//! prefers it at the next start even if it ends before the switch point. It then misses WAL that it
+//! has replayed, and without an upstream never becomes consistent.
 
 use std::fs::{self, File};
 use std::io::Read as _;
@@ -16,7 +17,8 @@ use crate::segment::segment_name;
 /// The first record of a timeline begins within this many bytes after the switch point.
 const BEYOND_SWITCH: u64 = 8192;
 
-/// Removes the first segments of timelines above `own` that hold nothing but the beginning of their parent's segment.
+/// Removes the first segments of timelines above `own` that hold nothing but the beginning of their
+/// parent's segment.
 pub fn remove_partial_segments(
     data_dir: &Path,
     own: TimelineId,

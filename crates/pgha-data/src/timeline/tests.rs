@@ -60,7 +60,7 @@ fn reads_what_postgresql_writes() {
     assert_eq!(switches, [(1, 0x0300_0060), (2, 0x0403_75A8)]);
 }
 
-/// A candidate that was short of the fork of a timeline whose history file it held.
+/// The candidate had a timeline's history file but had not replayed up to its fork.
 #[test]
 fn a_history_that_goes_back_voids_the_promotion() {
     let dir = data_dir();
@@ -108,7 +108,7 @@ fn a_replay_that_ended_before_a_fork_never_saw_it() {
     assert_eq!(fourth(&corrected), corrected);
 }
 
-/// As PostgreSQL writes it.
+/// Formats a history line as PostgreSQL does.
 fn line(ancestor: &Ancestor) -> String {
     let Ancestor { timeline, switch } = ancestor;
     format!("{timeline}\t{switch}\tno recovery target specified\n")
@@ -128,7 +128,7 @@ fn any_history() -> impl Strategy<Value = Vec<Ancestor>> {
     })
 }
 
-/// Lines that may follow each other, and such as may not, or are none.
+/// Generates valid, misordered and malformed lines.
 fn any_text() -> impl Strategy<Value = String> {
     let line = prop_oneof![
         12 => "[1-6]\t0/[1-9A-F][0-9]{0,2}(\t[a-z ]{0,9})?",
@@ -146,7 +146,7 @@ fn any_text() -> impl Strategy<Value = String> {
     })
 }
 
-/// The same rules once more, one after the other; none where one is broken.
+/// A reference parser that applies the rules one by one. Returns `None` if any is violated.
 fn read(timeline: TimelineId, text: &str) -> Option<Vec<Ancestor>> {
     let mut ancestors = Vec::new();
     for line in text.split_inclusive('\n') {
@@ -181,7 +181,7 @@ proptest! {
         prop_assert_eq!(timeline_of(name), Some(TimelineId(number)));
     }
 
-    /// PostgreSQL would look for another file than the one that was taken for its timeline's.
+    /// Otherwise pgha would accept a history file that PostgreSQL does not read.
     #[test]
     fn only_the_one_name_of_a_timeline_is_taken_for_it(
         name in prop_oneof![
@@ -220,7 +220,7 @@ proptest! {
         prop_assert!(parse_history(newest, &text).is_err());
     }
 
-    /// An older end may be what is left of a file, another position never.
+    /// Truncation may drop later entries, but never changes a position.
     #[test]
     fn a_history_that_was_cut_is_refused_or_a_beginning_of_the_whole(
         ancestors in any_history(),

@@ -1,4 +1,4 @@
-//! Parameters from a member's own configuration. They go before those of the cluster.
+//! Parameters from a member's own configuration. They override the cluster's.
 
 use std::collections::BTreeMap;
 
@@ -6,9 +6,10 @@ use pgha_core::settings::switch;
 
 use super::{ParameterError, ParameterRefusal, ParameterTrust, UserParameters, runs_code};
 
-/// Parameters that every member needs alike. A replica pauses its replay while its primary has more of the first five
-/// (manual, 27.4.3 "Administrator's Overview"). With fewer slots than there are PostgreSQL does not start, with another
-/// `wal_level` consumers of changes end at a switchover, and reservations have to fit `max_connections`.
+/// Parameters that must be equal on all members. A replica pauses replay while any of the first
+/// five is higher on its primary (manual, 27.4.3 "Administrator's Overview"). PostgreSQL does not
+/// start with a slot limit below the number of slots, a different `wal_level` breaks logical
+/// consumers at a switchover, and reserved connections must fit into `max_connections`.
 const SHARED: [&str; 9] = [
     "max_connections",
     "max_locks_per_transaction",
@@ -30,15 +31,15 @@ pub fn is_shared(name: &str) -> bool {
 }
 
 impl UserParameters {
-    /// Checks what a member's own configuration gives. Its author may run programs on the host anyway, so parameters that
-    /// run code are accepted.
+    /// Validates a member's own parameters. Their author can run commands on the host anyway, so
+    /// parameters that run code are accepted.
     pub fn of_member(parameters: &BTreeMap<String, String>) -> Result<Self, ParameterError> {
         let own = Self::of_file(parameters)?;
         own.refuse_shared()?;
         Ok(own)
     }
 
-    /// Why `archive_mode` is refused where no command comes with it.
+    /// Returns an error if `archive_mode` is on without an archive command or library.
     pub(super) fn unarchived(&self, trust: ParameterTrust) -> Option<ParameterError> {
         let mode = self.archive_mode().filter(|_| !self.has_archiver())?;
         let accepted = match trust {
@@ -82,18 +83,18 @@ impl UserParameters {
         Err(ParameterError { name, value, why })
     }
 
-    /// Whether there is a command for WAL, or a library.
+    /// Returns true if an archive command or library is set.
     pub fn has_archiver(&self) -> bool {
         let given = |name: &&str| self.get(name).is_some_and(|value| !value.trim().is_empty());
         ARCHIVERS.iter().any(given)
     }
 
-    /// Whether there is a command for WAL that nothing calls.
+    /// Returns true if an archive command or library is set but `archive_mode` is off.
     pub fn archives_nothing(&self) -> bool {
         self.has_archiver() && self.archive_mode().is_none()
     }
 
-    /// These parameters, with those of `own` in their place where both have one.
+    /// Merges in `own`, which takes precedence.
     #[must_use]
     pub fn overridden_by(&self, own: &Self) -> Self {
         let mut both = self.0.clone();
@@ -101,7 +102,7 @@ impl UserParameters {
         Self(both)
     }
 
-    /// These parameters and one more, which was checked. Limits that do not fit each other are left out.
+    /// Adds one validated parameter. Limits that conflict with each other are dropped.
     #[must_use]
     pub fn with(&self, name: &str, value: &str) -> Self {
         let mut more = self.0.clone();
@@ -109,7 +110,7 @@ impl UserParameters {
         Self::sift(&more, ParameterTrust::MayRunCode).0
     }
 
-    /// These parameters without those of these names.
+    /// Returns the parameters except those in `names`.
     #[must_use]
     pub fn without<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> Self {
         let mut fewer = self.0.clone();
@@ -117,7 +118,7 @@ impl UserParameters {
         Self(fewer)
     }
 
-    /// Sorts out the parameters by which PostgreSQL runs programs or loads code. Returns these and the others.
+    /// Splits the parameters into those that run commands or load code, and the rest.
     #[must_use]
     pub fn split_code(&self) -> (Self, Self) {
         let (code, others) = self
@@ -128,7 +129,8 @@ impl UserParameters {
         (Self(code), Self(others))
     }
 
-    /// The parameters as people may see them who have no account on the host: a command may hold a secret.
+    /// The parameters for display to users without an account on the host. Commands are redacted,
+    /// as they may contain secrets.
     pub fn shown(&self) -> BTreeMap<String, String> {
         let shown = |(name, value): (&str, &str)| {
             let is_secret = name.ends_with("_command") && !value.is_empty();

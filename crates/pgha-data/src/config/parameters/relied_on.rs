@@ -1,5 +1,6 @@
-//! Values that PostgreSQL takes, and by which something ends that pgha relies on: slots, confirmations of replicas, room for its
-//! own sessions. Only new ones are refused: files that worked with an earlier release go on working.
+//! Rejects values that PostgreSQL accepts but that break something pgha relies on: slots, replica
+//! feedback, or reserved connections. Only new values are rejected, so files from earlier releases
+//! keep working.
 
 use super::{ParameterError, ParameterRefusal, SLOTS_END, UserParameters};
 use crate::config::conf::{is_zero, megabytes, whole_number};
@@ -32,7 +33,7 @@ const RULES: [Rule; 5] = [
         accepts: |value| whole_number(value).is_none_or(|number| number >= RESERVED_MIN),
         accepted: "a number of at least 3: a full PostgreSQL would keep pgha out, and pass for one that hangs",
     },
-    // The names of these slots are others after each change of primary, and consumers would wait for ever.
+    // Member slots get new names after each change of primary, so consumers would wait forever.
     Rule {
         name: "synchronized_standby_slots",
         accepts: |value| !value.contains("pgha_t"),
@@ -46,13 +47,13 @@ const RULES: [Rule; 5] = [
 ];
 
 impl UserParameters {
-    /// Why a value is not in force although PostgreSQL takes it.
+    /// Returns an error for a valid value that has no effect because pgha overrides it.
     pub fn overridden(&self) -> Option<ParameterError> {
         let mut refused = self.weakening().into_iter();
         refused.find(|error| error.name == SLOTS_END)
     }
 
-    /// Why values are refused by which something ends that pgha relies on.
+    /// Returns an error for each value that breaks something pgha relies on.
     pub(super) fn weakening(&self) -> Vec<ParameterError> {
         let refused = RULES.iter().filter_map(|rule| {
             let value = self.get(rule.name).filter(|value| !(rule.accepts)(value))?;
@@ -103,7 +104,7 @@ mod tests {
         }
     }
 
-    /// A stored value stays, and does not stand in the way of others.
+    /// A stored value stays, and does not block other changes.
     #[test]
     fn a_change_is_judged_by_what_it_changes() {
         let with = |given: &[(&str, &str)]| Settings {

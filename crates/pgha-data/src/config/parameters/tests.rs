@@ -1,4 +1,4 @@
-//! What is taken, what is refused, and that it stays on its line.
+//! Tests which parameters are accepted, and that a value cannot escape its line.
 
 use pgha_core::settings::ParameterNameError;
 use proptest::prelude::*;
@@ -46,7 +46,7 @@ fn wal_level_is_at_least_replica() {
     assert!(parse("max_wal_senders", "20", ParameterTrust::MayRunCode).is_ok());
 }
 
-/// PostgreSQL would keep all WAL for a command that cannot be given.
+/// PostgreSQL would retain all WAL, because no archive command can be set.
 #[test]
 fn archiving_stays_off() {
     let taken = |value: &&str| parse("archive_mode", value, ParameterTrust::DataOnly).is_ok();
@@ -142,7 +142,7 @@ fn values_stay_on_their_line() {
 }
 
 proptest! {
-    /// What is taken is one line of a configuration file, whatever it is called and holds.
+    /// An accepted parameter is one line of a configuration file, whatever its name and value.
     #[test]
     fn any_name_and_value_are_taken_or_refused(
         name in prop_oneof!["[a-zA-Z_][a-zA-Z0-9_.]{0,70}", any::<String>()],

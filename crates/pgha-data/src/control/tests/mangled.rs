@@ -1,4 +1,4 @@
-//! Output that is not what `pg_controldata` printed: refused, or read as it says, never otherwise.
+//! Mangled `pg_controldata` output is either rejected or parsed literally, never misread.
 
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
@@ -15,7 +15,7 @@ const STATES: [(&str, ClusterState); 7] = [
     ("in production", ClusterState::InProduction),
 ];
 
-/// A second reader of the same text, as simple as can be: each value from the one line of its name.
+/// A minimal reference parser: takes each value from the only line with its name.
 struct Reader<'a>(&'a str);
 
 impl<'a> Reader<'a> {
@@ -28,7 +28,7 @@ impl<'a> Reader<'a> {
 
     fn number<T: TryFrom<u128>>(&self, name: &str) -> Option<T> {
         let value = self.value(name)?;
-        // Never printed, and the number is the same.
+        // A plus sign is never printed, but does not change the number.
         let number = digits(value.strip_prefix('+').unwrap_or(value), 10)?;
         T::try_from(number).ok()
     }
