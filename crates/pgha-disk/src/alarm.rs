@@ -1,4 +1,4 @@
-//! Tells people of disks that fill, and makes room where no data is at stake.
+//! Warns operators of disks that are filling up, and frees space where no data is at risk.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,14 +17,15 @@ use crate::policy::space::{Cleanup, Level};
 use crate::preload::Preload;
 use crate::trend::{Trend, about};
 
-/// To find what takes most reads every directory, and each new text is a line in the log.
+/// Finding the largest consumers reads every directory, and every change of the text is logged.
 const TEXT_LASTS: Duration = Duration::from_secs(300);
-/// People delete what the text of a full disk names, and something else may have filled it again meanwhile.
+/// Shorter for a full disk: operators delete what the text names, and something else may fill the
+/// disk again.
 const FULL_TEXT_LASTS: Duration = Duration::from_secs(10);
-/// Each checkpoint frees a little, and that is no all-clear.
+/// Each checkpoint frees a little space, which must not lower the alarm.
 const FALLS_AFTER: Duration = Duration::from_secs(5);
 
-/// What is known of one disk.
+/// The alarm state of one disk.
 #[derive(Default)]
 struct Watched {
     trend: Trend,
@@ -34,7 +35,7 @@ struct Watched {
     cleanup: Cleanup,
 }
 
-/// Works until the process ends.
+/// Checks each new measurement until the process exits.
 pub(crate) async fn watch(
     node: Arc<Node>,
     mut measured: watch::Receiver<Measured>,
@@ -154,7 +155,7 @@ fn describe(node: &Node, disk: &Disk, level: Level) -> Trouble {
     }
 }
 
-/// What takes the room, the largest first.
+/// The disk usage by category, largest first.
 fn takes(node: &Node, disk: &Disk, aside: &[PathBuf]) -> Vec<(u64, String)> {
     let mut takes = Vec::new();
     let mut add = |what: &str, bytes| takes.push((bytes, what.to_owned()));

@@ -1,4 +1,5 @@
-//! The half of the reserve that the sidecar holds against other programs.
+//! The reserve file: the half of the free-space reserve that the sidecar allocates so that other
+//! processes cannot take it.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -10,19 +11,20 @@ use pgha_node::postgres::room;
 
 /// A running sidecar keeps this much for the next one, which has to open the Raft store.
 const KEPT: u64 = 8 << 20;
-/// Less is not worth a call.
+/// Smaller allocations are not worth a system call.
 const STEP_MIN: u64 = 1 << 20;
 
-/// A file that only takes room.
+/// A file that exists only to occupy disk space.
 #[derive(Debug)]
 pub(crate) enum Ballast {
-    /// On the disk of the sidecar. It outlives the process, so that the next one can start on a full disk.
+    /// On the disk of the sidecar. It outlives the process, so that the next one can start on a
+    /// full disk.
     Named(PathBuf),
-    /// Among the files of PostgreSQL, where a backup would copy one with a name.
+    /// On a disk of PostgreSQL, where a backup would copy a named file.
     Nameless(Option<File>),
 }
 
-/// Gives a sidecar that starts on a full disk the room for that.
+/// Releases enough of the reserve for a sidecar to start on a full disk.
 pub fn make_room_to_start(config: &Config) {
     if room(&config.run_dir()).is_some_and(|free| free < KEPT / 2) {
         let ballast = Ballast::of_sidecar(config);
@@ -35,7 +37,7 @@ impl Ballast {
         Self::Named(config.run_dir().join("reserve"))
     }
 
-    /// Asks the file each time: people may have deleted it.
+    /// The file's size. Not cached, because operators may have deleted the file.
     pub(crate) fn bytes(&self) -> u64 {
         let file = match self {
             Self::Named(path) => path.metadata().ok(),
@@ -63,19 +65,20 @@ impl Ballast {
         }
     }
 
-    /// Returns how many bytes that freed.
+    /// Truncates the file. Returns the number of bytes freed.
     pub(crate) fn shrink_to(&self, bytes: u64) -> u64 {
         let less = self.bytes().saturating_sub(bytes);
         let is_done = less > 0 && self.open().is_some_and(|file| file.set_len(bytes).is_ok());
         if is_done { less } else { 0 }
     }
 
-    /// Gives up to `needed` bytes free. Returns how many.
+    /// Releases up to `needed` bytes. Returns the number released.
     pub(crate) fn release(&self, needed: u64) -> u64 {
         self.shrink_to(self.bytes().saturating_sub(needed).max(KEPT))
     }
 
-    /// Takes more room on the disk of `directory`, up to `wanted` in all, of the `spare` bytes that are there. Returns how much.
+    /// Grows the file on the disk of `directory` towards `wanted` bytes, by at most `spare`.
+    /// Returns the number of bytes added.
     pub(crate) fn fill(&mut self, directory: &Path, wanted: u64, spare: u64) -> u64 {
         let held = self.bytes();
         let more = wanted.saturating_sub(held).min(spare);
@@ -89,7 +92,7 @@ impl Ballast {
         let (from, length) = (held.cast_signed(), more.cast_signed());
         if let Err(error) = fallocate(&file, FallocateFlags::empty(), from, length) {
             tracing::debug!(%error, directory = %directory.display(), "no reserve is held");
-            // A call that fails may keep a part.
+            // A failed call may leave a partial allocation.
             let _ = file.set_len(held);
             return 0;
         }

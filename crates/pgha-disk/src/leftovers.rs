@@ -1,4 +1,4 @@
-//! Files that only people read: PostgreSQL's log, and what was moved aside.
+//! Cleans up files that only operators read: PostgreSQL's log, and data that was moved aside.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek as _, SeekFrom};
@@ -12,18 +12,19 @@ use pgha_raft::Store;
 
 use crate::places::{DATA, STORE, holds};
 
-/// The log may take this part of its disk, and its older half as much again.
+/// The log may take the disk's size divided by this, and the rotated log as much again.
 const LOG_PART: u64 = 50;
 const LOG_MIN: u64 = 2 << 20;
 const LOG_MAX: u64 = 1 << 30;
 
-/// How long the log on this disk may get.
+/// The size limit for the log on this disk.
 pub(crate) fn log_limit(disk: &Disk) -> u64 {
     let part = (disk.total_bytes / LOG_PART).min(disk.spare_bytes / 4);
     part.clamp(LOG_MIN, LOG_MAX)
 }
 
-/// Moves the end of a log that is too long to `.log.old`, and empties it. PostgreSQL keeps the file open, so it cannot be renamed.
+/// Moves the end of a log that is too long to `.log.old`, and empties it. PostgreSQL keeps the file
+/// open, so it cannot be renamed.
 pub(crate) fn shorten_log(log: &Path, limit: u64) -> io::Result<()> {
     let length = log.metadata()?.len();
     if length <= limit {
@@ -35,12 +36,12 @@ pub(crate) fn shorten_log(log: &Path, limit: u64) -> io::Result<()> {
     let old = old.write(true).create(true).truncate(true).mode(0o600);
     let copy = |mut old: File| io::copy(&mut file, &mut old);
     let copied = old.open(log.with_extension("log.old")).and_then(copy);
-    // Room goes before old lines.
+    // Truncate even if the copy failed: free space matters more than old log lines.
     file.set_len(0)?;
     copied.map(drop)
 }
 
-/// What was moved aside on this disk, and may be deleted for room.
+/// Lists what was moved aside on this disk and may be deleted to free space.
 pub(crate) fn set_aside(node: &Node, disk: &Disk) -> Vec<PathBuf> {
     let mut found = Vec::new();
     if let Some(server) = node.server.as_ref().filter(|_| holds(disk, DATA)) {
@@ -63,7 +64,7 @@ pub(crate) fn delete(node: &Node, disk: &Disk) {
     }
     if holds(disk, STORE) {
         for path in Store::spare_quarantines(&node.config.raft_dir()) {
-            // The next warning names a store that stays.
+            // The next warning names any store that could not be removed.
             let _ = fs::remove_dir_all(path);
         }
     }

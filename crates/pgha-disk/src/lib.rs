@@ -1,7 +1,8 @@
-//! Keeps the disks of this member from filling, and a full one from stopping it (decision 0042).
+//! Keeps this member's disks from filling up, and the member running when one is full
+//! (decision 0042).
 //!
-//! Three tasks, so that a slow one holds up no other: this one measures and gives the reserve free, `wal` limits what is kept,
-//! and `alarm` tidies up and warns.
+//! There are three tasks, so that a slow one blocks no other: this module measures and releases the
+//! reserve, `wal` limits retained WAL, and `alarm` cleans up and warns.
 
 #![allow(
     missing_docs,
@@ -32,12 +33,13 @@ use places::{Measured, Places};
 
 pub use ballast::make_room_to_start;
 
-/// No disk fills faster than this many bytes a second, except by a program that only allocates.
+/// No disk fills faster than this many bytes per second, unless a process only allocates space.
 const RATE_MAX: f64 = 2e9;
 const LOOK_MIN: Duration = Duration::from_millis(250);
 const LOOK_MAX: Duration = Duration::from_secs(2);
 
-/// Works until the process ends. Returns what people read of the disks.
+/// Starts the disk tasks, which run until the process exits. Returns the disk facts shown to
+/// operators.
 pub fn start(node: &Arc<Node>) -> watch::Receiver<Facts> {
     let (measures, measured) = watch::channel(Measured::default());
     let (tells, facts) = watch::channel(Facts::default());
@@ -53,7 +55,7 @@ async fn measure(node: Arc<Node>, measures: watch::Sender<Measured>) {
     let repository = watch_repository(&node);
     loop {
         let (of, repository) = (Arc::clone(&node), repository.borrow().clone());
-        // A disk that hangs keeps this task, and no other.
+        // A hung disk blocks only this task.
         let looked = tokio::task::spawn_blocking(move || (places.measure(&of, repository), places));
         let Ok((measured, kept)) = looked.await else {
             return;
@@ -74,7 +76,8 @@ async fn measure(node: Arc<Node>, measures: watch::Sender<Measured>) {
     }
 }
 
-/// A repository is often a mount of another host. If it hangs, the reserves must be kept all the same.
+/// Measures the repository in its own task. It is often a network mount, and the reserves must be
+/// maintained even if it hangs.
 fn watch_repository(node: &Node) -> watch::Receiver<Option<(u64, Disk)>> {
     let (tells, told) = watch::channel(None);
     if let Some(repository) = places::repository(node) {

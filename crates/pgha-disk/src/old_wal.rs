@@ -1,4 +1,5 @@
-//! Removes WAL that the next checkpoint would remove, for a PostgreSQL that lacks the room to make that checkpoint.
+//! Removes WAL that the next checkpoint would remove, when PostgreSQL lacks the free space for that
+//! checkpoint.
 
 use std::fs;
 use std::path::Path;
@@ -9,8 +10,9 @@ use pgha_data::segment_number;
 
 use crate::policy::wal::deletable_files;
 
-/// Removes the oldest files that end before `needed_from`, and returns their names. If the server `archives`, this stops at the
-/// first file that is not marked `.done`: on a full disk PostgreSQL may have failed to create its `.ready`.
+/// Removes the oldest files that end before `needed_from`, and returns their names. If the server
+/// `archives`, this stops at the first file that is not marked `.done`: on a full disk PostgreSQL
+/// may have failed to create its `.ready`.
 pub fn remove_old_wal(
     wal_dir: &Path,
     needed_from: Lsn,
@@ -31,7 +33,7 @@ pub fn remove_old_wal(
     for name in &removed {
         let path = wal_dir.join(name);
         fs::remove_file(&path).at("remove", &path)?;
-        // There is none without an archive.
+        // Without archiving there is no status file.
         let _ = fs::remove_file(done(name));
     }
     Ok(removed)

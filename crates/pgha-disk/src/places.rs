@@ -1,4 +1,4 @@
-//! Finds the disks of this member, measures them, and keeps their reserves.
+//! Finds this member's disks, measures their free space, and maintains their reserves.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,25 +23,28 @@ pub(crate) const BACKUPS: &str = "backups";
 /// Below the data directory.
 pub(crate) const TEMPORARY: &str = "base/pgsql_tmp";
 
-/// The floor of a disk without PostgreSQL's files: the Raft store takes a few MiB.
+/// The reserve of a disk without PostgreSQL's files. The Raft store takes a few MiB.
 const STORE_FLOOR: u64 = 32 << 20;
 const USUAL_SEGMENT: u64 = 16 << 20;
 /// Timeline, log and segment in hexadecimal.
 const SEGMENT_CHARS: usize = 24;
-/// Tables stop a little short of the floor, or beyond it: less than this counts as nothing.
+/// Tables stop growing slightly before or beyond the reserve, so less spare space than this counts
+/// as none.
 const SPARE_MIN: u64 = 1 << 20;
-/// On tmpfs the reserve file takes memory, so by default it is held only where less than this is spare.
+/// On tmpfs the reserve file takes memory, so by default it is held only where less than this is
+/// spare.
 const TMPFS_LOW_BYTES: u64 = 1 << 30;
 
-/// The disks at one moment.
+/// One measurement of all disks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Measured {
     pub(crate) disks: Vec<Disk>,
-    /// Of the fullest disk with files of PostgreSQL.
+    /// The state of the fullest disk that has PostgreSQL files.
     pub(crate) room: Room,
     /// All zero where there is no WAL.
     pub(crate) wal: WalRoom,
-    /// If the disk of the WAL is full: the position at which the recycled files and the reserve are used up.
+    /// If the disk of the WAL is full: the position at which the recycled files and the reserve are
+    /// used up.
     pub(crate) wal_limit: Option<Lsn>,
 }
 
@@ -54,7 +57,7 @@ struct Place {
     ballast: Ballast,
     saves_memory: bool,
     is_full: bool,
-    /// What was free at the last look.
+    /// Free bytes at the last poll.
     free: u64,
 }
 
@@ -74,11 +77,12 @@ impl Place {
         }
     }
 
-    /// Gives ballast free or takes it back, and notes in `disk` what is left then.
+    /// Shrinks or grows the reserve file, and updates the free space in `disk`.
     fn keep_reserve(&mut self, disk: &mut Disk, floor: u64, segment: u64) -> Room {
         // PostgreSQL waits where less is free.
         let needed = LAST_BYTES + segment;
-        // A program that is still writing would take the ballast too. Most give up at the full disk.
+        // A process that is still writing would take the released space too. Most stop once the
+        // disk is full.
         if disk.free_bytes + SPARE_MIN > self.free {
             let wanted = (needed + segment).min(floor);
             disk.free_bytes += self.ballast.release(wanted.saturating_sub(disk.free_bytes));
@@ -92,7 +96,7 @@ impl Place {
         disk.free_bytes -= self.ballast.fill(disk.path.as_ref(), held, above);
         (self.free, disk.held_bytes) = (disk.free_bytes, self.ballast.bytes());
         let spare = disk.free_bytes.saturating_sub(floor);
-        // WAL files come and go: the room of one or two of them does not end a full disk.
+        // WAL files come and go, so space for one or two of them does not clear the full state.
         self.is_full = spare < SPARE_MIN || self.is_full && spare < (3 * segment).min(floor);
         disk.spare_bytes = if self.is_full { 0 } else { spare };
         match self.is_full {
@@ -131,7 +135,8 @@ impl Places {
             }
             if holds(&disk, WAL) {
                 let is_urgent = disk.free_bytes + disk.held_bytes < floor / 4 * 3;
-                // These end with their query, and must not cost a slot.
+                // Temporary files go away with their query, and must not cause a slot to be
+                // dropped.
                 let temporary = data_dir.filter(|_| holds(&disk, DATA) && !is_urgent);
                 let temporary = temporary.map_or(0, |at| bytes_below(&at.join(TEMPORARY)));
                 measured.wal = WalRoom {
@@ -193,7 +198,7 @@ pub(crate) fn repository(node: &Node) -> Option<(String, PathBuf)> {
     Some((BACKUPS.to_owned(), directory.into()))
 }
 
-/// Each disk once, with its device. Leaves out what is missing, and file systems that do not tell their size.
+/// Groups the directories by device. Skips missing ones, and file systems that report no size.
 pub(crate) fn disks(directories: Vec<(String, PathBuf)>) -> Vec<(u64, Disk)> {
     let mut found: Vec<(u64, Disk)> = Vec::new();
     for (what, directory) in directories {
@@ -217,13 +222,13 @@ pub(crate) fn disks(directories: Vec<(String, PathBuf)>) -> Vec<(u64, Disk)> {
     found
 }
 
-/// The bytes of all WAL files, and of one.
+/// The total size of the WAL files, and the segment size.
 fn wal_files(data_dir: &Path) -> (u64, u64) {
     let files = fs::read_dir(data_dir.join("pg_wal")).into_iter().flatten();
     let files = files.flatten();
     let mut files = files.filter(|file| file.file_name().len() == SEGMENT_CHARS);
     let first = files.next().and_then(|file| file.metadata().ok());
-    // A copy that is under way has a shorter one.
+    // A clone in progress may have a shorter file.
     let segment = first.map(|file| file.len());
     let segment = segment.filter(|bytes| bytes.is_power_of_two() && *bytes >= 1 << 20);
     let segment = segment.unwrap_or(USUAL_SEGMENT);
@@ -242,7 +247,8 @@ fn wal_limit(data_dir: &Path, segment: u64, usable: u64) -> Option<Lsn> {
     Some(Lsn((last + 1 + new_files) * segment))
 }
 
-/// What `path` and all below it take of their disk. Links, other disks and preallocated space do not count.
+/// The disk usage of `path` and everything below it. Links, other disks and preallocated space do
+/// not count.
 pub(crate) fn bytes_below(path: &Path) -> u64 {
     fn walk(path: &Path, device: u64) -> u64 {
         let entries = fs::read_dir(path).into_iter().flatten().flatten();

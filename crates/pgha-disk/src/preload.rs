@@ -1,4 +1,4 @@
-//! Verifies that the running PostgreSQL has the library that protects the reserve.
+//! Verifies that the running PostgreSQL has loaded the reserve library.
 
 use std::path::Path;
 
@@ -7,12 +7,14 @@ use pgha_data::postmaster::running_postmaster;
 use pgha_node::context::Node;
 use pgha_reserve::State;
 
-/// The state of the library in the last postmaster that was inspected, by its process id. It cannot change while that runs.
+/// The state of the library in the last postmaster that was inspected, by its process id. It cannot
+/// change while that runs.
 #[derive(Default)]
 pub(crate) struct Preload(Option<(u32, State)>);
 
 impl Preload {
-    /// Adds the result to `facts`, with a warning unless the library is active exactly if it is configured.
+    /// Adds the result to `facts`, with a warning if the library's state does not match the
+    /// configuration.
     pub(crate) fn report(&mut self, node: &Node, facts: &mut Facts) {
         let Some(server) = &node.server else {
             return;

@@ -1,12 +1,13 @@
-//! How much WAL each slot keeps.
+//! How much WAL each slot retains.
 
 use std::time::Duration;
 
 use pgha_core::Lsn;
 use pgha_postgres::session::{Session, SessionError};
 
-/// A cancel request that arrives during a commit ends its wait for synchronous standbys, and the client sees success. With such
-/// standbys the session is therefore terminated. `TRUNCATE` and `DROP` are spared because they free space.
+/// A cancel request that arrives during a commit ends its wait for synchronous standbys, and the
+/// client sees success. With such standbys the session is therefore terminated. `TRUNCATE` and
+/// `DROP` are spared because they free space.
 const CANCEL_WAL_WRITERS: &str = r"SELECT pid, CASE current_setting('synchronous_standby_names')
         WHEN '' THEN pg_cancel_backend(pid) ELSE pg_terminate_backend(pid) END
     FROM (SELECT DISTINCT coalesce(leader_pid, pid) AS pid FROM pg_stat_get_activity(NULL)
@@ -31,34 +32,36 @@ const SLOTS: &str =
 /// The WAL that PostgreSQL cannot remove.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeptWal {
-    /// Whether it is a replica.
+    /// Whether the server is a replica.
     pub is_replica: bool,
-    /// The present position.
+    /// The current WAL position.
     pub end: Lsn,
     /// Where crash recovery would begin.
     pub redo: Lsn,
     /// On a primary, the end of the WAL including what is still in its buffers.
     pub inserted: Option<Lsn>,
-    /// The oldest position that crash recovery, a slot, `wal_keep_size` or the WAL summarizer needs.
+    /// The oldest position that crash recovery, a slot, `wal_keep_size` or the WAL summarizer
+    /// needs.
     pub needed_from: Lsn,
     /// Whether a file has to be archived before it is removed.
     pub archives: bool,
-    /// The slots that keep any.
+    /// The slots that retain WAL.
     pub slots: Vec<KeepingSlot>,
 }
 
-/// A slot that keeps WAL.
+/// A slot that retains WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeepingSlot {
     /// Its name.
     pub name: String,
-    /// Whether it has a reader.
+    /// Whether a consumer is connected.
     pub is_read: bool,
-    /// How much it keeps.
+    /// Bytes of WAL retained.
     pub bytes: u64,
 }
 
-/// Cancels the statements that have run for more than a second and are writing WAL. Returns their process ids.
+/// Cancels the statements that have run for more than a second and are writing WAL. Returns their
+/// process ids.
 pub async fn cancel_wal_writers(
     session: &Session,
     limit: Duration,
@@ -69,7 +72,7 @@ pub async fn cancel_wal_writers(
         .first_column())
 }
 
-/// Asks what keeps WAL.
+/// Queries what retains WAL.
 pub async fn kept_wal(session: &Session, limit: Duration) -> Result<KeptWal, SessionError> {
     let position = session.rows(POSITION, limit).await?;
     let position = position.one()?;

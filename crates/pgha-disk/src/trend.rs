@@ -1,4 +1,4 @@
-//! When a disk will be full.
+//! Forecasts when a disk will be full.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,7 +8,7 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(30);
 const SAMPLES_MAX: usize = 61;
 const SAMPLES_MIN: usize = 9;
 const PARTS: usize = 4;
-/// Half an hour says nothing about the time beyond.
+/// Half an hour of samples supports no longer forecast.
 const FORESEEN_MAX: f64 = 7.0 * 86_400.0;
 
 /// The spare bytes of one disk over time.
@@ -29,7 +29,8 @@ impl Trend {
         }
     }
 
-    /// Seconds until nothing is spare, at the pace of the slowest quarter of the time seen: one large file is no trend.
+    /// Seconds until no space is spare, at the rate of the slowest quarter of the samples, so that
+    /// one large file is not taken for a trend.
     pub(crate) fn full_in(&self) -> Option<u64> {
         let last = self.0.len().checked_sub(1)?;
         if self.0.len() < SAMPLES_MIN {
@@ -48,7 +49,7 @@ impl Trend {
     }
 }
 
-/// A span as exact as a forecast is.
+/// Formats a duration with the low precision of a forecast.
 pub(crate) fn about(seconds: u64) -> String {
     let rounded = |unit: u64| (seconds + unit / 2) / unit;
     match seconds {

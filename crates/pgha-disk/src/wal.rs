@@ -1,4 +1,5 @@
-//! Keeps WAL within the room on its disk: lowers PostgreSQL's limits, gives up slots, cancels heavy writers, and has the files removed.
+//! Keeps WAL within the free space of its disk: lowers PostgreSQL's limits, drops slots, cancels
+//! heavy writers, and triggers the removal of old files.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,14 +26,15 @@ use crate::policy::wal::{
 use crate::sql::{self, KeptWal};
 
 const TROUBLE: &str = "kept WAL";
-/// `max_wal_size` as PostgreSQL has it, and `wal_keep_size` with slots and without.
+/// PostgreSQL's default for `max_wal_size`.
 const USUAL_BETWEEN_CHECKPOINTS: u64 = 1 << 30;
 const USUAL_KEPT: u64 = 128 << 20;
 const USUAL_KEPT_WITHOUT_SLOTS: u64 = 1 << 30;
-/// A limit falls at once and rises after this time, so that PostgreSQL does not reload at every look.
+/// A limit is lowered at once but raised only after this delay, so that PostgreSQL does not reload
+/// at every poll.
 const RISES_AFTER: Duration = Duration::from_secs(30);
 
-/// Whether `limit` replaces that of slots. One that was set by hand counts.
+/// Whether `limit` replaces the WAL limit of slots. A manually set limit takes precedence.
 pub(crate) fn lowers_slots(node: &Node, limit: u64) -> bool {
     let usual = Settings::default().max_slot_wal;
     let is_usual = || {
@@ -46,18 +48,19 @@ pub(crate) fn lowers_slots(node: &Node, limit: u64) -> bool {
 struct Watch {
     node: Arc<Node>,
     server: Arc<LocalPostgres>,
-    /// Open only while WAL takes much of its room.
+    /// Open only while WAL takes much of its space.
     session: Option<Session>,
-    /// PostgreSQL's limits, the size of the room that they were made for, and when.
+    /// PostgreSQL's current limits, the WAL space that they were computed for, and when.
     bounded: Option<(WalBounds, u64, Instant)>,
-    /// The last checkpoint ordered here: what was kept at its begin, and when that was.
+    /// The last checkpoint requested here: the oldest retained LSN at its start, and its start
+    /// time.
     checkpointed: Option<(Lsn, Instant)>,
     checkpoint: Option<tokio::task::JoinHandle<()>>,
-    /// What the trouble names.
+    /// The WAL retainer named in the current finding.
     warned: Option<String>,
 }
 
-/// Works until the process ends.
+/// Limits WAL after each measurement, until the process exits.
 pub(crate) async fn watch(node: Arc<Node>, mut measured: watch::Receiver<Measured>) {
     let Some(server) = node.server.clone() else {
         return;
@@ -148,7 +151,7 @@ impl Watch {
             .ok()
     }
 
-    /// Tells the archiver its limit.
+    /// Passes the current limit to the archiver.
     fn limit_archive(&self, room: WalRoom, waiting: u64) -> Option<Retention> {
         let backup = self.node.config.backup.as_ref()?;
         let lowers = |limit: &u64| *limit < backup.wal_max && !backup.is_wal_max_given;
@@ -200,7 +203,7 @@ impl Watch {
         }
     }
 
-    /// Names what is given up first, from half of its limit on.
+    /// Warns of the WAL retainer that would be dropped first, once it exceeds half of its limit.
     fn warn<'a>(&mut self, all: impl Iterator<Item = &'a Retention>) {
         let first = first_at_risk(all);
         let name = first.map(|held| held.name.clone());
@@ -212,7 +215,8 @@ impl Watch {
         }
     }
 
-    /// Only its owner can make up for a gap in another archive, so none of its WAL is given up.
+    /// Warns of a backlog of the user's `archive_command`. Only its owner can repair a gap in that
+    /// archive, so none of its WAL is dropped.
     fn warn_of_own_archiver(&self, room: WalRoom, waiting: u64) {
         let half = room.limit(Keeper::Archive).unwrap_or_default() / 2;
         let piles_up = self.node.config.backup.is_none() && waiting > half;
@@ -223,7 +227,8 @@ impl Watch {
         self.node.troubles.note("archive_command", trouble);
     }
 
-    /// A checkpoint has to write WAL before it removes any. Without this a mended archive would not end the wait.
+    /// Removes unneeded WAL files, because a checkpoint has to write WAL before it removes any.
+    /// Otherwise PostgreSQL would stay blocked even after the archive is repaired.
     fn free_for_a_checkpoint(&self, room: WalRoom, kept: &KeptWal) {
         let wal_dir = self.server.layout.data_dir.join("pg_wal");
         match on_disk(|| remove_old_wal(&wal_dir, kept.needed_from, room.segment, kept.archives)) {
@@ -236,7 +241,8 @@ impl Watch {
         }
     }
 
-    /// Orders a checkpoint where one frees room that is needed: PostgreSQL would wait for minutes, and spread it.
+    /// Requests a checkpoint if it would free needed space. PostgreSQL would wait for minutes, and
+    /// then spread it.
     fn remove_files(&mut self, room: WalRoom, needed_from: Lsn, is_replica: bool, is_urgent: bool) {
         let last = self.checkpointed.map(|(from, at)| (from, at.elapsed()));
         let runs = self.checkpoint.as_ref().is_some_and(|it| !it.is_finished());

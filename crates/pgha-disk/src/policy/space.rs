@@ -11,7 +11,8 @@ const GIB: u64 = 1 << 30;
 
 const HOUR: u64 = 3600;
 
-/// Time for the warning to reach people, and for a query's temporary files to go, before anything is deleted.
+/// Time for the warning to reach operators, and for a query's temporary files to go, before
+/// anything is deleted.
 const DELETES_AFTER: Duration = Duration::from_secs(120);
 
 /// How near a disk is to full.
@@ -19,7 +20,7 @@ const DELETES_AFTER: Duration = Duration::from_secs(120);
 pub(crate) enum Level {
     /// `status` and `doctor` warn.
     Low,
-    /// People are notified.
+    /// Operators are notified.
     Short,
     Full,
     Exhausted,

@@ -1,4 +1,5 @@
-//! Which replication slots are invalidated, when a checkpoint is forced, and which WAL files may be deleted without one.
+//! Which replication slots are invalidated, when a checkpoint is forced, and which WAL files may be
+//! deleted without one.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::sql::KeepingSlot;
 
 /// The interval between two restartpoint requests on a replica with a full disk.
 const RESTARTPOINT_INTERVAL: Duration = Duration::from_secs(3);
-/// Enough for what waits to go on, and for a checkpoint after it.
+/// Enough for blocked writes to resume, and for a checkpoint afterwards.
 const FILES_MAX: usize = 3;
 
 /// WAL that a slot or the archive retains, and the limit that the disk sets for it.
@@ -27,7 +28,8 @@ impl Retention {
         let idle_limit = space.limit(Keeper::IdleSlot)?;
         let retainer = match slot.is_read {
             true => Keeper::SlowReader,
-            // A member that is reachable but does not stream loses its slot with the other idle ones.
+            // A member that is reachable but does not stream loses its slot with the other idle
+            // ones.
             false if is_member_slot(&slot.name) && slot.bytes <= idle_limit => Keeper::AbsentMember,
             false => Keeper::IdleSlot,
         };
@@ -40,9 +42,11 @@ impl Retention {
     }
 }
 
-/// The `max_slot_wal_keep_size` with which a checkpoint invalidates the slots that are over their limit, if there are any.
+/// The `max_slot_wal_keep_size` with which a checkpoint invalidates the slots that are over their
+/// limit, if there are any.
 pub(crate) fn slot_cutoff(slots: &[Retention], segment: u64) -> Option<u64> {
-    // The agent drops the slot of an absent member, because a cutoff that low would invalidate other slots too.
+    // The agent drops the slot of an absent member, because a cutoff that low would invalidate
+    // other slots too.
     let over = slots
         .iter()
         .filter(|slot| slot.bytes > slot.limit && slot.retainer != Keeper::AbsentMember);
@@ -56,8 +60,8 @@ pub(crate) fn first_at_risk<'a>(all: impl Iterator<Item = &'a Retention>) -> Opt
         .min_by_key(|it| it.retainer)
 }
 
-/// Returns true if a checkpoint would free space that is needed. `last` has what was needed at the last forced checkpoint, and
-/// its age.
+/// Returns true if a checkpoint would free space that is needed. `last` has what was needed at the
+/// last forced checkpoint, and its age.
 pub(crate) fn should_checkpoint(
     space: WalRoom,
     needed_from: Lsn,
@@ -65,26 +69,29 @@ pub(crate) fn should_checkpoint(
     last: Option<(Lsn, Duration)>,
 ) -> bool {
     let frees_enough = last.is_none_or(|(from, age)| {
-        // A replica frees files only at a checkpoint of its primary, and an earlier request costs nothing.
+        // A replica frees files only at a checkpoint of its primary, and an earlier request costs
+        // nothing.
         from.bytes_behind(needed_from) >= (space.spare / 4).max(space.segment)
             || space.spare == 0 && is_replica && age >= RESTARTPOINT_INTERVAL
     });
     frees_enough && space.used > space.spare
 }
 
-/// Returns true if more WAL was written since the last checkpoint than still fits. A checkpoint has to write WAL before it frees
-/// any, so the rest must be left to it. Less than one file frees nothing.
+/// Returns true if more WAL was written since the last checkpoint than still fits. A checkpoint has
+/// to write WAL before it frees any, so the rest must be left to it. Less than one file frees
+/// nothing.
 pub(crate) fn outruns_checkpoints(redo: Lsn, end: Lsn, limit: Lsn, segment: u64) -> bool {
     redo.bytes_behind(end) > end.bytes_behind(limit).max(segment)
 }
 
-/// Returns true if PostgreSQL lacks the space for a checkpoint, so that pgha has to delete WAL itself.
+/// Returns true if PostgreSQL lacks the space for a checkpoint, so that pgha has to delete WAL
+/// itself.
 pub(crate) fn must_delete_wal(free: Room, space: WalRoom) -> bool {
     free == Room::Exhausted && space.is_urgent
 }
 
-/// The oldest files that may be deleted, from the segment numbers and names in `pg_wal`. Stops at the first file that is
-/// needed or not archived, so that no gap appears.
+/// The oldest files that may be deleted, from the segment numbers and names in `pg_wal`. Stops at
+/// the first file that is needed or not archived, so that no gap appears.
 pub(crate) fn deletable_files(
     mut files: Vec<(u64, String)>,
     first_needed: u64,
