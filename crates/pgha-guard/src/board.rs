@@ -1,5 +1,5 @@
-//! The lease board: memory that the sidecar and its guard share, so that the guard knows the end of the
-//! lease even while the sidecar hangs.
+//! The lease board: memory that the sidecar and its guard share, so that the guard knows the end of
+//! the lease even while the sidecar hangs.
 
 use std::ffi::c_void;
 use std::fs::File;
@@ -22,10 +22,11 @@ use pgha_core::{Epoch, Mono};
 use crate::clock;
 
 const BOARD_BYTES: usize = size_of::<Words>();
-/// The board of a sidecar that knows no suspension. The later words are in the same page, and begin as zero.
+/// The board size of a sidecar that predates suspension. The later words are in the same page, and
+/// start as zero.
 const BOARD_BYTES_MIN: usize = std::mem::offset_of!(Words, suspend_at);
-/// A write takes nanoseconds. Only a writer that was stopped in the middle of it makes a reader wait
-/// longer.
+/// A write takes nanoseconds. Only a writer that was stopped in the middle of it makes a reader
+/// wait longer.
 const READ_ATTEMPTS_MAX: u32 = 1000;
 const LEASE_DEFAULT: Duration = Duration::from_millis(1500);
 
@@ -37,17 +38,17 @@ struct Words {
     epoch: AtomicU64,
     kill_at: AtomicU64,
     lease: AtomicU64,
-    /// Nobody reads it any more; it keeps the next one in its place for guards of earlier versions.
+    /// Unused. Preserves the next field's offset for guards of earlier versions.
     _sidecar_stamp: AtomicU64,
     guard_stamp: AtomicU64,
     suspend_at: AtomicU64,
     /// Zero: the tree is killed at `kill_at` instead of suspended.
     expire_at: AtomicU64,
-    /// One more than the last epoch whose tree has ended. Zero from a guard that knows no suspension.
+    /// One more than the last epoch whose tree has ended. Zero if the guard predates suspension.
     first_live_epoch: AtomicU64,
 }
 
-/// Says which step with the board failed.
+/// Adds the failed step to a board error.
 fn failed<E: Into<io::Error>>(step: &str) -> impl Fn(E) -> io::Error {
     move |error| {
         let error = error.into();
@@ -74,11 +75,12 @@ pub struct LeaseBoard {
 struct Shared {
     words: NonNull<Words>,
     fd: OwnedFd,
-    /// Writers of this process take turns; the guard never writes a deadline.
+    /// Serializes this process's writers. The guard never writes a deadline.
     writing: Mutex<()>,
 }
 
-// SAFETY: the memory behind `words` is mapped for as long as the value lives and holds atomics only.
+// SAFETY: the memory behind `words` is mapped for as long as the value lives and holds atomics
+// only.
 #[allow(unsafe_code)]
 unsafe impl Send for Shared {}
 // SAFETY: as above.
@@ -86,8 +88,8 @@ unsafe impl Send for Shared {}
 unsafe impl Sync for Shared {}
 
 impl LeaseBoard {
-    /// A new board without a deadline. It is a sealed memory file, so that neither process can shorten
-    /// it while the other one uses it.
+    /// A new board without a deadline. It is a sealed memory file, so that neither process can
+    /// shorten it while the other one uses it.
     pub fn create() -> io::Result<Self> {
         let flags = MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING;
         let fd = memfd_create("pgha-lease-board", flags).map_err(failed("made"))?;
@@ -100,8 +102,8 @@ impl LeaseBoard {
         Ok(board)
     }
 
-    /// Maps the board of a sidecar that connected to the guard's socket. Refuses a board that could be
-    /// shortened: the guard's next read would then end the guard, and PostgreSQL with it.
+    /// Maps the board of a sidecar that connected to the guard's socket. Refuses a board that could
+    /// be truncated: the next read would then crash the guard, and PostgreSQL with it.
     pub(crate) fn map_checked(fd: OwnedFd) -> io::Result<Self> {
         let seals = fcntl(&fd, FcntlArg::F_GET_SEALS).map_err(failed("recognised"))?;
         let length = fstat(&fd).map_err(failed("measured"))?.st_size;
@@ -140,14 +142,15 @@ impl LeaseBoard {
         self.shared.fd.as_fd()
     }
 
-    /// Sets until when the tree of `epoch` may run. The guard sees an earlier deadline within L/10, at
-    /// its next stamp; if that is too late, order [`crate::GuardCommand::Empty`] as well.
+    /// Sets until when the tree of `epoch` may run. The guard sees an earlier deadline within L/10,
+    /// at its next heartbeat; if that is too late, also send [`crate::GuardCommand::Empty`].
     ///
-    /// Changes nothing if the board has a higher epoch: a late writer of an old epoch must not remove the
-    /// deadlines of the present one.
+    /// Changes nothing if the board has a higher epoch: a late writer of an old epoch must not
+    /// remove the deadlines of the present one.
     ///
-    /// Returns whether the guard releases the epoch no sooner than these deadlines. Only then may the gate stay open
-    /// until them (P1): a guard that has killed a suspended tree may be sending the release right now.
+    /// Returns whether the guard releases the epoch no sooner than these deadlines. Only then may
+    /// the gate stay open until them (P1): a guard that has killed a suspended tree may be sending
+    /// the release right now.
     pub fn set_deadlines(&self, epoch: Epoch, tree: TreeDeadlines) -> bool {
         let _turn = self.shared.writing.lock();
         let words = self.words();
@@ -155,7 +158,7 @@ impl LeaseBoard {
             words.epoch.load(Ordering::Relaxed),
             words.kill_at.load(Ordering::Relaxed),
         );
-        // A guard of an earlier version kills at the deadline, and does not say so here.
+        // A guard of an earlier version kills at the deadline without recording it here.
         let old_guard_has_killed = || {
             words.first_live_epoch.load(Ordering::Relaxed) == 0
                 && before.0 == epoch.0
@@ -176,7 +179,8 @@ impl LeaseBoard {
             .expire_at
             .store(tree.expire.as_nanos(), Ordering::Relaxed);
         words.sequence.store(sequence + 2, Ordering::Release);
-        // Pairs with the fence in `mark_ended`: either the guard sees these deadlines, or this sees its mark.
+        // Pairs with the fence in `mark_ended`: either the guard sees these deadlines, or this sees
+        // its mark.
         fence(Ordering::SeqCst);
         !self.has_ended(epoch) && !old_guard_has_killed()
     }
@@ -186,15 +190,16 @@ impl LeaseBoard {
         epoch.0 < self.words().first_live_epoch.load(Ordering::SeqCst)
     }
 
-    /// Notes that the tree of `epoch` has ended. The guard reads the deadlines once more after this, before it releases.
+    /// Records that the tree of `epoch` has ended. The guard rereads the deadlines after this,
+    /// before it releases.
     pub(crate) fn mark_ended(&self, epoch: Epoch) {
         let first_live_epoch = &self.words().first_live_epoch;
         first_live_epoch.store(epoch.next().0, Ordering::Relaxed);
         fence(Ordering::SeqCst);
     }
 
-    /// The deadline; `None` if a writer was stopped in the middle of a write. The reader then keeps the
-    /// deadline that it read before, so that an epoch is never paired with another's deadline.
+    /// The deadline; `None` if a writer was stopped in the middle of a write. The reader then keeps
+    /// the deadline that it read before, so that an epoch is never paired with another's deadline.
     pub fn deadline(&self) -> Option<BoardDeadline> {
         let words = self.words();
         for _ in 0..READ_ATTEMPTS_MAX {
@@ -219,7 +224,7 @@ impl LeaseBoard {
         None
     }
 
-    /// Sets the lease time L. While a deadline applies, the guard sets its stamp every tenth of it.
+    /// Sets the lease time L. While a deadline applies, the guard updates its heartbeat every L/10.
     pub fn set_lease(&self, lease: Duration) {
         let nanos = u64::try_from(lease.as_nanos()).unwrap_or(u64::MAX);
         self.words().lease.store(nanos, Ordering::Relaxed);
@@ -235,8 +240,9 @@ impl LeaseBoard {
         stamp.store(now.as_nanos(), Ordering::Relaxed);
     }
 
-    /// When the guard's loop last set its stamp. It does so every L/10 while a deadline applies, and seldom
-    /// otherwise. It has to answer an order to hold a tree just as soon.
+    /// The time of the guard loop's last heartbeat. It is updated every L/10 while a deadline
+    /// applies, and rarely otherwise. The guard has to answer a command to hold a tree just as
+    /// quickly.
     pub fn guard_stamp(&self) -> Mono {
         Mono::from_nanos(self.words().guard_stamp.load(Ordering::Relaxed))
     }
@@ -245,8 +251,8 @@ impl LeaseBoard {
 impl Drop for Shared {
     #[allow(unsafe_code)]
     fn drop(&mut self) {
-        // SAFETY: mapped by `map` with this length, and no borrow of it is left. A failure leaves the
-        // mapping in place, which is harmless.
+        // SAFETY: mapped by `map` with this length, and no borrow of it is left. A failure leaves
+        // the mapping in place, which is harmless.
         let _ = unsafe { munmap(self.words.cast::<c_void>(), BOARD_BYTES) };
     }
 }

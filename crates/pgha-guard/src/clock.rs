@@ -1,4 +1,4 @@
-//! The only clock for safety decisions, and what it says of a guard that sets no stamps.
+//! The only clock used for safety decisions, and detection of a guard whose heartbeat has stopped.
 
 use std::time::Duration;
 
@@ -8,7 +8,8 @@ use pgha_core::Mono;
 /// Reads `CLOCK_BOOTTIME`: it never jumps, and it counts while the host is suspended, so that a
 /// resumed node sees that its lease is over.
 ///
-/// If the clock cannot be read, which no longer happens since Linux 2.6.39, every deadline has passed.
+/// If the clock cannot be read, which no longer happens since Linux 2.6.39, every deadline has
+/// passed.
 pub fn now() -> Mono {
     let Ok(time) = clock_gettime(ClockId::CLOCK_BOOTTIME) else {
         return Mono::NEVER;
@@ -18,41 +19,41 @@ pub fn now() -> Mono {
     Mono::from_nanos(seconds * 1_000_000_000 + nanos)
 }
 
-/// A guard that sets no stamp for this part of the lease is treated as dead.
+/// A guard without a heartbeat for the lease time divided by this is treated as dead.
 const SILENT_LEASES: u32 = 3;
-/// The part of the lease between the look that finds no stamp and the look that believes it. Together
-/// with the part above it is half of the lease; the gate closes by its own clock at two thirds.
+/// A missed heartbeat is rechecked after the lease time divided by this. Together with the silence
+/// limit, that is half the lease; the gate closes by its own clock at two thirds.
 const SECOND_LOOK_LEASES: u32 = 6;
 
 /// The state of the guard, as its sidecar sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// The guard has set its stamp in time, or it runs nothing under a deadline.
+    /// The guard's heartbeat is current, or it runs nothing under a deadline.
     Alive,
-    /// The guard has not set its stamp in time. Look again later.
+    /// The guard's heartbeat is late. Check again later.
     Doubtful {
-        /// When to look again.
+        /// When to check again.
         look_at: Mono,
     },
     /// The guard is frozen or cannot run: kill it, together with its tree.
     Stalled {
-        /// Time since its last stamp.
+        /// Time since its last heartbeat.
         silent: Duration,
     },
 }
 
-/// Remembers the first doubt.
+/// Detects a stalled guard, remembering when its heartbeat was first found late.
 ///
-/// After a pause of the whole machine (of the hypervisor, or of a node that was frozen and continued)
-/// the sidecar may run before its guard does, and then sees a guard that has stood still. The second
-/// look gives the guard time to run: a pause that the lease survives must not end PostgreSQL.
+/// After a pause of the whole machine (by the hypervisor, or a node frozen and resumed), the
+/// sidecar may run before its guard and see it as stalled. The recheck gives the guard time to run:
+/// a pause that the lease survives must not kill PostgreSQL.
 #[derive(Debug, Default)]
 pub(crate) struct Doubt {
     since: Option<Mono>,
 }
 
 impl Doubt {
-    /// Judges a guard whose last stamp was at `last`.
+    /// Checks a guard whose last heartbeat was at `last`.
     pub(crate) fn judge(&mut self, last: Mono, lease: Duration, now: Mono) -> Health {
         let silent = now.since(last);
         if silent <= lease / SILENT_LEASES {
@@ -67,7 +68,7 @@ impl Doubt {
         }
     }
 
-    /// Forgets the doubt, as nothing depends on the guard any more.
+    /// Resets the detector once nothing depends on the guard.
     pub(crate) fn clear(&mut self) {
         self.since = None;
     }
@@ -109,14 +110,14 @@ mod tests {
     fn a_pause_of_everything_is_not_taken_for_the_guards_death() {
         let mut doubt = Doubt::default();
         assert_eq!(doubt.judge(at(1000), LEASE, at(1100)), Health::Alive);
-        // No process ran for 0.8 s; the guard runs a moment after the sidecar.
+        // No process ran for 0.8 s; the guard runs just after the sidecar.
         let look_at = at(2150);
         assert_eq!(
             doubt.judge(at(1000), LEASE, at(1900)),
             Health::Doubtful { look_at }
         );
         assert_eq!(doubt.judge(at(1901), LEASE, look_at), Health::Alive);
-        // The next pause begins a doubt of its own.
+        // The next pause gets its own grace period.
         assert!(matches!(
             doubt.judge(at(2150), LEASE, at(2900)),
             Health::Doubtful { .. }

@@ -1,8 +1,8 @@
 //! Messages on a byte stream: four bytes of length, big endian, then JSON.
 //!
-//! A guard outlives upgrades of its sidecar, so both ends receive messages of other versions. Ignore
-//! fields that this version does not know, and answer a whole message that it does not know. Do not
-//! close the connection for it: to a guard that would be the death of its sidecar.
+//! A guard outlives upgrades of its sidecar, so both ends receive messages from other versions.
+//! Ignore unknown fields, and reply to unknown messages. Do not close the connection over one: the
+//! guard would take that for its sidecar's death.
 
 use std::io;
 
@@ -27,9 +27,9 @@ pub(crate) fn encode<T: Serialize>(message: &T) -> io::Result<Vec<u8>> {
     Ok(frame)
 }
 
-/// The name of a message, if it shows one. Nothing else is kept, as the message may hold secrets.
+/// The name of a message, if it has one. Nothing else is kept, as the message may hold secrets.
 fn name_of(message: &Value) -> String {
-    /// Names are short; nothing longer is repeated.
+    /// Real names are short; longer ones are truncated.
     const CHARS_MAX: usize = 40;
     let name = match message {
         Value::String(name) => Some(name),
@@ -40,7 +40,7 @@ fn name_of(message: &Value) -> String {
     name.chars().take(CHARS_MAX).collect()
 }
 
-/// Cuts the bytes that arrive into messages.
+/// Splits incoming bytes into messages.
 #[derive(Default)]
 pub(crate) struct FrameReader {
     bytes: Vec<u8>,
@@ -51,8 +51,8 @@ impl FrameReader {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// The next message, if all its bytes have arrived; only its name if this version does not know it, or not in this
-    /// form. Bytes that cannot be a message are an error.
+    /// The next complete message, or only its name if this version cannot decode it. Bytes that
+    /// cannot be a message are an error.
     pub(crate) fn next<T: DeserializeOwned>(&mut self) -> io::Result<Option<Result<T, String>>> {
         let Some(head) = self.bytes.first_chunk::<LENGTH_BYTES>() else {
             return Ok(None);

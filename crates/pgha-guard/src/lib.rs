@@ -1,13 +1,13 @@
-//! The guard: the small process that is the parent of the postmaster. When the lease lapses it suspends
-//! the whole process tree without asking any other process. If the lease is not renewed, it kills the tree and proves that
-//! nothing of it is left.
+//! The guard: a small process, the postmaster's parent, that fences PostgreSQL to prevent
+//! split brain. When the lease lapses, it suspends the whole process tree without asking any other
+//! process. If the lease is not renewed, it kills the tree and proves that nothing is left.
 //!
 //! This crate has both sides. [`guard_main`] is the guard itself: no async, one thread, no network.
 //! [`GuardHandle`], [`LeaseBoard`], [`tree`] and [`take_over`] are for the sidecar, which starts a
-//! guard, tells it how long the lease lasts, and cleans up after a guard that died.
+//! guard, passes it the lease deadlines, and cleans up after a guard that died.
 //!
-//! The whole process tree has to end: if only the postmaster is killed, a busy backend goes on
-//! committing for seconds, and each backend leads a process group of its own.
+//! The whole process tree has to be killed: without the postmaster, a busy backend keeps committing
+//! for seconds, and each backend has its own process group.
 
 mod board;
 pub mod clock;

@@ -1,4 +1,4 @@
-//! What a process asks of the kernel and the C library for itself.
+//! Kernel and libc settings of the current process: scheduling, allocator, core dumps and signals.
 
 use std::io;
 use std::sync::OnceLock;
@@ -8,22 +8,22 @@ use nix::libc;
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 use nix::sys::signal::{SigHandler, Signal, signal};
 
-/// Longer than these threads ever run at a time; the least that Linux takes.
+/// The shortest time slice that Linux accepts, and longer than these threads ever run at a time.
 const SLICE_NANOS: u64 = 100_000;
 const THIS_THREAD: libc::pid_t = 0;
 const NO_FLAGS: libc::c_uint = 0;
 
-/// Asks the kernel to run this thread soon after it wakes. Threads and processes that it starts inherit
-/// this.
+/// Asks the kernel to run this thread soon after it wakes. Threads and processes that it starts
+/// inherit this.
 ///
-/// With two processors and sixteen busy sessions, a guard that was ready to run waited 0.9 s for a
-/// processor, and the primary lost its lease. Since Linux 6.12 a thread of the normal policy can say
-/// how long it wants to run at a time, and a thread that wants little runs first (sched_setattr(2),
-/// `sched_runtime`). That takes no privilege. Older kernels ignore it.
+/// With two CPUs and sixteen busy sessions, a runnable guard waited 0.9 s for a CPU, and the
+/// primary lost its lease. Since Linux 6.12, a thread with the normal policy can request a time
+/// slice, and threads with short slices run first (sched_setattr(2), `sched_runtime`). That needs
+/// no privilege. Older kernels ignore it.
 ///
 /// # Errors
 ///
-/// The kernel's error; the thread runs on as before.
+/// Returns the kernel's error; scheduling is then unchanged.
 pub fn run_soon() -> io::Result<()> {
     ask_for(SLICE_NANOS)
 }
@@ -33,7 +33,7 @@ pub(crate) fn run_as_others() -> io::Result<()> {
     ask_for(0)
 }
 
-/// Changes nothing if the thread has another scheduling policy.
+/// Sets this thread's time slice. Does nothing unless it has the normal scheduling policy.
 #[allow(unsafe_code)]
 fn ask_for(slice_nanos: u64) -> io::Result<()> {
     let mut attributes = attributes()?;
@@ -42,7 +42,7 @@ fn ask_for(slice_nanos: u64) -> io::Result<()> {
     }
     attributes.sched_runtime = slice_nanos;
     let call = libc::SYS_sched_setattr;
-    // SAFETY: the kernel reads the record, whose size it holds.
+    // SAFETY: the kernel only reads the struct, which contains its own size.
     let set = unsafe { libc::syscall(call, THIS_THREAD, &raw const attributes, NO_FLAGS) };
     Ok(Errno::result(set).map(drop)?)
 }
@@ -59,29 +59,30 @@ fn attributes() -> io::Result<libc::sched_attr> {
     Ok(found)
 }
 
-/// Makes `free` return each large block to the kernel. By default glibc keeps them once it has seen one, for each thread
-/// anew: after one pass over PostgreSQL's pages a sidecar held 5 MiB for nothing.
+/// Makes `free` return large blocks to the kernel. By default, glibc retains them per thread once
+/// it has seen one: after one scrub, a sidecar held 5 MiB of unused memory.
 #[allow(unsafe_code)]
 pub fn return_large_blocks() {
     // glibc starts with this value, and stops raising it once it is set.
     #[cfg(target_env = "gnu")]
-    // SAFETY: two numbers, and the allocator takes its own lock.
+    // SAFETY: the arguments are plain integers, and the allocator takes its own lock.
     unsafe {
         libc::mallopt(libc::M_MMAP_THRESHOLD, 128 << 10);
     }
 }
 
-/// A sidecar leaves no core dump: the cluster's secret would be in it. `PR_SET_DUMPABLE` would do the same, and hide the
-/// sidecar's files in `/proc` from its own account, for which people debug it.
+/// The limit that disables core dumps, which would contain the cluster's secret. `PR_SET_DUMPABLE`
+/// would too, but it also hides the sidecar's `/proc` files from its own account, which operators
+/// use for debugging.
 ///
-/// In bytes. With 0 the kernel would still hand the dump to a program, such as systemd-coredump, where one is set up to
-/// take them; with 1 it does not.
+/// In bytes. With 0, the kernel would still pipe the dump to a configured handler such as
+/// systemd-coredump; with 1 it does not.
 const NONE: rlim_t = 1;
 
 /// The limit that this process was started with.
 static GIVEN: OnceLock<rlim_t> = OnceLock::new();
 
-/// From now on this process leaves no core dump, nor do programs that it starts.
+/// Disables core dumps for this process and the processes that it starts.
 ///
 /// # Errors
 ///
@@ -93,8 +94,8 @@ pub fn forbid_core_dumps() -> io::Result<()> {
     Ok(())
 }
 
-/// Undoes [`forbid_core_dumps`] for the program that this process becomes next: the dumps of PostgreSQL belong to its
-/// user. May be called between fork and exec.
+/// Undoes [`forbid_core_dumps`] before an exec, because PostgreSQL's core dumps are up to its user.
+/// May be called between fork and exec.
 ///
 /// # Errors
 ///
@@ -107,8 +108,8 @@ pub fn restore_core_dumps() -> io::Result<()> {
     Ok(setrlimit(Resource::RLIMIT_CORE, *soft, hard)?)
 }
 
-/// Makes this process ignore SIGUSR2, and also the program that replaces it, until that program handles
-/// the signal: before that, a second request for a replacement would kill it.
+/// Ignores SIGUSR2, also across exec until the new binary installs a handler. Otherwise a second
+/// re-exec request in that window would kill the process.
 #[allow(unsafe_code)]
 pub fn ignore_replacement() -> io::Result<()> {
     // SAFETY: no handler is installed that could run where it must not.

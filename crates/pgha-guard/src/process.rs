@@ -1,4 +1,5 @@
-//! Other processes: what `/proc` says about them (proc(5)), and handles that never refer to another one.
+//! Reads other processes' state from `/proc` (proc(5)), and provides process handles that are safe
+//! against pid reuse.
 
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 use std::path::Path;
@@ -15,10 +16,10 @@ use nix::sys::stat::Mode;
 use nix::unistd::{Pid, read};
 use serde::{Deserialize, Serialize};
 
-/// Among the flags of a thread: it is in the kernel's `do_exit`, which never returns.
+/// Thread flag: the thread is in the kernel's `do_exit`, which never returns.
 const PF_EXITING: u64 = 0x4;
 
-/// A line of `/proc/PID/stat`, as far as it matters here.
+/// The relevant fields of `/proc/PID/stat`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Stat {
     pub(crate) name: String,
@@ -27,23 +28,23 @@ pub(crate) struct Stat {
     pub(crate) session: u32,
     flags: u64,
     mapped_bytes: Option<u64>,
-    /// Those of the thread itself, a bit for each.
+    /// Bit mask of the signals pending for this thread.
     pub(crate) pending_signals: u64,
 }
 
 impl Stat {
-    /// Whether the process has ended and only waits to be reaped.
+    /// Whether the process has exited and only waits to be reaped.
     pub(crate) fn is_dead(&self) -> bool {
         matches!(self.state, 'Z' | 'X' | 'x')
     }
 
-    /// Whether the thread has left its program for good.
+    /// Whether the thread is exiting and will never run user code again.
     pub(crate) const fn is_exiting(&self) -> bool {
         self.flags & PF_EXITING != 0
     }
 }
 
-/// A process that has not ended.
+/// A process that has not exited.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LivingProcess {
     /// Its process id.
@@ -61,7 +62,7 @@ impl LivingProcess {
     }
 }
 
-/// The process id as the system calls want it. Linux gives none above 2^22.
+/// Converts a process id for system calls. Linux assigns none above 2^22.
 pub(crate) fn raw(pid: u32) -> Pid {
     Pid::from_raw(i32::try_from(pid).unwrap_or(i32::MAX))
 }
@@ -72,7 +73,7 @@ pub(crate) fn stat(pid: u32) -> Option<Stat> {
 }
 
 pub(crate) fn parse_stat(line: &str) -> Option<Stat> {
-    // The name may hold spaces and parentheses itself: it ends at the last one.
+    // The name may itself contain spaces and parentheses, so split at the last closing one.
     let (start, rest) = line.rsplit_once(')')?;
     let (_, name) = start.split_once('(')?;
     let mut fields = rest.split_ascii_whitespace();
@@ -81,7 +82,7 @@ pub(crate) fn parse_stat(line: &str) -> Option<Stat> {
         state: fields.next()?.chars().next()?,
         parent: fields.next()?.parse().ok()?,
         session: fields.nth(1)?.parse().ok()?,
-        // An emulator may leave these out, and the process lives all the same.
+        // An emulator may omit these fields for a live process.
         flags: fields
             .nth(2)
             .and_then(|flags| flags.parse().ok())
@@ -127,8 +128,8 @@ pub(crate) fn children(pid: u32) -> io::Result<Vec<u32>> {
     Ok(children)
 }
 
-/// Whether no descendant of this subreaper can run code any more, though the kernel may still be freeing their memory.
-/// False in any doubt.
+/// Whether no descendant of this subreaper can run code any more, though the kernel may still be
+/// freeing their memory. False in any doubt.
 pub(crate) fn descendants_are_exiting() -> bool {
     let own = || children(std::process::id()).ok();
     // A search of `/proc` may miss the processes of other accounts.
@@ -137,19 +138,20 @@ pub(crate) fn descendants_are_exiting() -> bool {
     };
     let mut unseen = before.clone();
     while let Some(pid) = unseen.pop() {
-        // In this order: only an exiting process makes no more children.
+        // Check before listing children: only an exiting process cannot fork any more.
         match is_exiting(pid).then(|| children(pid)) {
             Some(Ok(more)) => unseen.extend(more),
             Some(Err(_)) | None => return false,
         }
     }
-    // The walk misses a process whose parent ends meanwhile. That process is a child of this one then.
+    // The walk misses a process whose parent exits meanwhile, but that process then becomes our
+    // child.
     own() == Some(before)
 }
 
-/// Whether the process has left its program and its address space for good.
+/// Whether the process is exiting and has released its address space.
 fn is_exiting(pid: u32) -> bool {
-    // `stat` describes the first thread, which may end before the others.
+    // `stat` describes the first thread, which may exit before the others.
     stat(pid).is_some_and(|stat| stat.is_exiting() && stat.mapped_bytes == Some(0))
         && fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() == 1)
 }
@@ -169,15 +171,14 @@ pub(crate) fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Time between two looks at a process whose end the kernel does not report.
+/// Poll interval for a process whose exit the kernel does not report.
 const LOOK: Duration = Duration::from_millis(2);
 
 pub(crate) enum PidFd {
-    /// By its pidfd.
+    /// The process's pidfd.
     Descriptor(OwnedFd),
-    /// By its directory in `/proc`, which stays that of this process. Linux before 5.3 has no pidfds,
-    /// and container engines with older rules forbid them: without this no process could be killed
-    /// there.
+    /// The process's open `/proc` directory, which stays bound to it. A fallback for Linux before
+    /// 5.3, which has no pidfds, and for container engines with older rules that forbid them.
     Directory(OwnedFd, u32),
 }
 
@@ -209,8 +210,8 @@ impl PidFd {
         let sent = match self {
             Self::Descriptor(fd) => send_kill(fd),
             Self::Directory(..) if self.has_ended() => Ok(()),
-            // For microseconds the process id could pass to another process, but the kernel gives out
-            // all others first.
+            // The pid could be reused in these microseconds, but the kernel assigns all other pids
+            // first.
             Self::Directory(_, pid) => kill(raw(*pid), Signal::SIGKILL).map_err(io::Error::from),
         };
         match sent {
@@ -219,7 +220,7 @@ impl PidFd {
         }
     }
 
-    /// Waits until the process has ended, even if another process reaps it.
+    /// Waits until the process has exited, even if another process reaps it.
     pub(crate) fn await_end(&self) {
         while !ends(&[self], Duration::from_secs(1))[0] {}
     }
@@ -234,7 +235,7 @@ impl PidFd {
     }
 }
 
-/// Which of these processes have ended. Returns once one has, or after `limit`.
+/// Waits until one of these processes exits or `limit` passes. Returns which have exited.
 pub(crate) fn ends(held: &[&PidFd], limit: Duration) -> Vec<bool> {
     let descriptors = held.iter().map(|held| match held {
         PidFd::Descriptor(fd) => Some(PollFd::new(fd.as_fd(), PollFlags::POLLIN)),
@@ -244,7 +245,7 @@ pub(crate) fn ends(held: &[&PidFd], limit: Duration) -> Vec<bool> {
         return looked_for(held, limit);
     };
     let limit = u16::try_from(limit.as_millis()).unwrap_or(u16::MAX);
-    // An interrupted wait only ends early: the caller looks again.
+    // An interrupted wait merely returns early; the caller checks again.
     let _ = poll(&mut ends, PollTimeout::from(limit));
     ends.iter().map(|end| end.any() == Some(true)).collect()
 }
@@ -269,7 +270,7 @@ fn send_kill(process: &OwnedFd) -> io::Result<()> {
     Ok(Errno::result(sent).map(drop)?)
 }
 
-/// Old container engines forbid system calls that they do not know.
+/// Whether a system call is unavailable. Old container engines forbid those that they do not know.
 fn is_unknown(error: &io::Error) -> bool {
     [Some(libc::ENOSYS), Some(libc::EPERM)].contains(&error.raw_os_error())
 }

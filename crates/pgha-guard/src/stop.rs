@@ -9,12 +9,13 @@ use crate::process;
 /// Whether a process can execute its own code. The most active thread counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Activity {
-    /// It is stopped, or has ended.
+    /// The process is stopped or has exited.
     Stopped,
-    /// It stops before it leaves the kernel, as SIGSTOP is pending; or a debugger holds it. A process that waits for a slow
-    /// disk stays like this, and SIGKILL would not end it any sooner.
+    /// SIGSTOP is pending, so the process stops before it leaves the kernel; or a debugger holds
+    /// it. A process waiting for a slow disk stays in this state, and SIGKILL would not terminate
+    /// it any sooner.
     Stopping,
-    /// It runs, or nothing is known.
+    /// The process is running, or its state is unknown.
     Running,
 }
 
@@ -23,7 +24,8 @@ pub(crate) fn activity(pid: u32) -> Activity {
     let Ok(threads) = threads(pid) else {
         return Activity::Running;
     };
-    // The line is no snapshot: the state may be from before the signal was taken, and the pending signals from after.
+    // Read twice, as the line is not atomic: the state may be from before the signal was delivered,
+    // and the pending signals from after.
     let of_thread = |tid| match thread_activity(pid, tid) {
         Activity::Running => thread_activity(pid, tid),
         activity => activity,
@@ -32,17 +34,19 @@ pub(crate) fn activity(pid: u32) -> Activity {
     activities.max().unwrap_or(Activity::Stopped)
 }
 
-/// Sends SIGSTOP to each thread of `pid`. Sent to the process, it could wait for one thread's disk while the others run.
+/// Sends SIGSTOP to each thread of `pid`. Sent to the process, it could wait for one thread's disk
+/// while the others run.
 #[allow(unsafe_code)]
 pub(crate) fn send_stop(pid: u32) {
     for tid in threads(pid).unwrap_or_else(|_| vec![pid]) {
         let (pid, tid) = (process::raw(pid).as_raw(), process::raw(tid).as_raw());
-        // SAFETY: tgkill(2) takes three numbers and touches no memory of ours. The caller checks the result in `/proc`.
+        // SAFETY: tgkill(2) takes three numbers and touches no memory of ours. The caller checks
+        // the result in `/proc`.
         let _ = unsafe { libc::syscall(libc::SYS_tgkill, pid, tid, libc::SIGSTOP) };
     }
 }
 
-/// None once the process is gone.
+/// The thread ids of `pid`; empty once the process is gone.
 fn threads(pid: u32) -> io::Result<Vec<u32>> {
     let entries = process::unless_gone(fs::read_dir(format!("/proc/{pid}/task")))?;
     let tid = |entry: io::Result<fs::DirEntry>| entry.ok()?.file_name().to_str()?.parse().ok();

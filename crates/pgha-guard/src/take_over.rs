@@ -27,7 +27,7 @@ pub struct TakeOver {
     pub empty_within: Duration,
 }
 
-/// A data directory without any process, and how it was reached.
+/// The result of a takeover: no process is left on the data directory.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct TakenOver {
@@ -38,17 +38,17 @@ pub struct TakenOver {
     pub proof: EmptyProof,
 }
 
-/// Retires the old guard if there is one, and kills it if it does not leave. Kills whatever else is
-/// left, and returns the proof. Call this before anything else is done to the data directory.
+/// Retires the old guard if there is one, and kills it if it does not exit. Kills whatever else is
+/// left, and returns the proof. Call this before anything else touches the data directory.
 pub fn take_over(order: &TakeOver) -> Result<TakenOver, TreeError> {
-    // Go on if this fails: the guard has the lock open, so it is among the processes that are killed
-    // next.
+    // Go on if this fails: the guard has the lock open, so it is among the processes that are
+    // killed next.
     let retired = retire(&order.run_dir, order.retire);
     let proof = tree::empty(&order.scope, clock::now() + order.empty_within)?;
     Ok(TakenOver { retired, proof })
 }
 
-/// Asks the guard behind `run_dir` to stop its PostgreSQL and leave, and waits until it is gone.
+/// Asks the guard of `run_dir` to stop its PostgreSQL and exit, and waits until it has.
 fn retire(run_dir: &Path, order: Retire) -> Result<(), CallError> {
     // The guard kills its tree after `fast` and `immediate`; the rest is for its release.
     const RELEASE: Duration = Duration::from_secs(7);
@@ -65,7 +65,7 @@ fn ask(mut stream: &UnixStream, order: Retire) -> io::Result<()> {
     stream.write_all(&frame::encode(&order)?)
 }
 
-/// The guard closes the connection when it exits.
+/// Waits for the guard to exit, which closes the connection.
 fn await_end(mut stream: UnixStream, deadline: Mono, run_dir: &Path) -> Result<(), CallError> {
     let failed = |error| CallError::new(run_dir, error);
     loop {
@@ -99,19 +99,19 @@ pub(crate) enum Knock {
     Adopt {
         adopt: Adopt,
     },
-    /// Has no name of its own, as release 0.1.0 sends and reads it that way.
+    /// Untagged, because release 0.1.0 sends and reads it that way.
     Retire(Retire),
 }
 
-/// Asks the guard of a standby, whose own sidecar is gone, to take its orders from this connection. The
-/// new sidecar passes the descriptor of a new lease board along: the old board may be half written.
+/// Asks a standby's guard, whose sidecar is gone, to accept commands from this connection. The new
+/// sidecar attaches the descriptor of a new lease board, as the old one may be half written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Adopt {
     /// The data directory of the new sidecar's PostgreSQL.
     pub(crate) data_dir: PathBuf,
     /// The highest epoch that the new sidecar has adopted.
     pub(crate) epoch: Epoch,
-    /// The watchdog device that is set by now.
+    /// The currently configured watchdog device.
     #[serde(default)]
     pub(crate) watchdog: Option<PathBuf>,
 }
@@ -174,7 +174,7 @@ pub(crate) fn knock(run_dir: &Path) -> Result<Option<(UnixStream, u32)>, CallErr
     Ok(Some((stream, pid)))
 }
 
-/// Whether a socket's other end is root's, or of the user who could kill this process anyway.
+/// Whether the socket's peer is root or our own user, who could kill this process anyway.
 pub(crate) fn may_order(peer: &UnixCredentials) -> bool {
     peer.uid() == geteuid().as_raw() || peer.uid() == 0
 }

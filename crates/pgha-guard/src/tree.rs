@@ -1,5 +1,6 @@
-//! Finds by `/proc` what is left of a process tree whose guard is gone, kills it, and proves the tree
-//! empty: by the lock beside the data directory, which is held from before the first start until then.
+//! Fences a process tree whose guard is gone: finds its processes through `/proc`, kills them, and
+//! proves the tree empty. The proof is the lock beside the data directory, which is held from
+//! before the first start until the tree is empty.
 
 mod find;
 
@@ -20,9 +21,9 @@ use pgha_core::Mono;
 use crate::clock;
 use crate::process::{self, LivingProcess, PidFd};
 
-/// How long to wait after a round of kills before the next look, even if a process is still alive.
+/// How long to wait after a round of kills before scanning again, even if a process is still alive.
 const ROUND: Duration = Duration::from_millis(100);
-/// Without a lock as proof, this many looks in a row must find no process.
+/// Without a lock as proof, this many consecutive scans must find no process.
 const CLEAN_LOOKS: u32 = 2;
 
 /// Which processes belong to the tree.
@@ -71,7 +72,8 @@ fn listed(processes: &[LivingProcess]) -> String {
 }
 
 impl Scope {
-    /// The processes of PostgreSQL whose working directory is `data_dir`; that of each one is.
+    /// Selects the PostgreSQL processes whose working directory is `data_dir`, as it is for all of
+    /// that server's processes.
     pub fn of(data_dir: &Path) -> Self {
         Self {
             data_dir: data_dir.to_owned(),
@@ -80,29 +82,30 @@ impl Scope {
         }
     }
 
-    /// Adds the processes that have the guard's lock open. The whole tree inherits the lock, so these
-    /// include the guard itself, and the shell of an `archive_command` that changed its directory.
+    /// Adds the processes that have the guard's lock open. The whole tree inherits the lock, so
+    /// these include the guard itself, and the shell of an `archive_command` that changed its
+    /// directory.
     pub fn locked_by(mut self, lock_path: &Path) -> Self {
         self.lock_path = Some(lock_path.to_owned());
         self
     }
 
-    /// Leaves out this process, which has a reason to have the lock's file open.
+    /// Excludes a process that legitimately has the lock file open.
     pub fn sparing(mut self, pid: u32) -> Self {
         self.spared.insert(pid);
         self
     }
 }
 
-/// Makes this process the new parent of orphans below it (prctl(2), `PR_SET_CHILD_SUBREAPER`): when a
-/// guard dies, its backends become children of the sidecar instead of the host's first process.
+/// Makes this process the new parent of orphans below it (prctl(2), `PR_SET_CHILD_SUBREAPER`): when
+/// a guard dies, its backends become children of the sidecar instead of the host's first process.
 pub fn become_subreaper() -> io::Result<()> {
     Ok(prctl::set_child_subreaper(true)?)
 }
 
-/// Reaps every child that this process has now, whenever it ends. A sidecar that replaced its own
-/// program is still the parent of the processes that it started before, above all its old guard, and no
-/// other process would reap them. Call this before the sidecar starts anything.
+/// Reaps every current child whenever it exits. A sidecar that re-executed itself is still the
+/// parent of the processes that it started before, notably its old guard, and nothing else would
+/// reap them. Call this before the sidecar starts anything.
 pub fn reap_inherited() -> io::Result<()> {
     for child in process::children(std::process::id())? {
         let wait = move || {
@@ -120,8 +123,9 @@ pub fn find(scope: &Scope) -> Result<Vec<LivingProcess>, TreeError> {
     find::members(scope).map_err(|error| TreeError::Proc(scope.data_dir.clone(), error))
 }
 
-/// Kills the tree until no process is left, and proves it: by the lock if the scope has one, otherwise
-/// by looking twice. Reaps the killed processes that were, or had become, children of this process.
+/// Kills the tree until no process is left, and proves it: with the lock if the scope has one,
+/// otherwise by scanning twice. Reaps the killed processes that were, or had become, children of
+/// this process.
 pub fn empty(scope: &Scope, deadline: Mono) -> Result<EmptyProof, TreeError> {
     let mut killed = BTreeSet::new();
     let mut clean_looks = 0;
@@ -158,12 +162,12 @@ fn prove(scope: &Scope, clean_looks: u32) -> Result<Option<Option<GuardLock>>, T
     }
 }
 
-/// Kills the members, and waits until all of them have ended or the round's time is over.
+/// Kills the tree's processes, and waits until all have exited or the round times out.
 fn kill_round(scope: &Scope, members: &[LivingProcess], deadline: Mono) {
     let mut dying = Vec::new();
     for member in members {
-        // Open the handle first, then check again: the process id may have passed to a process outside
-        // of the tree.
+        // Open the handle first, then check again: the process id may have passed to a process
+        // outside of the tree.
         let Ok(held) = PidFd::open(member.pid) else {
             continue;
         };
@@ -178,8 +182,8 @@ fn kill_round(scope: &Scope, members: &[LivingProcess], deadline: Mono) {
 fn wait_for_ends(dying: &mut Vec<(u32, PidFd)>, until: Mono) {
     loop {
         let left = until.since(clock::now());
-        // Wait at least a millisecond, even for no process, so that the next look can find something
-        // new.
+        // Wait at least a millisecond, even with no process to wait for, so that the next scan can
+        // see a change.
         let least = Duration::from_millis(1);
         let limit = if dying.is_empty() {
             least
@@ -203,11 +207,11 @@ fn wait_for_ends(dying: &mut Vec<(u32, PidFd)>, until: Mono) {
     }
 }
 
-/// The lock, held.
+/// A held lock on the file beside the data directory.
 ///
 /// The postmaster inherits the lock from the guard, and so does every process that the postmaster
-/// starts. So the kernel gives the lock to no other process before the last one of the tree is gone,
-/// even if the guard was killed. Holding the lock therefore proves an empty tree.
+/// starts. So the kernel gives the lock to no other process before the last one of the tree is
+/// gone, even if the guard was killed. Holding the lock therefore proves an empty tree.
 #[derive(Debug)]
 pub struct GuardLock {
     lock: Flock<File>,
@@ -228,8 +232,8 @@ pub enum LockError {
     Io(PathBuf, io::Error),
 }
 
-/// The default path of a data directory's lock: beside the directory, and with its name, as the
-/// directory next to it may be another member's.
+/// The default path of a data directory's lock: beside the directory and named after it, as a
+/// sibling directory may be another member's.
 pub fn lock_path_beside(data_dir: &Path) -> PathBuf {
     let mut name = data_dir.file_name().unwrap_or_default().to_owned();
     name.push(".guard.lock");

@@ -1,7 +1,9 @@
-//! A watchdog device (`/dev/watchdog`): the host is reset once it has not been fed for a while.
+//! Fencing with a watchdog device (`/dev/watchdog`), which resets the host unless it is fed
+//! regularly.
 //!
-//! The guard arms it before PostgreSQL becomes the primary, and feeds it only while the lease is held or the tree is
-//! suspended. So a host that stands still, and processes that the kernel cannot end, are gone after [`TIMEOUT_SECONDS`], or the shortest time of the device.
+//! The guard arms the device before PostgreSQL becomes primary, and feeds it only while the lease
+//! is held or the tree is suspended. So a stalled host, or one with unkillable processes, is reset
+//! after [`TIMEOUT_SECONDS`] or the device's minimum timeout.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -16,11 +18,12 @@ use pgha_core::Mono;
 
 use crate::clock;
 
-/// The end of a large PostgreSQL takes the kernel a second or two. A shorter time would reset hosts that only fail over.
+/// The kernel takes a second or two to tear down a large PostgreSQL. A shorter timeout would reset
+/// hosts in an ordinary failover.
 const TIMEOUT_SECONDS: libc::c_int = 10;
-/// For devices that take nothing so short: `diag288_wdt` begins at 15 s, `mei_wdt` at 120 s.
+/// Fallbacks for devices with a higher minimum: 15 s for `diag288_wdt`, 120 s for `mei_wdt`.
 const LONGER_SECONDS: [libc::c_int; 5] = [15, 30, 60, 120, 300];
-/// Any byte feeds the device. This one, just before it is closed, stops it.
+/// Any byte feeds the device. Writing `V` just before closing stops it.
 const FEED: &[u8] = b".";
 const STOP: &[u8] = b"V";
 
@@ -39,7 +42,7 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Arms the device. A pipe to a program that watches in its place will do.
+    /// Arms the device, which may also be a pipe to a process that acts as the watchdog.
     pub(crate) fn arm(path: &Path) -> io::Result<Self> {
         let device = open(path)?;
         let seconds = if device.metadata()?.file_type().is_fifo() {
@@ -76,12 +79,14 @@ impl Watchdog {
     }
 }
 
-/// Stops the device that a guard left armed. Only for who has seen that nothing of its PostgreSQL is left.
+/// Stops a device that a guard left armed. Call this only after proving that none of its PostgreSQL
+/// processes is left.
 pub fn stop_watchdog(path: &Path) -> io::Result<()> {
     open(path)?.write_all(STOP)
 }
 
-/// A guard must not wait, and a pipe without a reader would make it.
+/// Opens the device without blocking. A guard must never wait, as it would on a pipe without a
+/// reader.
 fn open(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).custom_flags(libc::O_NONBLOCK);
@@ -97,7 +102,7 @@ fn set_timeout(device: &File) -> io::Result<libc::c_int> {
     };
     match shortest(set) {
         Ok(seconds) => Ok(seconds),
-        // Some drivers have one fixed time.
+        // Some drivers have a fixed timeout.
         Err(Errno::EOPNOTSUPP | Errno::EINVAL) => {
             let mut seconds = TIMEOUT_SECONDS;
             // SAFETY: as above.
@@ -109,7 +114,7 @@ fn set_timeout(device: &File) -> io::Result<libc::c_int> {
     }
 }
 
-/// The shortest time that the device takes.
+/// Sets the shortest timeout that the device accepts.
 fn shortest(set: impl Fn(libc::c_int) -> nix::Result<libc::c_int>) -> nix::Result<libc::c_int> {
     let mut answer = set(TIMEOUT_SECONDS);
     for seconds in LONGER_SECONDS {

@@ -1,4 +1,4 @@
-//! A program for this crate's tests: guard, release program and a sidecar that does as told, in one
+//! Helper binary for this crate's tests: guard, release program and a scripted sidecar, in one
 //! binary as in production.
 
 mod protocol;
@@ -29,8 +29,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Writes what it is given to the file that the tests look for. Any argument is a failure: the
-/// secret must not come that way.
+/// Writes standard input to the file that the tests check. Fails on any argument, because the
+/// secret must not be passed that way.
 fn release(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let Some(path) = std::env::var_os("PGHA_TEST_RELEASE").map(PathBuf::from) else {
         return ExitCode::from(3);

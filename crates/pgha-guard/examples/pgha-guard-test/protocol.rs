@@ -1,4 +1,4 @@
-//! What a test says to its sidecar and hears from it, one JSON value on each line.
+//! The protocol between a test and its sidecar: one JSON value per line.
 
 use pgha_core::{Epoch, Mono};
 use pgha_guard::{Event, GuardCommand};
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum Wish {
     /// Acknowledge every empty tree from now on.
     AckEmpty,
-    /// Take the guard that another sidecar left over, with its tree, in place of one's own.
+    /// Adopt the guard and tree that another sidecar left, replacing the current guard.
     Adopt { epoch: Epoch },
     /// Set the board's deadline this far from now, once.
     Deadline { epoch: Epoch, in_ms: u64 },
@@ -17,28 +17,28 @@ pub(crate) enum Wish {
     Lapse { epoch: Epoch, expires_in_ms: u64 },
     /// Kill the guard, and empty what it leaves.
     KillAndEmpty,
-    /// Send this order.
+    /// Send this command to the guard.
     GuardCommand(Box<GuardCommand>),
     /// Set the board's deadline this far from now, and do it again every few milliseconds.
     Renew { epoch: Epoch, for_ms: u64 },
     /// Drop this guard's handle and start another guard.
     Respawn,
-    /// Say once the guard counts as stalled.
+    /// Reply once the guard counts as stalled.
     AwaitStall,
     /// Take over what another sidecar left.
     TakeOver,
 }
 
-/// What a test hears.
+/// A message from the sidecar to the test.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Said {
     /// A guard was taken over, with this postmaster.
     Adopted { postmaster: u32 },
     /// The tree is proven empty.
     Emptied { killed: usize },
-    /// The guard said so.
+    /// An event from the guard.
     Event(Event),
-    /// A wish failed.
+    /// A request failed.
     Failed(String),
     /// A guard was started.
     Guard { pid: u32 },

@@ -1,4 +1,4 @@
-//! A connection that the guard never waits for, and what it waits for instead.
+//! The guard's non-blocking connection, and the timer and signals that wake it.
 
 use std::io::{self, IoSliceMut, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -20,7 +20,7 @@ use crate::frame::{self, FrameReader};
 use crate::message::{Event, Refusal};
 
 /// How much may stay unsent while the sidecar hangs. Further events are dropped: a sidecar that has
-/// slept so long starts from the state that it finds.
+/// stalled this long starts from the state that it finds.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
 /// How much to read at once before the guard checks the deadline again.
 const READ_BYTES_MAX: usize = 64 << 10;
@@ -46,8 +46,8 @@ impl Channel {
         })
     }
 
-    /// Reads the bytes that have arrived. Afterwards [`Self::next`] returns the messages, and then
-    /// [`Self::is_closed`] whether no more can come.
+    /// Reads the available bytes. Afterwards, call [`Self::next`] for the messages, and then
+    /// [`Self::is_closed`] to learn whether more can come.
     pub(super) fn fill(&mut self) {
         let mut bytes = [0; 4096];
         let mut total = 0;
@@ -77,7 +77,8 @@ impl Channel {
         for part in message.cmsgs().into_iter().flatten() {
             if let ControlMessageOwned::ScmRights(passed) = part {
                 for fd in passed {
-                    // SAFETY: the kernel has just made this descriptor for us, and no other code knows it.
+                    // SAFETY: the kernel has just made this descriptor for us, and no other code
+                    // knows it.
                     self.passed = Some(unsafe { OwnedFd::from_raw_fd(fd) });
                 }
             }
@@ -90,8 +91,8 @@ impl Channel {
         self.passed.take()
     }
 
-    /// The next message that this version knows; an unknown one is refused at once. Bytes that are no
-    /// message close the connection, as it is unknown where the next one begins.
+    /// The next known message; unknown ones are refused immediately. Malformed bytes close the
+    /// connection, because the start of the next frame is unknown.
     pub(super) fn next<T: DeserializeOwned>(&mut self) -> Option<T> {
         loop {
             match self.frames.next() {
@@ -129,7 +130,7 @@ impl Channel {
         self.flush();
     }
 
-    /// Sends what the socket takes. A broken connection shows at the next read.
+    /// Sends as much as the socket accepts. A broken connection is detected at the next read.
     pub(super) fn flush(&mut self) {
         while !self.unsent.is_empty() {
             match self.stream.write(&self.unsent) {
@@ -148,7 +149,7 @@ impl AsFd for Channel {
     }
 }
 
-/// Signals that end other processes. The guard treats them at most as a request.
+/// Signals that normally terminate a process. The guard treats them at most as a request.
 const STOPPING: [Signal; 4] = [
     Signal::SIGHUP,
     Signal::SIGINT,
@@ -162,7 +163,8 @@ pub(super) struct Wake {
 }
 
 impl Wake {
-    /// Replaces the default actions of the signals, for this thread, the only one.
+    /// Blocks the signals' default actions in the guard's only thread, and receives them through a
+    /// signalfd.
     pub(super) fn new() -> io::Result<Self> {
         let mut mask = SigSet::empty();
         STOPPING.into_iter().for_each(|signal| mask.add(signal));
@@ -186,11 +188,11 @@ impl Wake {
         asked
     }
 
-    /// Waits until `at`, for a signal, or for news on one of `others`. If one is marked true, also
-    /// waits until it is writable.
+    /// Waits until `at`, a signal, or one of `others` becoming readable, or writable if it is
+    /// marked true.
     ///
-    /// A guard that cannot wait cannot guard. It aborts, the postmaster ends with it, and the sidecar
-    /// empties the tree.
+    /// Aborts if waiting fails, as the guard cannot work then. The postmaster dies with it, and the
+    /// sidecar empties the tree.
     pub(super) fn wait(&self, at: Mono, others: &[(BorrowedFd<'_>, bool)]) {
         if self.arm(at).is_err() {
             std::process::abort();
@@ -213,7 +215,7 @@ impl Wake {
         }
     }
 
-    /// Setting the timer also clears what an earlier expiry left to be read.
+    /// Sets the timer, which also clears an unread earlier expiry.
     fn arm(&self, at: Mono) -> nix::Result<()> {
         // Zero would disarm the timer.
         let nanos = at.as_nanos().clamp(1, i64::MAX as u64);
@@ -249,7 +251,7 @@ mod tests {
         assert!(next < 1000, "some were dropped");
         assert!(!reader.is_closed());
         drop(sender);
-        // The rest of the bytes, then the end.
+        // Read the remaining bytes, then EOF.
         while !reader.is_closed() {
             reader.fill();
         }

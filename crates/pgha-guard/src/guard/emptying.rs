@@ -1,4 +1,4 @@
-//! Empties the tree, and proves that it is empty.
+//! Fencing: kills every process of the tree, and proves that it is empty.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,8 +14,8 @@ use crate::guard::programs::Releasing;
 use crate::message::{EmptyCause, EmptyReport, Event, PostmasterStatus, ReleaseNote};
 use crate::process::{self, LivingProcess};
 
-/// Bounds of the time until the next look, which grows with the wait. SIGCHLD alone is not enough: a process whose
-/// parent dies becomes a child of the guard without any signal.
+/// Bounds of the poll interval, which grows with the wait. SIGCHLD alone is not enough: a process
+/// whose parent dies becomes a child of the guard without any signal.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// SIGKILL takes milliseconds; a process that lives longer is reported.
@@ -41,10 +41,10 @@ impl Emptying {
 
     /// Sends SIGKILL to every process of the tree that has not got it yet.
     ///
-    /// Each process is killed before its children are listed. fork(2) fails in a process with SIGKILL
-    /// pending, so the list is final; and a killed parent reaps no more, so the process ids on the list
-    /// cannot have passed to others. Orphans become children of the guard, and the next round kills
-    /// them.
+    /// Each process is killed before its children are listed. fork(2) fails in a process with
+    /// SIGKILL pending, so the list is final; and a killed parent reaps no more, so the process ids
+    /// on the list cannot have passed to others. Orphans become children of the guard, and the next
+    /// round kills them.
     fn kill_round(&mut self, postmaster: Option<u32>, spared: Option<u32>) {
         let mut met: Vec<u32> = postmaster.into_iter().collect();
         let mut met_anybody = self.kill_down(&mut met);
@@ -58,7 +58,7 @@ impl Emptying {
         self.look_at = now + (now.since(self.fenced_at) / 4).clamp(PAUSE_MIN, PAUSE_MAX);
     }
 
-    /// Kills all of them again: a process id may have passed to a process that was never killed.
+    /// Kills every process again, since a pid may have been reused by one that was never killed.
     fn kill_anew(&mut self, postmaster: Option<u32>, spared: Option<u32>) {
         let fenced_at = self.fenced_at;
         let before = std::mem::take(&mut self.killed);
@@ -115,7 +115,7 @@ impl Guard {
         self.phase = Phase::Emptying(emptying);
     }
 
-    /// Reaps every child that has ended, and notes whether any is left.
+    /// Reaps every child that has exited, and records whether any is left.
     pub(super) fn notice_ends(&mut self) {
         loop {
             match reap() {
@@ -177,8 +177,8 @@ impl Guard {
             emptying.kill_anew(postmaster, spared);
             self.say(&event);
         }
-        // The last process takes a second to free a few gigabytes of buffers. A sidecar needs its end, as it goes on
-        // with the data directory; the next primary does not.
+        // The last process takes a second to free a few gigabytes of buffers. A sidecar has to wait
+        // for its exit to reuse the data directory; the next primary does not.
         if self.control.is_none()
             && process::descendants_are_exiting()
             && let Some((note, _)) = self.end_epoch(&report)
@@ -189,10 +189,10 @@ impl Guard {
 
     /// Whether the guard has no descendant left but the release program of an earlier epoch.
     ///
-    /// A process whose parent lives is a descendant of that parent; any other is a child of the guard.
-    /// So a guard without children has no descendants. If the release program is a child, the list of
-    /// children decides: while it is read it only grows at its end, as no thread but this one reaps a
-    /// child.
+    /// A process whose parent lives is a descendant of that parent; any other is a child of the
+    /// guard. So a guard without children has no descendants. If the release program is a child,
+    /// the list of children decides: while it is read it only grows at its end, as no thread but
+    /// this one reaps a child.
     fn is_tree_empty(&self) -> bool {
         let Some(releasing) = &self.releasing else {
             return self.childless;
@@ -240,8 +240,8 @@ enum Reaped {
     Ended(u32, PostmasterStatus),
 }
 
-/// Calls waitpid(2) itself: nix turns an end by a real-time signal into an error, and loses the process
-/// id.
+/// Calls waitpid(2) directly: nix turns termination by a real-time signal into an error, and loses
+/// the process id.
 #[allow(unsafe_code)]
 fn reap() -> Reaped {
     loop {

@@ -1,9 +1,9 @@
 //! The guard process.
 //!
-//! One thread runs one loop. It waits for the earliest of an order, a signal, a connection from a new
-//! sidecar and the next point in time, and then checks the deadline before anything else. So a guard that was frozen, or got
-//! the processor late, finds its lease over before it does anything else. It never waits for another process, neither the
-//! sidecar nor the release program, and it writes to no log.
+//! One thread runs one loop. It waits for a command, a signal, a connection from a new sidecar or
+//! its next timer, and then checks the deadline first. So a guard that was frozen or scheduled late
+//! notices an expired lease before it does anything else. It never waits for another process,
+//! neither the sidecar nor the release program, and it writes no log.
 
 mod channel;
 mod emptying;
@@ -35,12 +35,12 @@ use crate::message::{EmptyCause, Event, PrimaryEpoch, Refusal, ReleaseNote};
 use crate::tree::GuardLock;
 use crate::watchdog::Watchdog;
 
-/// Runs a guard until its tree is empty and no sidecar needs it any more. `args` are those after the
-/// word that selects the guard; [`crate::GuardOptions`] makes them.
+/// Runs a guard until its tree is empty and no sidecar needs it. `args` are the arguments after the
+/// guard's subcommand, as built by [`crate::GuardOptions`].
 ///
-/// Call this before anything else, from the main thread of a process that has started no other thread:
-/// the postmaster dies with the thread that started it, and the guard's memory is to stay small. `prepared` runs once
-/// the signals are blocked, so it may start a thread.
+/// Call this before anything else, from the main thread of a process that has started no other
+/// thread: the postmaster dies with the thread that started it, and the guard's memory is to stay
+/// small. `prepared` runs once the signals are blocked, so it may start a thread.
 pub fn guard_main(args: impl IntoIterator<Item = OsString>, prepared: fn()) -> ExitCode {
     let options = match Options::parse(args) {
         Ok(options) => options,
@@ -79,14 +79,13 @@ fn run(mut guard: Guard) -> ExitCode {
     }
 }
 
-/// Time between two stamps while no deadline applies: the sidecar does not judge the guard by them
-/// then.
+/// Heartbeat interval while no deadline applies, when the sidecar does not check the heartbeat.
 const STAMP_INTERVAL_IDLE: Duration = Duration::from_secs(10);
-/// Stamps of one lease time while a deadline applies.
+/// Heartbeats per lease period while a deadline applies.
 const STAMPS_PER_LEASE: u32 = 10;
-/// The longest time between two stamps, however long the lease is. Nothing wakes the guard when the
-/// lease is made shorter, and the sidecar judges the guard by the new lease at once. A third of any
-/// lease is more than this.
+/// The longest heartbeat interval, however long the lease is. Nothing wakes the guard when the
+/// lease is shortened, yet the sidecar checks it against the new lease immediately. This is less
+/// than a third of any lease.
 const STAMP_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 struct Guard {
@@ -108,13 +107,13 @@ struct Guard {
     suspended: Option<SuspendedTree>,
     releasing: Option<Releasing>,
     retiring: Option<Retiring>,
-    /// The highest epoch that any order carried.
+    /// The highest epoch seen in any command.
     seen: Epoch,
-    /// The highest epoch that a primary's tree here had when it ended.
+    /// The highest epoch in which a primary's tree has ended here.
     ended: Epoch,
-    /// The guard starts no tree any more.
+    /// The guard is exiting and starts no more trees.
     leaving: bool,
-    /// The last look found no child at all.
+    /// The last check found no children.
     childless: bool,
     /// Armed while a primary's tree may be there.
     watchdog: Option<Watchdog>,
@@ -124,7 +123,8 @@ struct Guard {
 /// The role of the tree.
 enum Role {
     Primary(Primary),
-    /// Also once the epoch of a primary's tree has ended, and while there is no tree: then the epoch is that of the last one.
+    /// Also used after a primary's epoch has ended, and while there is no tree; the epoch is then
+    /// that of the last tree.
     Standby(Epoch),
 }
 
@@ -148,7 +148,7 @@ impl Role {
 
 /// What the guard is doing between one start and the next.
 enum Phase {
-    /// The tree is empty. Until then the sidecar may take over the release of its epoch.
+    /// The tree is empty. The sidecar may take over the release of its epoch before `until`.
     AwaitingAck {
         note: ReleaseNote,
         until: Mono,
@@ -194,7 +194,7 @@ impl Guard {
         matches!(self.phase, Phase::Running)
     }
 
-    /// Whether the guard has nothing to guard, and either has to leave or has no sidecar.
+    /// Whether the guard has nothing to guard, and either has to exit or has no sidecar.
     fn is_done(&self) -> bool {
         let idle = matches!(self.phase, Phase::Idle) && self.releasing.is_none();
         idle && (self.leaving || self.control.is_none())
@@ -208,10 +208,10 @@ impl Guard {
         self.advance_releasing(now);
     }
 
-    /// Sets the stamp that shows that the guard runs.
+    /// Updates the heartbeat that shows that the guard is running.
     fn stamp(&mut self) {
         self.stamped_at = clock::now();
-        // Each time, as a sidecar that adopts the guard brings a new board.
+        // Repeat this every time, as a sidecar that adopts the guard brings a new board.
         self.board.mark_ended(self.ended);
         self.board.stamp_guard(self.stamped_at);
     }
@@ -255,7 +255,7 @@ impl Guard {
         }
     }
 
-    /// Suspends, resumes or empties the tree of a primary by the deadlines of its lease.
+    /// Fences a primary according to its lease deadlines: suspends, resumes or kills its tree.
     fn judge_deadline(&mut self) {
         if !self.is_running() {
             return;
@@ -263,7 +263,7 @@ impl Guard {
         let Role::Primary(primary) = &mut self.role else {
             return;
         };
-        // A deadline of another epoch says nothing about this tree: keep the last deadline of its own
+        // Another epoch's deadline does not apply to this tree, so keep the last one for its own
         // epoch.
         if let Some(deadline) = self.board.deadline()
             && deadline.epoch == primary.of.epoch
@@ -304,7 +304,8 @@ impl Guard {
         Ok(deadlines)
     }
 
-    /// Comes before PostgreSQL becomes the primary. A host that was to be watched, and is not, serves no writes.
+    /// Arms the watchdog before PostgreSQL becomes primary. A host whose configured watchdog is not
+    /// armed serves no writes.
     fn arm_watchdog(&mut self) -> Result<(), Refusal> {
         if let (Some(path), None) = (&self.options.watchdog, &self.watchdog) {
             let armed = Watchdog::arm(path);
@@ -317,8 +318,9 @@ impl Guard {
         Ok(())
     }
 
-    /// A tree that is being emptied gets no more time: if the kernel cannot end its processes, it has to be reset. The
-    /// deadline was judged before this, so a primary here has its lease or is suspended.
+    /// Feeds or stops the watchdog. It is not fed while the tree is being killed: if the kernel
+    /// cannot terminate the processes, the host has to be reset. The deadline has already been
+    /// checked, so a running primary holds its lease or is suspended.
     fn tend_watchdog(&mut self) {
         match (&self.phase, &self.role) {
             (Phase::Running, Role::Primary(_)) => {

@@ -1,4 +1,5 @@
-//! The orders of the sidecar. The guard either refuses an order and changes nothing, or carries it out.
+//! Handles the sidecar's commands. The guard either executes a command, or refuses it and changes
+//! nothing.
 
 use pgha_core::Epoch;
 use pgha_core::lease::TreeDeadlines;
@@ -29,8 +30,8 @@ impl Guard {
         }
     }
 
-    /// Without its sidecar a primary has no gate and no lease, so its tree is emptied at once. A
-    /// standby goes on until the next sidecar connects.
+    /// Without its sidecar a primary has no gate and no lease, so its tree is killed immediately. A
+    /// standby keeps running until the next sidecar connects.
     fn lose_sidecar(&mut self) {
         match (&self.phase, &self.role) {
             (Phase::Running, Role::Primary(_)) => {
@@ -65,7 +66,7 @@ impl Guard {
         }
     }
 
-    /// Refuses an order whose epoch is over: an order for a later epoch came before it. Otherwise notes the epoch.
+    /// Refuses a command if one for a later epoch came before it. Otherwise records the epoch.
     fn admit(&mut self, epoch: Epoch) -> Result<(), Refusal> {
         let seen = self.seen;
         if epoch < seen {
@@ -174,14 +175,14 @@ impl Guard {
             program: start.program.clone(),
             error: error.to_string(),
         })?;
-        // A sidecar that starts the next tree has seen the end of the last one, and left its release to
+        // A sidecar that starts the next tree has seen the last one exit, and left its release to
         // the guard.
         self.release_unacknowledged();
         self.lock = Some(lock);
         self.postmaster = Some(pid);
         self.started = (start.cwd.clone(), clock::now());
-        // The postmaster has to be reaped before the tree counts as empty, even if it ends in this very
-        // turn.
+        // The postmaster has to be reaped before the tree counts as empty, even if it exits in this
+        // same iteration.
         self.childless = false;
         self.role = role;
         self.phase = Phase::Running;

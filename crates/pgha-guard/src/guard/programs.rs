@@ -1,4 +1,5 @@
-//! The programs that the guard starts: the postmaster, and the one that releases an epoch when no sidecar does it.
+//! The guard's child processes: the postmaster, and the release program, which releases an epoch if
+//! no sidecar does.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -22,8 +23,8 @@ use crate::own_process::run_as_others;
 use crate::tree::GuardLock;
 use crate::{clock, process};
 
-/// Starts the postmaster. It inherits the lock, and so do all its children: the lock is free again when
-/// the last of them is gone, whatever happened to the guard.
+/// Starts the postmaster. It inherits the lock, and so do all its children: the lock is free again
+/// when the last of them is gone, whatever happened to the guard.
 #[allow(unsafe_code)]
 pub(super) fn spawn(start: &Start, lock: &GuardLock) -> io::Result<u32> {
     let log = open_log(start)?;
@@ -52,11 +53,12 @@ pub(super) fn spawn(start: &Start, lock: &GuardLock) -> io::Result<u32> {
     Ok(command.spawn()?.id())
 }
 
-/// The last layer: the kernel kills the postmaster when the guard's only thread ends. It does not kill
-/// the postmaster's children, which do not inherit `PR_SET_PDEATHSIG` (prctl(2)).
+/// The last line of defence: has the kernel kill the postmaster when the guard's only thread exits.
+/// This does not kill the postmaster's children, which do not inherit `PR_SET_PDEATHSIG`
+/// (prctl(2)).
 fn follow(guard: Pid) -> io::Result<()> {
     unblock_signals()?;
-    // PostgreSQL needs throughput, not to run soon after it wakes.
+    // PostgreSQL needs throughput, not low wake-up latency.
     let _ = run_as_others();
     prctl::set_pdeathsig(Signal::SIGKILL)?;
     if getppid() != guard {
@@ -66,13 +68,13 @@ fn follow(guard: Pid) -> io::Result<()> {
     Ok(())
 }
 
-/// The guard's signal mask is inherited, and no program expects its signals to be blocked.
+/// Clears the signal mask inherited from the guard, as children do not expect blocked signals.
 pub(super) fn unblock_signals() -> io::Result<()> {
     Ok(SigSet::empty().thread_set_mask()?)
 }
 
-/// Nothing else limits this log. At a start, a longer one is renamed, and replaces the one renamed
-/// before.
+/// The only limit on this log. A longer log is rotated at the next start, replacing the previously
+/// rotated one.
 const LOG_BYTES_MAX: u64 = 64 << 20;
 
 fn open_log(start: &Start) -> io::Result<File> {
@@ -94,7 +96,8 @@ fn open_log(start: &Start) -> io::Result<File> {
 }
 
 impl Guard {
-    /// Ignores a failure: if the postmaster has just ended, the guard notices its end.
+    /// Signals the postmaster, ignoring errors: if it has just exited, the guard notices that
+    /// anyway.
     pub(super) fn signal_postmaster(&mut self, signal: PostmasterSignal) {
         let signal = match signal {
             PostmasterSignal::Fast => Signal::SIGINT,
@@ -108,10 +111,10 @@ impl Guard {
     }
 }
 
-/// What a pipe takes without a reader (pipe(7)): the guard must never wait for a reader.
+/// The capacity of a pipe (pipe(7)). The guard must never wait for a reader.
 const NOTE_BYTES_MAX: usize = 64 << 10;
 
-/// The release program, running.
+/// A running release program.
 pub(super) struct Releasing {
     pid: u32,
     epoch: Epoch,
@@ -120,7 +123,8 @@ pub(super) struct Releasing {
 }
 
 impl Releasing {
-    /// The program's process id. The program is a child of the guard, but does not belong to the tree.
+    /// The program's process id. The program is a child of the guard, but does not belong to the
+    /// tree.
     pub(super) fn pid(&self) -> u32 {
         self.pid
     }
@@ -140,7 +144,7 @@ impl Releasing {
 }
 
 impl Guard {
-    /// The sidecar has the secret and makes the release itself.
+    /// Records that the sidecar has the secret and sends the release itself.
     pub(super) fn acknowledge(&mut self, acknowledged: Epoch) {
         if let Phase::AwaitingAck { note, .. } = &self.phase
             && note.epoch == acknowledged
@@ -149,7 +153,8 @@ impl Guard {
         }
     }
 
-    /// Runs the release program for an epoch whose release no sidecar has taken over, if there is one.
+    /// Runs the release program for an epoch whose release no sidecar has taken over, if there is
+    /// one.
     pub(super) fn release_unacknowledged(&mut self) {
         let phase = std::mem::replace(&mut self.phase, Phase::Idle);
         let Phase::AwaitingAck { note, .. } = phase else {
@@ -184,7 +189,7 @@ impl Guard {
         }
     }
 
-    /// The guard has no network code.
+    /// Spawns the release program, because the guard itself has no network code.
     #[allow(unsafe_code)]
     fn run_program(&self, note: &ReleaseNote) -> io::Result<u32> {
         let note = serde_json::to_vec(note)?;
@@ -207,10 +212,11 @@ impl Guard {
         Ok(child.id())
     }
 
-    /// A sidecar that stands still may have an acknowledgement of the old tree in a socket. When it
-    /// runs again it passes that on, as long as its gate is open by its clock (P1). So nothing is
-    /// released before the deadline of that tree, which comes after the gate's end. A sidecar that has
-    /// died passes nothing on, and the guard sees its end at once.
+    /// Releases the epoch if the sidecar has not taken that over in time. A stalled sidecar may
+    /// have a commit acknowledgement from the old tree in a socket, and forwards it on resuming if
+    /// its gate is still open by its clock (P1). So nothing is released before that tree's
+    /// deadline, which is after the gate closes. A dead sidecar forwards nothing, and the guard
+    /// sees its exit immediately.
     fn judge_ack(&mut self, now: Mono) {
         let deadline = self.board.deadline();
         let Phase::AwaitingAck { note, until } = &mut self.phase else {

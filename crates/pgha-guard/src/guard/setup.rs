@@ -1,4 +1,4 @@
-//! The guard's arguments, and what it does before it takes orders.
+//! The guard's arguments, and its setup before it accepts commands.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -29,7 +29,8 @@ pub(super) fn prepare(options: Options) -> Result<Guard, String> {
     let board = LeaseBoard::map(adopt(options.board_fd)?).map_err(|error| error.to_string())?;
     // If the sidecar has done this already, it fails with EPERM, which is no problem.
     let _ = setsid();
-    // The guard must keep no file system busy, and must not count as a process of the data directory.
+    // The guard must keep no file system busy, and must not count as a process of the data
+    // directory.
     chdir("/").map_err(|error| at("changing to /")(error.into()))?;
     tree::become_subreaper().map_err(at("becoming a subreaper"))?;
     let wake = Wake::new().map_err(at("taking over the signals"))?;
@@ -67,9 +68,9 @@ fn adopt(fd: RawFd) -> Result<OwnedFd, String> {
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// Keeps the pages that the guard touches in memory, so that a host that is short of memory does not
-/// make the guard late. If the limit (`RLIMIT_MEMLOCK`) is finite, future pages are left out: once the
-/// limit is used up, the guard could not allocate at all.
+/// Keeps the pages that the guard touches in memory, so that a host that is short of memory does
+/// not make the guard late. If the limit (`RLIMIT_MEMLOCK`) is finite, future pages are left out:
+/// once the limit is used up, the guard could not allocate at all.
 fn lock_memory() -> Result<(), String> {
     let on_fault = MlockAllFlags::from_bits_retain(libc::MCL_ONFAULT);
     let mut flags = MlockAllFlags::MCL_CURRENT | on_fault;
@@ -81,7 +82,8 @@ fn lock_memory() -> Result<(), String> {
     })
 }
 
-/// As [`crate::GuardOptions`] made them. They hold no secret, as every user of the host can read them.
+/// The arguments built by [`crate::GuardOptions`]. They hold no secret, as every user of the host
+/// can read them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Options {
     pub(super) control_fd: RawFd,

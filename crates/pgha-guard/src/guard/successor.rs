@@ -1,4 +1,4 @@
-//! What the guard does for the next sidecar: it lets that one take over a standby, or stops PostgreSQL for it.
+//! Serves the next sidecar: lets it take over a standby, or stops PostgreSQL for it.
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, Write};
@@ -24,13 +24,13 @@ const CALLERS_MAX: usize = 4;
 
 pub(super) struct SuccessorSocket {
     listener: UnixListener,
-    /// Kept open until the guard exits: a sidecar that asked the guard to leave waits for that.
+    /// Kept open until the guard exits, which a sidecar that asked it to retire waits for.
     callers: Vec<Channel>,
 }
 
 impl SuccessorSocket {
-    /// Writes `guard.pid` and listens at `guard.sock`. The guard holds its lock, so it may replace the
-    /// files of a dead guard.
+    /// Writes `guard.pid` and listens at `guard.sock`. The guard holds its lock, so it may replace
+    /// the files of a dead guard.
     pub(super) fn open(run_dir: &Path) -> io::Result<Self> {
         let path = take_over::path(run_dir);
         match fs::remove_file(&path) {
@@ -120,7 +120,7 @@ impl Guard {
     }
 }
 
-/// Times for a stop that the service manager asks for after the sidecar's death.
+/// Timeouts for a stop requested by the service manager after the sidecar's death.
 const BY_SIGNAL: Retire = Retire {
     fast: Duration::from_secs(20),
     immediate: Duration::from_secs(5),
@@ -144,7 +144,8 @@ impl Retiring {
 }
 
 impl Guard {
-    /// If the guard has a sidecar, the sidecar stops PostgreSQL. The guard never leaves a tree behind.
+    /// Retires on a stop signal, unless there is a sidecar to stop PostgreSQL. The guard never
+    /// leaves a tree behind.
     pub(super) fn notice_signals(&mut self) {
         if self.wake.stop_was_asked() && self.control.is_none() && self.retiring.is_none() {
             self.retire(BY_SIGNAL);
@@ -185,8 +186,8 @@ impl Guard {
         }
     }
 
-    /// Takes orders from `caller` from now on, or answers why not and returns the connection. A sidecar
-    /// that is refused makes the guard retire and starts PostgreSQL anew, so refuse in any doubt.
+    /// Accepts commands from `caller` from now on, or sends a refusal and returns the connection. A
+    /// refused sidecar retires the guard and restarts PostgreSQL, so refuse when in doubt.
     pub(super) fn be_adopted(&mut self, mut caller: Channel, order: &Adopt) -> Option<Channel> {
         match self.judge_adoption(&mut caller, order) {
             Ok((standby, board)) => {
@@ -232,7 +233,7 @@ impl Guard {
             return Err(Refusal::WatchdogChanged);
         }
         if order.epoch < self.seen {
-            // This sidecar has lost its store. The guard would refuse each of its orders as outdated.
+            // This sidecar has lost its store. The guard would refuse all its commands as stale.
             let (epoch, seen) = (order.epoch, self.seen);
             return Err(Refusal::Stale { epoch, seen });
         }
@@ -249,8 +250,8 @@ impl Guard {
         Ok((standby, board))
     }
 
-    /// A tree that was a primary's may have written what no other member has, even if it stood down
-    /// since.
+    /// The tree's epoch, if it was only ever a standby. A former primary may have written data that
+    /// no other member has, even if it has stood down since.
     fn epoch_of_standby(&self) -> Result<Epoch, Refusal> {
         match &self.role {
             Role::Primary(primary) => Err(Refusal::WasPrimary {

@@ -1,4 +1,5 @@
-//! Suspends the tree of a primary whose lease has lapsed, checks that it stays suspended, and resumes it.
+//! Suspends the tree of a primary whose lease has lapsed, checks that it stays suspended, and
+//! resumes it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,14 +14,15 @@ use crate::message::Event;
 use crate::stop::{self, Activity};
 use crate::{clock, process};
 
-/// The kernel reports neither a continued grandchild nor a renewed lease, so the guard polls for both.
+/// The kernel reports neither a continued grandchild nor a renewed lease, so the guard polls for
+/// both.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A tree whose processes were sent SIGSTOP.
 pub(super) struct SuspendedTree {
     state: Suspension,
-    /// Every process that was seen, and whether the guard stopped it. A stopped parent reaps no child, so the process
-    /// ids cannot pass to others.
+    /// Every process that was seen, and whether the guard stopped it. A stopped parent reaps no
+    /// child, so the process ids cannot pass to others.
     processes: BTreeMap<u32, bool>,
     poll_at: Mono,
 }
@@ -34,8 +36,8 @@ impl SuspendedTree {
         self.poll_at
     }
 
-    /// Stops each process before it lists its children. A fork that was under way may still complete, and the next
-    /// poll finds that child.
+    /// Stops each process before it lists its children. A fork that was under way may still
+    /// complete, and the next poll finds that child.
     fn poll(&mut self, spared: Option<u32>) {
         let began = clock::now();
         self.state.escaped = false;
@@ -58,7 +60,8 @@ impl SuspendedTree {
         self.poll_at = now + POLL_INTERVAL.max(now.since(began));
     }
 
-    /// Children that cannot be listed cannot be stopped.
+    /// Lists the children of `pid`. If that fails they cannot be stopped, so the tree counts as
+    /// escaped.
     fn children(&mut self, pid: u32) -> Vec<u32> {
         let children = process::children(pid);
         self.state.escaped |= children.is_err();
@@ -67,7 +70,7 @@ impl SuspendedTree {
 }
 
 impl Guard {
-    /// Stops every process of the tree that runs.
+    /// Stops every running process of the tree.
     pub(super) fn suspend(&mut self) {
         let spared = self.releasing.as_ref().map(Releasing::pid);
         let is_new = self.suspended.is_none();

@@ -16,16 +16,16 @@ use crate::message::{Event, Refusal, RunningStandby};
 use crate::process::PidFd;
 use crate::take_over::{self, CallError, Knock};
 
-/// A guard answers within milliseconds. A sidecar must not go on with a guard that stands still.
+/// A guard answers within milliseconds, and a sidecar must not adopt a stalled one.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// Why no guard was taken over. A guard that lives has to be retired then ([`crate::take_over`]).
+/// Why no guard was adopted. A live guard then has to be retired ([`crate::take_over`]).
 #[derive(Debug, thiserror::Error)]
 pub enum AdoptError {
-    /// The guard's socket cannot be used, or no lease board be passed on.
+    /// The guard's socket is unusable, or the lease board cannot be sent.
     #[error(transparent)]
     Call(#[from] CallError),
-    /// The guard closed the connection, as release 0.1.0 does after a question that it does not know.
+    /// The guard closed the connection, as release 0.1.0 does after an unknown request.
     #[error("the guard does not know how to change its sidecar")]
     Hung,
     /// There is no guard.
@@ -39,21 +39,22 @@ pub enum AdoptError {
     Silent,
 }
 
-/// A guard that takes its orders from this process, and the standby that it runs. To the guard,
-/// dropping this is the death of its sidecar: the standby goes on until the next sidecar comes.
+/// A guard that now accepts commands from this process, and the standby that it runs. The guard
+/// treats dropping this as the death of its sidecar: the standby keeps running until the next
+/// sidecar connects.
 pub struct Adopted {
-    /// What runs there.
+    /// The running standby.
     pub standby: RunningStandby,
     pub(super) guard: u32,
     pub(super) held: PidFd,
     pub(super) control: UnixStream,
-    /// Bytes that the guard has sent since.
+    /// Bytes that the guard sent after its reply.
     pub(super) frames: FrameReader,
     pub(super) board: LeaseBoard,
 }
 
-/// Takes over the guard at the socket of `options`, if it runs the standby of that data directory and
-/// has no sidecar. `epoch` is the highest epoch that this member has adopted.
+/// Takes over the guard at the socket of `options`, if it runs the standby of that data directory
+/// and has no sidecar. `epoch` is the highest epoch that this member has adopted.
 pub fn adopt(options: &GuardOptions, epoch: Epoch) -> Result<Adopted, AdoptError> {
     let Some((stream, guard)) = take_over::knock(&options.run_dir)? else {
         return Err(AdoptError::NoGuard);
@@ -84,12 +85,12 @@ pub fn adopt(options: &GuardOptions, epoch: Epoch) -> Result<Adopted, AdoptError
             })
         }
         Event::Refused { why, .. } => Err(AdoptError::Refused(why)),
-        // Any other event does not answer the question.
+        // No other event is a valid reply.
         _ => Err(AdoptError::Hung),
     }
 }
 
-/// Passes the board's descriptor along with the first bytes.
+/// Sends the request, with the board's descriptor attached to the first bytes.
 fn ask(mut stream: &UnixStream, knock: &Knock, board: &LeaseBoard) -> io::Result<()> {
     stream.set_write_timeout(Some(ANSWER_MAX))?;
     let frame = frame::encode(knock)?;

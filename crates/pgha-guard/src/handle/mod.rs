@@ -30,7 +30,7 @@ use crate::watchdog::stop_watchdog;
 pub use adopt::{AdoptError, Adopted, adopt};
 pub use spawn::{GuardOptions, SpawnError};
 
-/// An order did not reach the guard.
+/// A command did not reach the guard.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the guard {pid} takes no orders: {error}; await GuardGone, or kill and empty it once it stalls"
@@ -42,15 +42,15 @@ pub struct SendError {
 
 /// A running guard.
 ///
-/// To the guard, dropping the handle is the death of its sidecar: it empties the tree of a primary and
-/// releases the epoch, and lets a standby go on.
+/// The guard treats dropping the handle as the death of its sidecar: it kills a primary's tree and
+/// releases the epoch, but lets a standby keep running.
 pub struct GuardHandle {
     pid: u32,
     /// Set if an earlier sidecar has started the guard.
     held: Option<Arc<PidFd>>,
     board: LeaseBoard,
     control: UnixStream,
-    /// Keeps the bytes of two orders from mixing.
+    /// Keeps the bytes of two commands from interleaving.
     sending: Mutex<()>,
     state: Arc<Mutex<State>>,
     scope: Scope,
@@ -58,9 +58,9 @@ pub struct GuardHandle {
 }
 
 impl GuardHandle {
-    /// Starts a guard in a session of its own, so that neither this process's death nor a terminal's
-    /// Ctrl-C ends it. A thread of the handle calls `on_event` with each event, in order; the last one
-    /// is [`Event::GuardGone`].
+    /// Starts a guard in its own session, so that it survives this process's death and a terminal's
+    /// Ctrl-C. A dedicated thread calls `on_event` with each event in sequence; the last is
+    /// [`Event::GuardGone`].
     pub fn spawn(
         options: &GuardOptions,
         on_event: impl Fn(Event) + Send + 'static,
@@ -78,8 +78,8 @@ impl GuardHandle {
         Self::listen(process, (control, frames), board, options, on_event).map_err(failed)
     }
 
-    /// A handle to a guard that an earlier sidecar started, and that now takes its orders from this
-    /// one. `on_event` as for [`Self::spawn`].
+    /// Creates a handle to a guard adopted from an earlier sidecar. `on_event` is as for
+    /// [`Self::spawn`].
     pub fn of(
         adopted: Adopted,
         options: &GuardOptions,
@@ -137,7 +137,7 @@ impl GuardHandle {
         &self.board
     }
 
-    /// Sends an order, without waiting. The answer is an event.
+    /// Sends a command without blocking. The reply arrives as an event.
     pub fn send(&self, order: &GuardCommand) -> Result<(), SendError> {
         let failed = |error| SendError {
             pid: self.pid,
@@ -151,15 +151,15 @@ impl GuardHandle {
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
         let sent = send(self.control.as_raw_fd(), &frame, flags).map_err(|e| failed(e.into()))?;
         if sent < frame.len() {
-            // The guard would read the rest as another order, so close the connection for orders.
+            // The guard would read the rest as another command, so close the connection.
             let _ = self.control.shutdown(Shutdown::Both);
             return Err(failed(io::ErrorKind::WouldBlock.into()));
         }
         Ok(())
     }
 
-    /// The state of the guard at this moment. If it is doubtful, call this again when the answer says
-    /// so: only the second look finds a stall.
+    /// The guard's current health. If it is suspect, call this again at the time returned: only the
+    /// second check reports a stall.
     pub fn health(&self, now: Mono) -> Health {
         let mut state = self.state.lock();
         let Some(since) = state.deadline_since.or(state.asked_since) else {
@@ -173,12 +173,13 @@ impl GuardHandle {
     /// Kills the guard, and then whatever is left of its tree. For a guard that stalls or is gone.
     pub fn kill_and_empty(&self, deadline: Mono) -> Result<EmptyProof, TreeError> {
         if let Some(held) = &self.held {
-            // If this does not kill the guard, `tree::empty` finds it by the lock, which it has open.
+            // If this does not kill the guard, `tree::empty` finds it by the lock, which it has
+            // open.
             let _ = held.kill();
         } else {
             let state = self.state.lock();
             if !state.reaped {
-                // The listener cannot reap a guard that has just ended before this lock is free.
+                // While this lock is held, the listener cannot reap a guard that has just exited.
                 let _ = kill(process::raw(self.pid), Signal::SIGKILL);
             }
         }
@@ -194,8 +195,8 @@ impl GuardHandle {
 
 impl Drop for GuardHandle {
     fn drop(&mut self) {
-        // The listener has a copy of the socket. It would keep the connection open, and the guard would
-        // not notice that its sidecar is gone.
+        // The listener has a copy of the socket. It would keep the connection open, and the guard
+        // would not notice that its sidecar is gone.
         let _ = self.control.shutdown(Shutdown::Both);
     }
 }
@@ -206,20 +207,20 @@ struct State {
     reaped: bool,
     /// Since when the guard runs a tree under a deadline.
     deadline_since: Option<Mono>,
-    /// Since when the guard has been asked to hold a tree that runs already, without an answer.
+    /// When the guard was asked to assume a running tree, if it has not answered yet.
     asked_since: Option<Mono>,
     doubt: Doubt,
 }
 
 impl State {
-    /// Notes that nothing depends on the guard any more.
+    /// Records that nothing depends on the guard any more.
     fn ask_nothing(&mut self) {
         self.deadline_since = None;
         self.asked_since = None;
     }
 }
 
-/// How the guard's end is seen.
+/// How the guard's exit is detected.
 enum Process {
     /// This process has started the guard.
     Child(Child),
@@ -244,8 +245,8 @@ impl Listener {
 
     fn run(mut self, on_event: &dyn Fn(Event)) {
         let broken = self.read_events(on_event).err();
-        // A guard that sends nonsense takes no orders either. To the guard, this is the death of its
-        // sidecar.
+        // Stop sending commands to a guard that sends invalid data. The guard treats this as the
+        // death of its sidecar.
         let _ = self.control.shutdown(Shutdown::Both);
         let status = self.await_end();
         self.state.lock().ask_nothing();
@@ -298,8 +299,8 @@ impl Listener {
         }
     }
 
-    /// Waits for the guard's end without reaping it, then reaps it under the lock: until then the
-    /// process id is still the guard's.
+    /// Waits for the guard to exit, then reaps it under the lock. Until then, its process id cannot
+    /// be reused.
     fn await_end(&mut self) -> io::Result<String> {
         let child = match &mut self.process {
             Process::Child(child) => child,

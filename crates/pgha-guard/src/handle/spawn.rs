@@ -51,8 +51,9 @@ pub(super) fn start(
 /// Below the usual limit of 1,024 open files.
 const HIGH_DESCRIPTOR: RawFd = 1000;
 
-/// A copy of the connection to the guard that ends first when the sidecar dies, so that the guard fences at once. Linux
-/// releases a dead process's files from the highest number down, and takes 15 ms for an inotify watch.
+/// Duplicates the guard connection to a descriptor that closes first when the sidecar dies, so that
+/// the guard fences immediately. Linux closes a dead process's files from the highest number down,
+/// and takes 15 ms for an inotify watch.
 #[allow(unsafe_code)]
 pub(super) fn closed_first(control: &UnixStream) -> io::Result<UnixStream> {
     let copy = fcntl(control, FcntlArg::F_DUPFD_CLOEXEC(HIGH_DESCRIPTOR))?;
@@ -63,8 +64,8 @@ pub(super) fn closed_first(control: &UnixStream) -> io::Result<UnixStream> {
 const ACK_WAIT_DEFAULT: Duration = Duration::from_millis(50);
 const RELEASE_WITHIN_DEFAULT: Duration = Duration::from_secs(5);
 
-/// The program that runs as `running`, even after an upgrade has put another file in its place: sidecar
-/// and guard speak to each other, and have to be of one version.
+/// A path to the running binary, even if an upgrade has replaced its file. The sidecar and the
+/// guard that it starts have to be the same version.
 fn still_there(running: PathBuf) -> PathBuf {
     if running.exists() {
         running
@@ -76,9 +77,9 @@ fn still_there(running: PathBuf) -> PathBuf {
 /// How to start a guard.
 #[derive(Clone, Debug)]
 pub struct GuardOptions {
-    /// The program whose `main` calls [`crate::guard_main`].
+    /// The binary whose `main` calls [`crate::guard_main`].
     pub program: PathBuf,
-    /// The arguments that make `main` call it.
+    /// The arguments that make the binary run as a guard.
     pub leading_args: Vec<OsString>,
     /// The program that releases an epoch when no sidecar is left to do it. It gets the argument
     /// `release`, and a [`crate::ReleaseNote`] on its standard input.
@@ -89,8 +90,8 @@ pub struct GuardOptions {
     pub data_dir: PathBuf,
     /// The lock beside the data directory.
     pub lock_path: PathBuf,
-    /// How long a guard at least waits for [`Ack`](crate::GuardCommand::Ack) from a sidecar that lives before
-    /// it runs the release program. The deadline of the tree has to have passed as well.
+    /// The minimum time that a guard waits for a live sidecar's [`Ack`](crate::GuardCommand::Ack)
+    /// before it runs the release program. The tree's deadline must have passed as well.
     pub ack_wait: Duration,
     /// How long the release program may take.
     pub release_within: Duration,
@@ -99,7 +100,8 @@ pub struct GuardOptions {
 }
 
 impl GuardOptions {
-    /// Runs this program as `guard` and as `release`, with the lock beside the data directory.
+    /// Options that run the current binary as `guard` and as `release`, with the lock beside the
+    /// data directory.
     pub fn new(run_dir: &Path, data_dir: &Path) -> io::Result<Self> {
         let program = still_there(std::env::current_exe()?);
         Ok(Self {

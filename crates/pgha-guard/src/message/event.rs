@@ -1,4 +1,4 @@
-//! What the guard reports, and why it refuses an order.
+//! The guard's events, and its reasons for refusing a command.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -13,49 +13,49 @@ use crate::process::LivingProcess;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Event {
-    /// From now on the guard takes its orders from this sidecar; it runs a standby.
+    /// The guard, which runs a standby, now accepts commands from this sidecar.
     Adopted(RunningStandby),
     /// From now on the running tree is that of this epoch's primary.
     Assumed {
-        /// The epoch of the order.
+        /// The command's epoch.
         epoch: Epoch,
     },
     /// Nothing of the tree is left.
     Empty(EmptyReport),
     /// The guard itself is gone. [`crate::GuardHandle`] reports this, as the last event.
     GuardGone {
-        /// How it ended, in words.
+        /// A description of how the guard exited.
         status: String,
     },
     /// The postmaster is gone; the guard is killing what it left behind.
     PostmasterExited {
         /// The postmaster.
         pid: u32,
-        /// How it ended.
+        /// How it exited.
         status: PostmasterStatus,
         /// When the guard saw it.
         at: Mono,
     },
-    /// The guard listens to orders.
+    /// The guard is ready for commands.
     Ready {
         /// The guard.
         pid: u32,
         /// Whether its pages stay in memory; if not, why.
         memory_lock: Result<(), String>,
     },
-    /// An order was not carried out.
+    /// A command was not executed.
     Refused {
-        /// The order's name.
+        /// The command's name.
         order: String,
-        /// Why not.
+        /// The reason for the refusal.
         #[serde(deserialize_with = "Refusal::of_any_version")]
         why: Refusal,
     },
-    /// The release program has ended. The guard ran it because no sidecar took over the release.
+    /// The release program has exited. The guard ran it because no sidecar took over the release.
     ReleaseFinished {
         /// The released epoch.
         epoch: Epoch,
-        /// What became of it.
+        /// The outcome of the release.
         outcome: ReleaseOutcome,
     },
     /// The lease is held again, and the suspended tree was continued.
@@ -69,7 +69,7 @@ pub enum Event {
     Started {
         /// The postmaster.
         pid: u32,
-        /// The epoch of the order.
+        /// The command's epoch.
         epoch: Epoch,
         /// Whether it runs under a deadline.
         primary: bool,
@@ -92,19 +92,20 @@ pub enum Event {
         /// The epoch of the lease.
         epoch: Epoch,
     },
-    /// The guard sent a message that this version does not know. [`crate::GuardHandle`] reports this.
+    /// The guard sent a message that this version does not know. [`crate::GuardHandle`] reports
+    /// this.
     Unread {
         /// The message's name.
         name: String,
     },
 }
 
-/// A standby that goes on under another sidecar.
+/// A standby that keeps running under another sidecar.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningStandby {
     /// The postmaster.
     pub pid: u32,
-    /// The epoch in which its start was ordered.
+    /// The epoch of its start command.
     pub epoch: Epoch,
     /// When it was started.
     pub since: Mono,
@@ -112,17 +113,17 @@ pub struct RunningStandby {
     pub version: String,
 }
 
-/// How a postmaster ended.
+/// How a postmaster exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PostmasterStatus {
-    /// By itself, with this exit code.
+    /// Exited with this code.
     Exited(i32),
-    /// By this signal.
+    /// Killed by this signal.
     Killed(i32),
 }
 
-/// What became of a release program.
+/// The outcome of running the release program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReleaseOutcome {
@@ -134,7 +135,7 @@ pub enum ReleaseOutcome {
     TimedOut,
 }
 
-/// Why an order is refused.
+/// Why a command is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
@@ -156,7 +157,7 @@ pub enum Refusal {
     /// The guard's files could not be made.
     #[error("{0}")]
     Files(String),
-    /// The guard has been ordered to exit.
+    /// The guard has been asked to exit.
     #[error("the guard is leaving; start another one")]
     Leaving,
     /// The board has no deadline for the epoch, or the deadline has passed.
@@ -165,56 +166,56 @@ pub enum Refusal {
          it is {now:?}; renew the lease first"
     )]
     LeaseNotHeld {
-        /// The order's epoch.
+        /// The command's epoch.
         epoch: Epoch,
         /// The board's epoch.
         board_epoch: Epoch,
         /// The board's deadline.
         board_kill_at: Mono,
-        /// When the guard looked.
+        /// When the guard checked.
         now: Mono,
     },
     /// The lock beside the data directory is taken.
     #[error("{0}")]
     Locked(String),
-    /// No lease board came with the order, or one that cannot be used.
+    /// The command came without a usable lease board.
     #[error("{0}")]
     NoBoard(String),
     /// No postmaster runs.
     #[error("no postmaster runs")]
     NotRunning,
-    /// The tree is not the primary's of that epoch.
+    /// The tree is not that epoch's primary.
     #[error("no tree of a primary of epoch {epoch}")]
     NotThatPrimary {
-        /// The order's epoch.
+        /// The command's epoch.
         epoch: Epoch,
     },
     /// A reason that this version does not know.
     #[error("a reason of another version: {0}")]
     Other(String),
-    /// The sidecar that gives the guard its orders still lives.
+    /// The guard's current sidecar is still alive.
     #[error("another sidecar has the guard: stop that one")]
     SidecarLives,
-    /// The program could not be started.
+    /// The binary could not be started.
     #[error("{program} cannot be started: {error}")]
     Spawn {
-        /// The program.
+        /// The binary.
         program: PathBuf,
         /// The operating system's error.
         error: String,
     },
-    /// The order's epoch is over.
+    /// The command's epoch is over.
     #[error("epoch {epoch} is over, epoch {seen} has been seen")]
     Stale {
-        /// The order's epoch.
+        /// The command's epoch.
         epoch: Epoch,
-        /// The highest epoch that any order carried.
+        /// The highest epoch seen in any command.
         seen: Epoch,
     },
-    /// The guard cannot leave yet.
+    /// The guard cannot exit yet.
     #[error("the tree is not empty; order Empty and wait")]
     TreeNotEmpty,
-    /// The guard does not know the order, or not in this form.
+    /// The guard does not know the command, or not in this form.
     #[error("the guard is of version {version} and does not know this order")]
     Unknown {
         /// The guard's version.
@@ -223,7 +224,7 @@ pub enum Refusal {
     /// A tree of this epoch has ended: each start as primary needs an epoch of its own.
     #[error("epoch {epoch} has ended here; a primary needs an epoch of its own at each start")]
     Used {
-        /// The order's epoch.
+        /// The command's epoch.
         epoch: Epoch,
     },
     /// The host's watchdog device cannot be armed, and no primary runs without it.
@@ -237,7 +238,7 @@ pub enum Refusal {
     /// The guard has another watchdog device, or none.
     #[error("another watchdog.device is set by now")]
     WatchdogChanged,
-    /// The tree is, or was, the primary's of this epoch.
+    /// The tree is, or was, this epoch's primary.
     #[error("PostgreSQL is, or was, the primary of epoch {epoch}")]
     WasPrimary {
         /// The epoch.
@@ -259,9 +260,9 @@ impl Refusal {
 pub struct EmptyReport {
     /// The epoch of the tree: the primary's, or the epoch that a standby's member had adopted.
     pub epoch: Epoch,
-    /// The epoch's secret if the tree was the primary's. With it the sidecar releases the epoch, and
-    /// answers [`Ack`](super::GuardCommand::Ack) at once. Without that answer the guard runs the release
-    /// program.
+    /// The epoch's secret if the tree was the primary's. With it the sidecar releases the epoch,
+    /// and answers [`Ack`](super::GuardCommand::Ack) at once. Without that answer the guard runs
+    /// the release program.
     pub secret: Option<Secret>,
     /// Why the tree was emptied.
     #[serde(deserialize_with = "EmptyCause::of_any_version")]
@@ -282,11 +283,11 @@ pub enum EmptyCause {
     Deadline,
     /// A process of the suspended tree did not stop, or was continued from outside.
     Escaped,
-    /// The sidecar ordered it.
+    /// The sidecar requested it.
     Ordered,
-    /// A cause that this version does not know: the tree is empty all the same.
+    /// A cause that this version does not know. The tree is empty regardless.
     Other,
-    /// The postmaster ended, by itself, by a signal or by an ordered stop.
+    /// The postmaster exited: on its own, by a signal or on a requested stop.
     PostmasterExited,
     /// Another sidecar retired the guard, and PostgreSQL did not stop in the given time.
     Retired,
@@ -300,7 +301,7 @@ impl EmptyCause {
         Ok(Self::deserialize(&given).unwrap_or(Self::Other))
     }
 
-    /// The cause's word in releases, the journal and `history`.
+    /// The cause's name in releases, the journal and `history`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Deadline => "deadline",
@@ -322,16 +323,16 @@ impl fmt::Display for EmptyCause {
 
 const SECRET_BYTES: usize = 32;
 
-/// The holder draws a secret for each epoch, and its guard keeps it. The renewals carry its hash. The
-/// secret itself proves that no process of the guard's tree can run any more.
+/// An epoch's secret, generated by the lease holder and kept by its guard. Renewals carry its hash.
+/// Revealing the secret proves that no process of the guard's tree can run any more.
 ///
-/// Never printed: `Debug` hides it. As text, in orders and in the release note, it is hexadecimal.
+/// Never printed: `Debug` hides it. It is hexadecimal in commands and in the release note.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Secret([u8; SECRET_BYTES]);
 
 impl Secret {
-    /// The secret made of these bytes, drawn from the operating system's random source.
+    /// Creates a secret from bytes of the operating system's random source.
     pub const fn new(bytes: [u8; SECRET_BYTES]) -> Self {
         Self(bytes)
     }

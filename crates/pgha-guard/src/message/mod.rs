@@ -1,5 +1,4 @@
-//! The messages between sidecar and guard, orders one way and events the other, and the guard's note to
-//! the release program.
+//! The sidecar's commands, the guard's events, and the guard's input to the release program.
 
 mod event;
 mod order;

@@ -1,4 +1,4 @@
-//! The orders of the sidecar, and the content of an epoch's release.
+//! The sidecar's commands, and the contents of an epoch's release.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 use crate::message::EmptyCause;
 use crate::message::event::Secret;
 
-/// An order of the sidecar. The guard refuses an order below the highest epoch that it has seen.
+/// A command from the sidecar. The guard refuses commands below the highest epoch that it has seen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GuardCommand {
-    /// The running standby is about to be promoted for this epoch, or the running primary goes on under
-    /// it. Order the promotion only after the guard has answered [`Assumed`](super::Event::Assumed):
-    /// only from then on does the board's deadline apply.
+    /// The running standby is about to be promoted for this epoch, or the running primary continues
+    /// under it. Promote only after the guard has answered [`Assumed`](super::Event::Assumed): only
+    /// then does the board's deadline apply.
     Assume(PrimaryEpoch),
     /// The sidecar has the secret of this epoch and makes the release itself.
     Ack {
@@ -29,7 +29,7 @@ pub enum GuardCommand {
     },
     /// Exit once the tree is empty and its epoch is released.
     Quit,
-    /// The members changed: the release of the current epoch goes there from now on.
+    /// The members have changed: send the current epoch's release to this route from now on.
     Route {
         /// The current epoch.
         epoch: Epoch,
@@ -40,11 +40,11 @@ pub enum GuardCommand {
     Signal {
         /// The epoch that the sidecar acts for.
         epoch: Epoch,
-        /// Which one.
+        /// The signal to send.
         signal: PostmasterSignal,
     },
-    /// The promotion that an `Assume` announced was never ordered. The tree is a standby's again, and
-    /// no deadline applies. The guard drops the epoch's secret, so the epoch ends by time alone.
+    /// The promotion announced by `Assume` was never requested. The tree is a standby again, and no
+    /// deadline applies. The guard drops the epoch's secret, so the lease can only expire.
     StandDown {
         /// The epoch that was assumed.
         epoch: Epoch,
@@ -54,7 +54,7 @@ pub enum GuardCommand {
 }
 
 impl GuardCommand {
-    /// The order's name, as [`Refused`](super::Event::Refused) gives it.
+    /// The command's name, as used in [`Refused`](super::Event::Refused).
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Ack { .. } => "ack",
@@ -83,7 +83,7 @@ pub struct PrimaryEpoch {
 /// How to start a postmaster. Paths are absolute: the guard works from the root directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Start {
-    /// The `postgres` program.
+    /// The `postgres` binary.
     pub program: PathBuf,
     /// Its arguments.
     pub args: Vec<String>,
@@ -93,11 +93,11 @@ pub struct Start {
     pub cwd: PathBuf,
     /// The file for standard output and error. It is appended to, and created with mode 0600.
     pub log_path: PathBuf,
-    /// What it starts as.
+    /// The role in which it starts.
     pub role: StartRole,
 }
 
-/// What a postmaster starts as.
+/// The role in which a postmaster starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StartRole {
@@ -123,13 +123,13 @@ impl StartRole {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PostmasterSignal {
-    /// SIGINT: sessions are ended, then a checkpoint.
+    /// SIGINT: terminates sessions, then checkpoints.
     Fast,
     /// SIGQUIT: no checkpoint; crash recovery at the next start.
     Immediate,
     /// SIGHUP: read the configuration again.
     Reload,
-    /// SIGTERM: waits for the sessions to end by themselves.
+    /// SIGTERM: waits for the sessions to disconnect.
     Smart,
 }
 
@@ -155,8 +155,8 @@ pub struct ReleaseRoute {
     pub peers: Vec<Peer>,
 }
 
-/// The input of `pgha release`. It comes on standard input, never in arguments or environment, which
-/// other users of the host can see.
+/// The input of `pgha release`. It comes on standard input, never in arguments or environment,
+/// which other users of the host can see.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseNote {
     /// Whose epoch it was, and where the release goes.
@@ -166,9 +166,9 @@ pub struct ReleaseNote {
     pub epoch: Epoch,
     /// Proof that no process of the tree can run any more.
     pub secret: Secret,
-    /// From the sight of the cause until SIGKILL had been sent to every process of the tree.
+    /// Time from detecting the cause until SIGKILL had been sent to every process of the tree.
     pub seen_to_fenced_us: u64,
-    /// From the sight of the cause until no process of the tree could run.
+    /// Time from detecting the cause until no process of the tree could run.
     pub seen_to_empty_us: u64,
     /// Why the tree was emptied.
     #[serde(deserialize_with = "EmptyCause::of_any_version")]

@@ -9,14 +9,14 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use super::Scope;
 use crate::process::{self, LivingProcess};
 
-/// A file's identity, whatever path leads to it.
+/// A file's identity, independent of its path.
 type Inode = (u64, u64);
 
-/// The programs of PostgreSQL's server. Other programs whose working directory is the data directory,
-/// such as an administrator's shell, do not belong to the tree.
+/// PostgreSQL's server binaries. Other processes in the data directory, such as an administrator's
+/// shell, do not belong to the tree.
 const SERVER_PROGRAMS: [&str; 2] = ["postgres", "postmaster"];
 
-/// The marks of the tree's processes, collected once for each look.
+/// The inodes that identify the tree's processes, read once per scan.
 struct Marks {
     data_dir: Option<Inode>,
     lock: Option<Inode>,
@@ -60,7 +60,7 @@ fn is_server(pid: u32) -> bool {
         return false;
     };
     let name = program.file_name().unwrap_or_default().to_string_lossy();
-    // If an upgrade replaced the file below a running server, the kernel adds this mark to its name.
+    // The kernel appends this suffix if an upgrade replaced a running server's binary.
     let name = name.strip_suffix(" (deleted)").unwrap_or(&name);
     SERVER_PROGRAMS.contains(&name)
 }
@@ -74,7 +74,7 @@ pub(super) fn members(scope: &Scope) -> io::Result<Vec<LivingProcess>> {
     Ok(members.collect())
 }
 
-/// Whether this process belongs to the tree at this moment.
+/// Whether `pid` currently belongs to the tree.
 pub(super) fn is_member(scope: &Scope, pid: u32) -> bool {
     !is_spared(scope, pid) && Marks::of(scope).fit(pid)
 }
@@ -83,12 +83,12 @@ fn is_spared(scope: &Scope, pid: u32) -> bool {
     pid == std::process::id() || scope.spared.contains(&pid)
 }
 
-/// Reaps PostgreSQL's processes that this process had adopted and that have died. Returns false while
-/// one is still ending: it has closed its files, and so is no member any more. If a postmaster stays a
-/// zombie, the next one does not start, because it finds the process id in `postmaster.pid` in use.
+/// Reaps dead PostgreSQL processes that were reparented to this process. Returns false while one is
+/// still exiting: it has closed its files, so it no longer counts as part of the tree. A zombie
+/// postmaster would keep the next one from starting, which finds the id in `postmaster.pid` in use.
 ///
-/// Adopted processes are in the session of their guard or in one of their own. Processes that this one
-/// starts and waits for itself are in its own session.
+/// Adopted processes are in the session of their guard or in one of their own. Processes that this
+/// one starts and waits for itself are in its own session.
 pub(super) fn reap_adopted() -> bool {
     let me = std::process::id();
     let Some(session) = process::stat(me).map(|stat| stat.session) else {
@@ -132,8 +132,8 @@ mod tests {
     fn a_server_program_in_the_data_directory_is_killed() {
         let dir = tempfile::tempdir().expect("made");
         let program = dir.path().join("postgres");
-        // Copy it with another program: this process cannot run a file that a fork of it has open for
-        // writing.
+        // Copy it with another program: this process cannot run a file that a fork of it has open
+        // for writing.
         let copied = Command::new("cp").arg("/bin/sleep").arg(&program).status();
         assert!(copied.expect("cp").success());
         let mut server = Command::new(&program);

@@ -1,4 +1,4 @@
-//! The next sidecar takes the guard of a standby over, and PostgreSQL goes on.
+//! The next sidecar adopts a standby's guard while PostgreSQL keeps running.
 
 use std::io::Read;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -76,7 +76,7 @@ fn its_end_is_seen_by_a_sidecar_that_is_not_its_parent() {
     next.wish(&Wish::Respawn);
     let mut next = next.await_ready();
     next.start(world.shell(SCRIPT, standby(4)));
-    // One that stands still is killed all the same.
+    // A stalled guard is killed too.
     next.kill();
     let mut last = world.sidecar();
     last.adopt(4).expect("adopted");
@@ -119,7 +119,7 @@ fn a_primary_is_not_adopted() {
     assert_eq!(world.living(), [0; 0]);
 }
 
-/// As release 0.1.0 does to every question that it does not know.
+/// Release 0.1.0 hangs up on every unknown request.
 #[test]
 fn a_guard_that_hangs_up_is_found_out_at_once() {
     let world = World::new();
@@ -136,7 +136,7 @@ fn a_guard_that_hangs_up_is_found_out_at_once() {
     guard.join().expect("no panic");
 }
 
-/// What a later version may ask is refused with a word, and the same connection goes on.
+/// A request from a later version gets a refusal, and the connection stays usable.
 #[test]
 fn a_question_of_another_version_is_answered() {
     let world = World::new();

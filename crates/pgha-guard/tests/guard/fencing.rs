@@ -1,5 +1,5 @@
-//! The tree is emptied, whole, in time, and the report tells the truth. The watchdog device is armed before there is a primary,
-//! and stopped only once nothing is left of it; here a pipe takes its place.
+//! Fencing: the whole tree is killed in time, and the report is accurate. The watchdog, here a
+//! pipe, is armed before a primary starts and stopped only once its tree is empty.
 
 use std::fs::{File, OpenOptions};
 use std::io::Read;
@@ -24,7 +24,8 @@ fn empty_at(report: &EmptyReport) -> Mono {
     report.seen_at + Duration::from_micros(report.seen_to_empty_us)
 }
 
-/// No process was alive after the guard reported an empty tree, and that was soon.
+/// Asserts that the guard reported an empty tree promptly, and that no process was alive
+/// afterwards.
 fn check_truth(world: &World, watch: Watch, killed_at: Mono, report: &EmptyReport) {
     assert_eq!(world.living(), [0; 0], "alive after Empty");
     let last_seen = watch.last_seen();
@@ -101,7 +102,7 @@ fn sixteen_busy_backends_die_when_ordered() {
 #[test]
 fn a_frozen_sidecar_does_not_outlive_its_lease() {
     let (world, mut sidecar, _, mut clients) = busy_primary(4);
-    // From here on every renewal reaches half a second, no more.
+    // From here on, each renewal extends the deadline by only half a second.
     sidecar.set_deadline(2, 500);
     sidecar.renew(2, 500);
     sidecar.assume(2);
@@ -145,8 +146,8 @@ fn a_guard_that_was_frozen_past_the_deadline_kills_at_once() {
     sidecar.quit();
 }
 
-/// Everything a tree can do to get away: a session of its own, a forked-off orphan, another
-/// directory, ignored signals, being stopped, many generations.
+/// Tries every way to escape: a new session, an orphan, another directory, ignored signals, being
+/// stopped and deep nesting.
 #[test]
 fn nobody_gets_away() {
     let world = World::new();
@@ -204,7 +205,7 @@ fn a_stalled_guard_is_seen_and_replaced_by_force() {
     clients.await_end();
 }
 
-/// What the device was given since the last look.
+/// The bytes written to the watchdog since the last call.
 pub(crate) fn given(pipe: &mut File) -> String {
     let mut bytes = [0; 64];
     let count = pipe.read(&mut bytes).unwrap_or_default();
@@ -258,7 +259,7 @@ fn what_a_dead_guard_left_armed_is_stopped_after_the_proof() {
 #[test]
 fn no_primary_runs_unwatched() {
     let (world, pipe) = watched();
-    // Without a reader it cannot be opened.
+    // A pipe without a reader cannot be opened.
     drop(pipe);
     let mut sidecar = world.sidecar();
     sidecar.renew(1, 1200);

@@ -1,4 +1,4 @@
-//! Orders that are refused, and what a guard costs and keeps to itself.
+//! Refused commands, the guard's resource usage, and what its children must not inherit.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -158,7 +158,7 @@ fn a_guard_with_a_sidecar_does_not_stop_for_a_service_manager() {
     ] {
         proc::signal(sidecar.guard, signal);
     }
-    // An order is taken after the signals: once it is answered, they have been noticed.
+    // Commands are handled after signals, so a reply shows that the signals were processed.
     assert_eq!(
         sidecar.refusal_of(GuardCommand::Quit),
         Refusal::TreeNotEmpty

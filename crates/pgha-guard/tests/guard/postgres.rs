@@ -13,12 +13,12 @@ use crate::protocol::Wish;
 use crate::sidecar::Sidecar;
 use crate::world::{World, primary};
 
-/// What a client does that the end of the postmaster alone does not stop.
+/// A workload that killing only the postmaster does not stop.
 const BUSY: &str = "CREATE TABLE counted (n int);
 CREATE PROCEDURE busy() LANGUAGE plpgsql AS
   $$ BEGIN LOOP INSERT INTO counted VALUES (1); COMMIT; END LOOP; END $$;";
 
-/// That in `PGHA_PG_BIN_DIR`, or the newest of the host.
+/// The binaries in `PGHA_PG_BIN_DIR`, or else the newest on the host.
 fn bin_dir() -> PathBuf {
     if let Some(chosen) = std::env::var_os("PGHA_PG_BIN_DIR") {
         return chosen.into();
@@ -29,7 +29,7 @@ fn bin_dir() -> PathBuf {
     with_server.max().expect("a PostgreSQL server")
 }
 
-/// PostgreSQL in a world of its own, with its sidecar and its postmaster.
+/// Starts PostgreSQL in a new test environment. Returns that, the sidecar and the postmaster's pid.
 pub(crate) fn with_postgres(role: StartRole) -> (World, Sidecar, u32) {
     let world = World::new();
     world.initdb();
@@ -95,7 +95,7 @@ impl World {
         command
     }
 
-    /// The answer, where there is one.
+    /// The query's result, if it succeeds.
     pub(crate) fn try_query(&self, sql: &str) -> Option<String> {
         let output = self.psql(sql).output().expect("psql");
         let answer = String::from_utf8_lossy(&output.stdout).trim().to_owned();
@@ -168,7 +168,7 @@ impl World {
 pub(crate) struct Clients(Vec<Child>);
 
 impl Clients {
-    /// That every client noticed, by its connection's end.
+    /// Waits until every client has failed on losing its connection.
     pub(crate) fn await_end(&mut self) {
         for client in &mut self.0 {
             await_that("a client's end", || {

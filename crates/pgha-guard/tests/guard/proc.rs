@@ -1,4 +1,4 @@
-//! Who is alive, as `/proc` says: a second opinion beside the crate's own.
+//! Checks in `/proc` which processes are alive, independently of the crate's own code.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,12 +21,12 @@ pub(crate) fn signal(pid: u32, signal: Signal) {
     kill(pid, signal).expect("a living process of ours");
 }
 
-/// Waits for something to become true, and says what where it does not.
+/// Waits for a condition, and panics with `what` on timeout.
 pub(crate) fn await_that(what: &str, holds: impl FnMut() -> bool) {
     assert!(eventually(holds), "in vain: {what}");
 }
 
-/// Whether it becomes true in time.
+/// Whether the condition becomes true before the timeout.
 pub(crate) fn eventually(mut holds: impl FnMut() -> bool) -> bool {
     let deadline = clock::now() + PATIENCE;
     while clock::now() < deadline {
@@ -50,12 +50,12 @@ pub(crate) fn is_alive(pid: u32) -> bool {
     state(pid).is_some_and(|(state, _)| state != 'Z' && state != 'X')
 }
 
-/// A process without an address space runs no code.
+/// Whether the process has an address space, without which it runs no code.
 pub(crate) fn has_memory(pid: u32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/statm")).is_ok_and(|pages| !pages.starts_with("0 "))
 }
 
-/// The living processes whose working directory is this one, with when each was looked at.
+/// The live processes whose working directory is `dir`, with the time at which each was checked.
 pub(crate) fn living_in(dir: &Path) -> BTreeMap<u32, Mono> {
     let mut living = BTreeMap::new();
     for entry in fs::read_dir("/proc").expect("/proc").flatten() {
@@ -72,14 +72,14 @@ pub(crate) fn living_in(dir: &Path) -> BTreeMap<u32, Mono> {
     living
 }
 
-/// Looks again and again until the test ends it.
+/// Polls for live processes until the test stops it.
 pub(crate) struct Watch {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Mono>,
 }
 
 impl Watch {
-    /// Has looked once, and seen somebody, on return.
+    /// Starts polling. Returns once the first scan has found a process.
     pub(crate) fn over(dir: PathBuf) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
@@ -113,7 +113,7 @@ pub(crate) fn highest_descriptor(pid: u32) -> (u32, String) {
     files.max().expect("an open file")
 }
 
-/// What a process has for itself, in kilobytes.
+/// A process's private memory, in kilobytes.
 pub(crate) fn private_kb(pid: u32) -> u64 {
     let rollup = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).expect("alive");
     let of = |name: &str| -> u64 {

@@ -1,4 +1,5 @@
-//! Who releases an epoch, where sidecar or guard were killed, or both, and where a release program hangs.
+//! How an epoch is released if the sidecar, the guard or both are killed, or the release program
+//! hangs.
 
 use std::time::{Duration, Instant};
 
@@ -42,7 +43,8 @@ fn the_guard_releases_what_the_sidecar_leaves_to_whom_it_named_last() {
     sidecar.quit();
 }
 
-/// It may have an acknowledgement in a socket, and its gate is open by its clock when it runs again.
+/// A stalled sidecar may have a commit acknowledgement in a socket, and its gate is still open by
+/// its clock when it resumes.
 #[test]
 fn what_a_sidecar_that_stands_still_has_not_taken_over_is_released_at_the_deadline() {
     let world = World::new();
@@ -102,7 +104,8 @@ fn release_program(guard: u32) -> Option<u32> {
         })
 }
 
-/// Linux releases the files of a killed sidecar from the highest number down, and the guard waits for this one.
+/// Linux releases the files of a killed sidecar from the highest number down, and the guard waits
+/// for this one.
 #[test]
 fn the_connection_to_the_guard_has_the_highest_descriptor_of_the_sidecar() {
     let world = World::new();
@@ -142,8 +145,8 @@ fn the_sidecar_of_a_primary_is_killed() {
     clients.await_end();
 }
 
-/// Starts a primary's tree of two processes, and traces the child. Its parent hears of its end only after the tracer, as
-/// late as if it had large buffers to free.
+/// Starts a primary's tree of two processes, and traces the child. Its parent learns of its exit
+/// only after the tracer, which simulates the delay of freeing large buffers.
 fn traced_child(world: &World, sidecar: &mut Sidecar, options: ptrace::Options) -> (u32, Pid) {
     sidecar.renew(1, 2000);
     let shell = sidecar.start(world.shell("sleep 600 & exec sleep 600", primary(1)));
@@ -235,7 +238,7 @@ fn both_are_killed_and_the_next_sidecar_empties() {
     // Stopped, so that it cannot see the postmaster's death and leave by itself.
     let backends = world.busy_backends();
     proc::signal(backends[0], Signal::SIGSTOP);
-    // The guard first: it would otherwise do its work.
+    // Kill the guard first, or it would empty the tree.
     proc::signal(sidecar.guard, Signal::SIGKILL);
     sidecar.kill();
     assert!(proc::is_alive(backends[0]));

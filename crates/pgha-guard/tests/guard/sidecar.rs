@@ -1,4 +1,4 @@
-//! A sidecar in a process of its own, and what the test says and hears.
+//! Drives a test sidecar in its own process.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -72,7 +72,7 @@ impl Sidecar {
         self.wish(&Wish::GuardCommand(Box::new(order)));
     }
 
-    /// Orders a start, and returns the postmaster's process id.
+    /// Sends a start command, and returns the postmaster's process id.
     pub(crate) fn start(&mut self, order: GuardCommand) -> u32 {
         self.order(order);
         self.event("Started", |event| match event {
@@ -88,7 +88,7 @@ impl Sidecar {
         self.await_empty()
     }
 
-    /// Has the running tree be that of this epoch's primary.
+    /// Makes the running tree this epoch's primary.
     pub(crate) fn assume(&mut self, epoch: u64) {
         self.order(assume(epoch));
         self.event("Assumed", |event| {
@@ -101,7 +101,7 @@ impl Sidecar {
         self.order(GuardCommand::Signal { epoch, signal });
     }
 
-    /// The first thing heard that `pick` takes.
+    /// The first reply that `pick` accepts.
     pub(crate) fn hear<T>(&self, what: &str, mut pick: impl FnMut(Said) -> Option<T>) -> T {
         let deadline = clock::now() + PATIENCE;
         let mut others = Vec::new();
@@ -154,7 +154,7 @@ impl Sidecar {
         })
     }
 
-    /// Takes the guard over that another sidecar left, and says what its postmaster is.
+    /// Adopts the guard that another sidecar left, and returns its postmaster's pid.
     pub(crate) fn adopt(&mut self, epoch: u64) -> Result<u32, String> {
         let epoch = Epoch(epoch);
         self.wish(&Wish::Adopt { epoch });
@@ -205,7 +205,7 @@ impl Sidecar {
         self.process.wait().expect("our child");
     }
 
-    /// Lets the guard go, as a sidecar does that has stopped its PostgreSQL.
+    /// Makes the guard exit, as a sidecar does after stopping PostgreSQL.
     pub(crate) fn quit(mut self) {
         self.order(GuardCommand::Quit);
         let status = self.await_gone();

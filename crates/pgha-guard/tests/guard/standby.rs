@@ -30,7 +30,7 @@ fn goes_on_without_its_sidecar_and_retires_for_the_next() {
     );
     next.wish(&Wish::TakeOver);
     assert_eq!(next.await_emptied(), 0, "it stopped by itself");
-    // Its lock is free a moment before the process is gone.
+    // The guard's lock is freed just before its process exits.
     let deadline = std::time::Instant::now() + Duration::from_secs(2);
     while proc::is_alive(guard) {
         assert!(
@@ -65,8 +65,8 @@ fn stops_cleanly_when_the_service_manager_asks_a_guard_without_a_sidecar() {
     assert_eq!(world.cluster_state(), "shut down in recovery");
 }
 
-/// The guard has noticed its sidecar's death once it has closed the socket to it: what is left is
-/// the one at the door.
+/// Waits until the guard has noticed its sidecar's death and closed that connection, leaving only
+/// its listening socket.
 fn await_guard_alone(guard: u32) {
     let is_socket = |entry: std::fs::DirEntry| {
         let target = std::fs::read_link(entry.path());
@@ -93,12 +93,11 @@ fn becomes_a_primary_with_a_deadline_without_a_restart() {
     sidecar.assume(5);
     world.query("SELECT pg_promote()");
     world.query("CREATE TABLE of_the_new_epoch ()");
-    // Reinstated for the next epoch: PostgreSQL goes on.
+    // Reinstated for the next epoch: PostgreSQL keeps running.
     sidecar.renew(6, 1200);
     sidecar.assume(6);
     assert!(proc::is_alive(postmaster));
-    // The board is at an epoch that is not the tree's: that deadline neither lengthens nor
-    // shortens its life.
+    // The board has another epoch, whose deadline neither extends nor shortens the tree's.
     let other = sidecar.set_deadline(7, 60_000);
     assert!(proc::is_alive(postmaster));
     let report = sidecar.await_empty();
@@ -135,7 +134,7 @@ fn stands_down_where_no_promotion_came_and_lives_on() {
         Refusal::Used { epoch: Epoch(5) }
     );
     assert!(proc::is_alive(shell), "a standby has no deadline");
-    // A tree that was started as primary cannot be talked into having no deadline.
+    // A tree that was started as primary cannot shed its deadline.
     sidecar.empty(5);
     sidecar.renew(6, 2000);
     sidecar.start(world.shell("sleep 600", primary(6)));

@@ -1,4 +1,5 @@
-//! A tree whose lease has lapsed is stopped whole, goes on with its sessions, and is killed when it cannot stay stopped.
+//! A tree whose lease has lapsed is suspended entirely, resumes with its sessions, and is killed if
+//! it does not stay suspended.
 
 use std::time::Duration;
 
@@ -108,7 +109,7 @@ fn the_end_of_the_guard_continues_no_process() {
     clients.await_end();
 }
 
-/// As an `archive_command` that uploads with several threads.
+/// Simulates an `archive_command` that uploads with several threads.
 #[test]
 fn every_thread_of_a_child_is_stopped_and_the_watchdog_is_fed() {
     let (world, mut pipe) = watched();

@@ -44,7 +44,8 @@ impl World {
             fs::set_permissions(&dir, fs::Permissions::from_mode(0o700)).expect("ours");
             world.own(&dir);
         }
-        // Not by this process: a program that a fork of it has open for writing cannot be run.
+        // Copy with `cp`: a binary cannot be run while a fork of this process has it open for
+        // writing.
         let copied = Command::new("cp")
             .arg(example())
             .arg(world.program())
@@ -59,7 +60,7 @@ impl World {
         }
     }
 
-    /// An empty file of PostgreSQL's user.
+    /// Creates an empty file owned by PostgreSQL's user.
     pub(crate) fn write(&self, name: &str) {
         fs::write(self.path(name), "").expect("written");
         self.own(&self.path(name));
@@ -81,7 +82,7 @@ impl World {
         self.path("postgres")
     }
 
-    /// Where it exists, a sidecar has it as its watchdog device.
+    /// The path that sidecars use as their watchdog device, if it exists.
     pub(crate) fn watchdog(&self) -> PathBuf {
         self.path("watchdog")
     }
@@ -102,7 +103,7 @@ impl World {
         command
     }
 
-    /// Starts a sidecar with a guard that listens.
+    /// Starts a sidecar and waits until its guard is ready.
     pub(crate) fn sidecar(&self) -> Sidecar {
         let mut command = self.command(self.program());
         if self.watchdog().exists() {
@@ -148,7 +149,8 @@ impl World {
     }
 }
 
-/// Cargo builds the examples with all tests, in a directory beside theirs, but not with `--test`.
+/// The path of the helper binary. Cargo builds examples along with all tests, in a sibling
+/// directory, but not with `--test`.
 fn example() -> PathBuf {
     let test = std::env::current_exe().expect("a program");
     let profile = test

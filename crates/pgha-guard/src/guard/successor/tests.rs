@@ -1,4 +1,4 @@
-//! Each doubt is a refusal.
+//! Adoption is refused unless every precondition holds.
 
 use std::io::{IoSlice, Read, Write};
 use std::os::fd::AsRawFd;
@@ -54,7 +54,7 @@ fn order() -> Adopt {
     }
 }
 
-/// A caller who has passed a board on, and his end.
+/// A connection on which a caller has sent a board, and the caller's end of it.
 fn caller() -> (Channel, UnixStream) {
     let (ours, theirs) = UnixStream::pair().expect("made");
     let board = LeaseBoard::create().expect("made");
@@ -79,7 +79,7 @@ fn hear(theirs: &mut UnixStream) -> Event {
     event.expect("an event")
 }
 
-/// What a guard says that is otherwise in order, but for `doubt`.
+/// The refusal of an otherwise adoptable guard after one fault is applied.
 fn refusal(doubt: impl FnOnce(&mut Guard)) -> Refusal {
     let mut guard = left_alone();
     doubt(&mut guard);
@@ -103,7 +103,8 @@ fn a_standby_that_was_left_alone_is_adopted() {
     };
     assert_eq!((standby.pid, standby.epoch), (u32::MAX, EPOCH));
     assert_eq!(standby.since, Mono::from_millis(7));
-    // An order of a later version does not end the connection, and with it the tree of a primary.
+    // A command from a later version must not close the connection, which would kill a primary's
+    // tree.
     let frame = frame::encode(&serde_json::json!({"lend": {"epoch": 4}}));
     theirs.write_all(&frame.expect("fits")).expect("sent");
     guard.take_orders();
