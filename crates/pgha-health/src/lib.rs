@@ -1,5 +1,6 @@
-//! Finds what would make a failover fail or serve wrong rows: collation mismatches, corrupt pages, transaction ID wraparound,
-//! lock queues and configuration drift. Also has `doctor` and the failover drill.
+//! Finds what would make a failover fail or serve wrong rows: collation mismatches, corrupt pages,
+//! transaction ID wraparound, lock queues and configuration drift. Also has `doctor` and the
+//! failover drill.
 
 #![allow(
     missing_docs,
@@ -48,7 +49,8 @@ impl HealthMonitor {
         })
     }
 
-    /// Starts a full scrub and a collation check. Drops `listener` if the scrub task is not running.
+    /// Starts a full scrub and a collation check. Drops `listener` if the scrub task is not
+    /// running.
     pub async fn verify(&self, listener: mpsc::Sender<Verifying>) {
         self.checks.collations.send_modify(String::clear);
         if let Some(requests) = self.checks.verify.get() {

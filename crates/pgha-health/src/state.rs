@@ -1,4 +1,5 @@
-//! What the checks of the data and of the sessions share with each other, with the metrics and with orders.
+//! State that the data and session checks share with each other, with the metrics and with
+//! operations.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
@@ -8,37 +9,37 @@ use tokio::sync::{Notify, mpsc, watch};
 
 #[derive(Debug, Default)]
 pub struct Checks {
-    /// How many pages are known to be damaged.
+    /// How many pages are known to be corrupt.
     pub damaged_pages: AtomicU64,
-    /// How often damage was found. It may be mended between two scrapes.
+    /// How often corruption was found. It may be repaired between two scrapes.
     pub damage_found: AtomicU64,
-    /// When all pages were last read, in seconds since 1970.
+    /// When the last scrub completed, in Unix seconds.
     pub verified_at: AtomicU64,
     /// How many wrong checksums PostgreSQL has counted.
     pub checksum_failures: AtomicU64,
-    /// How many indexes are still to be rebuilt for this host's order.
+    /// How many indexes are still to be rebuilt for this host's collations.
     pub stale_indexes: AtomicU64,
-    /// By how many transactions the oldest holder here keeps vacuum back.
+    /// By how many transactions the oldest local holder holds back vacuum.
     pub vacuum_held: AtomicU64,
-    /// How many holders `vacuum.hold_max` has ended.
+    /// How many holders `vacuum.hold_max` has terminated.
     pub holders_ended: AtomicU64,
     /// How many sessions queue behind a statement that waits for a table.
     pub lock_queue: AtomicU64,
     /// How many statements `lock_queue_max` has cancelled.
     pub heads_cancelled: AtomicU64,
-    /// Changes when collations may have.
+    /// Changes whenever the collations may have changed.
     pub collations: watch::Sender<String>,
     /// What is compared with the other members.
     pub profile: watch::Sender<Profile>,
     /// Names the unlogged tables that a change of primary would empty.
     pub unlogged: watch::Sender<Option<String>>,
-    /// Has the running PostgreSQL compared with its files at once.
+    /// Triggers an immediate comparison of the running PostgreSQL with its files.
     pub binaries_due: Notify,
-    /// Takes orders to read all pages at once.
+    /// Accepts requests for an immediate scrub.
     pub verify: OnceLock<mpsc::Sender<mpsc::Sender<Verifying>>>,
 }
 
-/// What an operator hears of such an order.
+/// Progress or result of a requested scrub, sent to the operator.
 #[derive(Clone, Debug)]
 pub enum Verifying {
     Progress(String),

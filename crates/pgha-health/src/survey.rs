@@ -1,4 +1,4 @@
-//! Answers what a rehearsal of the failover asks about one member's PostgreSQL.
+//! Probes one member's PostgreSQL for a failover drill.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read as _, Seek as _, SeekFrom};
@@ -12,10 +12,10 @@ use pgha_proto::v1;
 
 use crate::{HealthMonitor, sql};
 
-/// Of PostgreSQL's log.
+/// Limits how much of PostgreSQL's log is read.
 const READ_BYTES_MAX: u64 = 256 << 20;
 
-/// Asks a member, which may be this one.
+/// Probes a member, which may be this one.
 pub async fn ask(
     monitor: &HealthMonitor,
     name: &MemberName,
@@ -30,7 +30,7 @@ pub async fn ask(
     Ok(reply.map_err(said)?.into_inner())
 }
 
-/// This member's answer.
+/// Probes this member's PostgreSQL.
 pub async fn answer(
     monitor: &HealthMonitor,
     request: &v1::SurveyRequest,
@@ -72,7 +72,7 @@ fn failed_since(log: &Path, from: u64) -> io::Result<u64> {
     failed_in(BufReader::new(file.take(READ_BYTES_MAX)))
 }
 
-/// Counts the statements that follow an error, but for those of replicas and of pgha.
+/// Counts the statements logged after an error, except those of replicas and of pgha.
 fn failed_in(log: impl BufRead) -> io::Result<u64> {
     let (mut count, mut is_error) = (0, false);
     for line in log.split(b'\n') {

@@ -1,6 +1,7 @@
 //! Warns of databases whose `pgha_commits.status()` ignores `sync.mode`.
 //!
-//! The sidecar does not replace the function: it runs with its owner's rights, in a schema that the owner controls.
+//! The sidecar does not replace the function: it runs with its owner's rights, in a schema that the
+//! owner controls.
 
 use std::convert::Infallible;
 use std::time::Duration;

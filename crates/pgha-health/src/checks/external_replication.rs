@@ -1,4 +1,5 @@
-//! Keeps the users' subscriptions within `sync.mode`, and reports subscriptions and slots that a failover can break.
+//! Keeps the users' subscriptions within `sync.mode`, and reports subscriptions and slots that a
+//! failover can break.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -64,14 +65,15 @@ pub(super) fn clear(monitor: &HealthMonitor) {
     }
 }
 
-/// Replaces PostgreSQL's default of `off`; any other value is the user's choice. Returns true if it changed a subscription.
+/// Replaces PostgreSQL's default of `off`; any other value is the user's choice. Returns true if it
+/// changed a subscription.
 async fn protect(monitor: &HealthMonitor, session: &Session, found: &ExternalReplication) -> bool {
     let is_off = |it: &&Subscription| switch(&it.synchronous_commit) == Some(false);
     let mut changed = Vec::new();
     for subscription in found.subscriptions.iter().filter(is_off) {
         match sql::durability::make_synchronous(session, subscription, STATEMENT_MAX).await {
             Ok(()) => changed.push(describe(subscription)),
-            // The warning names it.
+            // The subscription shows up in a warning.
             Err(error) => tracing::debug!(%error, "cannot alter a subscription"),
         }
     }
@@ -157,7 +159,7 @@ fn divergence(state: &ClusterState, found: &ExternalReplication) -> Vec<Trouble>
     // Promotions that did not open are part of the same failover.
     let entries = state.journal.iter().rev();
     let mut entries = entries.take_while(|entry| entry.epoch == state.epoch || !entry.opened);
-    // A restart keeps all flushed WAL, and logical replication passes on nothing else.
+    // A restart keeps all flushed WAL, and logical replication sends only flushed WAL.
     let is_failover = |entry: &JournalEntry| {
         entry.kind == Some(StartKind::Promotion) && entry.is_lossless() == Some(false)
     };

@@ -1,4 +1,5 @@
-//! A schema change that waits for a table keeps every later statement from that table. `lock_queue_max` cancels it.
+//! Detects lock queues: a schema change that waits for a table lock blocks every later statement on
+//! that table. `lock_queue_max` cancels it.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -14,20 +15,21 @@ use crate::sql::lock_queues::LockQueue;
 use crate::{HealthMonitor, sql};
 
 const NAME: &str = "locks";
-/// A shorter queue is part of any schema change.
+/// Shorter waits are normal for any schema change.
 const TOLD_AFTER: Duration = Duration::from_secs(2);
-/// The name of the table must not delay the cancel.
+/// Resolving the table name must not delay the cancellation.
 const NAMING_MAX: Duration = Duration::from_millis(500);
 
 struct Seen {
     queue: LockQueue,
-    /// PostgreSQL 13 does not know since when a session waits, and no version knows since when others wait behind it.
+    /// When the queue was first seen. PostgreSQL 13 does not record when a wait began, and no
+    /// version records when others queued behind it.
     since: Instant,
-    /// What waits for what. It stays the same, as each new text is a line in the log.
+    /// Describes the wait. Computed once, because every change of the text is logged.
     text: String,
 }
 
-/// The queues that there were at the last look, the oldest first.
+/// The lock queues at the last poll, oldest first.
 #[derive(Default)]
 pub(super) struct Queues(Vec<Seen>);
 

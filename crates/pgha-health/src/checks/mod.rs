@@ -1,5 +1,5 @@
-//! Finds what would serve wrong rows or stop clients later: another order of text, damaged pages, what holds vacuum back, and
-//! queues for locks (decision 0043).
+//! Health checks for problems that later return wrong rows or block clients: collation mismatches,
+//! corrupt pages, vacuum blockers (wraparound) and lock queues (decision 0043).
 
 mod commit_status;
 mod external_replication;
@@ -27,13 +27,13 @@ use crate::{HealthMonitor, sql};
 pub use sorting::accept as accept_sorting;
 
 const GLANCE: Duration = Duration::from_secs(2);
-/// While `lock_queue_max` is set: a queue is cancelled at most twice this late.
+/// Used while `lock_queue_max` is set. A cancellation is late by at most two intervals.
 const LOCKS_LOOK: Duration = Duration::from_millis(200);
 const VACUUM_LOOK: Duration = Duration::from_secs(10);
 /// How many objects a warning names.
 const NAMED_MAX: usize = 10;
 
-/// Works until the process ends.
+/// Starts the collation check and the scrub, which run until the process exits.
 pub(crate) fn start(monitor: &Arc<HealthMonitor>) {
     if let Some(server) = &monitor.node.server {
         tokio::spawn(sorting::watch(Arc::clone(monitor), Arc::clone(server)));
@@ -41,7 +41,7 @@ pub(crate) fn start(monitor: &Arc<HealthMonitor>) {
     }
 }
 
-/// Returns when PostgreSQL does not answer the session.
+/// Runs the checks that share a session. Returns when the session fails.
 pub(crate) async fn watch_sessions(monitor: &HealthMonitor, session: &Session) {
     let Err(error) = tokio::select! {
         failed = look_on(monitor, session) => failed,
@@ -50,7 +50,7 @@ pub(crate) async fn watch_sessions(monitor: &HealthMonitor, session: &Session) {
     };
     tracing::debug!(%error, "the sessions are not watched");
     if error.shows_damage() {
-        // PostgreSQL's own count may be out of reach now.
+        // PostgreSQL's own counter may be unreadable now.
         monitor.checks.checksum_failures.fetch_add(1, Relaxed);
     }
     locks::Queues::default().tell(monitor);
@@ -100,7 +100,7 @@ fn settings(monitor: &HealthMonitor) -> Settings {
     })
 }
 
-/// Puts what pgha has found or done by itself into its log and into `pgha-ctl events`.
+/// Records an automatic finding or action in the log and in `pgha-ctl events`.
 pub(crate) async fn note_event(monitor: &HealthMonitor, kind: &str, text: &str) {
     let text = single_line(text);
     tracing::warn!("{text}");

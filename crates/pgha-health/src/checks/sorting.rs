@@ -1,4 +1,5 @@
-//! Keeps the note about sorting up to date on the primary, compares it on the others, and names the indexes that are hit.
+//! Detects collation mismatches: keeps the collation record current on the primary, compares it on
+//! other members, and names the affected indexes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,17 +22,17 @@ use crate::HealthMonitor;
 const NAME: &str = "sorting";
 const VERSIONS: &str = "collation versions";
 const AMCHECK: &str = "index order";
-/// A look visits every database, so the pause after it grows with them.
+/// A check visits every database, so the interval grows with their number.
 const PAUSE_MIN: Duration = Duration::from_secs(60);
 const PAUSE_FACTOR: u32 = 500;
-/// While people mend it, and after a look that failed.
+/// Used while operators repair a mismatch, and after a failed check.
 const AGAIN_MIN: Duration = Duration::from_secs(3);
 const AGAIN_FACTOR: u32 = 20;
-/// The other databases follow once these are mended.
+/// Further databases are named once these are repaired.
 const DATABASES_MAX: usize = 5;
 const INDEXES_MAX: usize = 10;
 
-/// What this member's PostgreSQL is, as far as that matters here.
+/// The role of this member's PostgreSQL for the collation check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Part {
     Primary(Occasion),
@@ -51,7 +52,7 @@ fn part(published: &Published) -> Part {
     }
 }
 
-/// Works until the process ends.
+/// Checks collations until the process exits.
 pub(super) async fn watch(monitor: Arc<HealthMonitor>, server: Arc<LocalPostgres>) {
     let mut published = loop {
         match monitor.node.joined() {
@@ -117,15 +118,17 @@ struct Look<'a> {
     monitor: &'a HealthMonitor,
     server: &'a LocalPostgres,
     part: Part,
-    /// The databases with other versions of libraries. Absent until all were visited in this part.
+    /// The databases with stale collation versions. `None` until all were visited in the current
+    /// role.
     stale_versions: Option<BTreeSet<String>>,
 }
 
 impl Look<'_> {
-    /// Returns whether the next look can wait.
+    /// Runs one check. Returns true if no early recheck is needed.
     async fn run(&mut self) -> Result<bool, SessionError> {
         let (monitor, server) = (self.monitor, self.server);
-        // Any but a first primary is about to stop then, and must leave the note as it is.
+        // Unless it is the cluster's first, a waiting primary is about to stop and must leave the
+        // collation record unchanged.
         let is_leaving = self.part == Part::Primary(Occasion::Waits) && !moves_in(monitor);
         if self.part == Part::None || is_leaving {
             return Ok(true);
@@ -152,7 +155,7 @@ way_out: "install PostgreSQL's contrib modules if amcheck is missing; pgha retri
             indexes = listed.unwrap_or_default();
         }
         let trouble = self.trouble(&differing, &indexes);
-        // A replica is mended by a restart, and may differ for weeks.
+        // A replica is repaired by a restart, and its mismatch may last for weeks.
         let is_being_mended = trouble.is_some() && self.part != Part::Replica;
         monitor.node.troubles.note(NAME, trouble);
         // Without a locale it cannot visit every database.
@@ -196,7 +199,7 @@ way_out: "install PostgreSQL's contrib modules if amcheck is missing; pgha retri
         Some(Trouble { text, way_out })
     }
 
-    /// Returns whether nothing is left that people could mend now.
+    /// Checks collation versions. Returns true if there is nothing that operators could repair now.
     async fn versions(&mut self, session: &Session) -> Result<bool, SessionError> {
         let among = self.stale_versions.as_ref();
         if among.is_some_and(BTreeSet::is_empty) {
@@ -221,7 +224,8 @@ fn moves_in(monitor: &HealthMonitor) -> bool {
     monitor.node.joined().and_then(kind) == Some(StartKind::Initial)
 }
 
-/// The statements, by database. Many indexes are rebuilt together.
+/// The `REINDEX` statements by database. A database with many affected indexes is reindexed as a
+/// whole.
 fn rebuild(indexes: &Indexes) -> String {
     if indexes.is_empty() {
         return "rebuild the indexes that `status` names, if any".to_owned();
@@ -258,7 +262,8 @@ fn versions_warning(found: &BTreeMap<String, Vec<String>>, writes: bool) -> Opti
     })
 }
 
-/// An operator lets this member lead although it sorts differently. Returns what to do then.
+/// Allows this member to become primary despite a collation mismatch. Returns instructions for the
+/// operator.
 pub async fn accept(monitor: &HealthMonitor, server: &LocalPostgres) -> String {
     let listed = async {
         let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;

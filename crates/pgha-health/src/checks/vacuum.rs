@@ -1,4 +1,5 @@
-//! Names what holds vacuum back, long before the transaction numbers run out. `vacuum.hold_max` ends it.
+//! Reports what holds vacuum back, long before transaction ID wraparound. `vacuum.hold_max`
+//! terminates such holders.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -18,9 +19,10 @@ use crate::{HealthMonitor, sql};
 const NAME: &str = "vacuum";
 const WARNS_AT: u64 = 50_000_000;
 const WARNS_AFTER: Duration = Duration::from_secs(24 * 3600);
-/// Autovacuum begins to freeze by force here, and cannot. At a thousand transactions a second three weeks are left.
+/// At this age anti-wraparound autovacuum starts, but cannot freeze. Three weeks are left at 1,000
+/// transactions per second.
 const PROBLEM_AT: u64 = 200_000_000;
-/// Half of the numbers.
+/// Half of the usable transaction IDs.
 const UNFROZEN_MAX: u64 = 1_000_000_000;
 const TOLD_MAX: usize = 3;
 
@@ -49,7 +51,7 @@ pub(super) async fn look(
     Ok(())
 }
 
-/// A slot with a reader is left to that reader's own member, or to people.
+/// An active slot is left to its consumer's own member, or to operators.
 fn is_due(holder: &Holder, settings: &Settings) -> bool {
     let is_read = holder.kind == HolderKind::Slot && holder.state.is_some();
     (1..=holder.age).contains(&settings.vacuum_hold_max)
@@ -80,7 +82,7 @@ async fn end(
     true
 }
 
-/// A holder explains old rows, so it goes first.
+/// Publishes the findings. A holder explains unfrozen rows, so it takes precedence.
 pub(super) fn tell(monitor: &HealthMonitor, holders: &[Holder], unfrozen: Option<Trouble>) {
     let held = holders.first().map(|_| Trouble {
         text: format!(
@@ -162,7 +164,7 @@ fn way_out(holder: &Holder) -> String {
     }
 }
 
-/// Two digits: each new text is a line in the log.
+/// Rounds to two significant digits, because every change of the text is logged.
 fn rounded(age: u64) -> String {
     let unit = 10_u64.pow(age.max(10).ilog10() - 1);
     match age / unit * unit {

@@ -1,4 +1,5 @@
-//! Compares this member with the others, so that what a change of primary would break is known before (decision 0049).
+//! Detects configuration drift between members, to show in advance what a failover or switchover
+//! would break (decision 0049).
 
 mod own;
 mod profile;
@@ -27,18 +28,19 @@ pub(crate) use own::answer;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
-/// A member visits each of its databases.
+/// Long because a member visits each of its databases.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
 const DIFFERENCES_SHOWN: usize = 12;
 
-/// Works until the process ends.
+/// Starts the comparison tasks, which run until the process exits.
 pub(crate) fn start(monitor: &Arc<HealthMonitor>, session: watch::Receiver<Option<Arc<Session>>>) {
     tokio::spawn(own::watch(Arc::clone(monitor), session));
     tokio::spawn(compare_continuously(Arc::clone(monitor)));
     tokio::spawn(log_handovers(Arc::clone(monitor)));
 }
 
-/// The profile of a member, which may be this one. `read` has it read its catalogs first.
+/// The profile of a member, which may be this one. With `read`, the member rereads its catalogs
+/// first.
 pub async fn profile_of(
     monitor: &HealthMonitor,
     name: &MemberName,
@@ -49,7 +51,8 @@ pub async fn profile_of(
     )?)
 }
 
-/// Names the unlogged tables of the primary, if it has any with rows. `read` has it read its catalogs first.
+/// Names the primary's unlogged tables that have rows, if any. With `read`, the primary rereads its
+/// catalogs first.
 pub async fn unlogged_tables(
     monitor: &HealthMonitor,
     read: bool,
@@ -86,7 +89,8 @@ async fn ask(
         .with_context(|| format!("{name} does not answer"))?
 }
 
-/// The last profile of each member, with its hash. That of a lost primary stays: the election needs it most.
+/// The last profile of each member, with its hash. A failed primary's profile is kept, because the
+/// election needs it most.
 type Known = BTreeMap<MemberName, (u64, Profile)>;
 
 async fn compare_continuously(monitor: Arc<HealthMonitor>) {
@@ -137,7 +141,8 @@ fn problem(joined: &Joined, me: &MemberName, known: &Known) -> Option<Trouble> {
     })
 }
 
-/// Records what a handover empties. No operator is asked before one that a shutdown, a schedule or a repair begins.
+/// Records which unlogged tables a handover empties. No operator confirms a handover caused by a
+/// shutdown, a schedule or a repair.
 async fn log_handovers(monitor: Arc<HealthMonitor>) {
     let Some(joined) = monitor.node.joined() else {
         return;

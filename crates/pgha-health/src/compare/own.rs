@@ -22,10 +22,11 @@ use crate::sql::inventory::Inventory;
 use crate::{HealthMonitor, sql};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// The catalogs are read again after this many times as long as the last reading took, within the next two bounds.
+/// The interval between catalog scans as a multiple of the last scan's duration, clamped to
+/// `PAUSE_MIN` and `PAUSE_MAX`.
 const PAUSE_FACTOR: u32 = 50;
 const PAUSE_MIN: Duration = Duration::from_secs(10);
-/// Also without new WAL: the configuration files name libraries too.
+/// Rescan at this interval even without new WAL, because configuration files name libraries too.
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 /// A restart or a dropped database explains fewer failures in a row.
 const FAILURES_MIN: u32 = 3;
@@ -38,7 +39,7 @@ struct Reading {
     position: Option<Lsn>,
 }
 
-/// Polls until the process ends. While PostgreSQL is down, its last answers stand.
+/// Polls until the process exits. While PostgreSQL is down, its last results stay in effect.
 pub(super) async fn watch(
     monitor: Arc<HealthMonitor>,
     session: watch::Receiver<Option<Arc<Session>>>,

@@ -1,4 +1,5 @@
-//! What goes into a member's profile. Addresses, paths and credentials may differ between hosts, so only their presence does.
+//! Builds a member's profile. Addresses, paths and credentials may differ between hosts, so only
+//! their presence is included.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -23,10 +24,10 @@ const BACKUP_KEYS: [&str; 4] = [
     "backup.incremental",
     "backup.keep",
 ];
-/// Of a larger file, this much and its size are compared.
+/// For a larger file, only this prefix and the size are compared.
 const CONTENT_BYTES_MAX: u64 = 256 << 10;
 
-/// What the running PostgreSQL has answered.
+/// The information queried from the running PostgreSQL.
 #[derive(Clone, Default)]
 pub(super) struct Server {
     pub(super) version: Option<Version>,
@@ -53,7 +54,7 @@ pub(super) async fn read(monitor: &HealthMonitor, server: Server) -> anyhow::Res
         .items
         .extend(settings.map(|(key, value)| (key.to_owned(), value)));
     let view = joined.raft.state().borrow().clone();
-    // A disk that hangs blocks this thread, and no other.
+    // A hung disk blocks only this thread.
     let with_files = tokio::task::spawn_blocking(move || {
         add_files(&mut profile, &local.layout.data_dir, &server.inventory);
         add_certificate(&mut profile, &local, &view.state);
@@ -66,7 +67,7 @@ fn presence(is_present: bool) -> String {
     if is_present { "set" } else { "" }.to_owned()
 }
 
-/// Too short to guess a secret by.
+/// A checksum that is too short to help guess a secret.
 fn checksum(value: impl Hash) -> String {
     let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(value);
     format!("(checksum {:04x})", hash >> 48)

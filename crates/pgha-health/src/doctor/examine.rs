@@ -1,4 +1,5 @@
-//! Asks every data member what only it can know: whether its PostgreSQL would start, and could take over.
+//! Asks every data member whether its PostgreSQL would start and could take over, which only that
+//! member can check.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,8 +26,8 @@ const MEMORY: [&str; 5] = [
     "shared_memory_type",
 ];
 
-/// What each data member finds that answers. With `changed` settings: why PostgreSQL would not start with them.
-/// Without: all that would keep the member from taking over.
+/// Examines all data members. With `changed` settings, finds why PostgreSQL would not start with
+/// them; without, everything that would prevent a takeover.
 pub async fn all(
     monitor: &HealthMonitor,
     changed: Option<&Settings>,
@@ -38,7 +39,7 @@ pub async fn all(
     let seen = joined.latest();
     let data = |(_, member): &(&MemberName, &Member)| member.kind == MemberKind::Data;
     let members = state.members.iter().filter(data);
-    // Where nothing is to change, a member that is silent already is not waited for.
+    // Unless settings are to change, do not wait for a member that is already unresponsive.
     let is_silent = |name: &MemberName| changed.is_none() && seen.report(name).is_none();
     let answers = members.map(|(name, member)| async move {
         let found = if *name == monitor.node.config.name {
@@ -69,7 +70,7 @@ pub fn obstacles(examined: BTreeMap<MemberName, v1::ExamineReply>) -> Vec<(Membe
     each.collect()
 }
 
-/// This member's own answer. A witness has none, and neither has a member without a cluster.
+/// Examines this member. The reply is empty for a witness, or a member without a cluster.
 pub async fn own(monitor: &HealthMonitor, changed: Option<&Settings>) -> v1::ExamineReply {
     let (Some(joined), Some(server)) = (monitor.node.joined(), &monitor.node.server) else {
         return v1::ExamineReply::default();
@@ -149,7 +150,7 @@ async fn ask(
     }
 }
 
-/// The answer to another member.
+/// Examines this member at another member's request.
 pub async fn answer(monitor: &HealthMonitor, request: v1::ExamineRequest) -> v1::ExamineReply {
     let changed = request.parameters.map(|given| Settings {
         postgres_parameters: given.values,

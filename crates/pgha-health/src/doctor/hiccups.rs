@@ -35,7 +35,7 @@ pub(super) fn judge<'a>(
         "the primary lost contact with a quorum {times} in the last day, for up to {}",
         human_seconds(longest)
     );
-    // Half as much again as the longest, so that the next one fits too.
+    // 150% of the longest hiccup, so that the next one fits too.
     let needed = lengths.iter().filter(|ms| **ms <= HICCUP_MS_MAX).max();
     let needed = needed.map_or(0, |ms| ms * 3 / 2);
     let tolerated = u64::try_from(timing.failover_after().as_millis()).unwrap_or(u64::MAX);

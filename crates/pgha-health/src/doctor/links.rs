@@ -1,5 +1,5 @@
-//! Which members reach which. A firewall or a route may cut a link in one direction only, and each member by itself
-//! then takes the other one for dead.
+//! Checks connectivity between members. A firewall or route can cause an asymmetric partition, in
+//! which each side considers the other dead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,15 +14,15 @@ use tokio::time::timeout;
 
 use super::{Findings, Verdict};
 
-/// A member that does not answer within this time tells nothing of the others.
+/// The links of a member that does not answer within this time are unknown.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// The members that each one reaches, by its own answer.
+/// For each member, the members that it reports as reachable.
 #[derive(Debug, Default)]
 pub(super) struct Links(BTreeMap<String, BTreeSet<String>>);
 
 impl Links {
-    /// Asks every member, or again those that answered `before`.
+    /// Queries every member, or only those that answered `before`.
     pub(super) async fn ask(joined: &Joined, before: Option<&Self>) -> Self {
         let state = joined.raft.state().borrow().state.clone();
         let (me, seen) = (joined.peers.me(), joined.latest());
@@ -41,8 +41,8 @@ impl Links {
         Self(answers.chain([(me.0.clone(), own)]).collect())
     }
 
-    /// Each member with another one that it does not reach, although that one lives: it answered, or a third one
-    /// reaches it.
+    /// Pairs in which the first member cannot reach the second, although the second is alive: it
+    /// answered, or a third member reaches it.
     fn cut(&self) -> impl Iterator<Item = (&String, &String)> {
         let living = self.0.keys().chain(self.0.values().flatten());
         let living: BTreeSet<&String> = living.collect();

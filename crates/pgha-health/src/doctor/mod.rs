@@ -1,4 +1,4 @@
-//! Checks the promises and the usual causes of trouble, and returns findings.
+//! `pgha-ctl doctor`: checks the invariants and common causes of problems, and returns findings.
 
 pub mod examine;
 mod hiccups;
@@ -23,12 +23,13 @@ use crate::HealthMonitor;
 use links::Links;
 use takeover::Takeover;
 
-/// After which time a problem has to be there still. While the Raft leadership moves, for a tenth of a second, no member
-/// has a quorum: that is no fault, and would look like the worst one.
+/// A problem has to persist for this long. While Raft leadership moves, no member has a quorum for
+/// about 100 ms, which is harmless but would appear as the worst failure.
 const SECOND_LOOK: Duration = Duration::from_secs(1);
 
-/// Looks for what is wrong, or soon will be. A problem that a second look does not find is none. The answer has to come
-/// within ten seconds, however many members are silent: `pgha-ctl` waits no longer.
+/// Checks for current and imminent problems, and reports only those that a second check confirms.
+/// The reply is due within `pgha-ctl`'s timeout of ten seconds, however many members are
+/// unresponsive.
 pub async fn doctor(monitor: &HealthMonitor) -> v1::DoctorReply {
     let (takeover, links) = tokio::join!(Takeover::ask(monitor), links(monitor, None));
     let reply = judge(monitor, &takeover, &links);
@@ -40,12 +41,13 @@ pub async fn doctor(monitor: &HealthMonitor) -> v1::DoctorReply {
         return reply;
     }
     tokio::time::sleep(SECOND_LOOK).await;
-    // What a member finds out about its own PostgreSQL takes long, and holds for a second.
+    // The takeover checks are not repeated: they are slow, and still valid after a second.
     let links = self::links(monitor, Some(&links)).await;
     judge(monitor, &takeover, &links)
 }
 
-/// Adds what the reports show. If slow disks keep the quorum away, the usual hint about lost members would mislead.
+/// Adds findings from the members' reports. If slow disks prevent a quorum, replaces the misleading
+/// hint about lost members.
 fn look(joined: &Joined, findings: &mut Findings) {
     reports::look(joined, findings);
     if let Some(hint) = slow_disks(joined) {
@@ -62,7 +64,7 @@ async fn links(monitor: &HealthMonitor, before: Option<&Links>) -> Links {
     }
 }
 
-/// The problems that this member sees by itself, by their names.
+/// The problems that this member can detect without calling others, by name.
 pub fn problems(monitor: &HealthMonitor) -> BTreeMap<String, Trouble> {
     let mut findings = Findings::default();
     if let Some(joined) = monitor.node.joined() {
@@ -71,7 +73,8 @@ pub fn problems(monitor: &HealthMonitor) -> BTreeMap<String, Trouble> {
     findings.problems()
 }
 
-/// What would keep a member from taking over. Each member tries a start of PostgreSQL for it.
+/// What would keep a member from taking over. Each member does a trial start of PostgreSQL to find
+/// out.
 pub async fn obstacles(monitor: &HealthMonitor) -> BTreeMap<String, Trouble> {
     let mut findings = Findings::default();
     Takeover::ask(monitor).await.judge(monitor, &mut findings);
@@ -105,7 +108,7 @@ fn judge(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1::Doc
         .joined()
         .map(|joined| joined.raft.state().borrow().state.members.len());
     let has_others = members.is_some_and(|members| members > 1);
-    // These may have been mended since the start.
+    // These may have been fixed since startup.
     let may_be_over = |warning: &Warning| {
         matches!(
             warning,
@@ -128,7 +131,8 @@ fn judge(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1::Doc
     }
 }
 
-/// A step that ends by itself is no problem, however long it keeps the member from serving.
+/// The finding level of a reason. A step that completes automatically is only a warning, however
+/// long it keeps the member from serving.
 const fn level(reason: Reason) -> Verdict {
     match reason.severity() {
         Severity::Normal => Verdict::Warning,
@@ -192,7 +196,8 @@ impl Findings {
     }
 }
 
-/// Names the library that pgha loads into PostgreSQL. A member on which it does not work reports a warning.
+/// Names the library that pgha loads into PostgreSQL. A member on which it does not work reports a
+/// warning.
 fn preload(monitor: &HealthMonitor, joined: &Joined, findings: &mut Findings) {
     let (state, seen) = (joined.raft.state().borrow().state.clone(), joined.latest());
     let is_verified =
@@ -214,7 +219,7 @@ fn preload(monitor: &HealthMonitor, joined: &Joined, findings: &mut Findings) {
     findings.add(Verdict::Ok, "disk reserve", &text, "");
 }
 
-/// Who may change the cluster.
+/// Reports who may change the cluster.
 fn access(access: &Access, findings: &mut Findings) {
     let (text, way_out) = match (access.is_open(), access.has_secret()) {
         (false, _) => {

@@ -1,7 +1,7 @@
-//! Checks pgha's promises against what this member can see.
+//! Checks pgha's invariants, such as the absence of split brain, against this member's view.
 //!
-//! The functions are those that the simulator calls after every step. A member sees less: the log, and the last
-//! reports of the other members.
+//! The simulator calls the same functions after every step. A member sees less: only the log and
+//! the latest reports of the other members.
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ use super::{Findings, Verdict};
 const WAY_OUT: &str =
     "a promise was broken: keep the logs of all members, and report this as a bug";
 
-/// How old a report of an open gate may be. The next gate does not open before a third of the lease has passed
-/// since that one closed.
+/// How old a report of an open gate may be. The next gate does not open before a third of the lease
+/// has passed since that one closed.
 pub(super) fn gate_told_max(state: &ClusterState) -> Duration {
     state.settings.lease().lease() / 3
 }
 
-/// Adds a finding for each promise that this member can judge.
+/// Adds a finding for each invariant that this member can check.
 pub(super) fn add<'a>(
     findings: &mut Findings,
     state: &ClusterState,
@@ -44,8 +44,8 @@ pub(super) fn add<'a>(
     findings.promise("P9", "no member votes that was ruled out", quorum);
 }
 
-/// The open gate in a report. The report shows that the gate was open when the member made it, so any clock
-/// will do.
+/// The open gate in a report. The report shows that the gate was open when the member made it, so
+/// any clock will do.
 fn gate(report: &MemberReport) -> Option<GateView<'_>> {
     Some(GateView {
         member: &report.name,
@@ -58,12 +58,12 @@ fn gate(report: &MemberReport) -> Option<GateView<'_>> {
     })
 }
 
-/// A switchover is not judged: its target has everything, and the journal has no report of it.
+/// A switchover is not checked: its target has all the WAL, and the journal has no report for it.
 fn is_judged(entry: &JournalEntry) -> bool {
     !matches!(entry.cause, Cause::Switchover)
 }
 
-/// The member that an operator named, however far the others were.
+/// The member that an operator chose, regardless of the others' WAL positions.
 const fn ordered(entry: &JournalEntry) -> Option<&MemberName> {
     match &entry.cause {
         Cause::OperatorFailover { target, .. } => Some(target),

@@ -1,4 +1,4 @@
-//! What the members' reports say of the cluster.
+//! Findings derived from the members' reports.
 
 use jiff::{SignedDuration, Timestamp};
 use pgha_core::journal::JournalEntry;
@@ -13,7 +13,7 @@ use pgha_raft::StateView;
 
 use super::{Findings, Verdict, hiccups, level, promises};
 
-/// Long enough for people to see the warning.
+/// Long enough for operators to see the warning.
 const LOSS_WARNS_FOR: SignedDuration = SignedDuration::from_hours(24);
 
 pub(super) fn look(joined: &Joined, findings: &mut Findings) {
@@ -44,7 +44,7 @@ pub(super) fn look(joined: &Joined, findings: &mut Findings) {
         (!silent.is_empty()).then_some((Verdict::Warning, text, way_out))
     });
     findings.check("voters", Some("the loss of one voter is survived"), few);
-    // A standby cluster has none, and is well.
+    // A standby cluster has no primary, which is normal.
     let has_primary = state.source.is_some() || seen.primary(&view).is_some();
     let way_out = "see the reason in `pgha-ctl status`";
     let absent = || {
@@ -110,7 +110,7 @@ pub(super) fn look(joined: &Joined, findings: &mut Findings) {
     hiccups::judge(recent, state.settings.lease(), now, findings);
 }
 
-/// What the last rehearsal of the failover has found.
+/// Reports the result of the last failover drill.
 fn rehearsal(joined: &Joined, findings: &mut Findings) {
     let Some(last) = joined.rehearsal() else {
         return;
@@ -125,7 +125,7 @@ fn rehearsal(joined: &Joined, findings: &mut Findings) {
     findings.check("rehearsal", Some(&text), bad);
 }
 
-/// What a failover would cost now.
+/// Reports whether a failover could lose commits now.
 fn commits(sync: &v1::SyncStatus, skips: Option<String>, findings: &mut Findings) {
     let mode = &sync.mode;
     let way_out = match skips {
@@ -155,7 +155,8 @@ fn commits(sync: &v1::SyncStatus, skips: Option<String>, findings: &mut Findings
     findings.check("cancelled waits", None, unconfirmed);
 }
 
-/// What `ALTER SYSTEM` has set on the primary alone: it ends with the next change of primary.
+/// Warns of parameters that `ALTER SYSTEM` has set only on the primary. They are lost with the next
+/// change of primary.
 fn by_hand(state: &ClusterState, seen: &LatestReports, findings: &mut Findings) {
     let reports = state
         .data_members()
@@ -164,7 +165,7 @@ fn by_hand(state: &ClusterState, seen: &LatestReports, findings: &mut Findings) 
     let Some(primary) = reports.iter().find(|report| report.role == Role::Primary) else {
         return;
     };
-    // Those of other versions may not tell.
+    // Members of other pgha versions may not report these.
     let others = reports
         .iter()
         .filter(|report| report.version == primary.version);
@@ -187,7 +188,7 @@ fn by_hand(state: &ClusterState, seen: &LatestReports, findings: &mut Findings) 
     findings.check("ALTER SYSTEM", None, alone);
 }
 
-/// The receiver of WAL that commits are to wait for.
+/// Checks that commits wait for the synchronous WAL receiver, if one is configured.
 fn receiver(state: &ClusterState, findings: &mut Findings) {
     let Some(slot) = state.settings.synchronous_slot() else {
         return;
@@ -223,7 +224,7 @@ fn receiver(state: &ClusterState, findings: &mut Findings) {
     findings.check("receiver", Some(good), missing);
 }
 
-/// What the members know of their backups.
+/// Reports the members' backup state.
 fn backups(seen: &LatestReports, view: &StateView, findings: &mut Findings) {
     let reports = view
         .state
@@ -235,7 +236,7 @@ fn backups(seen: &LatestReports, view: &StateView, findings: &mut Findings) {
     let mut state = None;
     for (MemberReport { name, troubles, .. }, report) in reports {
         for (trouble, (text, way_out)) in &report.troubles {
-            // Newer members tell it with their other troubles.
+            // Newer members include it in their other findings.
             let trouble = format!("backup {trouble}");
             if !troubles.contains_key(&trouble) {
                 findings.add(
@@ -256,9 +257,9 @@ fn backups(seen: &LatestReports, view: &StateView, findings: &mut Findings) {
     findings.check("backups", state, None);
 }
 
-/// What the changes of primary of the last day have lost, in bytes and, if the old primary's WAL was read, in commits. WAL
-/// that PostgreSQL wrote for itself is no loss. Older losses are in the history: a warning that stays for ever hides the
-/// next one.
+/// The data lost by changes of primary in the last day, in bytes and, if the old primary's WAL was
+/// read, in commits. PostgreSQL's internal WAL is no loss. Older losses appear only in the history,
+/// because a permanent warning would hide the next one.
 fn loss(
     journal: &[JournalEntry],
     mode: SyncMode,

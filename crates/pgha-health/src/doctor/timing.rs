@@ -1,4 +1,5 @@
-//! Compares the measured round-trip and fsync times with what the settings tolerate, and checks that sidecars stay in memory.
+//! Compares the measured round-trip and fsync times with what the settings tolerate, and checks
+//! that sidecars stay in memory.
 
 use pgha_core::report::{Residence, human_micros};
 use pgha_node::context::Joined;
@@ -26,7 +27,8 @@ pub(super) fn judge(joined: &Joined, findings: &mut Findings) {
     memory(&voters, findings);
 }
 
-/// The lease in which three renewals, two stalls of 150 ms, a round trip and one retransmission fit before writes stop.
+/// The lease in which three renewals, two stalls of 150 ms, a round trip and one retransmission fit
+/// before writes stop.
 fn lease_ms_needed(round_trip_us: u64) -> u64 {
     (500 + round_trip_us / 500).saturating_mul(30) / 11
 }

@@ -1,4 +1,5 @@
-//! Begins a rehearsal on the primary when the setting `rehearse` asks for one, and the last minute was quiet.
+//! Starts a failover drill on the primary when one is due by the setting `rehearse` and the last
+//! minute was quiet.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::{HealthMonitor, compare, sql};
 
 const NAME: &str = "rehearsal";
 
-/// Works until the process ends.
+/// Starts the drill scheduler, which runs until the process exits.
 pub fn rehearse_when_due(monitor: &Arc<HealthMonitor>) {
     tokio::spawn(keep(Arc::clone(monitor)));
 }

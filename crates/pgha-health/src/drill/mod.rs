@@ -1,4 +1,4 @@
-//! Serves `Readiness`: rehearsals of the failover, and the primary's note of its pages.
+//! Serves `Readiness`: failover drills, and the primary's prewarm snapshot.
 
 mod due;
 mod obstacle;
@@ -22,7 +22,7 @@ use crate::{HealthMonitor, compare, survey};
 
 pub use due::rehearse_when_due;
 
-/// More than a person reads while a message is on its way.
+/// Buffered progress messages: more than an operator reads while one is in transit.
 const PROGRESS_MAX: usize = 256;
 
 type Replies = ReplyStream<v1::RehearseReply>;
@@ -61,7 +61,7 @@ impl Readiness for ReadinessService {
         let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
         let monitor = Arc::clone(&self.0);
         tokio::spawn(async move {
-            // A caller that does not read must not hold the rehearsal up.
+            // A caller that does not read must not block the drill.
             let say = |text| drop(sender.try_send(Ok(v1::RehearseReply { text, report: None })));
             let last = rehearse::run(&monitor, &request.by, &say).await;
             let _gone = sender.send(last.map(|report| reply(Some(&report)))).await;

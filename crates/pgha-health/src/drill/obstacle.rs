@@ -1,4 +1,4 @@
-//! What keeps a rehearsal from beginning, or from going on to the next member.
+//! What prevents a failover drill from starting, or from continuing with the next member.
 
 use pgha_core::{Level, MemberName};
 use pgha_node::context::Joined;
@@ -25,7 +25,8 @@ pub(super) fn primary(joined: &Joined) -> Result<MemberName, Refused> {
     record.map(|record| record.node.clone()).ok_or_else(none)
 }
 
-/// Fails while the cluster is busy with something else. Returns the other members that are meant to take over.
+/// The other members that are eligible to take over. Fails while the cluster is busy with something
+/// else.
 pub(super) fn candidates(joined: &Joined) -> Result<Vec<MemberName>, Refused> {
     let (primary, seen) = (primary(joined)?, joined.latest());
     let state = &joined.raft.state().borrow().state.clone();
@@ -51,7 +52,7 @@ fn meant(targets: &Targets<'_>) -> Result<Vec<MemberName>, Refused> {
             continue;
         }
         match targets.ready(name, None) {
-            // These pass by themselves. Any other refusal is a finding.
+            // These conditions are transient. Any other refusal is a finding.
             Err(why) if matches!(why.code, RefusalCode::LagTooHigh | RefusalCode::BeingCopied) => {
                 return Err(why);
             }
@@ -76,6 +77,6 @@ pub(super) fn of_member(joined: &Joined, name: &MemberName) -> Option<String> {
         seen: &seen,
         primary: primary.as_ref(),
     };
-    // A rehearsal names no other member in its place.
+    // The hint to name another member does not apply to a drill.
     Some(targets.ready(name, None).err()?.text)
 }

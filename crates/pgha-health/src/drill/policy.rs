@@ -65,7 +65,8 @@ pub(super) fn check_quiet(transactions: u64, rate_max: u64) -> Result<(), Busy> 
     }
 }
 
-/// Returns true if the drill may go on to the next member: every active application has reconnected so far.
+/// Returns true if the drill may go on to the next member: every active application has reconnected
+/// so far.
 pub(super) fn may_continue(switchovers: &[Switchover]) -> bool {
     switchovers
         .iter()

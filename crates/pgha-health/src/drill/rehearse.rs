@@ -1,4 +1,5 @@
-//! The rehearsal: ordinary switchovers from this member to each replica and back, with a look at the clients after each.
+//! The failover drill: ordinary switchovers from this member to each replica and back, each
+//! followed by a check of the clients.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,11 +26,11 @@ use crate::doctor::examine;
 use crate::{HealthMonitor, compare, survey};
 
 const LOOK: Duration = Duration::from_millis(250);
-/// For the former primary to stream again.
+/// Time for the former primary to stream again.
 const RETURN_MAX: Duration = Duration::from_secs(120);
-/// A member visits each of its databases for it.
+/// Long because a member visits each of its databases.
 const SURVEY_MAX: Duration = Duration::from_secs(120);
-/// Every snapshot has the report.
+/// Limits the report, which is part of every Raft snapshot.
 const MISSING_MAX: usize = 20;
 const REASON_CHARS_MAX: usize = 500;
 
@@ -40,7 +41,7 @@ pub(super) fn now() -> u64 {
     u64::try_from(jiff::Timestamp::now().as_second()).unwrap_or_default()
 }
 
-/// On the primary. An error means that nothing was changed.
+/// Runs a drill on the primary. An error means that nothing was changed.
 pub(super) async fn run(
     monitor: &HealthMonitor,
     by: &str,
@@ -62,7 +63,7 @@ pub(super) async fn run(
             ..Rehearsal::default()
         },
     };
-    // Noted first: a rehearsal that ends a sidecar must not begin anew at once.
+    // Record the start first, so that a drill that crashes a sidecar does not start again at once.
     report::note(monitor, by, &run.report).await?;
     let stopped = run.visit(candidates).await.err();
     let report = Rehearsal {
@@ -89,7 +90,8 @@ struct Run<'a> {
     monitor: &'a HealthMonitor,
     joined: &'a Joined,
     say: &'a ProgressFn<'a>,
-    /// After a change of primary that it has not ordered, the rehearsal orders no other.
+    /// The expected epoch. After a change of primary that it did not request, the drill requests no
+    /// more.
     epoch: u64,
     report: Rehearsal,
 }
@@ -110,7 +112,7 @@ impl Run<'_> {
                 .map_err(|why| anyhow!("it stopped before {name}: {}", why.text))?;
             let mut programs = self.programs(&home, true).await?;
             let there = self.switch(&home, &name, &mut programs).await;
-            // The primary goes home also where the look at the clients has failed.
+            // Switch back to the original primary even if the check of the clients has failed.
             if obstacle::primary(self.joined).is_ok_and(|primary| primary == name) {
                 let back = self.switch(&name, &home, &mut programs).await;
                 back.with_context(|| format!("the way back from {name} has failed"))?;
@@ -120,7 +122,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// The members that are known beforehand not to serve as the primary does.
+    /// The members that are known in advance to be unable to serve like the primary, with the
+    /// reason.
     async fn unfit(&self, candidates: &[MemberName]) -> BTreeMap<MemberName, String> {
         (self.say)(
             "each member tries a start of PostgreSQL, is compared with the primary, and loads the libraries of its extensions"
@@ -175,7 +178,7 @@ impl Run<'_> {
         Ok(broken.into_values().next())
     }
 
-    /// One switchover. It takes the programs that did not connect again out of `programs`.
+    /// Runs one switchover, and removes the applications that did not reconnect from the list.
     async fn switch(
         &mut self,
         from: &MemberName,
@@ -218,7 +221,7 @@ impl Run<'_> {
         looked
     }
 
-    /// Returns for how many milliseconds no member took writes.
+    /// Requests the switchover. Returns for how many milliseconds no member accepted writes.
     async fn hand_over(&mut self, to: &MemberName) -> anyhow::Result<u64> {
         let said = |status: Status| anyhow!("{}", status.message());
         let request = v1::SwitchoverRequest {
@@ -258,7 +261,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Waits for the programs that were busy. Returns all that have not come, the busy ones first.
+    /// Waits for the busy applications to reconnect. Returns all that have not, the busy ones
+    /// first.
     async fn missing(
         &self,
         primary: &MemberName,

@@ -1,4 +1,5 @@
-//! Puts the report of a rehearsal into the replicated state. Events, notifications, `doctor`, metrics and the page have it from there.
+//! Stores the report of a failover drill in the replicated state, where events, notifications,
+//! `doctor`, metrics and the web UI read it.
 
 use pgha_core::order::Change;
 use pgha_core::rehearsal::Rehearsal;
@@ -11,7 +12,7 @@ use tonic::{Response, Status};
 
 use crate::HealthMonitor;
 
-/// Has the Raft leader commit it.
+/// Commits the report through the Raft leader.
 pub(super) async fn note(
     monitor: &HealthMonitor,
     by: &str,
@@ -31,7 +32,7 @@ pub(super) async fn note(
     with_leader(attempt).await.map(drop)
 }
 
-/// On the Raft leader. It may be repeated.
+/// Commits the report on the Raft leader. Safe to repeat.
 pub(super) async fn commit(
     joined: &Joined,
     by: &str,

@@ -1,4 +1,5 @@
-//! Finds what can confirm a commit to the outside before the replicas have it: logical replication and `pgha_commits`.
+//! Finds what can expose a commit outside the cluster before the replicas have it: logical
+//! replication and `pgha_commits`.
 
 use std::time::Duration;
 
@@ -16,13 +17,14 @@ pub struct ConsumerSlot {
     pub is_logical: bool,
     /// It retains WAL, and neither a consumer nor slot synchronization advances it.
     pub is_unused: bool,
-    /// Whether PostgreSQL synchronizes it to the replicas. `None` before version 17, where pgha copies declared slots.
+    /// Whether PostgreSQL synchronizes it to the replicas. `None` before version 17, where pgha
+    /// copies declared slots.
     pub fails_over: Option<bool>,
     /// Its consumer waits for the synchronous members.
     pub is_held_back: bool,
 }
 
-/// A subscription of the users.
+/// A user-defined subscription.
 #[derive(Clone, Debug, Default)]
 pub struct Subscription {
     /// The subscription's name.
@@ -88,7 +90,8 @@ pub async fn external_replication(
     Ok(found)
 }
 
-/// Makes a subscription wait for the synchronous standbys before it confirms changes to its publisher.
+/// Makes a subscription wait for the synchronous standbys before it confirms changes to its
+/// publisher.
 pub async fn make_synchronous(
     session: &Session,
     subscription: &Subscription,
@@ -102,7 +105,8 @@ pub async fn make_synchronous(
     visited.query(&sql, limit).await.map(drop)
 }
 
-/// Returns true if `database` has the `pgha_commits.status()` of release 0.3.0, which ignores synchronous standbys.
+/// Returns true if `database` has the `pgha_commits.status()` of release 0.3.0, which ignores
+/// synchronous standbys.
 pub async fn has_outdated_commit_status(
     session: &Session,
     database: &str,

@@ -1,4 +1,4 @@
-//! One cheap statement that tells whether a closer look is worth its cost.
+//! One cheap query that shows whether the expensive checks are worth running.
 
 use std::time::Duration;
 
@@ -10,11 +10,13 @@ use pgha_postgres::session::{Session, SessionError};
 pub struct Glance {
     /// The server is a standby.
     pub in_recovery: bool,
-    /// Its sessions can hold vacuum back: it is the primary, or tells the primary of them.
+    /// Whether its sessions can hold back vacuum: it is the primary, or has `hot_standby_feedback`
+    /// on.
     pub holds_vacuum: bool,
     /// How many pages PostgreSQL itself has read with a wrong checksum.
     pub checksum_failures: u64,
-    /// Changes with the note about sorting, and with the default collations of the databases.
+    /// A value that changes whenever the stored collation record or a database's default collation
+    /// does.
     pub collations: String,
 }
 

@@ -1,4 +1,5 @@
-//! What keeps vacuum from freezing old rows (manual, "Preventing Transaction ID Wraparound Failures").
+//! Finds what holds back the xmin horizon and keeps vacuum from freezing old rows (manual,
+//! "Preventing Transaction ID Wraparound Failures").
 
 use std::time::Duration;
 
@@ -6,9 +7,10 @@ use pgha_core::settings::HolderKind;
 use pgha_data::config::quote_literal;
 use pgha_postgres::session::{OWN_ROLE, Session, SessionError};
 
-/// Every snapshot is as old as the oldest open transaction, through no fault of its own. So a snapshot counts only where it
-/// is older than this statement's, and where its session has had a minute to end after that transaction did. A replica's
-/// logical slots are copies of the primary's. pgha's own sessions are the superuser's until its role exists.
+/// Builds the query for horizon holders. Every snapshot inherits the age of the oldest open
+/// transaction, so one counts only if it is older than this statement's and its session has had a
+/// minute to finish since. A replica's logical slots are skipped, as they are copies of the
+/// primary's. pgha's own sessions run as the superuser until its role exists.
 fn holders_sql() -> String {
     format!("WITH activity AS MATERIALIZED (SELECT * FROM pg_stat_activity),
     own AS (SELECT age(backend_xmin) AS newest FROM activity WHERE pid = pg_backend_pid()),
@@ -31,26 +33,26 @@ fn holders_sql() -> String {
 /// Something that holds vacuum back.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
-    /// What it is.
+    /// Session, prepared transaction or slot.
     pub kind: HolderKind,
-    /// The process of a session, or else the name.
+    /// The pid of a session; otherwise the name.
     pub id: String,
-    /// By how many transactions.
+    /// The age of its horizon, in transactions.
     pub age: u64,
-    /// When its transaction began. A slot has no time.
+    /// When its transaction began. `None` for a slot.
     pub since: Option<String>,
-    /// The same as an age.
+    /// How long its transaction has been open.
     pub lasts: Duration,
     /// The role of a transaction.
     pub role: Option<String>,
     /// Its database.
     pub database: Option<String>,
-    /// What a session does. Of a slot: that it has a reader.
+    /// A session's state, or `active` for a slot in use.
     pub state: Option<String>,
 }
 
 impl Holder {
-    /// The statement that ends it, in its database.
+    /// The statement that removes this holder, to be run in its database.
     pub fn statement(&self) -> Result<String, SessionError> {
         let id = quote_literal(&self.id)?;
         Ok(match self.kind {
@@ -66,11 +68,11 @@ impl Holder {
 pub struct Unfrozen {
     /// Its name.
     pub database: String,
-    /// Their age in transactions or multixacts.
+    /// The age of those rows, in transactions or multixacts.
     pub age: u64,
 }
 
-/// The oldest first.
+/// Lists what holds back vacuum, oldest first.
 pub async fn vacuum_holders(
     session: &Session,
     limit: Duration,
@@ -127,7 +129,7 @@ pub async fn unfrozen(session: &Session, limit: Duration) -> Result<Unfrozen, Se
     })
 }
 
-/// The table of `database` that has these rows.
+/// Returns the table in `database` with the oldest unfrozen rows.
 pub async fn oldest_table(
     session: &Session,
     database: &str,

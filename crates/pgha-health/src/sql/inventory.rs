@@ -1,4 +1,5 @@
-//! What replication does not carry to a standby: the files that the catalogs name, and the rows of unlogged tables.
+//! What replication does not carry to a standby: the files that the catalogs name, and the rows of
+//! unlogged tables.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -6,7 +7,8 @@ use std::time::Duration;
 
 use pgha_postgres::session::{Session, SessionError};
 
-/// pgha's sessions override the preload parameters, so the files have to say what clients get.
+/// pgha's sessions override the preload parameters, so the clients' values are read from the
+/// configuration files.
 const OF_SERVER: &str = "RESET dynamic_library_path;
     SELECT current_setting('dynamic_library_path') AS search,
     (SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR') AS libdir,
@@ -16,15 +18,19 @@ const OF_SERVER: &str = "RESET dynamic_library_path;
 /// What [`Session::inventory`] returns. Relative paths start at the data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
-    /// Libraries and the files of foreign tables, each with the paths at which PostgreSQL looks for it.
+    /// Libraries and the files of foreign tables, each with the paths at which PostgreSQL looks for
+    /// it.
     pub installed: BTreeMap<String, Vec<PathBuf>>,
-    /// Files whose content matters: text search dictionaries, and control files with the versions of extensions.
+    /// Files whose content matters: text search dictionaries, and control files with the versions
+    /// of extensions.
     pub contents: BTreeMap<String, PathBuf>,
-    /// Unlogged tables that are not empty on disk, and unlogged sequences, as `database.schema.name`.
+    /// Unlogged tables that are not empty on disk, and unlogged sequences, as
+    /// `database.schema.name`.
     pub unlogged: BTreeSet<String>,
 }
 
-/// Reads the catalog of each database. `plugins` are the output plugins of logical slots, which a standby may not have yet.
+/// Reads the catalog of each database. `plugins` are the output plugins of logical slots, which a
+/// standby may not have yet.
 pub async fn inventory(
     session: &Session,
     plugins: &[String],
@@ -80,7 +86,8 @@ pub async fn inventory(
     Ok(inventory)
 }
 
-/// The parameters in force that a member can set for itself, and that the next primary needs too. Empty values are unset.
+/// The current values of parameters that a member can set locally and that the next primary needs
+/// too. An empty value means unset.
 pub async fn takeover_parameters(
     session: &Session,
     limit: Duration,
@@ -95,7 +102,8 @@ pub async fn takeover_parameters(
         .collect()
 }
 
-/// Where PostgreSQL looks for a library (manual, "Dynamic Loading"). `plugins` is for `local_preload_libraries`.
+/// Where PostgreSQL looks for a library (manual, "Dynamic Loading"). `plugins` is for
+/// `local_preload_libraries`.
 fn library_paths(name: &str, search: &str, libdir: &str) -> Vec<PathBuf> {
     let in_directory = |directory| format!("{directory}/{name}");
     let paths = match name.contains('/') {

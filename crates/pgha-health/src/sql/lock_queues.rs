@@ -7,12 +7,13 @@ use pgha_postgres::session::{Session, SessionError};
 
 use super::relations;
 
-/// `pg_locks` stops all locking for a moment, so it is read only if two sessions wait.
+/// Reading `pg_locks` briefly blocks all locking, so it is read only if at least two sessions wait.
 const ANY: &str =
     "SELECT count(*) > 1 FROM pg_stat_get_activity(NULL) WHERE wait_event = 'relation'";
 
-/// A session is behind a head if their modes conflict. If a holder is in its way too, the end of the head would not help it.
-/// The conflicts are those of the manual's table, for the modes from the weakest on.
+/// A session queues behind a head if their lock modes conflict. It does not count if a holder also
+/// blocks it, as cancelling the head would not help. The conflict matrix is the manual's, weakest
+/// mode first.
 const QUEUES: &str = "WITH locks AS MATERIALIZED (
         SELECT pid, database, relation, mode, granted, array_position('{AccessShareLock,RowShareLock,RowExclusiveLock,ShareUpdateExclusiveLock,
             ShareLock,ShareRowExclusiveLock,ExclusiveLock,AccessExclusiveLock}', mode) AS rank
@@ -41,13 +42,13 @@ const QUEUES: &str = "WITH locks AS MATERIALIZED (
 /// A statement at the head of a queue. Its text is left out, as it may have secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockQueue {
-    /// Its process.
+    /// The backend's pid.
     pub pid: i32,
     /// Its role.
     pub user: String,
     /// The lock that it waits for.
     pub mode: String,
-    /// The sessions that it waits for, in words.
+    /// A description of the sessions that block it.
     pub holders: String,
     /// How many sessions wait only because of it.
     pub behind: u64,
@@ -63,7 +64,7 @@ impl LockQueue {
     }
 }
 
-/// The oldest first.
+/// Lists the lock queues, oldest first.
 pub async fn lock_queues(
     session: &Session,
     limit: Duration,
@@ -87,7 +88,8 @@ pub async fn lock_queues(
     queues.collect()
 }
 
-/// The table that it waits for, in words. The queue may have taken the last connection, so a number has to do then.
+/// Returns the name of the table that the head waits for. Falls back to the OID, as the queue may
+/// have used up all connections.
 pub async fn awaited(session: &Session, queue: &LockQueue, limit: Duration) -> String {
     let number = queue.relation.to_string();
     let named = relations::relation(session, queue.database, &number, limit).await;
@@ -97,7 +99,8 @@ pub async fn awaited(session: &Session, queue: &LockQueue, limit: Duration) -> S
         .unwrap_or_else(|| format!("relation {number}"))
 }
 
-/// Cancels the statement if it still waits, and writes `why` into PostgreSQL's log. Returns whether it did.
+/// Cancels the statement if it still waits, and writes `why` into PostgreSQL's log. Returns whether
+/// it did.
 pub async fn cancel_head(
     session: &Session,
     queue: &LockQueue,

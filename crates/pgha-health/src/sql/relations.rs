@@ -1,4 +1,4 @@
-//! Tables and indexes by the names that people know.
+//! Maps relation files to table and index names.
 
 pub mod missing;
 
@@ -8,8 +8,9 @@ use pgha_core::TimelineId;
 use pgha_data::pages::{RelationFile, WalRange};
 use pgha_postgres::session::{Session, SessionError};
 
-/// Writes out the pages that recovery has restored in memory: a crash or a base backup may have left them torn on disk. A standby
-/// can do that only at a checkpoint of the primary. Until then this returns the WAL whose pages may be unwritten.
+/// Writes out the pages that recovery has restored in memory: a crash or a base backup may have
+/// left them torn on disk. A standby can do that only at a checkpoint of the primary. Until then
+/// this returns the WAL whose pages may be unwritten.
 pub async fn flush_recovered_pages(
     session: &Session,
     limit: Duration,
@@ -30,7 +31,8 @@ pub async fn flush_recovered_pages(
     }))
 }
 
-/// Such as `table public.orders of database shop`. None for a file that a crash has left, or that is not committed yet.
+/// Describes the relation stored in `file`, such as `table public.orders of database shop`. Returns
+/// `None` for a file orphaned by a crash, or not yet committed.
 pub async fn relation_of(
     session: &Session,
     file: &RelationFile,
@@ -43,7 +45,8 @@ pub async fn relation_of(
     relation(session, file.database, &oid, limit).await
 }
 
-/// The same of the relation that the expression `oid` gives in `database`. Long values count as their table's.
+/// Describes the relation that the SQL expression `oid` yields in `database`. A TOAST table is
+/// reported as its parent table.
 pub(super) async fn relation(
     session: &Session,
     database: u32,

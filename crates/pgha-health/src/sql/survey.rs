@@ -1,4 +1,4 @@
-//! What a rehearsal of the failover asks a PostgreSQL.
+//! Queries for a failover drill.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,8 +11,8 @@ use pgha_postgres::session::{Session, SessionError};
 
 const PROGRAMS_MAX: usize = 10_000;
 
-/// The programs with sessions through the ports of this primary. A pooler opens its sessions when it needs them, and is left
-/// out. `lasting` leaves out sessions of less than a second too.
+/// Lists the applications with proxied sessions on this primary. The pooler is excluded, as it
+/// connects on demand. Optionally skips sessions younger than one second.
 pub async fn programs(
     session: &Session,
     lasting: bool,
@@ -40,7 +40,7 @@ pub async fn programs(
     programs.collect()
 }
 
-/// Grows by one with each transaction that writes.
+/// A counter that grows by one with each write transaction.
 pub async fn transactions(session: &Session, limit: Duration) -> Result<u64, SessionError> {
     let sql = "SELECT pg_snapshot_xmax(pg_current_snapshot()) AS next";
     session.rows(sql, limit).await?.one()?.required("next")
@@ -55,8 +55,8 @@ pub async fn logs_failures(session: &Session, limit: Duration) -> Result<bool, S
     Ok(session.value(sql, limit).await?.as_deref() == Some("t"))
 }
 
-/// Loads the library of each C function in all databases. Returns the errors by library. A standby replays without them, so
-/// nothing else shows a missing one before a client calls it.
+/// Loads the library of each C function in all databases. Returns the errors by library. A standby
+/// replays without them, so nothing else shows a missing one before a client calls it.
 pub async fn broken_libraries(
     session: &Session,
     limit: Duration,

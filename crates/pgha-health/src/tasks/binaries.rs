@@ -1,4 +1,5 @@
-//! Notices that PostgreSQL's binary or one of its libraries was replaced while it runs. That is a pending restart.
+//! Detects that PostgreSQL's binary or one of its libraries was replaced while it runs, which
+//! counts as a pending restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -23,7 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The installed version, with the inode and change time of the binary that reported it.
 type Installed = Option<((u64, i64), Version)>;
 
-/// Polls until the process ends. Users who have just installed a package get an answer at once by `pgha-ctl doctor`.
+/// Polls until the process exits. `pgha-ctl doctor` triggers an immediate poll, for users who have
+/// just installed a package.
 pub(super) async fn watch(
     monitor: Arc<HealthMonitor>,
     session: watch::Receiver<Option<Arc<Session>>>,
@@ -52,7 +54,8 @@ pub(super) async fn watch(
     }
 }
 
-/// `None` while no PostgreSQL runs, or none that could start is installed.
+/// Compares the running binaries with the installed ones. `None` if PostgreSQL is not running, or
+/// no usable version is installed.
 fn compare(
     server: &LocalPostgres,
     running: Version,
@@ -101,7 +104,8 @@ fn describe(running: Version, installed: Version, maps: &str) -> Binaries {
     }
 }
 
-/// The names of the deleted files that a process runs code from (proc(5), `maps`). pgha's own library is left out.
+/// The names of the deleted files that a process runs code from (proc(5), `maps`). pgha's own
+/// library is left out.
 fn replaced_files(maps: &str) -> BTreeSet<&str> {
     let code = maps
         .lines()

@@ -1,4 +1,5 @@
-//! Looks after the local PostgreSQL while it runs: what people change there must not cost a failover, rows or clients.
+//! Background tasks that watch the local PostgreSQL, so that manual changes there do not break a
+//! failover, lose rows or lock out clients.
 
 mod binaries;
 mod takeover;
@@ -18,7 +19,8 @@ use crate::{HealthMonitor, checks, compare};
 
 pub use takeover::refused_lines;
 
-/// Works until the process ends.
+/// Starts all background tasks, including the disk monitor, health checks and prewarm. They run
+/// until the process exits.
 pub fn start(monitor: &Arc<HealthMonitor>, visits: Option<Arc<Visits>>) {
     let (latest, session) = watch::channel(None);
     tokio::spawn(binaries::watch(Arc::clone(monitor), session.clone()));
@@ -31,13 +33,14 @@ pub fn start(monitor: &Arc<HealthMonitor>, visits: Option<Arc<Visits>>) {
 /// How soon a change of `log_connections`, or of pgha's own role, is noticed.
 const LOOK: Duration = Duration::from_secs(5);
 const RECONNECT: Duration = Duration::from_secs(1);
-/// Connections that wait to be told of. Those beyond are left out of the log.
+/// Connections that may wait to be logged. Any beyond this are not logged.
 const WAITING_MAX: usize = 10_000;
-/// Told of by one statement.
+/// Connections logged by one statement.
 const TOGETHER_MAX: usize = 500;
 
-/// Works until the process ends. One session does for all lasting watches: users count their connections, and a failover
-/// waits for each process of the old primary to end. `latest` keeps a session open until another replaces it.
+/// Maintains the session shared by all long-running checks. There is only one, because users count
+/// their connections and a failover waits for every process of the old primary to exit. `latest`
+/// keeps a session open until another replaces it.
 async fn keep_session(
     monitor: Arc<HealthMonitor>,
     visits: Option<Arc<Visits>>,
@@ -72,7 +75,8 @@ async fn keep_session(
     }
 }
 
-/// Returns only when a statement fails.
+/// Writes the clients' real addresses to PostgreSQL's log while `log_connections` is on. Returns
+/// only when a statement fails.
 async fn tell_log(session: &Session, visits: &Visits) -> anyhow::Result<()> {
     visits.tell(None);
     let mut clients: Option<mpsc::Receiver<(SocketAddr, SocketAddr)>> = None;

@@ -1,4 +1,5 @@
-//! Keeps this member able to take over, whatever people change. `status` says what keeps it from that before the primary is lost.
+//! Keeps this member ready for failover despite manual changes. `status` shows any obstacle before
+//! the primary is lost.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -22,15 +23,16 @@ use tokio::time::Instant;
 use crate::HealthMonitor;
 
 const LOOK: Duration = Duration::from_secs(5);
-/// A start is tried once more after this time, or once a file has changed: a port, memory or a disk may be the cause as well.
+/// The trial start is repeated after this time even if no file has changed, because a port, memory
+/// or a disk can also make it fail.
 const TRIED_FOR: Duration = Duration::from_secs(600);
-/// The same while something is in the way.
+/// The interval between trial starts while there is an obstacle.
 const REFUSED_FOR: Duration = Duration::from_secs(20);
 
-/// What was found when a start was last tried.
+/// The result of the last trial start.
 struct Tried {
     at: Instant,
-    /// Of all that the start depends on.
+    /// A hash of everything that the start depends on.
     fingerprint: u64,
     has_passed: bool,
 }
@@ -38,17 +40,17 @@ struct Tried {
 struct Watch {
     monitor: Arc<HealthMonitor>,
     server: Arc<LocalPostgres>,
-    /// Shows without a new login who may log in where.
+    /// The shared session, used to check who may log in where without a new login.
     session: watch::Receiver<Option<Arc<Session>>>,
     database: Option<String>,
     tried: Option<Tried>,
-    /// What `ALTER SYSTEM` has set, as it was last told.
+    /// The `ALTER SYSTEM` settings as last reported.
     altered: BTreeMap<String, u64>,
-    /// The sizes that fitted at the last look.
+    /// The automatically sized parameters at the last poll.
     fitted: BTreeMap<String, String>,
 }
 
-/// Looks until the process ends.
+/// Polls until the process exits.
 pub(super) async fn watch(
     monitor: Arc<HealthMonitor>,
     session: watch::Receiver<Option<Arc<Session>>>,
@@ -71,7 +73,7 @@ pub(super) async fn watch(
     }
 }
 
-/// What one look finds in files. A disk that hangs keeps the thread that reads them, and no other.
+/// What one poll reads from files. A hung disk blocks only the thread that reads them.
 struct Found {
     has_moved: bool,
     is_written_over: bool,
@@ -86,7 +88,7 @@ struct InData {
     altered: BTreeMap<String, String>,
     fitted: BTreeMap<String, String>,
     parameters: UserParameters,
-    /// Of all that a start depends on.
+    /// A hash of everything that a start depends on.
     fingerprint: u64,
 }
 
@@ -148,7 +150,8 @@ impl Watch {
             Err(error) => tracing::warn!(%error, "postgresql.conf lacks pgha's settings"),
         }
         self.note_by_hand(data.has_unread_rules, data.altered);
-        // People set a size in PostgreSQL's files, or change the limit of a container, without a word to pgha.
+        // Operators may set a size in PostgreSQL's files, or change a container's limit, without
+        // going through pgha.
         if std::mem::replace(&mut self.fitted, data.fitted) != self.fitted {
             self.tell(Event::ApplyParameters);
         }
@@ -160,7 +163,8 @@ impl Watch {
         self.monitor.node.send(event);
     }
 
-    /// What people changed in PostgreSQL's own files, and what does not go as far as they may think.
+    /// Reports manual changes to PostgreSQL's own files that have less effect than operators may
+    /// expect.
     fn note_by_hand(&mut self, has_unread_rules: bool, altered: BTreeMap<String, String>) {
         let unread = has_unread_rules.then(|| Trouble {
             text: "pg_hba.conf in the data directory was edited, and PostgreSQL does not read it".to_owned(),
@@ -179,12 +183,13 @@ impl Watch {
         }
     }
 
-    /// Learns where sessions are taken, and who is a superuser, while a session is still open.
+    /// Finds which database accepts sessions and which role is a superuser, while a session is
+    /// still open.
     async fn look_at_roles(&mut self) {
         let Some(session) = self.session.borrow().clone() else {
             return;
         };
-        // Only a primary can make it, and replicas get it from there.
+        // Only the primary can create the function; replicas get it through replication.
         if let Err(error) = session.ensure_clients_function(STATEMENT_MAX).await {
             tracing::debug!(%error, "there is no function pgha.clients()");
         }
@@ -200,12 +205,12 @@ impl Watch {
         let before = self.database.replace(database);
         let syncs = self.server.installation().version.major >= SYNCS_SINCE;
         if syncs && before.is_some() && before != self.database {
-            // The worker that copies logical slots reads them in a database.
+            // The slot sync worker connects to this database.
             self.tell(Event::ApplyParameters);
         }
     }
 
-    /// Tries a start where anything that it depends on has changed.
+    /// Does a trial start if anything that it depends on has changed.
     async fn try_start(&mut self, parameters: &UserParameters, fingerprint: u64) {
         if self.tried.as_ref().map(|tried| tried.fingerprint) != Some(fingerprint) {
             let refused = refused_lines(&self.server).await;
@@ -222,7 +227,7 @@ impl Watch {
             return;
         }
         let (obstacles, untried) = self.server.obstacles(parameters).await;
-        // A server that was stopped meanwhile refused the login for that.
+        // If the server has stopped meanwhile, that is why the login failed.
         if !self.monitor.node.is_serving() {
             return;
         }
@@ -240,7 +245,8 @@ impl Watch {
     }
 }
 
-/// What PostgreSQL refuses of its configuration files, and what was left out of them for that.
+/// Reports the configuration lines that PostgreSQL rejects, including those already commented out
+/// for that reason.
 pub async fn refused_lines(server: &Arc<LocalPostgres>) -> Option<Trouble> {
     let server = Arc::clone(server);
     let asked = tokio::task::spawn_blocking(move || refused(&server)).await;

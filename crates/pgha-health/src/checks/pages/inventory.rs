@@ -23,14 +23,15 @@ const TABLESPACE_INTERVAL: Duration = Duration::from_secs(2);
 /// CREATE and DROP TABLESPACE change the link and the directory in separate steps.
 const CONFIRM_DELAY: Duration = Duration::from_millis(500);
 
-/// By default a scan is due.
+/// The schedule and last result of the scan for missing files. In the default value, a scan is due.
 #[derive(Default)]
 pub(super) struct Inventory {
     next_scan: Option<Instant>,
     next_poll: Option<Instant>,
     /// Why the last scan was incomplete.
     pub(super) failure: Option<String>,
-    /// The scan before it was incomplete too. A stop of PostgreSQL or a recovery conflict explains a single failure.
+    /// Whether the last two scans were both incomplete. A PostgreSQL shutdown or a recovery
+    /// conflict explains a single failure.
     pub(super) keeps_failing: bool,
 }
 
@@ -39,7 +40,8 @@ impl Inventory {
         (self.next_scan, self.next_poll) = (None, None);
     }
 
-    /// Returns the files that are missing now, or None if no scan is due. `known` is the previous result.
+    /// Returns the files that are missing now, or None if no scan is due. `known` is the previous
+    /// result.
     pub(super) async fn poll(
         &mut self,
         server: &LocalPostgres,

@@ -1,4 +1,4 @@
-//! What is known of this member's pages, beyond the end of the sidecar, and how people hear of it.
+//! The scrub state that survives a sidecar restart, and its description for operators.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,27 +12,27 @@ use serde::{Deserialize, Serialize};
 use crate::checks::some_of;
 
 const FILE: &str = "pages.json";
-/// A disk with more is lost anyway.
+/// A disk with more corrupt files is lost anyway.
 const FILES_MAX: usize = 100;
 const TOLD_MAX: usize = 3;
 
 /// What each missing file belongs to, by its path.
 pub(super) type Missing = BTreeMap<String, String>;
 
-/// Without the file the member only reads its pages sooner.
+/// The persisted scrub state. Losing it only makes the next scrub start sooner.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Known {
     /// When all pages were last read, in seconds since 1970.
     pub(super) verified_at: u64,
-    /// The last file that the slow pass has finished.
+    /// The last file that the background scrub has finished.
     pub(super) passed: Option<String>,
-    /// PostgreSQL's count of wrong checksums when the last pass began for it.
+    /// PostgreSQL's checksum failure count when it last triggered a scrub.
     pub(super) checksum_failures: u64,
-    /// The backup with damaged pages for which the last pass began.
+    /// The backup with corrupt pages that last triggered a scrub.
     pub(super) damaged_backup: Option<String>,
     pub(super) damage: Option<Damage>,
-    /// By path.
+    /// The corrupt files, by path.
     pub(super) files: BTreeMap<String, DamagedFile>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) missing: Missing,
@@ -43,9 +43,9 @@ pub(super) struct Known {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DamagedFile {
-    /// Its table or index, in words.
+    /// A description of the file's table or index.
     pub(super) relation: String,
-    /// The first damaged page.
+    /// The first corrupt page.
     pub(super) first: u32,
     pub(super) count: u64,
 }
@@ -63,7 +63,7 @@ impl Known {
         }
     }
 
-    /// The file has this damage, or none. Returns whether that is news.
+    /// Records a file as corrupt or clean. Returns true if that is a change.
     pub(super) fn finds(&mut self, path: &str, found: Option<DamagedFile>) -> bool {
         let before = self.files.remove(path);
         let found = found.filter(|_| self.files.len() < FILES_MAX);
@@ -91,7 +91,8 @@ impl Known {
         self.damage = is_damaged.then(|| self.damage.unwrap_or_else(new));
     }
 
-    /// Returns true if a tablespace lacks files. Its directory proves no mount, because replay creates it again.
+    /// Returns true if a tablespace lacks files. Its directory proves no mount, because replay
+    /// creates it again.
     pub(super) fn may_be_unmounted(&self) -> bool {
         self.missing.keys().any(|path| is_in_tablespace(path))
     }

@@ -1,5 +1,5 @@
-//! Reads this member's pages: slowly all the time, and at once where there is a reason. The core decides what follows from
-//! a damaged one.
+//! Scrubs this member's data pages for corruption: continuously at a low rate, and immediately on
+//! request or suspicion. The core decides how to respond to a corrupt page.
 
 mod inventory;
 mod known;
@@ -35,17 +35,18 @@ use policy::{Evidence, RETRY_MAX, ScrubResult};
 
 const LOOK: Duration = Duration::from_secs(1);
 const TELL: Duration = Duration::from_secs(2);
-/// A member that has just started has better things to read.
+/// A member that has just started needs its IO for other reads.
 const FIRST_PASS_AFTER: Duration = Duration::from_secs(60);
-/// How much of the slow pass a restart repeats at most.
+/// Bounds how much of the background scrub a restart repeats.
 const SAVE: Duration = Duration::from_secs(60);
-/// A `DROP` ends the damage on all members. A proof before the others have noticed would cost a handover for nothing.
+/// A `DROP` removes the corruption on all members. Reporting a clean scrub before the others have
+/// noticed would cause a needless handover.
 const OTHERS_NOTICE: Duration = Duration::from_secs(5);
 const ORDERS_MAX: usize = 8;
 
 type Listener = mpsc::Sender<Verifying>;
 
-/// Works until the process ends.
+/// Starts the scrubber, which runs until the process exits.
 pub(super) fn start(monitor: &Arc<HealthMonitor>, server: &Arc<LocalPostgres>) {
     let (sender, orders) = mpsc::channel(ORDERS_MAX);
     let _ = monitor.checks.verify.set(sender);
@@ -61,7 +62,7 @@ pub(super) fn start(monitor: &Arc<HealthMonitor>, server: &Arc<LocalPostgres>) {
         slow_from: Instant::now() + FIRST_PASS_AFTER,
         rests_until: Instant::now(),
     };
-    // Before the member answers an election.
+    // Publish before the member can take part in an election.
     pages.publish();
     tokio::spawn(pages.run(orders));
 }
@@ -74,7 +75,7 @@ struct Pages {
     flaws: Flaws,
     inventory: Inventory,
     format: Option<PageFormat>,
-    /// The slow pass that is under way.
+    /// The background scrub in progress.
     slow: Option<Pass>,
     slow_from: Instant,
     rests_until: Instant,
@@ -103,7 +104,7 @@ impl Pages {
                 };
                 let _ = listener.send(outcome).await;
             } else if !self.monitor.node.is_serving() {
-                // The files may be others by the time that PostgreSQL is back.
+                // The files may have been replaced by the time PostgreSQL is back.
                 (self.slow, self.format) = (None, None);
             } else {
                 let began = Instant::now();
@@ -128,7 +129,8 @@ impl Pages {
         }
     }
 
-    /// Searches for missing files if that is due. Also runs on a replica without a primary, which may be elected next.
+    /// Searches for missing files if that is due. Also runs on a replica without a primary, which
+    /// may be elected next.
     async fn find_missing(&mut self) {
         let mut missing = None;
         if self.has_role() {
@@ -151,7 +153,8 @@ impl Pages {
         joined.is_some_and(|joined| joined.published.borrow().why.role != Role::None)
     }
 
-    /// Asked as soon as PostgreSQL serves: with a damaged catalog it may let no session in later.
+    /// The page format, cached as soon as PostgreSQL serves. With a corrupt catalog it may refuse
+    /// sessions later.
     async fn format(&mut self) -> anyhow::Result<PageFormat> {
         if let Some(format) = self.format {
             return Ok(format);
@@ -171,7 +174,7 @@ impl Pages {
         }
         let counted = self.monitor.checks.checksum_failures.load(Relaxed);
         let backup = self.backups().and_then(|kept| kept.damaged);
-        // PostgreSQL counts from zero after a crash and in a new copy.
+        // PostgreSQL's counter restarts at zero after a crash or a re-clone.
         self.known.checksum_failures = self.known.checksum_failures.min(counted);
         let has_counted = counted > self.known.checksum_failures;
         let evidence = Evidence {
@@ -192,7 +195,8 @@ impl Pages {
         Ok(())
     }
 
-    /// Whether the damage is still there: people drop and rebuild, and pgha copies.
+    /// Checks whether known corruption is still there. Operators drop or rebuild relations, and
+    /// pgha re-clones.
     async fn look_again(&mut self) -> anyhow::Result<()> {
         if self.known.damage.is_none() {
             return Ok(());
@@ -223,13 +227,13 @@ impl Pages {
             };
             self.note(gone).await?;
         }
-        // Clients that hit the known pages are no reason for another pass.
+        // Clients that hit known corrupt pages must not trigger another scrub.
         self.known.checksum_failures = self.monitor.checks.checksum_failures.load(Relaxed);
         self.publish();
         Ok(())
     }
 
-    /// Takes half of the disk's time.
+    /// Scrubs all pages now, using 50% of the disk's time.
     async fn read_all(&mut self, listener: Option<&Listener>) -> anyhow::Result<String> {
         let (heard, began) = (self.damage_of_others(), Instant::now());
         self.inventory.make_due();
@@ -247,7 +251,8 @@ impl Pages {
             self.note(finding).await?;
             owed += step.elapsed().min(LOOK);
             self.find_missing().await;
-            // A timer cannot wait as briefly as a small file takes.
+            // Accumulate the sleeps, because a small file is read faster than the timer's
+            // resolution.
             if owed >= Duration::from_millis(10) {
                 sleep(std::mem::take(&mut owed)).await;
             }
@@ -289,7 +294,7 @@ impl Pages {
         ))
     }
 
-    /// Reads for about one [`LOOK`], if a pass is due.
+    /// Runs the background scrub for about one [`LOOK`], if it is due.
     async fn go_on_slowly(&mut self) -> anyhow::Result<()> {
         let settings = settings(&self.monitor);
         let every = Duration::from_millis(settings.verify_every_ms);
@@ -454,7 +459,7 @@ impl Pages {
             .collect()
     }
 
-    /// Only the primary reports them.
+    /// The summary of the backups, which only the primary reports.
     fn backups(&self) -> Option<KeptBackups> {
         let kept = |report: &MemberReport| report.backup.as_ref()?.kept.clone();
         let own = self
@@ -469,7 +474,7 @@ impl Pages {
         own.or_else(|| self.of_others(kept).pop())
     }
 
-    /// Something of each other data member that answers.
+    /// Collects a value from the report of every other live data member.
     fn of_others<T>(&self, read: impl Fn(&MemberReport) -> Option<T>) -> Vec<T> {
         let heard = self
             .monitor

@@ -1,4 +1,4 @@
-//! One pass over the files, in steps, so that its caller sets the pace.
+//! One scrub of the relation files, in steps, so that the caller controls the rate.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
@@ -25,7 +25,7 @@ pub(super) struct Pass {
     server: Arc<LocalPostgres>,
     format: PageFormat,
     files: VecDeque<RelationFile>,
-    /// Of the first of the files: the next page, and the damage so far.
+    /// The next page of the current file. `found` has the file's corruption so far.
     next: u32,
     found: Option<DamagedFile>,
     pub(super) total_bytes: u64,
@@ -34,7 +34,7 @@ pub(super) struct Pass {
     pub(super) skipped: Option<String>,
 }
 
-/// What is known of a file after a step.
+/// The result for a file after a step.
 pub(super) struct Finding {
     pub(super) path: String,
     pub(super) damage: Option<DamagedFile>,
@@ -43,7 +43,7 @@ pub(super) struct Finding {
 }
 
 impl Pass {
-    /// Over the files whose paths are `wanted`.
+    /// Starts a scrub of the files whose paths are `wanted`.
     pub(super) async fn new(
         server: &Arc<LocalPostgres>,
         format: PageFormat,
@@ -67,7 +67,8 @@ impl Pass {
         })
     }
 
-    /// Begins with the relations that PostgreSQL's log has named last. The log decides nothing: users can write to it.
+    /// Moves relations recently named in PostgreSQL's log to the front. The log is only a hint,
+    /// because users can write to it.
     pub(super) async fn follow_log(&mut self) {
         let path = self.server.log_path();
         let tail = spawn_blocking(move || tail(&path).unwrap_or_default())
@@ -79,7 +80,7 @@ impl Pass {
         files.sort_by_key(|file| !named.contains(&(file.database, file.filenode)));
     }
 
-    /// Reads a megabyte at most. None at the end.
+    /// Reads at most one megabyte. Returns `None` when the scrub is complete.
     pub(super) async fn step(&mut self) -> Option<Finding> {
         let file = self.files.front().cloned()?;
         let checked = match self.check_next(&file).await {
@@ -167,7 +168,8 @@ pub(super) async fn connect(server: &LocalPostgres) -> anyhow::Result<Session> {
     Ok(Session::connect(&server.session_options(), STATEMENT_MAX).await?)
 }
 
-/// None if no relation has the file. The damage may be in the catalog that would tell.
+/// Names the relation that owns the file, or `None` if there is none. The lookup may fail because
+/// the catalog itself is corrupt.
 async fn relation(server: &LocalPostgres, file: &RelationFile) -> Option<String> {
     let asked = async {
         anyhow::Ok(sql::relations::relation_of(&connect(server).await?, file, STATEMENT_MAX).await?)

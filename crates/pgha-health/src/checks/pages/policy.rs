@@ -7,10 +7,11 @@ use pgha_core::flaws::Damage;
 
 use super::known::Known;
 
-/// After a pass that failed or explained nothing, the member rests ten times as long as it took, and at least this.
+/// Minimum backoff after a scrub that failed or did not explain the checksum failures. The backoff
+/// is ten times the scrub's duration.
 const REST_MIN: Duration = Duration::from_secs(10);
 
-/// The longest rest after a failure, and the interval between scrubs that skip a file.
+/// The longest backoff after a failure, and the interval between scrubs that skip a file.
 pub(super) const RETRY_MAX: Duration = Duration::from_secs(600);
 
 /// The signs that may call for an immediate scrub.
@@ -25,7 +26,8 @@ pub(super) struct Evidence {
 }
 
 impl Evidence {
-    /// Returns true if there is a new sign of corruption here, or another member needs a clean source for its re-clone.
+    /// Returns true if there is a new sign of corruption here, or another member needs a clean
+    /// source for its re-clone.
     pub(super) fn needs_full_scrub(&self, state: &Known, clean_after: &BTreeSet<Damage>) -> bool {
         let is_suspect = self.checksum_failures > state.checksum_failures
             || self.corrupt_backup.is_some() && self.corrupt_backup != state.damaged_backup;
@@ -45,7 +47,8 @@ pub(super) struct ScrubResult {
 }
 
 impl ScrubResult {
-    /// Updates the cases of corruption after which this member is proven clean. Other members are re-cloned on that proof (P13).
+    /// Updates the cases of corruption after which this member is proven clean. Other members are
+    /// re-cloned on that proof (P13).
     pub(super) fn apply_to(self, clean_after: &mut BTreeSet<Damage>) {
         if self.is_corrupt || !self.is_complete {
             clean_after.clear();
@@ -55,7 +58,8 @@ impl ScrubResult {
     }
 }
 
-/// Returns true if the background scrub is due at `now`, in seconds since 1970. An `interval` of 0 turns it off.
+/// Returns true if the background scrub is due at `now`, in seconds since 1970. An `interval` of 0
+/// turns it off.
 pub(super) fn is_background_scrub_due(state: &Known, interval: Duration, now: u64) -> bool {
     // A clock that was set back must not postpone the scrub.
     let age = Duration::from_secs(now.abs_diff(state.verified_at));

@@ -13,8 +13,9 @@ use tokio_postgres::error::SqlState;
 
 const CLUSTER_FILES: &str = include_str!("cluster_files.sql");
 
-/// Takes no locks on the relations. A replica has only the init fork of an unlogged relation, and the table access method of an
-/// extension may use no files. Sequences and valid built-in indexes have at least one page.
+/// Takes no locks on the relations. A replica has only the init fork of an unlogged relation, and
+/// the table access method of an extension may use no files. Sequences and valid built-in indexes
+/// have at least one page.
 const RELATION_FILES: &str = "SELECT pg_relation_filepath(c.oid) || CASE c.relpersistence WHEN 'u' THEN '_init' ELSE '' END AS path,
         CASE c.relkind WHEN 'i' THEN 'index ' WHEN 'S' THEN 'sequence ' ELSE 'table ' END || coalesce(main.oid, c.oid)::regclass
             || CASE WHEN c.relisshared THEN '' ELSE ' of database ' || current_database() END AS owner,
@@ -36,7 +37,8 @@ struct Scan<'a> {
     limit: Duration,
 }
 
-/// Returns the missing files by path, each with what it belongs to, and the reason if the list may be incomplete.
+/// Returns the missing files by path, each with what it belongs to, and the reason if the list may
+/// be incomplete.
 pub async fn missing_files(
     session: &Session,
     data_dir: &Path,
@@ -51,8 +53,8 @@ pub async fn missing_files(
     let (mut suspects, mut missing) = (Missing::new(), Missing::new());
     let mut result = scan.cluster(session, &mut suspects).await;
     if !suspects.is_empty() {
-        // PostgreSQL removes a file only after the catalog change is visible, also in replay. So a file that the catalog still
-        // names after it was found absent was not dropped or rewritten.
+        // PostgreSQL removes a file only after the catalog change is visible, also in replay. So a
+        // file that the catalog still names after it was found absent was not dropped or rewritten.
         tokio::time::sleep(CONFIRM_DELAY).await;
         result = scan.cluster(session, &mut missing).await.and(result);
         missing.retain(|path, _| suspects.contains_key(path));
