@@ -1,4 +1,5 @@
-//! The HTTP/1.1 client for the health checks and metrics of members. The caller opens the stream, and so chooses TLS and timeouts.
+//! The HTTP/1.1 client for the health checks and metrics of members. The caller opens the stream,
+//! and so chooses TLS and timeouts.
 
 use std::io;
 
