@@ -33,7 +33,8 @@ pub fn read_text_from(input: impl Read, max: u64) -> io::Result<String> {
     Ok(Zeroizing::new(text.replace("\r\n", "\n")).replace('\r', "\n"))
 }
 
-/// Reads a file with one line, which may be empty. Ignores blank lines and trailing white space, which editors do not show.
+/// Reads a file with one line, which may be empty. Ignores blank lines and trailing white space,
+/// which editors do not show.
 pub fn read_value(path: &Path) -> io::Result<Secret> {
     let text = Zeroizing::new(read_text(path, SECRET_BYTES_MAX)?);
     let mut lines = text.lines().map(str::trim_end).filter(|it| !it.is_empty());

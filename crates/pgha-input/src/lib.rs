@@ -1,4 +1,5 @@
-//! Readers for the files that users supply. `docs/reference/files.md` states their rules and limits.
+//! Readers for the files that users supply. `docs/reference/files.md` states their rules and
+//! limits.
 
 mod file;
 pub mod pair;
@@ -18,9 +19,11 @@ pub fn parse_bool(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Rejects characters that look like a space or like nothing, as text copied from a web page often has.
+/// Rejects characters that look like a space or like nothing, as text copied from a web page often
+/// has.
 pub fn check_visible(text: &str) -> Result<(), String> {
-    // The joiners U+200C and U+200D are part of the spelling in some scripts, but not next to ASCII.
+    // The joiners U+200C and U+200D are part of the spelling in some scripts, but not next to
+    // ASCII.
     let is_joiner = |c| matches!(c, '\u{200c}' | '\u{200d}');
     let is_ascii = text.chars().all(|c| c.is_ascii() || is_joiner(c));
     let is_invisible = |c: &char| match c {

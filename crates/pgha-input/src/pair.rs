@@ -23,7 +23,8 @@ pub fn format(key: &str, value: &str) -> String {
     }
 }
 
-/// Parses a line of a file. Also removes what a shell removes from an argument: a comment, and double quotes.
+/// Parses a line of a file. Also removes what a shell removes from an argument: a comment, and
+/// double quotes.
 pub fn parse_line(line: &str) -> Result<(&str, String), String> {
     let (key, value) = split(line)?;
     if let Some(value) = single_quoted(key, value)? {
@@ -51,7 +52,8 @@ pub fn format_line(key: &str, value: &str) -> String {
     }
 }
 
-/// Decodes a `postgresql.conf` string after its opening quote. Also returns what follows the closing quote, if there is one.
+/// Decodes a `postgresql.conf` string after its opening quote. Also returns what follows the
+/// closing quote, if there is one.
 pub fn unquote(text: &str) -> (String, Option<&str>) {
     let mut value = String::new();
     let mut chars = text.chars();
@@ -82,7 +84,8 @@ pub fn canonical(key: &str, value: String) -> String {
     }
 }
 
-/// Rejects invisible characters in a value that consists of names. PostgreSQL would accept it, and match nothing.
+/// Rejects invisible characters in a value that consists of names. PostgreSQL would accept it, and
+/// match nothing.
 pub fn check_names(key: &str, value: &str) -> Result<(), String> {
     if !is_rule(key) && !is_identifier_list(key) {
         return Ok(());

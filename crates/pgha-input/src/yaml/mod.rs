@@ -1,4 +1,5 @@
-//! YAML and JSON documents whose scalars keep their spelling, so that `007` and `1.10` can be names or passwords.
+//! YAML and JSON documents whose scalars keep their spelling, so that `007` and `1.10` can be names
+//! or passwords.
 
 mod node;
 mod parse;

@@ -69,8 +69,8 @@ impl Node {
         }
     }
 
-    /// Returns a scalar for the PostgreSQL parameter `name`. It stays as typed, except for a quantity that PostgreSQL would
-    /// reject (`1_000`) or read as octal (`0200`).
+    /// Returns a scalar for the PostgreSQL parameter `name`. It keeps its spelling, except for a
+    /// quantity that PostgreSQL would reject (`1_000`) or read as octal (`0200`).
     pub fn parameter(self, name: &str) -> Option<String> {
         let Self::Plain { typed, read } = self else {
             // A block scalar (`>`) ends with a line break, which no parameter may contain.

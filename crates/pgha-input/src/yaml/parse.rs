@@ -18,10 +18,11 @@ const EXPANDED_MIB_MAX: usize = 16;
 /// A key together with its parent keys. Flattening repeats those for every value.
 const KEY_BYTES_MAX: usize = 512;
 
-/// Parses one document. An error is a single line, and never shows a value, which may be a password.
+/// Parses one document. An error is a single line, and never shows a value, which may be a
+/// password.
 pub fn parse(text: &str) -> Result<Node, String> {
     let options = serde_saphyr::options! {
-        // `on` and `off` are words of PostgreSQL here, not YAML 1.1 booleans.
+        // `on` and `off` are PostgreSQL values here, not YAML 1.1 booleans.
         strict_booleans: true,
         with_snippet: false,
         emit_comments: false,
@@ -93,7 +94,8 @@ fn invisible_hint(text: &str) -> String {
     text.lines().zip(1..).find_map(hint).unwrap_or_default()
 }
 
-/// Returns the line of an unused anchor without a value, such as `password: &abc`, which would be null.
+/// Returns the line of an unused anchor without a value, such as `password: &abc`, which would be
+/// null.
 fn stray_anchor(text: &str) -> Option<usize> {
     if !text.contains('&') {
         return None;
