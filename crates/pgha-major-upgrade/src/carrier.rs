@@ -1,4 +1,4 @@
-//! Keeps the twin's roles, sequences and slots up to date, and compares its catalogs.
+//! Keeps the shadow instance's roles, sequences and slots in sync, and compares its catalogs.
 
 use anyhow::{Context as _, bail};
 use futures_util::future::try_join_all;
@@ -16,16 +16,17 @@ use crate::sql::{self, Consumer, Pairing, RoleNames, Sequences};
 /// Limits the load and the memory of a comparison of many databases.
 const DATABASES_AT_ONCE: usize = 4;
 
-/// Carries what logical replication does not, from this member's own PostgreSQL to the twin. That PostgreSQL has the primary's
-/// WAL, and answers when the primary has stopped. The sessions stay open, to spare clients the wait for new ones.
+/// Copies what logical replication does not from this member's own PostgreSQL to the shadow
+/// instance. That PostgreSQL has the primary's WAL and still answers after the primary has stopped.
+/// The sessions stay open so that clients do not wait for new ones during cutover.
 pub(crate) struct Carrier {
     pairs: Vec<Pair>,
     pairing: Pairing,
-    /// Of this member and of the twin, as last seen.
+    /// The last seen role names of this member and of the shadow instance.
     roles: (RoleNames, RoleNames),
 }
 
-/// One database.
+/// The sessions with one database on both instances.
 pub(crate) struct Pair {
     pub(crate) own: Session,
     pub(crate) twin: Session,
@@ -45,7 +46,8 @@ impl Carrier {
         let newer = Some(primary).filter(|it| it.major == pairing.newest);
         for database @ Database { name, .. } in databases {
             let twin = twin.visit(name, ANSWER_MAX).await?;
-            // Its publication is that of the rollback path, and may need other options under this version.
+            // The shadow's publication serves the rollback path, and may need other options under
+            // this version.
             sql::feed::publish_all(&twin, &drop).await?;
             pairs.push(Pair {
                 own: own.visit(name, ANSWER_MAX).await?,
@@ -87,14 +89,14 @@ impl Carrier {
         self.pairs.first().context("no database admits sessions")
     }
 
-    /// Opens the sessions again that a restart or a conflict with the replay has ended.
+    /// Reopens the sessions that a restart or a recovery conflict has terminated.
     pub(crate) async fn reopen(&mut self, duty: &Duty<'_>) -> anyhow::Result<()> {
         if self.pairs.iter().any(|pair| pair.own.is_closed()) {
             let own = duty.site.own_session().await?;
             let closed = self.pairs.iter_mut().filter(|pair| pair.own.is_closed());
             let reopened = try_join_all(closed.map(|pair| pair.reopen(&own))).await;
             if reopened.is_err() {
-                // A database that was dropped is a lasting error, and no session that fails.
+                // Report a dropped database as a fatal error rather than as a failed session.
                 self.carry_globals(duty, &own).await?;
             }
             reopened?;
@@ -117,7 +119,8 @@ impl Carrier {
         Ok(sql::globals::sync_globals(twin, (&wanted, found), pairing).await?)
     }
 
-    /// Carries roles over, and reports those that still differ. Fails where the twin lacks something permanently.
+    /// Syncs roles, and reports those that still differ. Fails if the shadow instance lacks
+    /// something permanently.
     pub(crate) async fn carry_shared(&mut self, duty: &Duty<'_>) -> anyhow::Result<Report> {
         self.reopen(duty).await?;
         let uncarried = try_join_all(
@@ -131,7 +134,7 @@ impl Carrier {
         }
         let own = sql::globals::role_names(&self.first()?.own).await?;
         let twin = sql::globals::rename_roles(&self.first()?.twin, &own).await?;
-        // A rename changes the names of owners, and no row in a database's catalogs.
+        // A rename changes the names of owners without changing any row in a database's catalogs.
         if own
             .renamed(&self.roles.0)
             .chain(twin.renamed(&self.roles.1))
@@ -144,7 +147,7 @@ impl Carrier {
         self.carry_globals(duty, &self.first()?.own).await
     }
 
-    /// Carries roles over, and compares the catalogs of the replicated databases.
+    /// Syncs roles, and compares the catalogs of the replicated databases.
     pub(crate) async fn compare_catalogs(&mut self, duty: &Duty<'_>) -> anyhow::Result<Report> {
         match self.compare_once(duty).await? {
             report if report.is_equal() => Ok(report),
@@ -184,7 +187,7 @@ impl Carrier {
         Ok(())
     }
 
-    /// Carries roles and sequences over for a cutover. A difference in the catalogs revokes the verdict.
+    /// Syncs roles and sequences for a cutover. A difference in the catalogs revokes the verdict.
     pub(crate) async fn carry_all(&mut self, duty: &Duty<'_>) -> anyhow::Result<Report> {
         let report = self.compare_catalogs(duty).await?;
         if report.is_equal() {
@@ -199,7 +202,8 @@ impl Carrier {
         Ok(report)
     }
 
-    /// Moves the twin's slots of the users. Returns one whose consumer still needs changes that the twin cannot give it.
+    /// Advances the users' slots on the shadow instance. Returns a slot whose consumer still needs
+    /// changes that the shadow cannot provide.
     pub(crate) async fn carry_consumers(
         &self,
         marks: &mut Marks,
@@ -231,7 +235,7 @@ impl Carrier {
         .await?)
     }
 
-    /// Does beforehand what would keep clients waiting.
+    /// Does in advance the work that would keep clients waiting during cutover.
     pub(crate) async fn prepare(&mut self, duty: &Duty<'_>) -> anyhow::Result<()> {
         self.carry_all(duty).await?;
         // The rollback path has to be complete before the first client writes.

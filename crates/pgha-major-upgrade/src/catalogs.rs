@@ -1,4 +1,4 @@
-//! Checks the result of `pg_upgrade` against the catalogs of the copy that it has used up.
+//! Checks the result of `pg_upgrade` against the saved catalogs of the clone that it consumed.
 
 use pgha_postgres::Session;
 
@@ -28,7 +28,8 @@ impl SavedCatalogs {
         })
     }
 
-    /// First restores the global objects that `pg_upgrade` has changed, such as the spelling of a `search_path`.
+    /// Compares the catalogs, after restoring the global objects that `pg_upgrade` has changed,
+    /// such as the spelling of a `search_path`.
     pub(crate) async fn compare(&self, twin: &Session) -> anyhow::Result<Report> {
         let (comparison, found) = (
             SchemaComparison::new(self.pairing.dialect),

@@ -1,4 +1,4 @@
-//! What would keep this member's data from another major version, found before anything begins.
+//! Preflight checks for a major upgrade of this member's data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,8 @@ use crate::shadow;
 use crate::site::{ANSWER_MAX, Site, place, task};
 use crate::sql::{self, Prevents, STATISTICS_DELAY};
 
-/// Reserves the directories of the twin, unless they are in use or may hold data that is needed.
+/// Locks the shadow instance's directories, unless they are in use or may hold data that is still
+/// needed.
 pub(crate) async fn free_site(node: &Arc<Node>) -> anyhow::Result<Site<'_>> {
     ensure!(node.server.is_some(), "a witness has no data");
     let joined = node.joined().context("it is no member yet")?;
@@ -28,7 +29,7 @@ pub(crate) async fn free_site(node: &Arc<Node>) -> anyhow::Result<Site<'_>> {
         state().upgrade.is_none(),
         "a change of version is under way: see `pgha-ctl upgrade postgres`"
     );
-    // A member that restarts is back in a moment.
+    // Wait briefly, in case the member is only restarting.
     let is_ready = || task(joined, &state()) == TwinTask::Remove && node.is_serving();
     let until = Instant::now() + ANSWER_MAX;
     let site = loop {
@@ -50,7 +51,7 @@ pub(crate) async fn free_site(node: &Arc<Node>) -> anyhow::Result<Site<'_>> {
     Ok(site)
 }
 
-/// The programs of the new version.
+/// The binaries of the new version.
 pub(crate) fn programs(site: &Site<'_>, major: u32) -> anyhow::Result<Installation> {
     let own = site.server.installation().version.major;
     ensure!(
@@ -68,7 +69,8 @@ pub(crate) fn programs(site: &Site<'_>, major: u32) -> anyhow::Result<Installati
     Ok(programs)
 }
 
-/// Fails unless there is room for a second copy of the data, and a tenth more for its WAL. Returns the size of the data.
+/// Fails unless there is free space for a clone of the data, plus 10% for its WAL. Returns the size
+/// of the data.
 pub(crate) async fn fits(site: &Site<'_>, own: &Session) -> anyhow::Result<u64> {
     let bytes = own.data_bytes(ANSWER_MAX * 6).await?;
     let (needed, around) = (
@@ -85,7 +87,7 @@ pub(crate) async fn fits(site: &Site<'_>, own: &Session) -> anyhow::Result<u64> 
     Ok(bytes)
 }
 
-/// Changes nothing.
+/// Runs the preflight checks without changing anything.
 pub(crate) async fn check(node: &Arc<Node>, major: u32) -> v1::VersionCheck {
     let mut found = v1::VersionCheck {
         member: node.config.name.to_string(),
@@ -198,7 +200,8 @@ async fn needed_settings(
     primary: &Session,
 ) -> anyhow::Result<BTreeMap<String, String>> {
     let (level, slots) = sql::limits::level_and_slots(primary).await?;
-    // One for each database, and two for the comparison. For a moment the next primary also has those of the other twins.
+    // One slot for each database, and two for the comparison. The next primary briefly also has the
+    // slots of the other shadow instances.
     let more =
         sql::replicated_databases(primary).await?.len() + site.state().data_members().count() + 1;
     let needed = needed_parameters(

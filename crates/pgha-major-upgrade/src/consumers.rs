@@ -1,7 +1,8 @@
-//! Carries the logical slots of the users to the twin, so that their consumers miss nothing.
+//! Mirrors the users' logical slots to the shadow instance, so that their consumers miss nothing.
 //!
-//! The twin has a slot of each name from before its first change on. That slot moves on only past changes that the consumer has
-//! confirmed to the primary. So the consumer gets at most its last changes again, and none where it had confirmed all.
+//! Each slot exists on the shadow before it applies its first change, and advances only past
+//! changes that the consumer has confirmed to the primary. A consumer therefore receives at most
+//! its last changes again, and none if it had confirmed everything.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -16,12 +17,12 @@ use crate::door::Door;
 use crate::duty::{Duty, Lasting};
 use crate::sql::{self, Consumer};
 
-/// Of a consumer that lags for longer, the slot moves in larger steps.
+/// If a consumer lags by more samples, its slot advances in larger steps.
 const MARKS_MAX: usize = 10_000;
-/// The primary waits longer than this between the consumers' last word and its stop.
+/// The primary waits longer than this between the consumers' last confirmation and its shutdown.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// The consumers, as the primary showed them last.
+/// The consumers as last read from the primary.
 #[derive(Default)]
 pub(crate) struct Seen(Mutex<Vec<Consumer>>);
 
@@ -36,7 +37,7 @@ impl Seen {
         Ok(found)
     }
 
-    /// Looks often while the primary may stop: its slots cannot be read afterwards.
+    /// Polls frequently while the primary may stop, because its slots cannot be read afterwards.
     pub(crate) async fn keep_looking(
         &self,
         duty: &Duty<'_>,
@@ -59,18 +60,18 @@ impl Seen {
     }
 }
 
-/// Which positions of the two servers belong together.
+/// Maps WAL positions of the primary to those of the shadow instance.
 #[derive(Default)]
 pub(crate) struct Marks {
-    /// Each commit of the twin before the second position lies before the first one on the primary.
+    /// Every commit before the second LSN on the shadow is before the first LSN on the primary.
     pairs: VecDeque<(Lsn, Lsn)>,
-    /// Where each slot of the twin may move to.
+    /// The position to which each slot of the shadow may advance.
     reached: BTreeMap<String, Lsn>,
 }
 
 impl Marks {
-    /// Notes a new pair. Returns the consumers, each with where its slot on the twin may move to: nowhere, while it has not
-    /// confirmed the changes from before the twin.
+    /// Records a new pair of positions. Returns each consumer with the target for its slot on the
+    /// shadow, or `None` until it has confirmed the changes that predate the shadow.
     pub(crate) async fn note(
         &mut self,
         seen: &Seen,
@@ -89,7 +90,8 @@ impl Marks {
         Ok(found.into_iter().zip(targets).collect())
     }
 
-    /// Adds a pair. Returns the position on the twin for each slot, from what its consumer has confirmed to the primary.
+    /// Adds a pair. Returns each slot's position on the shadow, based on what its consumer has
+    /// confirmed to the primary.
     fn advance(&mut self, pair: (Lsn, Lsn), confirmed: &[(&str, Lsn)]) -> Vec<Option<Lsn>> {
         if self.pairs.len() >= MARKS_MAX {
             self.pairs.pop_back();
@@ -109,7 +111,8 @@ impl Marks {
     }
 }
 
-/// Fails where the twin lacks a slot of these, and drops those that the primary does not have any more.
+/// Fails if the shadow lacks a slot of these consumers, and drops slots that the primary no longer
+/// has.
 pub(crate) async fn has_slots(consumers: &[Consumer], twin: &Session) -> anyhow::Result<()> {
     let own = sql::consumers::consumers(twin).await?;
     let has = |all: &[Consumer], slot: &str| all.iter().any(|it| it.slot == slot);

@@ -1,5 +1,6 @@
-//! A local socket that leads to the socket of a PostgreSQL on another member. So a twin needs no port, no password and no rule
-//! for logins: the sidecars know each other by the cluster's certificates.
+//! Tunnels a local socket to the PostgreSQL socket of another member. A shadow instance therefore
+//! needs no port, password or HBA rule: the sidecars authenticate each other with the cluster's
+//! certificates.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,11 +27,11 @@ use crate::site::{ANSWER_MAX, parcel_of, place};
 use crate::sql::sender_options;
 use crate::{parcel, shadow};
 
-/// Names the socket, beside that of the twin.
+/// The port in the name of the tunnel's socket, which is next to the shadow instance's.
 pub(crate) const PORT: u16 = 3;
 const PARCEL: &str = "parcel";
 
-/// Which PostgreSQL of a member.
+/// Which of a member's PostgreSQL instances a tunnel leads to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Behind {
     Data,
@@ -57,7 +58,7 @@ impl Behind {
     }
 }
 
-/// It closes, with all of its connections, when it is dropped.
+/// A tunnel to a member's PostgreSQL socket. Dropping it closes all its connections.
 pub(crate) struct Door {
     pub(crate) options: SessionOptions,
     pub(crate) streams: Arc<Streams>,
@@ -65,7 +66,7 @@ pub(crate) struct Door {
 }
 
 impl Door {
-    /// `major` is the version of the PostgreSQL behind it.
+    /// Opens a tunnel. `major` is the version of the PostgreSQL at its far end.
     pub(crate) fn open(
         node: &Arc<Node>,
         server: &LocalPostgres,
@@ -109,12 +110,12 @@ impl Door {
         Ok(Session::connect(&self.options, ANSWER_MAX).await?)
     }
 
-    /// How a standby connects through it.
+    /// The connection string for a standby that streams through the tunnel.
     pub(crate) fn primary_conninfo(&self) -> anyhow::Result<Conninfo> {
         self.conninfo(&replication_options(self.options.major, "5s"))
     }
 
-    /// How a subscription connects through it.
+    /// The connection string for a subscription through the tunnel.
     pub(crate) fn subscription(&self, database: &str) -> anyhow::Result<Conninfo> {
         let options = sender_options(self.options.major, true);
         Ok(self.conninfo(&options)?.with("dbname", database)?)
@@ -168,7 +169,7 @@ async fn pass(
     Ok(())
 }
 
-/// Copies the parcel of the lead. Its reader notices where that was cut short.
+/// Downloads the subscriber's catalog archive. Truncation is detected when the archive is read.
 pub(crate) async fn fetch_parcel(node: &Node, lead: &MemberName, to: &Path) -> anyhow::Result<()> {
     let file = tokio::fs::File::from_std(parcel::begin(to)?);
     let (sender, receiver) = mpsc::channel(1);
@@ -177,7 +178,8 @@ pub(crate) async fn fetch_parcel(node: &Node, lead: &MemberName, to: &Path) -> a
     Ok(())
 }
 
-/// Asks another member for what `word` names. It gets all that `sender` sends from then on.
+/// Opens a stream to the named resource on another member, which then receives everything sent on
+/// `sender`.
 async fn reach(
     node: &Node,
     (member, word): (&MemberName, &str),
@@ -199,7 +201,7 @@ async fn reach(
         .into_inner())
 }
 
-/// Connects another member's door to a PostgreSQL here, or sends it the parcel.
+/// Connects another member's tunnel to a local PostgreSQL, or sends it the catalog archive.
 pub(crate) async fn serve(
     server: &LocalPostgres,
     arguments: &[String],

@@ -1,4 +1,5 @@
-//! What the twins of one change of version have in common: their report, and when they give up.
+//! The worker that runs a shadow instance during a major upgrade: its report, and which errors are
+//! fatal.
 
 use std::time::Duration;
 
@@ -17,14 +18,14 @@ use crate::policy;
 use crate::shadow::{Twin, TwinError};
 use crate::site::Site;
 
-/// Between two looks at a twin that is to take over.
+/// Poll interval for a shadow instance that is preparing for cutover.
 const LOOK: Duration = Duration::from_millis(250);
-/// The same while it only follows.
+/// Poll interval for a shadow instance that only follows, after cutover.
 const LOOK_AT_REST: Duration = Duration::from_secs(2);
-/// The name of its warning.
+/// The name of the upgrade warning.
 pub(crate) const UPGRADE: &str = "upgrade";
 
-/// An error that another try would not mend.
+/// An error that a retry would not fix.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Lasting(pub(crate) String);
@@ -42,10 +43,10 @@ pub(crate) fn is_lasting(error: &anyhow::Error) -> bool {
     error.is::<Lasting>() || of_session.is_some_and(SessionError::is_permanent)
 }
 
-/// This member's part in one change of version.
+/// This member's part in one major upgrade.
 pub(crate) struct Duty<'a> {
     pub(crate) site: &'a Site<'a>,
-    /// As it was when this began: its index, versions and members stay.
+    /// The upgrade as of the worker's start. Its index, versions and members do not change.
     pub(crate) upgrade: Upgrade,
     report: Mutex<TwinReport>,
     /// Shown instead of the lag.
@@ -69,7 +70,8 @@ impl<'a> Duty<'a> {
         }
     }
 
-    /// Opens a door to the primary's data or to the lead's twin, and a session through it.
+    /// Opens a tunnel to the primary's PostgreSQL or the subscriber's shadow instance, and a
+    /// session through it.
     pub(crate) async fn enter(&self, behind: Behind) -> anyhow::Result<(Door, Session)> {
         let (site, upgrade) = (self.site, &self.upgrade);
         let (member, major) = match behind {
@@ -86,7 +88,7 @@ impl<'a> Duty<'a> {
         let mut report = self.report.lock();
         let before = report.clone();
         change(&mut report);
-        // Users name tables and roles, and must not write lines of the log by that.
+        // Prevent log injection through the names of tables and roles.
         report.text = single_line(&report.text);
         if *report != before {
             self.site.node.send(Event::Twin(Some(report.clone())));
@@ -101,7 +103,7 @@ impl<'a> Duty<'a> {
         self.change(|report| report.text = text);
     }
 
-    /// The standbys of the lead's twin begin once it has one.
+    /// Reports the shadow's system identifier. The subscriber's standbys start once it has one.
     pub(crate) fn has(&self, identifier: Option<SystemIdentifier>) {
         self.change(|report| report.system_identifier = identifier);
     }
@@ -125,12 +127,12 @@ impl<'a> Duty<'a> {
         });
     }
 
-    /// For a twin that is built again.
+    /// Clears the identifier and the verdict before the shadow is rebuilt.
     pub(crate) fn forget_twin(&self) {
         self.change(|report| (report.system_identifier, report.verdict) = (None, None));
     }
 
-    /// The comparison that this lead still has to run.
+    /// The comparison that this subscriber still has to run.
     pub(crate) fn open_request(&self, state: &ClusterState) -> Option<ComparisonRequest> {
         let answered = self.report.lock().verdict.as_ref().map(|it| it.request);
         policy::open_request(state.upgrade.as_ref()?, state.paused, answered)
@@ -141,7 +143,7 @@ impl<'a> Duty<'a> {
         upgrade.is_some_and(|it| it.is_verified(&self.report.lock()))
     }
 
-    /// Returns true while another member still copies the lead's twin.
+    /// Returns true while another member is still cloning the subscriber's shadow instance.
     pub(crate) fn has_unfinished_standby(&self) -> bool {
         let state = self.site.state();
         let others = state
@@ -151,7 +153,7 @@ impl<'a> Duty<'a> {
         twins.any(|twin| twin.state == TwinState::Building)
     }
 
-    /// Reports whether the twin keeps up.
+    /// Reports whether the shadow instance keeps up.
     pub(crate) fn keeps_up(&self, lag: Option<u64>, prepared: Option<u64>) {
         let state = self.site.state();
         let (major, handover) = (self.upgrade.other, handover(&state));
@@ -181,19 +183,20 @@ impl<'a> Duty<'a> {
         twin.filter(|twin| twin.index == self.upgrade.index)
     }
 
-    /// What the lead reports of its twin.
+    /// The subscriber's report of its shadow instance.
     pub(crate) fn lead(&self) -> Option<TwinReport> {
         self.twin_of(&self.upgrade.lead)
     }
 
-    /// Whether a twin that keeps up is still to be converted.
+    /// Whether a shadow instance that keeps up has yet to be converted.
     pub(crate) fn awaits_standby(&self) -> bool {
         let state = self.site.state();
         let mut twins = state.members.keys().filter_map(|name| self.twin_of(name));
         twins.any(|twin| twin.state.keeps_up() && twin.system_identifier.is_none())
     }
 
-    /// Waits until the next look is due. Fails where the twin has ended, or takes room that the data needs.
+    /// Waits until the next poll. Fails if the shadow instance has exited, or takes disk space that
+    /// the live data needs.
     pub(crate) async fn pause(&self, twin: &mut Twin) -> anyhow::Result<()> {
         let is_at_rest = |state: &ClusterState| {
             let upgrade = state.upgrade.as_ref();
@@ -221,7 +224,7 @@ impl<'a> Duty<'a> {
         }
     }
 
-    /// Waits until the replicated state has what `find` looks for.
+    /// Waits until `find` returns a value for the replicated state.
     pub(crate) async fn until<T>(&self, find: impl Fn(&ClusterState) -> Option<T>) -> T {
         let mut states = self.site.joined.raft.state();
         loop {
@@ -234,7 +237,7 @@ impl<'a> Duty<'a> {
         }
     }
 
-    /// Waits until the primary has stopped for these twins. Returns the Raft index of the Revoke.
+    /// Waits until the primary has stopped for the cutover. Returns the Raft index of the Revoke.
     pub(crate) async fn primary_stops(&self) -> u64 {
         self.until(|state| match &state.phase {
             Phase::Revoked(revoked) if revoked.cause == Cause::Switchover => {
@@ -245,7 +248,8 @@ impl<'a> Duty<'a> {
         .await
     }
 
-    /// Waits until a primary is named: the twins did not take over, or their duty would have ended.
+    /// Waits until a primary is named. That means there was no cutover, which would have stopped
+    /// this worker.
     pub(crate) async fn primary_goes_on(&self) {
         let is_same = |state: &ClusterState| {
             state
@@ -257,7 +261,7 @@ impl<'a> Duty<'a> {
             .await;
     }
 
-    /// `doctor` names what the change costs while it lasts.
+    /// Sets the `doctor` warning about what the upgrade costs while it lasts.
     pub(crate) fn warn(&self) {
         let (other, serves) = (self.upgrade.other, self.upgrade.serves);
         let (text, way_out) = match self.upgrade.former {
@@ -280,7 +284,7 @@ impl<'a> Duty<'a> {
     }
 }
 
-/// The Raft index of the handover for which the twins are to get ready.
+/// The Raft index of the handover for which the shadow instances have to prepare.
 pub(crate) fn handover(state: &ClusterState) -> Option<u64> {
     state
         .switching()

@@ -1,6 +1,7 @@
-//! The change for data that logical replication cannot carry. Each twin is a physical standby until the primary has stopped. While
-//! clients wait, the lead converts its own, and the others repeat that by its [`parcel`]. The data that served stays as it is, so it
-//! goes on where that fails.
+//! In-place major upgrade, for data that logical replication cannot handle. Each shadow instance is
+//! a physical standby until the primary has stopped. While clients wait, the subscriber runs
+//! `pg_upgrade` on its shadow, and the others reproduce the result from its [`parcel`]. The live
+//! data stays untouched, and resumes service if the upgrade fails.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -27,7 +28,8 @@ use crate::standby;
 /// Rows of each table that are read for its first statistics, in units of 300.
 const ROUGH: u32 = 5;
 const LOOK: Duration = Duration::from_millis(10);
-/// Clients wait for another member as long as for the conversion, and at least this long. Then it copies the data later.
+/// Clients wait for another member as long as the conversion took, and at least this long. A member
+/// that is late re-clones afterwards.
 const REPEAT_MIN: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(
@@ -71,7 +73,8 @@ pub(crate) async fn run(
     std::future::pending().await
 }
 
-/// A member copies its own data, unless that stays behind on purpose: all others would wait for it.
+/// Clones this member's own data, or the primary's if this member is delayed or stopped and would
+/// keep all others waiting.
 async fn copy(
     duty: &Duty<'_>,
     (door, primary): (&Door, &Session),
@@ -88,9 +91,9 @@ async fn copy(
     site.copy_own(role, &say).await
 }
 
-/// Lets the copy replay the primary's WAL to `end`, and write its pages.
+/// Lets the clone replay the primary's WAL to `end`, and flush its pages.
 async fn stop_at(site: &Site<'_>, copy: &Session, end: Lsn) -> anyhow::Result<Stop> {
-    // Without the last WAL the copy would wait for it as long as the clients do.
+    // A clone that lacks the last WAL would keep waiting for it, and so would the clients.
     let replayed = timeout(ANSWER_MAX, replays(copy, end)).await;
     replayed.context("the copy lacks the last WAL of the primary")??;
     let end = copy.position().await?;
@@ -136,7 +139,7 @@ async fn seal(
     sealed(duty, programs, revoke, (timeline, has))
 }
 
-/// The statistics that clients wait for. PostgreSQL 18 keeps those of the former version.
+/// Gathers rough statistics while clients wait. PostgreSQL 18 keeps those of the former version.
 pub(crate) async fn analyze_roughly(twin: &Session, programs: &Installation) -> anyhow::Result<()> {
     if programs.version.major < 18 {
         sql::subscribe::analyze_all(twin, Some(ROUGH)).await?;
@@ -144,7 +147,7 @@ pub(crate) async fn analyze_roughly(twin: &Session, programs: &Installation) -> 
     Ok(())
 }
 
-/// Makes a standby of the lead's twin out of the copy, and reports how far it gets.
+/// Turns the clone into a standby of the subscriber's shadow instance, and reports its progress.
 async fn follow(
     duty: &Duty<'_>,
     (twin, session): (&mut Twin, Session),
@@ -160,7 +163,8 @@ async fn follow(
     let repeated = timeout(limit, repeat(duty, (twin, session), programs)).await;
     let late = || format!("it did not follow {lead} within {} s", limit.as_secs());
     let (_door, session) = repeated.with_context(late)??;
-    // The lead stops its twin on this report, and sends its last WAL only to a standby that streams.
+    // The subscriber stops its shadow on this report, and sends its last WAL only to standbys that
+    // are streaming.
     duty.has(duty.site.identifier(programs));
     tokio::select! {
         held = standby::holds(duty, &session) => held,
@@ -168,7 +172,8 @@ async fn follow(
     }
 }
 
-/// The lead's twin does not start again, so clients would wait in vain for a standby that has missed its last WAL.
+/// Returns an error if this standby has missed the subscriber's last WAL. That shadow does not
+/// start again, so clients would wait in vain.
 async fn stays_behind(duty: &Duty<'_>) -> anyhow::Error {
     loop {
         let lead = duty.lead().map(|lead| lead.state);

@@ -1,4 +1,4 @@
-//! The twin that takes the primary's changes by logical replication.
+//! The subscriber: the shadow instance that applies the primary's changes by logical replication.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -25,10 +25,11 @@ use crate::sql::{self, Prevents};
 use crate::standby::is_standby_slot;
 use crate::verify::Verifier;
 
-/// Between two looks at roles and large objects.
+/// Interval between checks of roles and large objects.
 const CARRY: Duration = Duration::from_secs(2);
 
-/// Returns once the twin was sealed in vain, and has to start again.
+/// Runs the subscriber. Returns `Ok` if a cutover did not complete and the shadow instance has to
+/// start again.
 pub(crate) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::Result<()> {
     let (site, upgrade) = (duty.site, &duty.upgrade);
     let (lead, primary) = Lead::open(duty).await?;
@@ -83,10 +84,11 @@ pub(crate) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
     Ok(())
 }
 
-/// Waits until this member's PostgreSQL would begin a copy of its data behind all that the primary has now. Returns that position.
+/// Waits until a clone of this member's data would start after the primary's current position.
+/// Returns that position.
 pub(crate) async fn pass_primary(duty: &Duty<'_>, primary: &Session) -> anyhow::Result<Lsn> {
     let now = primary.position().await?;
-    // The copy of a standby begins at the last checkpoint that it has replayed.
+    // A standby's base backup starts at the last checkpoint that it has replayed.
     primary.checkpoint(CHECKPOINT_TIMEOUT).await?;
     let (own, end) = (duty.site.own_session().await?, primary.position().await?);
     while own.position().await? < end {
@@ -112,7 +114,7 @@ pub(crate) struct Lead<'a> {
 }
 
 impl<'a> Lead<'a> {
-    /// Also returns a session with the primary.
+    /// Opens the tunnel to the primary. Also returns a session with it.
     pub(crate) async fn open(duty: &'a Duty<'a>) -> anyhow::Result<(Self, Session)> {
         let programs = duty.site.programs(duty.upgrade.other).map_err(lasting)?;
         let (door, primary) = duty.enter(Behind::Data).await?;
@@ -137,7 +139,7 @@ impl<'a> Lead<'a> {
         }
     }
 
-    /// The twin has flushed every commit of the primary before this position.
+    /// The shadow has flushed every commit of the primary before this position.
     pub(crate) fn confirmed(&self) -> Lsn {
         self.door.streams.confirmed(&self.slots())
     }
@@ -165,7 +167,7 @@ impl<'a> Lead<'a> {
         let twin = self.duty.site.start(&self.programs, &role, primary).await?;
         let session = twin.session().await?;
         sql::subscribe::pin_worker_settings(&session).await?;
-        // Nothing reads the others here, and they would keep WAL.
+        // The other slots have no consumer here, and would retain WAL.
         let consumers = sql::consumers::consumers(&session).await?;
         let is_kept =
             |name: &str| is_standby_slot(name) || consumers.iter().any(|it| it.slot == name);
@@ -184,14 +186,15 @@ impl<'a> Lead<'a> {
         Ok(true)
     }
 
-    /// The twin that an earlier try has built, if that was complete.
+    /// Starts the shadow instance of an earlier attempt, if it was built completely.
     async fn resume(&self, primary: &Session) -> Option<Twin> {
         self.duty.site.control(&self.programs)?;
         let twin = self.start(primary).await.ok()?;
         self.is_subscribed(&twin).await.ok()?.then_some(twin)
     }
 
-    /// Freezes the primary's schema and makes its slots. A copy of this member's data then ends after the returned position.
+    /// Freezes the primary's schema and creates its slots. A clone of this member's data then ends
+    /// after the returned position.
     pub(crate) async fn publish(
         &self,
         primary: &Session,
@@ -255,7 +258,8 @@ impl<'a> Lead<'a> {
         self.subscribe(twin, primary, from).await
     }
 
-    /// The former data of this member, which was its primary, goes on with the changes since.
+    /// Opens the rollback path: this former primary's old data directory subscribes to the changes
+    /// since the cutover.
     async fn open_way_back(&self, former: &Former, primary: &Session) -> anyhow::Result<Twin> {
         let major = self.duty.upgrade.other;
         if self.duty.site.identifier(&self.programs) != Some(former.system_identifier) {
@@ -266,7 +270,7 @@ impl<'a> Lead<'a> {
             ))
             .into());
         }
-        // The primary has these from its time as a twin.
+        // The primary has these slots from its time as a shadow instance.
         sql::feed::drop_slots_that(primary, is_standby_slot).await?;
         for database in &self.databases {
             sql::subscribe::unsubscribe(&primary.visit(&database.name, ANSWER_MAX).await?).await?;
@@ -286,7 +290,8 @@ impl<'a> Lead<'a> {
         }
     }
 
-    /// Puts the twin's WAL positions and transaction IDs ahead of the primary's. Its standbys have to copy it again.
+    /// Moves the shadow's WAL positions and transaction IDs ahead of the primary's. Its standbys
+    /// have to re-clone.
     async fn skip_ahead(&self, twin: Twin, primary: &Session) -> anyhow::Result<Twin> {
         let session = twin.session().await?;
         let target = head_start(
@@ -316,7 +321,8 @@ impl<'a> Lead<'a> {
         Ok(twin)
     }
 
-    /// Prepares a twin that has taken no change yet: it has every commit of the primary before `from`.
+    /// Creates the subscriptions of a shadow that has applied no change yet, and has every commit
+    /// of the primary before `from`.
     pub(crate) async fn subscribe(
         &self,
         twin: Twin,
@@ -339,7 +345,8 @@ impl<'a> Lead<'a> {
         Ok(twin)
     }
 
-    /// Reports whether the twin keeps up: it has all that the primary had one look ago.
+    /// Reports whether the shadow keeps up, meaning that it has everything the primary had one poll
+    /// ago.
     pub(crate) async fn watch(
         &self,
         primary: Session,
@@ -403,7 +410,7 @@ impl<'a> Lead<'a> {
                 Err(error) if is_lasting(&error) && duty.upgrade.former.is_none() => {
                     return Err(error);
                 }
-                // The primary may be stopping for this very twin.
+                // The primary may be stopping for this cutover.
                 Err(_) if duty.site.state().switching().is_some() => {}
                 Err(error) => duty.is(TwinState::Building, format!("it waits: {error:#}")),
             }

@@ -1,4 +1,5 @@
-//! A change of PostgreSQL's major version: what a member does with its twin. [`pgha_core::upgrade`] has the rules.
+//! Major upgrades of PostgreSQL: how a member runs its shadow instance. [`pgha_core::upgrade`] has
+//! the rules.
 
 #![allow(
     missing_docs,
@@ -54,16 +55,17 @@ pub use service::UpgradeService;
 const AGAIN: Duration = Duration::from_secs(1);
 /// After a clean stop the next start need not flush every file.
 const STOP_MAX: Duration = Duration::from_secs(10);
-/// If the lead fails in that moment, the next primary is later by this much.
+/// The subscriber's head start at cutover. If it fails just then, the next primary is delayed by
+/// this much.
 const HEAD_START: Duration = Duration::from_millis(500);
 const SOON: Duration = Duration::from_millis(100);
 
-/// Does this member's part from now on.
+/// Starts this member's major upgrade task.
 pub fn start(node: &Arc<Node>) {
     tokio::spawn(keep(Arc::clone(node)));
 }
 
-/// Ends the twin with the sidecar. The next one goes on with it.
+/// Stops the shadow instance with the sidecar. The next sidecar resumes it.
 pub async fn end(node: &Node) {
     if let Some(server) = &node.server
         && let Err(error) = end_processes(&server.layout.data_dir).await
@@ -94,7 +96,7 @@ async fn keep(node: Arc<Node>) {
             (Some(site), _) => tidy.run(&site, &state).await,
             (None, _) => false,
         };
-        // A standby cluster has no primary for as long as it is one.
+        // A standby cluster never has a primary to wait for.
         let is_done = is_done || state.source.is_some();
         let is_at_rest = is_done && twin::directories(&server.layout.data_dir).is_empty();
         tokio::select! {
@@ -104,7 +106,7 @@ async fn keep(node: Arc<Node>) {
     }
 }
 
-/// Keeps the twin until the cluster has no use for it, or makes it the data.
+/// Runs the shadow instance until the cluster no longer needs it or cuts over to it.
 async fn work(duty: Duty<'_>, task: TwinTask) {
     let mut twin = None;
     let is_over = |state: &ClusterState| {
@@ -130,8 +132,8 @@ async fn work(duty: Duty<'_>, task: TwinTask) {
     end(duty.site.node).await;
 }
 
-/// Clients wait for the lead alone, unless commits wait for replicas. Members may share a host, and the stop and start of
-/// another PostgreSQL would take the processors and the disk from the lead.
+/// Lets the subscriber cut over first. Clients wait only for it, unless commits wait for replicas,
+/// and on a shared host the restart of another PostgreSQL would compete for CPU and disk.
 async fn lets_the_lead_go_first(duty: &Duty<'_>) {
     let is_awaited = |state: &ClusterState| {
         let is_open = state.primary().is_some_and(|record| record.opened);
@@ -140,12 +142,12 @@ async fn lets_the_lead_go_first(duty: &Duty<'_>) {
     let _late = timeout(HEAD_START, duty.until(is_awaited)).await;
 }
 
-/// Never ends: a failure stays in the report until the Raft leader acts on it.
+/// Never returns: a failure stays in the report until the Raft leader acts on it.
 async fn run(duty: &Duty<'_>, task: TwinTask, twin: &mut Option<Twin>) {
     let mut attempts = policy::Attempts::default();
     let why = loop {
         let outcome = match task {
-            // The request that has run it has released the directories.
+            // The request that ran the rehearsal has released the directories.
             _ if duty.upgrade.rehearsal => break rehearse::OVER.to_owned(),
             _ if duty.upgrade.in_place => in_place::run(duty, task, twin).await,
             TwinTask::Lead => lead::run(duty, twin).await,
@@ -164,7 +166,7 @@ async fn run(duty: &Duty<'_>, task: TwinTask, twin: &mut Option<Twin>) {
         }
         *twin = None;
         end(duty.site.node).await;
-        // The entry that makes the twin the data may be on its way.
+        // The cutover entry may be about to be applied.
         duty.primary_goes_on().await;
     };
     tracing::warn!(why, "PostgreSQL {} cannot follow here", duty.upgrade.other);

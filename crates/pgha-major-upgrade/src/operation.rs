@@ -1,4 +1,4 @@
-//! The orders of a change of PostgreSQL's major version, on the Raft leader.
+//! Validates major upgrade operations on the Raft leader.
 
 use pgha_core::upgrade::{RowCheck, Stage, Step, Upgrade};
 use pgha_core::{ClusterState, Level, MemberName};
@@ -8,7 +8,7 @@ use pgha_node::rpc::{RefusalCode, Refused};
 use pgha_proto::v1;
 use pgha_proto::v1::upgrade_postgres::Step as Wanted;
 
-/// The step, or what speaks against it and the way out.
+/// The upgrade step for a request, or a refusal with a hint.
 pub fn resolve(
     joined: &Joined,
     state: &ClusterState,
@@ -118,7 +118,7 @@ fn begin(
         seen: &seen,
         primary: Some(primary),
     };
-    // Its twin does most of the work, so a replica goes first.
+    // Prefer a replica, because the subscriber's shadow instance does most of the work.
     let replica = || {
         state
             .data_members()

@@ -1,7 +1,9 @@
-//! Repeats a conversion by `pg_upgrade --link` on another standby of the same primary (manual, "pg_upgrade", the step with `rsync`).
+//! Applies the result of `pg_upgrade --link` to another standby of the same primary in a major
+//! upgrade (manual, "pg_upgrade", the `rsync` step).
 //!
-//! A **parcel** is a tar archive of the converted data. It has the catalogs and the WAL. For a table or an index it has only the
-//! former name of the file, as each standby has that file itself.
+//! A **catalog archive** is a tar archive of the converted data directory with the catalogs and the
+//! WAL. For tables and indexes it stores only the old file name, because each standby already has
+//! the file.
 
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File, Metadata};
@@ -18,12 +20,13 @@ use tar::{Archive, Builder, EntryType, Header};
 
 /// The first entry, with the [`Stop`].
 const FIRST: &str = "pgha-first";
-/// The last entry: a tar archive that is cut between two entries looks whole.
+/// The last entry. Without it, a tar archive truncated between two entries would appear complete.
 const LAST: &str = "pgha-last";
-/// More than the coarsest time of change that a file system keeps.
+/// Longer than the coarsest modification time granularity of any file system.
 const TICK: Duration = Duration::from_secs(5);
 
-/// Where a standby has stopped. Two standbys with the same stop have the same rows in the same places.
+/// The WAL position at which a standby stopped. Standbys stopped at the same position have the same
+/// rows at the same physical locations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Stop {
     /// The timeline of `checkpoint`.
@@ -34,14 +37,15 @@ pub(crate) struct Stop {
     pub end: Lsn,
 }
 
-/// The files of a standby at its stop, by device and inode.
+/// A standby's files at its stop position, keyed by device and inode.
 pub(crate) struct Before {
     stop: Stop,
     files: HashMap<(u64, u64), (PathBuf, SystemTime)>,
 }
 
 impl Before {
-    /// Notes them. The standby has to be promoted for `pg_upgrade`, and a vacuum may write then: such a file goes into the parcel whole.
+    /// Records the standby's relation files. `pg_upgrade` requires a promotion, after which vacuum
+    /// may write; a file changed in that way is archived in full.
     pub(crate) fn note(copy: &Path, stop: Stop) -> Result<Self, FileError> {
         let (mut files, latest) = (HashMap::new(), SystemTime::now() - TICK);
         walk(copy, &mut |name, found| {
@@ -65,7 +69,8 @@ impl Before {
         (file.modified().ok() == Some(*changed)).then_some(name)
     }
 
-    /// Writes the parcel of the data that `pg_upgrade` has made of these files. That data must not have run since.
+    /// Writes the catalog archive of the data directory that `pg_upgrade` created from these files.
+    /// PostgreSQL must not have run on it since.
     pub(crate) fn pack(&self, converted: &Path, parcel: &Path) -> Result<(), FileError> {
         let mut tar = Builder::new(BufWriter::new(begin(parcel)?));
         let stop = serde_json::to_vec(&self.stop).map_err(io::Error::from);
@@ -80,7 +85,7 @@ impl Before {
     }
 }
 
-/// The stop of the standby that was converted.
+/// Reads the stop position of the converted standby from the archive.
 pub(crate) fn stop_of(parcel: &Path) -> Result<Stop, FileError> {
     let read = || {
         let mut tar = Archive::new(File::open(parcel)?);
@@ -90,8 +95,8 @@ pub(crate) fn stop_of(parcel: &Path) -> Result<Stop, FileError> {
     read().at("read", parcel)
 }
 
-/// Makes the converted data in `new`, of the parcel and of a copy that has stopped at `stop`. `wal` is an empty directory for the WAL,
-/// where that lies on another disk.
+/// Builds the converted data directory in `new` from the catalog archive and a clone that stopped
+/// at `stop`. `wal` is an empty directory for the WAL, if that is on another disk.
 pub(crate) fn unpack(
     parcel: &Path,
     (copy, stop): (&Path, Stop),
@@ -135,7 +140,8 @@ pub(crate) fn unpack(
     Err(cut()).at("read", parcel)
 }
 
-/// Visits what PostgreSQL has made in a data directory, each directory before its entries. It follows the links to other disks.
+/// Visits PostgreSQL's own files in a data directory, each directory before its entries. Follows
+/// links to other disks.
 fn walk(
     data: &Path,
     visit: &mut dyn FnMut(&Path, &Metadata) -> io::Result<()>,
@@ -143,12 +149,13 @@ fn walk(
     let names = names_in(data)?.into_iter();
     let own = names.filter(|name| name != "log" && is_of_postgres(&name.to_string_lossy()));
     let mut due: Vec<PathBuf> = own.map(PathBuf::from).collect();
-    // The rule for a tablespace of unfinished data needs its `PG_VERSION`, so that comes first.
+    // Visit `PG_VERSION` first: handling the tablespaces of an incomplete data directory depends on
+    // it.
     due.sort_by(|one, other| other.cmp(one));
     while let Some(name) = due.pop() {
         let path = data.join(&name);
         let found = match fs::metadata(&path) {
-            // A standby that runs renames its WAL and its statistics.
+            // A running standby renames WAL and statistics files.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             found => found.at("inspect", &path)?,
         };
@@ -193,7 +200,7 @@ fn make_directory(path: &Path, elsewhere: Option<PathBuf>) -> io::Result<()> {
     }
 }
 
-/// Makes the empty file of a parcel, and its directory.
+/// Creates an empty catalog archive file and its parent directory.
 pub(crate) fn begin(parcel: &Path) -> Result<File, FileError> {
     let made = parcel.parent().map_or(Ok(()), fs::create_dir_all);
     made.and_then(|()| create(parcel)).at("create", parcel)
@@ -210,7 +217,8 @@ fn write(content: &mut impl Read, path: &Path) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Standbys make their maps of free space and of visibility at different times, and PostgreSQL does without them.
+/// Hard-links a relation file. Free space and visibility maps may be missing: standbys create them
+/// at different times, and PostgreSQL works without them.
 fn link(former: &Path, path: &Path) -> io::Result<()> {
     let name = former.file_name().unwrap_or_default().to_string_lossy();
     let is_map = name.contains("_fsm") || name.contains("_vm");
@@ -235,7 +243,7 @@ mod tests {
         fs::write(path, text).unwrap();
     }
 
-    /// A standby with a tablespace. Each file has the name of its member.
+    /// Creates a standby with a tablespace. Each file contains the member's name.
     fn standby(disk: &Path, member: &str) -> PathBuf {
         let (copy, location) = (disk.join(member), disk.join(format!("fast-{member}")));
         for file in ["base/1/10", "base/1/11", "postgresql.conf"] {

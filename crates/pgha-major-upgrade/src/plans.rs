@@ -10,7 +10,8 @@ use crate::shadow::{Plan, Statement};
 pub(crate) struct Plans(Vec<(Statement, Plan)>);
 
 impl Plans {
-    /// What the old version cannot plan without its values, or without its temporary tables, says nothing.
+    /// Plans the statements on the old version. Skips those that cannot be planned without their
+    /// values or temporary tables.
     pub(crate) async fn of(statements: Vec<Statement>, old: &SessionOptions) -> Self {
         let mut plans = Vec::new();
         for statement in statements {

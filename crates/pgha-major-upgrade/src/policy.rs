@@ -1,32 +1,36 @@
-//! The decisions that a member takes about its twin. They need no clock and no IO.
+//! A member's decisions about its shadow instance. They need no clock and no IO.
 
 use std::collections::BTreeMap;
 
 use pgha_core::Lsn;
 use pgha_core::upgrade::{ComparisonRequest, Stage, TwinState, Upgrade};
 
-/// This many attempts in a row may fail before the twin is given up. A restart of the primary takes fewer.
+/// Consecutive failed attempts after which the shadow instance is abandoned. A restart of the
+/// primary causes fewer.
 const FAILURES_MAX: u32 = 60;
-/// The same for attempts that have copied the data.
+/// The limit for consecutive failed attempts that have cloned the data.
 const COPIES_MAX: u32 = 3;
 
-/// A consumer skips what lies before its own position, so the twin's WAL has to stay ahead of the primary's: by 256 TiB at first.
+/// A consumer skips everything before its own position, so the shadow's WAL has to stay ahead of
+/// the primary's: initially by 256 TiB.
 pub(crate) const WAL_AHEAD: u64 = 1 << 48;
-/// The primary uses transaction IDs that the twin does not, for savepoints and rollbacks. This is the twin's head start.
+/// The shadow's head start in transaction ID epochs. The primary uses IDs that the shadow does not,
+/// for savepoints and rollbacks.
 const EPOCHS_AHEAD: u64 = 16;
-/// With a smaller lead than this, the epoch is raised again.
+/// With a smaller head start than this, the epoch is raised again.
 const IDS_AHEAD_MIN: u64 = 1 << 30;
 
-/// The first version of pgBackRest that knows each of PostgreSQL, as its second number.
+/// For each PostgreSQL major version, the first pgBackRest 2.x minor version that supports it.
 const BACKREST_SINCE: [(u32, u32); 6] =
     [(14, 34), (15, 41), (16, 46), (17, 53), (18, 55), (19, 60)];
 
-/// The planners of two versions count a little differently. A plan is worse if it costs this many times as much.
+/// The planners of two versions count a little differently. A plan is worse if it costs this many
+/// times as much.
 const WORSE_BY: f64 = 2.0;
-/// And at least this much more: about that many pages.
+/// A worse plan also has to cost at least this much more, roughly in pages.
 const WORSE_MIN: f64 = 10.0;
 
-/// Counts the attempts since the twin last kept up.
+/// Counts the attempts since the shadow instance last kept up.
 #[derive(Debug, Default)]
 pub(crate) struct Attempts {
     failures: u32,
@@ -45,8 +49,9 @@ impl Attempts {
     }
 }
 
-/// The state of a running twin. `handover` and `prepared` are Raft indexes of the current handover, and of the one that the twin
-/// is prepared for. While the primary stops, a lead that lags still seals its twin if it can.
+/// The state of a running shadow instance. `handover` and `prepared` are the Raft indexes of the
+/// current handover and of the one that the shadow is prepared for. While the primary stops, a
+/// lagging subscriber still attempts the cutover proof.
 pub(crate) fn twin_state(
     lags: bool,
     is_switching: bool,
@@ -60,7 +65,8 @@ pub(crate) fn twin_state(
     }
 }
 
-/// The request that the lead has to answer. Comparing is useless during a pause, whose end renews the request.
+/// The comparison request that the subscriber has to answer. Comparing during a pause is useless,
+/// because resuming renews the request.
 pub(crate) fn open_request(
     upgrade: &Upgrade,
     is_paused: bool,
@@ -73,12 +79,13 @@ pub(crate) fn open_request(
         .filter(|it| is_due && Some(it.index) != answered)
 }
 
-/// Returns true if the twin's next transaction ID is safely above the primary's.
+/// Returns true if the shadow's next transaction ID is safely above the primary's.
 pub(crate) const fn ids_are_ahead(twin: u64, primary: u64) -> bool {
     twin.saturating_sub(primary) >= IDS_AHEAD_MIN
 }
 
-/// The WAL position and the epoch with which a twin continues, from the position and the next transaction ID of both servers.
+/// The WAL position and epoch with which a shadow continues, given the position and next
+/// transaction ID of both servers.
 pub(crate) fn head_start(twin: (Lsn, u64), primary: (Lsn, u64)) -> (Lsn, u64) {
     let (position, id) = (twin.0.max(primary.0), twin.1.max(primary.1));
     (
@@ -87,12 +94,14 @@ pub(crate) fn head_start(twin: (Lsn, u64), primary: (Lsn, u64)) -> (Lsn, u64) {
     )
 }
 
-/// Returns true if a subscriber would catch up: in `seconds` it has applied more WAL than was written, or lags by less than a second.
+/// Returns true if a subscriber would catch up: in `seconds` it has applied more WAL than was
+/// written, or lags by less than a second.
 pub(crate) const fn keeps_up(seconds: u64, written: u64, applied: u64, lag: u64) -> bool {
     applied > written || lag.saturating_mul(seconds) <= written
 }
 
-/// The parameters that the primary has to change for logical replication, if it needs `slots` in all.
+/// The parameters that the primary has to change for logical replication, if it needs `slots` in
+/// all.
 pub(crate) fn needed_parameters(
     wal_level: &str,
     slots: u32,
@@ -107,7 +116,8 @@ pub(crate) fn needed_parameters(
         .collect()
 }
 
-/// A pgBackRest that is older than PostgreSQL neither archives its WAL nor copies it. `printed` is its `version` output.
+/// A pgBackRest that is older than PostgreSQL can neither archive its WAL nor back it up. `printed`
+/// is its `version` output.
 pub(crate) fn backrest_obstacle(printed: &str, major: u32) -> Option<String> {
     let (_, since) = BACKREST_SINCE
         .into_iter()

@@ -1,6 +1,8 @@
-//! A rehearsal: this member runs the upgrade without the cutover, examines the result, and deletes it.
+//! Rehearses a major upgrade: this member runs it without the cutover, examines the result, and
+//! deletes it.
 //!
-//! While it follows the primary, the rehearsal is an upgrade in the cluster's state. So the primary cleans up whatever happens here.
+//! While it follows the primary, the rehearsal is registered as an upgrade in the cluster's state,
+//! so the primary cleans up even if this member fails.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +30,7 @@ use crate::shadow::{self, Role, Statement, Twin};
 use crate::site::{ANSWER_MAX, Site};
 use crate::{policy, rollback_trial, sql};
 
-/// What the lead reports to end a rehearsal.
+/// What the subscriber reports to end a rehearsal.
 pub(crate) const OVER: &str = "the rehearsal is over";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -41,7 +43,7 @@ pub(crate) struct RehearsalOptions {
     pub rows: RowCheck,
 }
 
-/// `register` adds the rehearsal to the cluster's state. Ends early once `unwanted` does.
+/// Runs a rehearsal, unless it is cancelled first. `register` adds it to the cluster's state.
 pub(crate) async fn rehearse(
     node: &Arc<Node>,
     options: RehearsalOptions,
@@ -128,7 +130,8 @@ impl Rehearsal<'_> {
         Ok(())
     }
 
-    /// Fetches the statements, of which the primary has most. Returns true if the rehearsal can follow it.
+    /// Fetches the costliest statements from the primary, which has most of them. Returns true if
+    /// the rehearsal can follow the primary.
     async fn ask_primary(&mut self) -> anyhow::Result<bool> {
         let (site, state) = (self.site, self.site.state());
         let primary = &state.primary().context("there is no primary")?.node;
@@ -152,7 +155,8 @@ impl Rehearsal<'_> {
         Ok(check.obstacles_of_replication.is_empty() && check.needs.is_empty())
     }
 
-    /// Copies and converts the data. Also returns the position before which the twin has every commit.
+    /// Clones and converts the data. Also returns the position before which the shadow has every
+    /// commit.
     async fn build(&mut self) -> anyhow::Result<(Twin, Lsn)> {
         let (site, say, major) = (self.site, self.say, self.options.major);
         let mut copy = site.copy_own(&Role::Standby(None), say).await?;
@@ -166,7 +170,8 @@ impl Rehearsal<'_> {
             "pg_upgrade converts the copy to PostgreSQL {major}"
         ));
         let end = copy.promote().await?;
-        // The trial of the rollback starts this copy with a worker, which would consume the changes of a user's subscription.
+        // The rollback trial starts this clone with an apply worker, which would consume the
+        // changes of a user's subscription.
         if let Some(obstacle) = sql::obstacles::obstacles_of_server(&copy.session().await?)
             .await?
             .pop()
@@ -249,14 +254,15 @@ impl Rehearsal<'_> {
         Ok(twin)
     }
 
-    /// Compares the rate at which the primary writes WAL with the rate at which the twin applies it.
+    /// Compares the rate at which the primary writes WAL with the rate at which the shadow applies
+    /// it.
     async fn measure(
         &self,
         lead: &Lead<'_>,
         primary: &Session,
         from: Lsn,
     ) -> anyhow::Result<v1::Following> {
-        // The senders first read the WAL that the copy has already.
+        // The WAL senders first read the WAL that the clone already has.
         let backlog_end = primary.position().await?;
         while lead.confirmed() <= from && lead.confirmed() < backlog_end {
             (self.say)("following the primary: waiting for the first change".to_owned());

@@ -1,5 +1,5 @@
-//! Relays the messages of a tunnel's connections. For logical replication it records what the subscriber confirms, and can stop
-//! the subscriber at an exact position.
+//! Relays the messages of a tunnel's connections. For logical replication it records what the
+//! subscriber confirms, and can stop the subscriber at an exact position.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,12 +23,12 @@ pub(crate) struct Streams(Mutex<BTreeMap<String, Stream>>);
 struct Stream {
     /// The subscriber has flushed every commit before this position.
     confirmed: Lsn,
-    /// No commit at or after this position is passed on.
+    /// No commit at or after this position is forwarded.
     limit: watch::Sender<Option<Lsn>>,
     generated: GeneratedColumns,
 }
 
-/// Keeps further transactions from a subscriber until it is dropped.
+/// Withholds further transactions from a subscriber until this value is dropped.
 pub(crate) struct Hold(watch::Sender<Option<Lsn>>);
 
 impl Hold {
@@ -52,8 +52,8 @@ impl Streams {
         use_it(self.lock().entry(slot.to_owned()).or_default())
     }
 
-    /// The position before which the subscribers of all these slots have flushed every commit. The primary's slots would say it
-    /// too, but not once it has stopped.
+    /// The position before which the subscribers of all these slots have flushed every commit.
+    /// Unlike the primary's slots, this is still available after the primary has stopped.
     pub(crate) fn confirmed(&self, slots: &[String]) -> Lsn {
         let each = slots.iter().map(|slot| self.with(slot, |it| it.confirmed));
         each.min().unwrap_or_default()
@@ -65,13 +65,13 @@ impl Streams {
         hold
     }
 
-    /// Applies to connections that start later.
+    /// Removes these generated columns from the slot's stream, on connections that start later.
     pub(crate) fn remove_columns(&self, slot: &str, generated: GeneratedColumns) {
         self.with(slot, |it| it.generated = generated);
     }
 }
 
-/// One connection.
+/// The relay of one connection.
 pub(crate) struct Relay<'a> {
     streams: &'a Streams,
     slot: OnceLock<String>,
@@ -85,7 +85,7 @@ impl<'a> Relay<'a> {
         }
     }
 
-    /// Passes on the client's messages.
+    /// Forwards the client's messages.
     pub(crate) async fn requests(
         &self,
         from: impl AsyncRead + Unpin,
@@ -112,14 +112,15 @@ impl<'a> Relay<'a> {
         }
     }
 
-    /// Passes on the server's messages.
+    /// Forwards the server's messages.
     pub(crate) async fn replies(
         &self,
         mut from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
     ) -> io::Result<()> {
         let mut input = Vec::with_capacity(CHUNK_BYTES);
-        // A client reads each reply to its end before it starts replication, so the next bytes begin a message.
+        // A client reads each reply to its end before it starts replication, so the next bytes
+        // begin a message.
         let (mut limit, mut filter) = loop {
             if from.read_buf(&mut input).await? == 0 {
                 return Ok(());

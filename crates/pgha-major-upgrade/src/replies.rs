@@ -13,7 +13,8 @@ use crate::sql::compare::Report;
 /// Keeps a result below the size limit of a gRPC message.
 const ENTRIES_MAX: usize = 1000;
 
-/// Drops the text if the caller does not read: that must not hold up the work.
+/// Sends a progress message, or drops it if the caller is not reading, which must not block the
+/// work.
 pub(crate) fn send_progress(replies: &UpgradeReplies, text: String) {
     if replies.capacity() > 1 {
         let _gone = replies.try_send(Ok(v1::ExamineVersionReply {
@@ -23,7 +24,7 @@ pub(crate) fn send_progress(replies: &UpgradeReplies, text: String) {
     }
 }
 
-/// Sends the last message. [`send_progress`] leaves room for it.
+/// Sends the last message. [`send_progress`] leaves channel capacity for it.
 pub(crate) async fn send_result(
     replies: &UpgradeReplies,
     result: anyhow::Result<v1::ExamineVersionReply>,

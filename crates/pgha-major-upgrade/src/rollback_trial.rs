@@ -1,5 +1,5 @@
-//! Rehearses the rollback path. The old version, with its catalogs and empty tables, subscribes to the converted copy, in which
-//! rows of each table are then written again.
+//! Rehearses the rollback path. The old version, with its catalogs and empty tables, subscribes to
+//! the converted clone, in which rows of each table are then written again.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::sql::{self, TrialRows};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// `new` is a session with the converted copy.
+/// Runs the trial. `new` is a session with the converted clone.
 pub(crate) async fn run(
     site: &Site<'_>,
     new: &Session,

@@ -1,4 +1,5 @@
-//! The last moment of the lead's twin: clients wait, and it has to prove that it lacks nothing (P14).
+//! The cutover of a major upgrade: while clients wait, the subscriber has to prove that it has
+//! every commit (P14).
 
 use std::time::Duration;
 
@@ -17,10 +18,11 @@ use crate::site::ANSWER_MAX;
 use crate::sql::{self, Consumer};
 
 const LOOK: Duration = Duration::from_millis(2);
-/// Clients wait while the WAL of a consumer that lags is read.
+/// Short because clients wait while the WAL of a lagging consumer is read.
 const UNREAD_MAX: Duration = Duration::from_millis(200);
 
-/// Stops the twin with every commit of the primary. Its subscribers have confirmed those before `confirmed`.
+/// Verifies that the shadow has every commit of the primary, and stops it. Its subscriptions have
+/// confirmed the commits before `confirmed`.
 pub(crate) async fn seal(
     duty: &Duty<'_>,
     (twin, programs): (&mut Twin, &Installation),
@@ -96,7 +98,7 @@ pub(crate) async fn own_end(duty: &Duty<'_>, revoke: u64) -> anyhow::Result<(Tim
     }
 }
 
-/// Waits until a standby has replayed its WAL to `end`, and fails where that leaves a transaction undecided.
+/// Waits until a standby has replayed its WAL to `end`. Fails if a prepared transaction remains.
 pub(crate) async fn replays(standby: &Session, end: Lsn) -> anyhow::Result<()> {
     while standby.position().await? < end {
         sleep(LOOK).await;
@@ -108,7 +110,7 @@ pub(crate) async fn replays(standby: &Session, end: Lsn) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The seal of a twin that has stopped cleanly.
+/// The cutover proof of a shadow instance that has stopped cleanly.
 pub(crate) fn sealed(
     duty: &Duty<'_>,
     programs: &Installation,

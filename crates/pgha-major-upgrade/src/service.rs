@@ -1,4 +1,4 @@
-//! Answers what operators ask about a change of PostgreSQL's major version, and leads other members to a PostgreSQL here.
+//! The gRPC service for major upgrades, including other members' tunnels to a local PostgreSQL.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::rehearse::{RehearsalOptions, rehearse};
 use crate::replies::{COMPARISONS, send_progress, send_result};
 use crate::status::status;
 
-/// More than a person reads while a message is on its way.
+/// Buffered progress messages: more than an operator reads while one is in transit.
 const PROGRESS_MAX: usize = 256;
 
 type Replies = ReplyStream<v1::ExamineVersionReply>;

@@ -1,4 +1,4 @@
-//! The directories of this member's twin, and the steps that build one there.
+//! The directories of this member's shadow instance, and the steps that build one in them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -33,12 +33,12 @@ pub(crate) fn place(server: &LocalPostgres) -> Place {
     }
 }
 
-/// Where the [`parcel`] of a change in place lies.
+/// The path of the [`parcel`] of an in-place upgrade.
 pub(crate) fn parcel_of(server: &LocalPostgres) -> PathBuf {
     twin::scratch(&server.layout.data_dir, "work").join("parcel")
 }
 
-/// What this member may begin with its twin.
+/// The task that this member may start for its shadow instance.
 pub(crate) fn task(joined: &Joined, state: &ClusterState) -> TwinTask {
     let caught_up = joined.raft.role().borrow().is_caught_up();
     let report = joined.published.borrow().report.clone();
@@ -65,7 +65,7 @@ pub(crate) async fn limits_of_subscriber(like: &Session) -> anyhow::Result<BTree
     Ok(limits)
 }
 
-/// The right to work in the directories of the twin.
+/// An exclusive lock on the shadow instance's directories.
 pub(crate) struct Site<'a> {
     pub(crate) node: &'a Arc<Node>,
     pub(crate) joined: &'a Joined,
@@ -75,7 +75,7 @@ pub(crate) struct Site<'a> {
 }
 
 impl<'a> Site<'a> {
-    /// None while a rehearsal, the twin or an exchange has them.
+    /// Returns `None` while a rehearsal, the shadow instance or a directory swap holds the lock.
     pub(crate) fn reserve(node: &'a Arc<Node>) -> Option<Self> {
         let server = node.server.as_deref()?;
         Some(Self {
@@ -91,13 +91,13 @@ impl<'a> Site<'a> {
         self.joined.raft.state().borrow().state.clone()
     }
 
-    /// This member's version and another one.
+    /// Pairs this member's major version with `other`.
     pub(crate) fn pairing(&self, other: u32) -> Pairing {
         let own = self.server.installation().version.major;
         Pairing::of_upgrade(own, other, &self.server.config.postgres.replication_user)
     }
 
-    /// Returns true if the data was copied since the last call.
+    /// Returns true if the data was cloned since the last call.
     pub(crate) fn take_copied(&self) -> bool {
         self.has_copied.swap(false, Ordering::Relaxed)
     }
@@ -110,7 +110,7 @@ impl<'a> Site<'a> {
         twin::directory(self.data_dir())
     }
 
-    /// Where a copy of the data is, until it is converted.
+    /// The directory of the clone until it is converted.
     pub(crate) fn copy_directory(&self) -> PathBuf {
         twin::scratch(self.data_dir(), "copy")
     }
@@ -125,7 +125,7 @@ impl<'a> Site<'a> {
         on_disk(|| self.server.programs(major))
     }
 
-    /// The control file of the twin, if there is one of this version.
+    /// The control file of the shadow instance, if one of this version exists.
     pub(crate) fn control(&self, programs: &Installation) -> Option<ControlData> {
         let directory = self.directory();
         twin::major_in(&directory).filter(|major| *major == programs.version.major)?;
@@ -137,7 +137,7 @@ impl<'a> Site<'a> {
             .map(|control| control.system_identifier)
     }
 
-    /// Deletes the twin and all that was to become one.
+    /// Deletes the shadow instance and all scratch directories.
     pub(crate) async fn clear(&self) -> anyhow::Result<()> {
         self.clear_but(None).await
     }
@@ -153,7 +153,7 @@ impl<'a> Site<'a> {
         })?)
     }
 
-    /// Copies this member's own data, and starts the copy. `role` has to be that of a standby.
+    /// Clones this member's own data, and starts the clone. `role` has to be that of a standby.
     pub(crate) async fn copy_own(&self, role: &Role, say: &ProgressFn<'_>) -> anyhow::Result<Twin> {
         let (programs, directory) = (self.server.installation(), self.copy_directory());
         let options = own_copy(self.server, &self.state())?;
@@ -203,7 +203,7 @@ impl<'a> Site<'a> {
         }
     }
 
-    /// Makes the twin of a running copy that was promoted.
+    /// Converts a running, promoted clone into the shadow instance with `pg_upgrade`.
     pub(crate) async fn convert(&self, copy: &mut Twin, to: &Installation) -> anyhow::Result<()> {
         let origin = shadow::convert::origin(&copy.session().await?).await?;
         copy.stop().await?;
@@ -214,12 +214,12 @@ impl<'a> Site<'a> {
         Ok(())
     }
 
-    /// Deletes all that was to become the twin.
+    /// Deletes the clone and the other scratch directories.
     pub(crate) async fn remove_copy(&self) -> anyhow::Result<()> {
         self.clear_but(Some(&self.directory())).await
     }
 
-    /// Makes the twin of a copy that has stopped, by the lead's parcel.
+    /// Converts a stopped clone into the shadow instance, using the subscriber's catalog archive.
     pub(crate) async fn unpack(&self, stop: Stop) -> anyhow::Result<()> {
         let (copy, new) = (self.copy_directory(), twin::scratch(self.data_dir(), "new"));
         on_disk(|| {
@@ -246,7 +246,7 @@ impl<'a> Site<'a> {
         }
     }
 
-    /// Starts the twin with the limits of the server that `like` is a session of.
+    /// Starts the shadow instance with the limits of the server that `like` is connected to.
     pub(crate) async fn start(
         &self,
         programs: &Installation,

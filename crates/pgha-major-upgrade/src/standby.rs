@@ -1,4 +1,5 @@
-//! A twin that is a physical standby of the lead's. So the other version has its replicas from its first moment on.
+//! A shadow instance that is a physical standby of the subscriber's, so that the other version has
+//! replicas right from the cutover.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -23,14 +24,16 @@ use crate::sql;
 
 const LOOK: Duration = Duration::from_millis(100);
 const LOOK_AT_THE_END: Duration = Duration::from_millis(3);
-/// A twin that gets no further for this long behind a server that answers lacks WAL, or has left the line.
+/// A shadow that makes no progress for this long while its source answers lacks WAL or has
+/// diverged.
 const DETACHED_MAX: Duration = Duration::from_secs(20);
 
 pub(crate) fn is_standby_slot(name: &str) -> bool {
     name.starts_with(&format!("{NAME}_for_"))
 }
 
-/// Makes this member's slot on the server behind the door, and returns the role of a standby that reads it.
+/// Creates this member's slot on the server behind the tunnel, and returns the role of a standby
+/// that streams from it.
 pub(crate) async fn role(duty: &Duty<'_>, door: &Door, source: &Session) -> anyhow::Result<Role> {
     let own = duty.own_report().context("it is no member")?;
     let slot = format!("{NAME}_for_{}", own.raft_id);
@@ -38,7 +41,7 @@ pub(crate) async fn role(duty: &Duty<'_>, door: &Door, source: &Session) -> anyh
     Ok(Role::Standby(Some((door.primary_conninfo()?, Some(slot)))))
 }
 
-/// Copies the server behind the door.
+/// Clones the server behind the tunnel.
 pub(crate) async fn copy_through(
     duty: &Duty<'_>,
     door: &Door,
@@ -64,7 +67,7 @@ pub(crate) async fn copy_through(
     site.copy(programs, directory, options, &say).await
 }
 
-/// Ends only with an error.
+/// Runs the standby. Returns only with an error.
 pub(crate) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::Result<()> {
     let (site, upgrade) = (duty.site, &duty.upgrade);
     let programs = site.programs(upgrade.other).map_err(lasting)?;
@@ -105,7 +108,7 @@ pub(crate) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
     }
 }
 
-/// The next try copies the twin anew.
+/// Deletes the shadow instance, so that the next attempt re-clones it.
 async fn give_up(duty: &Duty<'_>, error: anyhow::Error) -> anyhow::Result<()> {
     duty.is(TwinState::Building, format!("{error:#}"));
     duty.primary_goes_on().await;
@@ -117,7 +120,8 @@ async fn give_up(duty: &Duty<'_>, error: anyhow::Error) -> anyhow::Result<()> {
 #[error("it cannot stream, and copies its twin anew")]
 pub(crate) struct Detached;
 
-/// Reports whether a standby keeps up with the server behind the door: it has replayed all that the server had one look ago.
+/// Reports whether the standby keeps up, meaning that it has replayed everything its source had one
+/// poll ago.
 pub(crate) async fn watch(
     duty: &Duty<'_>,
     (door, source): (&Door, &mut Session),
@@ -128,7 +132,8 @@ pub(crate) async fn watch(
     loop {
         let handover = handover(&duty.site.state());
         let lead = duty.lead().map(|lead| lead.state);
-        // A standby writes its pages up to the last checkpoint that it has replayed, so the lead's comes first.
+        // A standby flushes pages only up to the last replayed checkpoint, so the subscriber has to
+        // checkpoint first.
         if handover != prepared && (duty.upgrade.in_place || lead == handover.map(TwinState::Ready))
         {
             session.checkpoint(CHECKPOINT_TIMEOUT).await?;
@@ -150,13 +155,13 @@ pub(crate) async fn watch(
                 if keeps_up || now != moved.0 {
                     moved = (now, Instant::now());
                 }
-                // The WAL of the lead's twin has jumped ahead.
+                // A huge lag means that the subscriber's WAL has skipped ahead.
                 if moved.1.elapsed() > DETACHED_MAX || lag > WAL_AHEAD / 2 {
                     bail!(Detached);
                 }
                 duty.keeps_up((!keeps_up).then_some(lag), prepared);
             }
-            // Its source may be stopping for this very twin.
+            // The source may be stopping for this cutover.
             Err(_) if duty.site.state().switching().is_some() => {}
             Err(error) => {
                 moved.1 = Instant::now();
@@ -166,11 +171,12 @@ pub(crate) async fn watch(
     }
 }
 
-/// Reports the end of its WAL once that reaches the end of the lead's twin.
+/// Reports the end of the standby's WAL once streaming from the subscriber has stopped.
 pub(crate) async fn holds(duty: &Duty<'_>, session: &Session) -> anyhow::Result<Infallible> {
     loop {
         sleep(LOOK_AT_THE_END).await;
-        // The lead's twin sends its last WAL before it ends, and ends before its seal.
+        // The subscriber sends its last WAL before it stops, and stops before it reports the
+        // cutover proof.
         if !sql::limits::streams(session).await? {
             duty.is(
                 TwinState::Holds(session.position().await?),

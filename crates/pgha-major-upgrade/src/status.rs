@@ -1,4 +1,4 @@
-//! How far a change of version is, for people and programs.
+//! The progress of a major upgrade, for operators and tools.
 
 use pgha_core::order::Change;
 use pgha_core::report::Trouble;
@@ -71,7 +71,7 @@ pub(crate) fn lost_rollback(state: &ClusterState, member: &MemberName) -> Option
     })
 }
 
-/// Its word, and a sentence.
+/// The name and description of the upgrade's stage.
 fn stage(upgrade: &Upgrade) -> (&'static str, String) {
     let Upgrade {
         serves,

@@ -1,5 +1,5 @@
-//! The messages of logical replication that the tunnel reads or changes (manual, "Streaming Replication Protocol" and "Logical
-//! Replication Message Formats").
+//! The messages of logical replication that the tunnel reads or changes (manual, "Streaming
+//! Replication Protocol" and "Logical Replication Message Formats").
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,8 @@ pub(crate) fn started_slot(message: &[u8]) -> Option<String> {
     Some(query.split_once("\" LOGICAL ")?.0.to_owned())
 }
 
-/// A standby status update has the positions written, flushed and applied.
+/// The flush position of a standby status update, which lists the positions written, flushed and
+/// applied.
 pub(crate) fn flushed_position(message: &[u8]) -> Option<Lsn> {
     matches!(message, [b'd', _, _, _, _, b'r', ..]).then(|| lsn_at(message, 14))?
 }
@@ -43,7 +44,8 @@ pub(crate) fn commit_position(message: &[u8]) -> Option<Lsn> {
     lsn_at(change(message)?.strip_prefix(b"B")?, 0)
 }
 
-/// Tells a subscriber that it has received every commit before `position`, and asks for a reply.
+/// A keepalive that informs a subscriber that it has received every commit before `position`, and
+/// requests a reply.
 pub(crate) fn keepalive(position: Lsn) -> Vec<u8> {
     [
         &b"d\0\0\0\x16k"[..],
@@ -69,7 +71,7 @@ impl ColumnFilter {
         }
     }
 
-    /// None if the message stays as it is.
+    /// Returns the filtered message, or `None` if it needs no change.
     pub(crate) fn rewrite(&mut self, message: &[u8]) -> Option<Vec<u8>> {
         let (kind @ (b'R' | b'I' | b'U' | b'D'), body) = change(message)?.split_first()? else {
             return None;
@@ -99,7 +101,7 @@ impl ColumnFilter {
     }
 }
 
-/// The offset behind the string that begins at `at`.
+/// The offset just past the string that begins at `at`.
 fn string_end(bytes: &[u8], at: usize) -> Option<usize> {
     Some(at + bytes.get(at..)?.iter().position(|byte| *byte == 0)? + 1)
 }
@@ -112,7 +114,8 @@ fn value_bytes(value: &[u8]) -> Option<usize> {
     }
 }
 
-/// Copies a count and its columns, without the generated ones. None if the count shows that those were not sent.
+/// Copies a count and its columns, without the generated ones. None if the count shows that those
+/// were not sent.
 fn copy_columns(
     from: &mut &[u8],
     to: &mut Vec<u8>,

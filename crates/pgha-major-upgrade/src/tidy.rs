@@ -1,4 +1,5 @@
-//! Removes what a change of version has left: the twin, its slots, and on the primary the guard and the publications.
+//! Cleans up after a major upgrade: the shadow instance, its slots, and on the primary the schema
+//! guard and the publications.
 
 use pgha_core::report::MemberState;
 use pgha_core::text::single_line;
@@ -12,19 +13,20 @@ use tokio::time::sleep;
 use crate::site::Site;
 use crate::sql;
 
-/// PostgreSQL is looked at once in each epoch too: a failover or a restore may bring back what was removed.
+/// The cleanup state. PostgreSQL is also checked once per epoch, because a failover or restore may
+/// revive removed objects.
 #[derive(Default)]
 pub(crate) struct Tidy {
-    /// The epoch, and the change that was ending, for which that is done.
+    /// The epoch and the ending upgrade for which cleanup is complete.
     done: Option<(Epoch, Option<u64>)>,
-    /// The epoch whose held clients had their time.
+    /// The epoch in which cleanup has already yielded to held clients.
     waited: Option<Epoch>,
-    /// The last error, which the log gets once.
+    /// The last error, so that it is logged only once.
     said: String,
 }
 
 impl Tidy {
-    /// Whether nothing is left to do.
+    /// Runs the cleanup. Returns true if nothing is left to do.
     pub(crate) async fn run(&mut self, site: &Site<'_>, state: &ClusterState) -> bool {
         let say = |state_of_twin, text: String| {
             let report = state.upgrade.as_ref().map(|upgrade| TwinReport {
@@ -61,10 +63,10 @@ impl Tidy {
         state: &ClusterState,
         say: &(dyn Fn(String) + Sync),
     ) -> anyhow::Result<bool> {
-        // Room comes first: a primary whose disk is full could not write what follows.
+        // Free disk space first: a primary with a full disk could not do the writes below.
         site.clear().await?;
         let ends = state.upgrade.as_ref();
-        // The Raft leader has yet to end a change that keeps no way back.
+        // The Raft leader has yet to end an upgrade that keeps no rollback path.
         if ends.is_some_and(|upgrade| upgrade.is_live()) {
             return Ok(false);
         }
@@ -84,13 +86,13 @@ impl Tidy {
                 if ends.is_some() || sql::feed::is_fed(&session).await? {
                     sql::feed::remove_feeds(&session, say).await?;
                 }
-                // In place there was time for rough statistics only.
+                // An in-place upgrade had time for rough statistics only.
                 if ends.is_some_and(|upgrade| upgrade.in_place && upgrade.serves > upgrade.other) {
                     say("it gathers statistics for the planner".to_owned());
                     sql::subscribe::analyze_all(&session, None).await?;
                 }
             }
-            // It may have been the primary, and its slots would keep WAL for ever.
+            // This member may have been the primary, and its slots would retain WAL permanently.
             Some((_, MemberState::Streaming)) => {
                 sql::feed::drop_slots_that(&site.own_session().await?, is_own_slot).await?;
             }

@@ -1,4 +1,5 @@
-//! Compares the lead's twin with the primary: before a cutover, on request, and while it is the rollback path.
+//! Compares the subscriber's shadow instance with the primary: before a cutover, on request, and
+//! while it is the rollback path.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -31,13 +32,13 @@ const RETRIES_MAX: u32 = 200;
 
 pub(crate) struct Verifier<'a> {
     pub(crate) duty: &'a Duty<'a>,
-    /// Leads to the primary.
+    /// The tunnel to the primary.
     pub(crate) door: &'a Door,
     pub(crate) carrier: &'a Mutex<Carrier>,
 }
 
 impl Verifier<'_> {
-    /// Runs one comparison at a time, for as long as the twin follows.
+    /// Runs one comparison at a time, for as long as the shadow follows.
     pub(crate) async fn serve(&self) -> Infallible {
         let (duty, (sender, mut commands)) = (self.duty, mpsc::channel(1));
         COMPARISONS.send_replace(Some(sender));
@@ -59,7 +60,8 @@ impl Verifier<'_> {
         }
     }
 
-    /// Waits for a request, and until only the comparison is missing for the cutover: later changes of rows are not compared.
+    /// Waits for a request, and until only the comparison is missing for the cutover: later changes
+    /// of rows are not compared.
     async fn due_request(&self) -> ComparisonRequest {
         let duty = self.duty;
         loop {
@@ -100,7 +102,7 @@ impl Verifier<'_> {
         send_result(replies, reply).await;
     }
 
-    /// Reports a change that has passed the guard, before an operator needs the rollback.
+    /// Reports a change that got past the schema guard, before an operator needs the rollback.
     async fn monitor(&self) {
         let why = match self.carrier.lock().await.compare_catalogs(self.duty).await {
             Ok(report) => (!report.is_equal()).then(|| report.summary()),
@@ -169,7 +171,7 @@ impl Verifier<'_> {
         Ok(report)
     }
 
-    /// `tables` keeps the progress for the next attempt.
+    /// Compares the rows of one database. `tables` keeps the progress for the next attempt.
     async fn compare_rows(
         &self,
         (database, slot): (&str, &str),

@@ -1,5 +1,6 @@
-//! `pgha adopt --from` and `pgha move`: a database comes from a server that gives no physical copy, or leaves for one that takes
-//! none. The two servers hold all state, so each command can be repeated.
+//! Logical migration: `pgha adopt --from` and `pgha move` move a database from or to a server that
+//! does not allow physical replication. The two servers hold all state, so each command can be
+//! repeated.
 
 mod schema;
 mod steps;
@@ -22,7 +23,7 @@ use crate::sql::compare::Report;
 use steps::Move;
 
 const ANSWER_MAX: Duration = Duration::from_secs(30);
-/// A role of pgha's that stays behind, unless the configuration names another.
+/// The default name of pgha's replication role, which is not migrated.
 const REPLICATION_USER: &str = "pgha_replication";
 
 /// Which step.
@@ -46,7 +47,8 @@ pub struct Step {
 }
 
 impl Step {
-    /// No rate limit: the applications wait.
+    /// Returns the row comparison options. There is no rate limit, because applications are
+    /// waiting.
     fn row_check(&self) -> RowCheck {
         RowCheck {
             large_tables: self.large_tables.unwrap_or(RowCheck::DEFAULT.large_tables),
@@ -59,7 +61,7 @@ impl Step {
 /// What a command prints.
 #[derive(serde::Serialize)]
 struct Outcome {
-    /// A word for programs.
+    /// The machine-readable result.
     outcome: &'static str,
     text: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -95,7 +97,7 @@ pub struct MoveArgs {
     output: ReportFormat,
 }
 
-/// The text may have a password, so no message repeats it.
+/// Parses a DSN. Errors never quote it, because it may contain a password.
 fn dsn(flag: &str, text: &str, variable: &str) -> anyhow::Result<Dsn> {
     let dsn: Dsn = text
         .parse()
@@ -114,7 +116,7 @@ pub fn main(args: &MoveArgs) -> ExitCode {
     })
 }
 
-/// Into the cluster whose primary is on this host.
+/// Migrates a database into the cluster whose primary is on this host.
 pub fn adopt(
     config: &Config,
     from: &str,

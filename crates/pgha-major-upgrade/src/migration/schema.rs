@@ -1,4 +1,4 @@
-//! Copies the schema of a database, by PostgreSQL's own programs.
+//! Copies the schema of a database with `pg_dump`, `pg_restore` and `psql`.
 
 use std::fs;
 use std::process::Stdio;
@@ -11,10 +11,11 @@ use tokio::process::Command;
 
 use crate::sql::{self, sender_options};
 
-/// Of what a program says when it fails.
+/// How many lines of stderr to report when a command fails.
 const LINES_MAX: usize = 4;
 
-/// Those of the source's version write what most targets understand. Later ones can read it too.
+/// Prefers binaries of the source's version, whose dumps most targets accept. Newer ones can read
+/// the source too.
 pub(super) fn programs(source: u32) -> anyhow::Result<Installation> {
     let newest = Installation::find(None)?;
     let programs = newest.of_major(source).unwrap_or(newest);
@@ -26,7 +27,7 @@ pub(super) fn programs(source: u32) -> anyhow::Result<Installation> {
     Ok(programs)
 }
 
-/// All or nothing.
+/// Copies the schema in a single transaction.
 pub(super) async fn copy(from: (&Session, &Dsn), to: (&Session, &Dsn)) -> anyhow::Result<()> {
     let programs = programs(from.0.version().major)?;
     let directory = tempfile::tempdir()?;
@@ -44,7 +45,7 @@ pub(super) async fn copy(from: (&Session, &Dsn), to: (&Session, &Dsn)) -> anyhow
     .arg(&archive);
     run(at(&mut dump, from)?).await?;
     let entries = run(program("pg_restore").arg("--list").arg(&archive)).await?;
-    // The guard stays behind, and so do the rights of the source's own roles on PostgreSQL's functions.
+    // Skip pgha's schema guard, and the privileges of the source's own roles on built-in functions.
     let is_own = |line: &str| {
         line.split(' ').any(|word| word.starts_with(NAME)) || line.contains(" ACL pg_catalog ")
     };
@@ -60,7 +61,7 @@ pub(super) async fn copy(from: (&Session, &Dsn), to: (&Session, &Dsn)) -> anyhow
         .args(["--no-tablespaces", "--file=-", "--use-list"])
         .args([&list, &archive]))
     .await?;
-    // PostgreSQL 16 and earlier do not know it.
+    // PostgreSQL 16 and earlier have no `transaction_timeout`.
     let mut text = text.replacen("SET transaction_timeout = 0;\n", "", 1);
     if sql::moving::skips_triggers(to.0).await? {
         text.insert_str(0, "SET session_replication_role = replica;\n");
@@ -87,7 +88,7 @@ fn at<'a>(
     (session, dsn): (&Session, &Dsn),
 ) -> anyhow::Result<&'a mut Command> {
     command.env("PGOPTIONS", sender_options(session.version().major, false));
-    // Other users can read the arguments.
+    // Pass the password in the environment, because other users can read the arguments.
     command.envs(dsn.password().map(|password| ("PGPASSWORD", password)));
     Ok(command.args(["--no-password", "--dbname", dsn.conninfo()?.as_str()]))
 }

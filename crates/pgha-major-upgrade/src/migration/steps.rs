@@ -1,4 +1,4 @@
-//! The steps of a move: check, begin, follow, finish and cancel.
+//! The steps of a logical migration: check, begin, follow, cutover and cancel.
 
 use std::time::Duration;
 
@@ -17,18 +17,18 @@ use crate::sql::compare::Report;
 use crate::sql::{self, Pairing, STATISTICS_DELAY, Sequences, sender_options};
 
 const LOOK: Duration = Duration::from_millis(50);
-/// Between two lines of progress.
+/// Minimum time between progress lines.
 const TELL: Duration = Duration::from_secs(2);
-/// With its writes stopped, the source waits no longer for the target.
+/// How long the source waits for the target to catch up once writes are stopped.
 const LAST_CHANGES_MAX: Duration = Duration::from_secs(60);
-/// The first version with logical replication of `TRUNCATE` and with all that pgha asks it.
+/// The first version that replicates `TRUNCATE` and supports all of pgha's queries.
 const SOURCE_MIN: u32 = 11;
 
 fn say(text: String) {
     eprintln!("pgha: {}", text.replace(char::is_control, " "));
 }
 
-/// For what is said again and again while something lasts.
+/// Prints a recurring progress message, rate-limited.
 fn say_at_times(text: String) {
     static LAST: Mutex<Option<Instant>> = Mutex::new(None);
     let mut last = LAST.lock();
@@ -43,7 +43,7 @@ pub(super) struct Move {
     to: Dsn,
     source: Session,
     database: Database,
-    /// In any database of the target.
+    /// A session in any database of the target.
     server: Session,
     pairing: Pairing,
 }
@@ -79,7 +79,7 @@ impl Move {
         })
     }
 
-    /// A session in the database on the target, if it is there.
+    /// Connects to the migrated database on the target, if it exists.
     async fn target(&self) -> anyhow::Result<Option<Session>> {
         let is_there = self
             .server
@@ -149,7 +149,8 @@ impl Move {
         }
     }
 
-    /// Names the columns with transaction IDs, unless the target's IDs are at least `margin` ahead. pgha cannot raise them there.
+    /// Names the columns with transaction IDs, unless the target's IDs are at least `margin` ahead.
+    /// pgha cannot raise them there.
     async fn lower_transaction_ids(&self, margin: u64) -> anyhow::Result<Option<String>> {
         let (source, target) = (
             sql::snapshot::next_transaction_id(&self.source).await?,
@@ -319,7 +320,7 @@ impl Move {
         })
     }
 
-    /// Stops the source's writes, and ends the subscription if both sides are equal then.
+    /// Stops writes on the source, and drops the subscription if both sides are then equal.
     async fn cut_over(
         &self,
         target: &Session,

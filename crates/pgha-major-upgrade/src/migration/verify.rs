@@ -1,4 +1,4 @@
-//! Compares the two databases of a move.
+//! Compares the source and target of a logical migration.
 
 use anyhow::ensure;
 use pgha_core::upgrade::RowCheck;
@@ -9,10 +9,10 @@ use crate::sql::{self, Baseline, Pairing};
 
 type Progress = dyn Fn(String) + Sync;
 
-/// On a hosted target it may belong to the provider.
+/// On a hosted target, this schema may belong to the provider.
 const PUBLIC: &str = "schema public";
 
-/// The target's database may have had objects before the move.
+/// Returns true for an object that the target may have had before the migration.
 fn is_targets_own(difference: &Difference) -> bool {
     difference.change == Change::Extra || difference.object == PUBLIC
 }
@@ -30,7 +30,7 @@ pub(super) async fn copied_schema(
         .iter()
         .any(|it| it.object == PUBLIC)
     {
-        // If the role may not, the schema is reported as not compared.
+        // If the role lacks permission, the schema is reported as not compared.
         let _refused = sql::moving::copy_public_schema(target, source).await;
     }
     let (own, lost): (Vec<_>, Vec<_>) = schema
@@ -75,7 +75,8 @@ impl<'a> Verifier<'a> {
         })
     }
 
-    /// First copies the changes of roles and settings since the beginning.
+    /// Compares the catalogs, after copying the changes to roles and settings made since the
+    /// migration began.
     pub(super) async fn compare_catalogs(&self) -> anyhow::Result<Report> {
         let (source, target, mut report) = (self.source, self.target, Report::default());
         match &self.baseline {
@@ -115,7 +116,8 @@ impl<'a> Verifier<'a> {
         Ok(report)
     }
 
-    /// The source must have stopped writing, and the target have all its changes.
+    /// Compares the rows. The source must have stopped writing, and the target must have all its
+    /// changes.
     pub(super) async fn compare_rows(
         &self,
         check: RowCheck,

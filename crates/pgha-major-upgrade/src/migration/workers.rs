@@ -1,4 +1,5 @@
-//! Decides whether the workers of a move's subscription fail. PostgreSQL restarts them without end.
+//! Detects failing workers of a migration's subscription, which PostgreSQL would restart
+//! indefinitely.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

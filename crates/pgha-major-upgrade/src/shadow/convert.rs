@@ -1,4 +1,5 @@
-//! `pg_upgrade` (manual, "pg_upgrade"): its check beside a PostgreSQL that serves, and its conversion of a copy.
+//! Runs `pg_upgrade` (manual, "pg_upgrade"): as a check against the live PostgreSQL, and to convert
+//! a clone.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -28,7 +29,7 @@ const FOLDERS: [&str; 8] = [
     "pg_xact",
 ];
 
-/// How the data was made: the new one has to be made alike.
+/// How the old cluster was initialised. The new one must match.
 #[derive(Clone, Debug)]
 pub(crate) struct Origin {
     superuser: String,
@@ -38,7 +39,7 @@ pub(crate) struct Origin {
     locks: u32,
 }
 
-/// How this server's data was made.
+/// Reads the parameters with which this cluster was initialised.
 pub(crate) async fn origin(session: &Session) -> Result<Origin, SessionError> {
     let sql = "SELECT (SELECT rolname FROM pg_authid WHERE oid = 10) AS superuser, (SELECT count(*) FROM pg_database) AS count, \
                current_setting('max_locks_per_transaction') AS locks, \
@@ -58,22 +59,23 @@ pub(crate) async fn origin(session: &Session) -> Result<Origin, SessionError> {
     })
 }
 
-/// From one version to another, beside a member's data.
+/// A conversion between two major versions, next to a member's data directory.
 pub(crate) struct Conversion<'a> {
-    /// The programs of the data.
+    /// The binaries of the current version.
     pub from: &'a Installation,
-    /// Those of the twin.
+    /// The binaries of the shadow instance.
     pub to: &'a Installation,
     /// The member's data directory. Nothing in it changes.
     pub data_dir: &'a Path,
-    /// For sockets.
+    /// Where the sockets go.
     pub place: &'a Place,
-    /// How the data was made.
+    /// How the old cluster was initialised.
     pub origin: &'a Origin,
 }
 
 impl Conversion<'_> {
-    /// What the new version refuses of the data and of its settings. The member's PostgreSQL runs on this port.
+    /// Returns what the new version rejects in the data and its settings. The member's PostgreSQL
+    /// listens on `port`.
     pub(crate) async fn check(&self, port: u16) -> Result<Vec<String>, TwinError> {
         let new = self.make_new(self.data_dir).await?;
         let postgres = self.to.program("postgres");
@@ -95,7 +97,8 @@ impl Conversion<'_> {
             };
             return Ok(refused.into_iter().map(text).collect());
         }
-        // `pg_upgrade` tries to start the old data before it believes that a server runs. It must not get the real one.
+        // `pg_upgrade` tries to start the old cluster before it believes that a server is running,
+        // so give it a dummy data directory.
         let old = twin::scratch(self.data_dir, "stand-in");
         for folder in FOLDERS.map(|folder| old.join(folder)) {
             fs::create_dir_all(&folder).at("create", &folder)?;
@@ -109,7 +112,7 @@ impl Conversion<'_> {
             .pg_upgrade(&old, &new, &["--check", &format!("--old-port={port}")])
             .await
         {
-            // The copy gets rid of those that are there for a moment.
+            // Short-lived prepared transactions are rolled back in the clone.
             Err(TwinError::Failed(why)) if why.contains("contains prepared transactions") => {
                 Ok(Vec::new())
             }
@@ -118,7 +121,8 @@ impl Conversion<'_> {
         }
     }
 
-    /// Makes the twin of a copy that has stopped cleanly. The copy is used up: the twin has its files, by hard links.
+    /// Converts a cleanly stopped clone into the shadow instance. This consumes the clone, whose
+    /// files are hard-linked.
     pub(crate) async fn convert(&self, copy: &Path) -> Result<(), TwinError> {
         let new = self.make_new(copy).await?;
         let own = read_if_present(&new.join(AUTO_CONF))?.unwrap_or_default();
@@ -132,7 +136,8 @@ impl Conversion<'_> {
         self.pg_upgrade(copy, &new, &[&format!("--jobs={jobs}")])
             .await?;
         write_atomically(&new.join(AUTO_CONF), own.as_bytes())?;
-        // Each subscription takes one, and PostgreSQL does not start with fewer than it has used.
+        // Each subscription needs a replication origin, and PostgreSQL does not start with fewer
+        // than it has used.
         if self.to.version.major >= 18 && self.origin.databases > 10 {
             append(
                 &new.join("postgresql.conf"),
@@ -145,7 +150,7 @@ impl Conversion<'_> {
         Ok(twin::put_in_place(&new, self.data_dir)?)
     }
 
-    /// Empty data of the new version, with the files of configuration of `like`.
+    /// Creates an empty cluster of the new version, with the configuration files of `like`.
     async fn make_new(&self, like: &Path) -> Result<PathBuf, TwinError> {
         let new = twin::scratch(self.data_dir, "new");
         let control = on_disk(|| ControlData::read(self.from, like))?;
@@ -167,7 +172,8 @@ impl Conversion<'_> {
             (false, _) => {}
         }
         if self.to.version.major >= 16 {
-            // In a container that may use none, PostgreSQL ends by SIGBUS when it tries them.
+            // In a container that may not use huge pages, PostgreSQL dies with SIGBUS when it tries
+            // them.
             initdb.args(["--set", "huge_pages=off"]);
         }
         if let Some(wal) = wal_directory::of_copy(self.data_dir)? {
@@ -178,7 +184,8 @@ impl Conversion<'_> {
         Ok(new)
     }
 
-    /// `pg_upgrade` passes options through a shell, so these go into the file that PostgreSQL reads last.
+    /// `pg_upgrade` passes options through a shell, so these go into the file that PostgreSQL reads
+    /// last.
     fn override_settings(&self, directory: &Path) -> Result<(), TwinError> {
         let mut postmaster = self.place.prepare()?;
         postmaster.set("max_logical_replication_workers", 0);
@@ -217,7 +224,8 @@ impl Conversion<'_> {
             .arg("--new-datadir")
             .arg(new);
         command.arg("--socketdir").arg(&self.place.run_dir);
-        // What users set for their sessions must not stop it. Their preloaded libraries stay: security labels need them.
+        // Users' session defaults must not stop `pg_upgrade`. Their preloaded libraries stay:
+        // security labels need them.
         command.env(
             "PGOPTIONS",
             format!(

@@ -1,4 +1,5 @@
-//! What a rehearsal asks of both versions: the plans of the statements that cost most, and whether indexes are in order.
+//! What a major upgrade rehearsal checks on both versions: the plans of the costliest statements,
+//! and index integrity.
 
 use std::time::Duration;
 
@@ -10,10 +11,10 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::{Config, NoTls};
 
 const ANSWER_MAX: Duration = Duration::from_secs(30);
-/// So many statements are planned.
+/// Maximum number of statements to plan.
 const STATEMENTS_MAX: usize = 100;
 
-/// A statement of the users, with `$1` for its values.
+/// A normalised user statement, with placeholders such as `$1`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Statement {
     /// Where it runs.
@@ -24,14 +25,15 @@ pub(crate) struct Statement {
     pub text: String,
 }
 
-/// What a planner makes of a statement.
+/// A summary of a query plan.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Plan {
-    /// Its estimate.
+    /// The estimated total cost.
     pub cost: f64,
     /// How it reads its tables and joins them.
     pub steps: String,
-    /// It reads no table of the users. Each version has other catalogs, so their plans say nothing.
+    /// Whether it reads no user table. Catalogs differ between versions, so such plans are not
+    /// comparable.
     pub is_of_catalogs: bool,
 }
 
@@ -69,8 +71,8 @@ pub(crate) async fn costly_statements(
     Ok(None)
 }
 
-/// Checks each B-tree index of the users, in a copy that is thrown away. Returns how many there are, and what is wrong with
-/// each that fails. None where `amcheck` is not installed.
+/// Checks every user B-tree index, in a disposable clone. Returns their number and the error for
+/// each that fails, or `None` if `amcheck` is not installed.
 pub(crate) async fn check_indexes(
     session: &Session,
 ) -> Result<Option<(usize, Vec<String>)>, SessionError> {
@@ -100,8 +102,9 @@ pub(crate) async fn check_indexes(
 }
 
 impl Statement {
-    /// Its plan for any values, by the twin at `options`. The planner runs functions of the users, so this logs in as the
-    /// statement's own role, which also brings that role's `search_path`.
+    /// Returns the generic plan on the shadow instance at `options`. The planner runs user
+    /// functions, so this logs in as the statement's own role, which also applies that role's
+    /// `search_path`.
     pub(crate) async fn plan(&self, options: &SessionOptions) -> Result<Plan, SessionError> {
         let mut config = Config::new();
         config

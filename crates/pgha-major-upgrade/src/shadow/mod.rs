@@ -1,4 +1,5 @@
-//! A PostgreSQL beside the member's own, with the same rows under another major version: how it is made, run and examined.
+//! Creates, runs and examines the shadow instance of a major upgrade: a second PostgreSQL next to
+//! the member's, with the same rows under another major version.
 
 pub(crate) mod convert;
 pub(crate) mod examine;
@@ -15,22 +16,22 @@ pub(crate) use examine::{Plan, Statement};
 
 pub(crate) use server::{PORT, Place, Role, Twin};
 
-/// Why a twin cannot go on.
+/// An operation on a shadow instance failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TwinError {
     /// A statement failed.
     #[error(transparent)]
     Session(#[from] SessionError),
-    /// The system refused.
+    /// A file or process operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// Its control file cannot be read.
+    /// The control file cannot be read.
     #[error(transparent)]
     Control(#[from] ControlError),
-    /// A path does not fit into a setting.
+    /// A path cannot be quoted as a setting.
     #[error(transparent)]
     Quote(#[from] QuoteError),
-    /// A program failed, with what it said.
+    /// A binary failed; holds its output.
     #[error("{0}")]
     Failed(String),
 }

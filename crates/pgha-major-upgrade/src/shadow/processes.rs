@@ -1,4 +1,4 @@
-//! The programs that work on a twin, and their end.
+//! Runs and kills the processes that work on a shadow instance.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +10,8 @@ use tokio::process::Command;
 
 use super::TwinError;
 
-/// Variables that the programs get from the sidecar's environment. Those of libpq could redirect a connection.
+/// Variables inherited from the sidecar's environment. libpq's are excluded, as they could redirect
+/// a connection.
 const ENV_KEPT: [&str; 6] = [
     "LD_LIBRARY_PATH",
     "LOCALE_ARCHIVE",
@@ -19,17 +20,18 @@ const ENV_KEPT: [&str; 6] = [
     "TMPDIR",
     "TZ",
 ];
-/// Of what a program says, and of each file that it names.
+/// Maximum number of lines reported from a process's output, and from each of its report files.
 const LINES_MAX: usize = 12;
 
-/// One of PostgreSQL's programs. It runs in a directory of the twin, by which [`pgha_postgres::shadow_processes::end_processes`] finds it.
+/// One of PostgreSQL's programs. It runs in a directory of the twin, by which
+/// [`pgha_postgres::shadow_processes::end_processes`] finds it.
 pub(super) fn program(programs: &Installation, name: &str, directory: &Path) -> Command {
     let mut command = Command::new(programs.program(name));
     let kept = ENV_KEPT
         .iter()
         .filter_map(|name| Some((name, std::env::var_os(name)?)));
     command.env_clear().envs(kept).env("LC_ALL", "C.UTF-8");
-    // A Ctrl-C for the sidecar is not meant for it.
+    // A separate process group, so that Ctrl-C for the sidecar does not reach it.
     command
         .current_dir(directory)
         .stdin(Stdio::null())
@@ -37,7 +39,8 @@ pub(super) fn program(programs: &Installation, name: &str, directory: &Path) -> 
     command
 }
 
-/// The error has what the program said last, and what it wrote into these directories: they are deleted next.
+/// Runs a command. The error includes its last output and the reports it wrote to these
+/// directories, which are deleted next.
 pub(super) async fn run(
     name: &str,
     mut command: Command,
@@ -71,7 +74,7 @@ pub(super) async fn run(
     )))
 }
 
-/// The lists of objects that `pg_upgrade` refuses, and the errors in its logs.
+/// Collects the lists of objects that `pg_upgrade` rejects, and the errors in its logs.
 fn findings(path: &Path, words: &mut Vec<String>) {
     for name in names_in(path).unwrap_or_default() {
         findings(&path.join(name), words);

@@ -1,4 +1,5 @@
-//! The postmaster of a twin. It has no TCP port, archives nothing, and takes no writes but those of pgha.
+//! The postmaster of a shadow instance. It has no TCP port, archives nothing, and accepts writes
+//! only from pgha.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
@@ -25,21 +26,22 @@ use super::TwinError;
 use super::processes::{program, run};
 use crate::sql::{self, worker_errors};
 
-/// Names its socket.
+/// Only determines the name of the Unix socket.
 pub(crate) const PORT: u16 = 1;
 const LOOK: Duration = Duration::from_millis(5);
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// The log is emptied when it has grown to this size.
 const LOG_BYTES_MAX: u64 = 8 << 20;
 
-/// Whatever the files of the data say.
+/// Settings that override the data directory's configuration files.
 const ALWAYS: [(&str, &str); 12] = [
     ("restore_command", ""),
     ("recovery_target_timeline", "latest"),
     ("external_pid_file", ""),
     ("log_line_prefix", "%m [%p] %b: "),
     ("log_statement", "none"),
-    // The host has to have room for it beside the PostgreSQL that serves, and a stop writes all of it while clients wait.
+    // It must fit in memory next to the live PostgreSQL, and a shutdown writes it all out while
+    // clients wait.
     ("shared_buffers", "128MB"),
     ("hot_standby", "on"),
     ("fsync", "on"),
@@ -49,9 +51,9 @@ const ALWAYS: [(&str, &str); 12] = [
     ("unix_socket_group", ""),
 ];
 
-/// Beside those, but not under `pg_upgrade`.
+/// Further forced settings, which do not apply under `pg_upgrade`.
 const WHILE_IT_RUNS: [(&str, &str); 6] = [
-    // Jobs that extensions run by themselves must not write what the primary has not.
+    // Background jobs of extensions must not write data that the primary lacks.
     ("default_transaction_read_only", "on"),
     ("wal_level", "logical"),
     // A subscriber confirms what it has flushed, and the primary waits for that when it stops.
@@ -62,7 +64,8 @@ const WHILE_IT_RUNS: [(&str, &str); 6] = [
     ("wal_retrieve_retry_interval", "100ms"),
 ];
 
-/// Where a twin has its socket and its log. Only pgha's user may enter, so PostgreSQL asks for no password there.
+/// The directory with a shadow instance's socket and log. Only pgha's OS user can access it, so no
+/// password is required.
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
     /// The directory.
@@ -72,7 +75,7 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// Makes the directory.
+    /// Creates the directory.
     pub(crate) fn make(&self) -> Result<(), TwinError> {
         let made = DirBuilder::new()
             .recursive(true)
@@ -81,7 +84,8 @@ impl Place {
         Ok(made.at("create", &self.run_dir)?)
     }
 
-    /// Writes the authentication files, and returns the parameters that apply to every postmaster here.
+    /// Writes the authentication files, and returns the parameters that apply to every postmaster
+    /// here.
     pub(super) fn prepare(&self) -> Result<PrivatePostmaster, TwinError> {
         self.make()?;
         let ident_file = self.run_dir.join("ident");
@@ -96,22 +100,23 @@ impl Place {
         Ok(postmaster)
     }
 
-    /// What PostgreSQL and its programs have said.
+    /// The log file of PostgreSQL and its tools.
     pub(crate) fn log(&self) -> PathBuf {
         self.run_dir.join("log")
     }
 }
 
-/// What a twin starts as.
+/// The role in which a shadow instance starts.
 #[derive(Clone, Debug)]
 pub(crate) enum Role {
-    /// It goes on with its own timeline, and runs so many subscriptions.
+    /// A primary on its own timeline that runs this many subscriptions.
     Subscriber(usize),
-    /// It replays the WAL that it has, and then that of this server from this slot.
+    /// A standby that replays its local WAL, then streams from the given server and slot.
     Standby(Option<(Conninfo, Option<String>)>),
 }
 
-/// A twin that runs. Dropping it leaves it running: see [`pgha_postgres::shadow_processes::end_processes`].
+/// A twin that runs. Dropping it leaves it running: see
+/// [`pgha_postgres::shadow_processes::end_processes`].
 pub(crate) struct Twin {
     postmaster: Child,
     options: SessionOptions,
@@ -119,7 +124,7 @@ pub(crate) struct Twin {
 }
 
 impl Twin {
-    /// Starts it with at least these limits, and waits until it takes sessions.
+    /// Starts the instance with at least these limits, and waits until it accepts connections.
     pub(crate) async fn start(
         programs: &Installation,
         (directory, place): (&Path, &Place),
@@ -133,7 +138,7 @@ impl Twin {
         if let Some(pid) = dead_postmaster(directory, Some(&socket_lock)) {
             command.env(IGNORED_PID, pid.to_string());
         } else {
-            // It may name the postmaster of another directory, which has ended.
+            // The lock file may name the exited postmaster of another directory.
             let _absent = fs::remove_file(&socket_lock);
         }
         let mut twin = Self {
@@ -161,7 +166,7 @@ impl Twin {
         }
     }
 
-    /// How to reach it.
+    /// The connection options.
     pub(crate) const fn options(&self) -> &SessionOptions {
         &self.options
     }
@@ -171,7 +176,7 @@ impl Twin {
         Session::connect(&self.options, ANSWER_MAX).await
     }
 
-    /// Fails with PostgreSQL's last words once it has ended.
+    /// Fails with PostgreSQL's last fatal log message if it has exited.
     pub(crate) fn runs(&mut self) -> Result<(), TwinError> {
         if matches!(self.postmaster.try_wait(), Ok(None)) {
             return Ok(());
@@ -186,7 +191,8 @@ impl Twin {
         )))
     }
 
-    /// The errors of its subscriptions, but for those of a source that is away.
+    /// Returns the subscription errors in the log, except transient ones such as an unreachable
+    /// source.
     pub(crate) fn errors_of_changes(&self) -> Vec<String> {
         let is_away = [
             "could not connect",
@@ -217,8 +223,8 @@ impl Twin {
         lines.map(message).collect()
     }
 
-    /// Ends the replay of a copy, and leaves it as `pg_upgrade` takes it. Returns where the replay ended: the copy has each commit
-    /// of its source before that position, and none after it.
+    /// Promotes a clone and prepares it for `pg_upgrade`. Returns where replay ended: the clone has
+    /// exactly the source's commits before that position.
     pub(crate) async fn promote(&self) -> Result<Lsn, TwinError> {
         let session = self.session().await?;
         session
@@ -228,7 +234,7 @@ impl Twin {
             .rows("SELECT pg_last_wal_replay_lsn() AS lsn", ANSWER_MAX)
             .await?;
         let end = end.one()?.required("lsn")?;
-        // Logical replication brings such a transaction whole when it commits.
+        // Logical replication sends a prepared transaction in full when it commits.
         for row in session
             .rows("SELECT gid, database FROM pg_prepared_xacts", ANSWER_MAX)
             .await?
@@ -245,8 +251,9 @@ impl Twin {
         Ok(end)
     }
 
-    /// Stops it, and lets its WAL continue at `position` and its transaction IDs in `epoch`. The 32-bit counter, which rows store,
-    /// stays. All earlier WAL is gone, so its slots are dropped.
+    /// Stops the instance, then advances its WAL to `position` and sets its transaction ID epoch.
+    /// The 32-bit counter, which rows store, is unchanged. All earlier WAL is lost, so its slots
+    /// are dropped.
     pub(crate) async fn stop_and_skip(
         mut self,
         programs: &Installation,
@@ -269,7 +276,7 @@ impl Twin {
         run("pg_resetwal", reset, None).await
     }
 
-    /// Stops it cleanly. Its standbys get all of its WAL first.
+    /// Stops the instance cleanly. Its standbys receive all of its WAL first.
     pub(crate) async fn stop(&mut self) -> Result<(), TwinError> {
         if let Some(pid) = self.postmaster.id().and_then(|pid| i32::try_from(pid).ok()) {
             let _ended = kill(Pid::from_raw(pid), Signal::SIGINT);
@@ -304,7 +311,8 @@ fn settings(
         }
         Role::Standby(upstream) => {
             prepare_standby(directory)?;
-            // A copy is promoted for `pg_upgrade`, and each file that changes then has to be sent to the other members.
+            // A clone is promoted for `pg_upgrade`, and every file that changes then must be sent
+            // to the other members.
             settings.set("autovacuum", "off");
             (upstream.as_ref(), 0)
         }
@@ -314,7 +322,7 @@ fn settings(
     let slot = upstream.and_then(|(_, slot)| slot.clone());
     settings.set_all([
         ("port", PORT.to_string()),
-        // Without a worker a copy cannot take what is meant for the subscriptions of the users.
+        // With no workers, a clone cannot consume changes meant for the users' subscriptions.
         ("max_logical_replication_workers", workers.to_string()),
         (
             "primary_conninfo",

@@ -1,5 +1,5 @@
-//! What the two servers of a move had at its beginning. The target has roles and objects of its own, so the end of the move needs
-//! this to tell them from changes that were lost.
+//! The state of both servers at the start of a logical migration. The target has its own roles and
+//! objects, and the cutover needs this baseline to distinguish them from lost changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use super::facts::{ATTRIBUTE, Fact, Globals, Mismatch};
 /// Stored as JSON on the source.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Baseline {
-    /// The roles that the target had before. The move does not change them later.
+    /// The roles that already existed on the target. The migration does not change them later.
     target_roles: BTreeSet<String>,
     /// A hash of each fact that was equal.
     equal: BTreeMap<String, Vec<u8>>,
@@ -20,10 +20,10 @@ pub(crate) struct Baseline {
     pub different: BTreeSet<String>,
 }
 
-/// What the end of a move does about a fact that differs.
+/// What the cutover of a migration does about a fact that differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Resolution {
-    /// It has nothing to do with the moved database.
+    /// The fact is unrelated to the migrated database.
     Ignore,
     /// It is reported as not compared.
     List,
@@ -40,7 +40,8 @@ fn concerns(fact: &Fact, database: &str) -> bool {
     fact.database.as_ref().is_none_or(|it| it == database)
 }
 
-/// Returns true if the beginning of a move fixes this on the target, which had the facts `before`. Those stay as they are.
+/// Whether the start of a migration fixes this mismatch on the target. The target's existing facts,
+/// `before`, stay unchanged.
 pub(super) fn is_copied_at_start(
     it: &Mismatch<'_>,
     before: &Globals,
@@ -54,7 +55,7 @@ pub(super) fn is_copied_at_start(
         .is_some_and(|role| roles_before.contains(role));
     concerns(it.fact, database)
         && match it.change {
-            // A new database admits every role, which the source's may not.
+            // A new database grants access to every role; the source's may not.
             Change::Extra => it.fact.database.is_some() && it.name.ends_with(" TO PUBLIC"),
             _ => !(before.0.contains_key(it.name) || had_role && it.fact.step == ATTRIBUTE),
         }
@@ -92,7 +93,7 @@ impl Baseline {
             let (role, earlier) = (it.fact.role.as_deref(), self.equal.get(it.name));
             let is_targets_own =
                 earlier.is_none() && role.is_some_and(|role| !source_roles.contains(role));
-            // The end of a move sets this on the source.
+            // The cutover sets this on the source.
             let stops_writes = it
                 .name
                 .starts_with("the setting default_transaction_read_only of ROLE ALL IN ");

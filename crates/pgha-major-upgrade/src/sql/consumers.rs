@@ -1,11 +1,12 @@
-//! The logical slots of the users. A slot holds positions of its own server, so the other version gets one of the same name.
+//! User-defined logical slots during a major upgrade. A slot's positions are specific to its
+//! server, so the other version gets a new slot of the same name.
 
 use pgha_core::Lsn;
 use pgha_data::config::quote_literal;
 use pgha_postgres::session::logical::{LONG, OF_USERS, SHORT};
 use pgha_postgres::session::{Session, SessionError};
 
-/// A logical slot of the users.
+/// A user-defined logical slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Consumer {
     /// Its name.
@@ -16,7 +17,7 @@ pub(crate) struct Consumer {
     plugin: String,
 }
 
-/// The logical slots of the users.
+/// Lists the user-defined logical slots.
 pub(crate) async fn consumers(session: &Session) -> Result<Vec<Consumer>, SessionError> {
     let sql = format!("SELECT slot_name, database, plugin, confirmed_flush_lsn FROM {OF_USERS}");
     let rows = session.rows(&sql, SHORT).await?;
@@ -31,7 +32,7 @@ pub(crate) async fn consumers(session: &Session) -> Result<Vec<Consumer>, Sessio
     consumers.collect()
 }
 
-/// Makes a slot like that of another server. It has the changes from now on.
+/// Creates a slot that matches one on another server. It decodes changes from now on.
 pub(crate) async fn make_slot_like(
     session: &Session,
     consumer: &Consumer,
@@ -55,7 +56,7 @@ pub(crate) async fn make_slot_like(
         .map(drop)
 }
 
-/// Lets the slot of this name give no commit before `to`.
+/// Advances the slot of this name so that it skips all commits before `to`.
 pub(crate) async fn move_slot(
     session: &Session,
     consumer: &Consumer,

@@ -1,4 +1,5 @@
-//! Facts about global objects, such as roles: which of them differ between two servers, and the order in which to copy them.
+//! Facts about global objects, such as roles: which of them differ between two servers, and the
+//! order in which to copy them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +30,7 @@ pub(crate) struct Globals(pub(super) BTreeMap<String, Fact>);
 /// A fact that differs.
 pub(super) struct Mismatch<'a> {
     pub(super) name: &'a str,
-    /// As the source has it, or else the copy.
+    /// The source's version of the fact, or the copy's if the source has none.
     pub(super) fact: &'a Fact,
     pub(super) change: Change,
 }
@@ -81,7 +82,8 @@ impl Globals {
         all
     }
 
-    /// A database or tablespace that was created, dropped or moved. No copy can follow that.
+    /// Finds a database or tablespace that was created, dropped or moved, which cannot be
+    /// replicated.
     pub(crate) fn structural_change(&self, copy: &Self) -> Option<Difference> {
         let all = self.mismatches(copy);
         all.iter()
@@ -123,7 +125,7 @@ impl RoleNames {
 
 #[cfg(test)]
 impl Globals {
-    /// From step, name, value and role.
+    /// Builds facts from tuples of step, name, value and role.
     pub(super) fn of(facts: &[(u8, &str, &str, &str)]) -> Self {
         let fact = |&(step, name, value, role): &(u8, &str, &str, &str)| {
             let (value, role) = (value.to_owned(), Some(role.to_owned()));

@@ -1,4 +1,5 @@
-//! The side that is followed: its schema stands still, all of its tables are published, and slots keep their changes.
+//! The publisher side: freezes the schema, publishes all tables, and creates the slots that retain
+//! their changes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,19 +24,22 @@ const AGAIN: Duration = Duration::from_millis(200);
 /// This many views are dropped in one transaction. Each takes several locks.
 const DROP_BATCH: u32 = 100;
 
-/// For each table that publishes generated columns, by OID: which of its published columns those are.
+/// For each table that publishes generated columns, by OID: which of its published columns those
+/// are.
 pub(crate) type GeneratedColumns = BTreeMap<u32, Vec<bool>>;
 
-/// The tables that a publication for all tables has.
+/// The tables in a `FOR ALL TABLES` publication.
 pub(super) const PUBLISHED: &str =
     "pg_class c WHERE relkind = 'r' AND relpersistence = 'p' AND c.oid >= 16384";
 
-/// Published tables on which PostgreSQL would refuse `UPDATE` and `DELETE`: nothing names their rows.
+/// Published tables on which PostgreSQL would reject `UPDATE` and `DELETE`, because they have no
+/// replica identity.
 pub(super) const KEYLESS: &str = "pg_class c WHERE relkind = 'r' AND relpersistence = 'p' AND c.oid >= 16384 \
      AND relreplident <> 'f' AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisvalid AND indimmediate \
      AND CASE relreplident WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident ELSE false END)";
 
-/// Puts the guard into this session's database. It acts once there is a slot: see [`Session::freeze_schemas`].
+/// Puts the guard into this session's database. It acts once there is a slot: see
+/// [`Session::freeze_schemas`].
 pub(crate) async fn guard_schema(session: &Session, dialect: Dialect) -> Result<(), SessionError> {
     if is_fed(session).await? {
         return Ok(());
@@ -54,7 +58,7 @@ pub(crate) async fn guard_schema(session: &Session, dialect: Dialect) -> Result<
         .replace("{moves}", &moves.to_string())
         .replace("{hint}", if moves { OF_MOVE } else { OF_UPGRADE })
         .replace("{queries}", &queries.join(",\n"));
-    // The subscribers of such a publication would fail at a table that they do not have.
+    // Subscribers of a user's `FOR ALL TABLES` publication would fail on a table that they lack.
     let is_wanted =
         "SELECT FROM pg_matviews WHERE NOT EXISTS (SELECT FROM pg_publication WHERE puballtables)";
     if !moves && super::has_any(session, is_wanted).await? {
@@ -63,7 +67,8 @@ pub(crate) async fn guard_schema(session: &Session, dialect: Dialect) -> Result<
     session.query(&sql, SHORT).await.map(drop)
 }
 
-/// Makes the guards act, by the slot [`Database::first_slot`], and waits for transactions that may have passed them.
+/// Activates the schema guards by creating [`Database::first_slot`], and waits for transactions
+/// that may have got past them.
 pub(crate) async fn freeze_schemas(
     session: &Session,
     database: &Database,
@@ -85,8 +90,9 @@ pub(crate) async fn freeze_schemas(
     Ok(())
 }
 
-/// Publishes all tables of this session's database. No statement of the users fails because of that. The name of a view
-/// notes each replica identity that this changes: the users' own publications would take a table for theirs.
+/// Publishes all tables of this session's database without breaking user statements. Each replica
+/// identity that it changes is recorded in the name of a view, because a table would end up in the
+/// users' own publications.
 pub(crate) async fn publish_all(
     session: &Session,
     say: &(dyn Fn(String) + Sync),
@@ -110,7 +116,8 @@ pub(crate) async fn publish_all(
     Ok(())
 }
 
-/// PostgreSQL 18 refuses `UPDATE` and `DELETE` with `REPLICA IDENTITY FULL` unless generated columns are published.
+/// PostgreSQL 18 refuses `UPDATE` and `DELETE` with `REPLICA IDENTITY FULL` unless generated
+/// columns are published.
 async fn generated_columns_option(session: &Session) -> Result<Option<&'static str>, SessionError> {
     let sql = format!(
         "SELECT FROM pg_attribute, {PUBLISHED} AND attrelid = c.oid AND relreplident = 'f' AND attgenerated = 's'"
@@ -119,7 +126,8 @@ async fn generated_columns_option(session: &Session) -> Result<Option<&'static s
     Ok(is_needed.then_some("publish_generated_columns = stored"))
 }
 
-/// The generated columns that this database publishes. A subscriber computes them itself, and fails if it receives them.
+/// The generated columns that this database publishes. A subscriber computes them itself, and fails
+/// if it receives them.
 pub(crate) async fn published_generated_columns(
     session: &Session,
 ) -> Result<GeneratedColumns, SessionError> {
@@ -139,7 +147,8 @@ pub(crate) async fn published_generated_columns(
     tables.collect()
 }
 
-/// Runs statements that lock a table. Each waits only for a moment, as the users' statements queue behind it.
+/// Runs statements that lock a table, retrying with a short lock timeout because user statements
+/// queue behind them.
 async fn alter_each(
     session: &Session,
     query: &str,
@@ -163,8 +172,8 @@ async fn alter_each(
     Ok(())
 }
 
-/// Makes the slot that feeds this session's database of a server of that version, unless it is there. That waits for the
-/// transactions that write now.
+/// Creates, if missing, the slot that replicates this session's database to a server of version
+/// `major`. Waits for running write transactions.
 pub(crate) async fn make_feed(
     session: &Session,
     database: &Database,
@@ -173,7 +182,7 @@ pub(crate) async fn make_feed(
     make_slot(session, &database.slot_for(major), LOGICAL).await
 }
 
-/// Makes the slot for a standby of a twin, unless it is there.
+/// Creates, if missing, the slot for a standby of a shadow instance.
 pub(crate) async fn make_twin_slot(session: &Session, name: &str) -> Result<(), SessionError> {
     make_slot(
         session,
@@ -192,7 +201,7 @@ async fn make_slot(session: &Session, name: &str, call: &str) -> Result<(), Sess
     session.query(&sql, LONG).await.map(drop)
 }
 
-/// The first of these slots that is gone, or whose WAL is.
+/// Returns the first of these slots that is missing or has lost its WAL.
 pub(crate) async fn lost_slot(
     session: &Session,
     slots: &[String],
@@ -202,7 +211,7 @@ pub(crate) async fn lost_slot(
     Ok(slots.iter().find(|slot| !kept.contains(slot)).cloned())
 }
 
-/// Drops the slots that `is_meant` chooses, and disconnects their readers.
+/// Drops the slots that match the predicate, and disconnects their readers.
 pub(crate) async fn drop_slots_that(
     session: &Session,
     is_meant: impl Fn(&str) -> bool,
@@ -215,7 +224,7 @@ pub(crate) async fn drop_slots_that(
     session.drop_slots(&names, SHORT).await
 }
 
-/// Whether this session's database has the guard of this session's role.
+/// Whether this session's database has a schema guard owned by this session's role.
 pub(crate) async fn is_fed(session: &Session) -> Result<bool, SessionError> {
     let sql = format!(
         "SELECT FROM pg_namespace WHERE nspname = '{NAME}' AND pg_get_userbyid(nspowner) = current_user"
@@ -223,14 +232,15 @@ pub(crate) async fn is_fed(session: &Session) -> Result<bool, SessionError> {
     super::has_any(session, &sql).await
 }
 
-/// Removes all that a change of version has made. This session's database is the last, so that it shows unfinished work.
+/// Removes everything that a major upgrade created. This session's database comes last, so that it
+/// shows whether the cleanup is unfinished.
 pub(crate) async fn remove_feeds(
     session: &Session,
     say: &(dyn Fn(String) + Sync),
 ) -> Result<(), SessionError> {
     let databases = session.databases().await?;
-    // While tables are published, a new one without a key could not be updated. So the slots, and with them the guard, go
-    // after the publications.
+    // While tables are published, a new one without a key could not be updated. So drop the
+    // publications before the slots, which keep the guard active.
     for database in &databases {
         let visited = session.visit(&database.name, SHORT).await?;
         subscribe::unsubscribe(&visited).await?;
@@ -250,7 +260,8 @@ pub(super) async fn unpublish(session: &Session) -> Result<(), SessionError> {
         .map(drop)
 }
 
-/// Removes the guard from this session's database, and gives its tables their replica identity back.
+/// Removes the guard from this session's database, and gives its tables their replica identity
+/// back.
 pub(super) async fn remove_guard(
     session: &Session,
     say: &(dyn Fn(String) + Sync),

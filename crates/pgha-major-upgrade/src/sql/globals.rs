@@ -1,4 +1,5 @@
-//! Copies roles, with their passwords, memberships, privileges and settings. Logical replication leaves them out.
+//! Copies roles, with their passwords, memberships, privileges and settings. Logical replication
+//! leaves them out.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,8 @@ const GLOBALS: &str = include_str!("globals.sql");
 /// Since PostgreSQL 15.
 const PARAMETERS: &str =
     "UNION ALL SELECT 'PARAMETER ' || quote_ident(parname), NULL, 10, paracl FROM pg_parameter_acl";
-/// A grant may depend on another one, which a later round has made. This limits the length of such a chain.
+/// A grant may depend on another one, so it can take several rounds to apply them all. This limits
+/// the length of such a chain.
 const ROUNDS_MAX: usize = 20;
 
 /// Two servers whose global objects are compared.
@@ -42,7 +44,7 @@ impl Pairing {
         }
     }
 
-    /// For a move between these servers.
+    /// For a logical migration between these servers.
     pub(crate) async fn of_move(
         source: &Session,
         target: &Session,
@@ -56,7 +58,7 @@ impl Pairing {
     }
 }
 
-/// Reads the global objects, as far as both servers have such facts.
+/// Reads the facts about global objects that both servers support.
 pub(crate) async fn globals(session: &Session, pairing: &Pairing) -> Result<Globals, SessionError> {
     let (own, oldest) = (session.version().major, pairing.dialect.oldest);
     let other = if own == oldest {
@@ -64,7 +66,8 @@ pub(crate) async fn globals(session: &Session, pairing: &Pairing) -> Result<Glob
     } else {
         oldest
     };
-    // Grantors have another meaning since PostgreSQL 16, and `pg_upgrade` does not carry them there.
+    // Grantors have another meaning since PostgreSQL 16, and `pg_upgrade` does not carry them
+    // there.
     let has_grantors = pairing.dialect.is_superuser && (own >= 16) == (other >= 16);
     let roles = if reads_passwords(session).await? {
         "pg_authid"
@@ -96,7 +99,8 @@ pub(crate) async fn globals(session: &Session, pairing: &Pairing) -> Result<Glob
     facts.collect::<Result<_, _>>().map(Globals)
 }
 
-/// Changes this server's global objects from `found` to `wanted`. Reports what still differs afterwards.
+/// Changes this server's global objects from `found` to `wanted`. Reports what still differs
+/// afterwards.
 pub(crate) async fn sync_globals(
     session: &Session,
     (wanted, found): (&Globals, Globals),
@@ -165,8 +169,8 @@ pub(crate) async fn role_names(session: &Session) -> Result<RoleNames, SessionEr
     names.collect::<Result<_, _>>().map(RoleNames)
 }
 
-/// Repeats the source's `ALTER ROLE RENAME`: a role that owns objects could not be dropped and created again. Returns the
-/// names afterwards.
+/// Repeats the source's `ALTER ROLE RENAME`: a role that owns objects could not be dropped and
+/// created again. Returns the names afterwards.
 pub(crate) async fn rename_roles(
     session: &Session,
     source: &RoleNames,

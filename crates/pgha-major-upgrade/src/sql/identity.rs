@@ -67,8 +67,8 @@ pub(super) async fn identity_obstacles(
     Ok(found)
 }
 
-/// Names tables without a key that are not known to be append-only: statistics begin again after a switchover or a crash.
-/// Waits until `deadline` for the statistics of recent inserts.
+/// Lists tables without a key that are not known to be append-only, because a switchover or crash
+/// resets the statistics. Waits until `deadline` for the statistics of recent inserts.
 pub(crate) async fn keyless_without_statistics(
     session: &Session,
     deadline: Instant,
@@ -97,7 +97,8 @@ pub(super) async fn append_only_tables(session: &Session) -> Result<Option<Strin
     name_tables(session, &tables, &problem).await
 }
 
-/// A condition on the table `c`: a subscriber has no index to find its rows, and cannot compare all their columns.
+/// A condition on the table `c`: a subscriber has no index to find its rows, and cannot compare all
+/// their columns.
 pub(super) async fn incomparable_tables(session: &Session) -> Result<String, SessionError> {
     let unindexed = "NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisvalid AND indimmediate \
                      AND (indisprimary OR indisreplident))";

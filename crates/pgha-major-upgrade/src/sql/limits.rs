@@ -1,11 +1,11 @@
-//! What a twin has to know of the server that it follows, or copies.
+//! Settings and state that a shadow instance needs from the server it follows or clones.
 
 use std::collections::BTreeMap;
 
 use pgha_postgres::session::logical::SHORT;
 use pgha_postgres::session::{Session, SessionError};
 
-/// The limits that a standby of this server needs, and that of its slots.
+/// The limits that a standby of this server must match, plus `max_replication_slots`.
 pub(crate) async fn limits_in_force(
     session: &Session,
 ) -> Result<BTreeMap<String, u32>, SessionError> {
@@ -17,8 +17,8 @@ pub(crate) async fn limits_in_force(
         .collect()
 }
 
-/// The `max_locks_per_transaction` with which one transaction can lock all tables of a database, as `pg_dump` and
-/// `CREATE SUBSCRIPTION` do.
+/// The `max_locks_per_transaction` with which one transaction can lock all tables of a database, as
+/// `pg_dump` and `CREATE SUBSCRIPTION` do.
 pub(crate) async fn locks_for_all_tables(session: &Session) -> Result<u32, SessionError> {
     let sql = "SELECT count(*) / current_setting('max_connections')::int + 1 AS locks FROM pg_class \
                WHERE relkind NOT IN ('i', 'I', 't') AND oid >= 16384";
@@ -31,7 +31,7 @@ pub(crate) async fn locks_for_all_tables(session: &Session) -> Result<u32, Sessi
             .await?;
         each.push(rows.one()?.required("locks")?);
     }
-    // `pg_upgrade` dumps a database on each processor.
+    // `pg_upgrade` dumps one database per CPU in parallel.
     each.sort_unstable();
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
     Ok(each.iter().rev().take(jobs).sum())
@@ -39,7 +39,7 @@ pub(crate) async fn locks_for_all_tables(session: &Session) -> Result<u32, Sessi
 
 /// Whether this standby streams.
 pub(crate) async fn streams(session: &Session) -> Result<bool, SessionError> {
-    // Before version 19 the status says so from the login on.
+    // Before version 19 the status is `streaming` right from the login.
     let sql = "SELECT status FROM pg_stat_wal_receiver WHERE latest_end_lsn IS NOT NULL";
     let status = session.value(sql, SHORT).await?;
     Ok(status.as_deref() == Some("streaming"))

@@ -1,9 +1,11 @@
-//! Logical replication of all databases to a server of another major version (manual, chapter "Logical Replication").
+//! Logical replication of all databases to a server of another major version (manual, chapter
+//! "Logical Replication").
 //!
-//! PostgreSQL carries the rows of tables. [`feed`] prepares the source and refuses changes of its schema, [`subscribe`] is the
-//! other side, [`sequences`] and [`globals`] carry sequences and roles, [`consumers`] the slots of the users, and [`obstacles`]
-//! names what none of them carries. [`compare`] checks the result. [`moving`] does the same for one database and a server that
-//! is no member.
+//! PostgreSQL replicates table rows. [`feed`] prepares the source and blocks schema changes, and
+//! [`subscribe`] sets up the subscriber. [`sequences`] and [`globals`] copy sequences and roles,
+//! [`consumers`] the users' slots, and [`obstacles`] reports what cannot be replicated. [`compare`]
+//! checks the result. [`moving`] does the same for a logical migration of one database to or from
+//! an external server.
 
 pub(crate) mod baseline;
 pub(crate) mod compare;
@@ -40,12 +42,14 @@ pub(crate) use trial::TrialRows;
 pub(crate) use workers::Workers;
 pub(crate) use workers::worker_errors;
 
-/// Makes all versions print values and names alike, until the end of the transaction. Row security fails instead of hiding rows.
+/// Makes all versions print values and names alike, until the end of the transaction. Row security
+/// fails instead of hiding rows.
 const PINNED: &str = "SET LOCAL datestyle = iso; SET LOCAL intervalstyle = postgres; SET LOCAL timezone = 'GMT'; \
      SET LOCAL extra_float_digits = 3; SET LOCAL bytea_output = hex; SET LOCAL lc_monetary = 'C'; SET LOCAL xmloption = content; \
      SET LOCAL quote_all_identifiers = on; SET LOCAL row_security = off; SET LOCAL work_mem = '64MB';";
 
-/// The databases whose rows are replicated. A session in `template1` would keep PostgreSQL from copying it.
+/// The databases whose rows are replicated. A session in `template1` would keep PostgreSQL from
+/// copying it.
 pub(crate) async fn replicated_databases(session: &Session) -> Result<Vec<Database>, SessionError> {
     let mut databases = session.databases().await?;
     if let Some(at) = databases.iter().position(|it| it.name == "template1") {
@@ -68,7 +72,7 @@ async fn has_any(session: &Session, query: &str) -> Result<bool, SessionError> {
     Ok(answer.as_deref() == Some("t"))
 }
 
-/// Runs the statements that the query returns, each by itself.
+/// Runs each statement that the query returns, separately.
 async fn run_each(session: &Session, query: &str) -> Result<(), SessionError> {
     for statement in session.rows(query, SHORT).await?.first_column() {
         session.query(&statement, SHORT).await?;

@@ -1,4 +1,5 @@
-//! Copies and compares the global objects of a move. The methods are called on the source.
+//! Copies and compares global objects for a logical migration. The methods are called on the
+//! source.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +12,8 @@ use super::compare::{Change, Difference, Report};
 use super::facts::Mismatch;
 use super::globals::{self, Pairing};
 
-/// Gives the server of `to` this session's database, empty, and the roles, privileges and settings that it lacks. Also returns
-/// what it has refused.
+/// Creates this session's database, empty, on the target `to`, along with missing roles, privileges
+/// and settings. Returns the baseline and whatever the target rejected.
 pub(crate) async fn copy_globals(
     session: &Session,
     to: &Session,
@@ -53,7 +54,8 @@ pub(crate) async fn copy_globals(
     ))
 }
 
-/// Copies what has changed only here since the baseline, and reports the other differences. Returns the names of what it copied.
+/// Copies what has changed only here since the baseline, and reports the other differences. Returns
+/// the names of what it copied.
 pub(crate) async fn reconcile_globals(
     session: &Session,
     to: &Session,
@@ -96,7 +98,7 @@ pub(crate) async fn reconcile_globals(
     Ok(copied)
 }
 
-/// Stores it in a materialized view, which is durable, private, and in no publication.
+/// Stores the baseline in a materialized view, which is durable, private, and in no publication.
 pub(crate) async fn store_baseline(
     session: &Session,
     baseline: &Baseline,
@@ -110,7 +112,7 @@ pub(crate) async fn store_baseline(
     session.query(&sql, SHORT).await.map(drop)
 }
 
-/// None if pgha 0.3 has begun the move.
+/// Loads the baseline. Returns `None` if pgha 0.3 started the migration.
 pub(crate) async fn stored_baseline(session: &Session) -> Result<Option<Baseline>, SessionError> {
     if !super::has_any(
         session,

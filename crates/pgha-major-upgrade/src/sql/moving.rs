@@ -1,4 +1,5 @@
-//! One database moves to another server, from one that gives no physical copy or to one that takes none.
+//! Logical migration of one database to another server, for when the source or the target does not
+//! allow a base backup.
 
 use pgha_data::config::{Conninfo, quote_identifier, quote_literal};
 use pgha_postgres::session::logical::{Database, LONG, NAME, SHORT};
@@ -8,9 +9,9 @@ use super::feed::{self, PUBLISHED};
 use super::subscribe::{self, OWN};
 use super::{globals, names};
 
-// On the server that the database leaves.
+// Methods for the source of a migration.
 
-/// Which roles may not be able to log in on the target with the passwords that they bring, and the way out.
+/// Returns a warning and a hint about roles whose passwords may not work on the target.
 pub(crate) async fn doubtful_passwords(session: &Session) -> Result<Option<String>, SessionError> {
     if !globals::reads_passwords(session).await? {
         let sentence = "the source does not show passwords: give the roles theirs on the target, by ALTER ROLE";
@@ -23,7 +24,7 @@ pub(crate) async fn doubtful_passwords(session: &Session) -> Result<Option<Strin
         .await
 }
 
-/// What keeps this session's role from moving the database to the server of `target`.
+/// Lists what prevents this session's role from migrating the database to `target`.
 pub(crate) async fn move_obstacles(
     session: &Session,
     target: &Session,
@@ -65,7 +66,8 @@ pub(crate) async fn transaction_id_columns(
     names::names_here(session, (sql, "64-bit transaction IDs are stored by {}")).await
 }
 
-/// Makes new transactions of this session's database read-only, and ends the other sessions. Or lets them write again.
+/// Makes new transactions in this session's database read-only, or writable again, and terminates
+/// the other sessions.
 pub(crate) async fn stop_writes(session: &Session, stops: bool) -> Result<(), SessionError> {
     let change = if stops {
         "SET default_transaction_read_only = on"
@@ -85,7 +87,7 @@ pub(crate) async fn stop_writes(session: &Session, stops: bool) -> Result<(), Se
                   AND pid <> pg_backend_pid() AND usename NOT IN ('pgha_sidecar', 'rdsadmin', 'cloudsqladmin', 'azuresu')";
     let ended = format!("SELECT pid, pg_terminate_backend(pid) {others}");
     let pids = session.rows(&ended, SHORT).await?.first_column();
-    // A session may still commit until it has ended.
+    // A session may still commit until it has exited.
     while stops
         && super::has_any(
             session,
@@ -98,7 +100,8 @@ pub(crate) async fn stop_writes(session: &Session, stops: bool) -> Result<(), Se
     Ok(())
 }
 
-/// Returns true if an interrupted `--finish` has left the database read-only. [`Session::last_commit`] writes the comment.
+/// Returns true if an interrupted `--finish` has left the database read-only.
+/// [`Session::last_commit`] writes the comment.
 pub(crate) async fn has_stopped_writes(session: &Session) -> Result<bool, SessionError> {
     super::has_any(session, &format!(
             "SELECT FROM pg_publication p, pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase \
@@ -107,7 +110,8 @@ pub(crate) async fn has_stopped_writes(session: &Session) -> Result<bool, Sessio
         )).await
 }
 
-/// How many bytes of WAL before `end` the subscriber of this slot has not confirmed. None without such a slot.
+/// How many bytes of WAL before `end` the subscriber of this slot has not confirmed. None without
+/// such a slot.
 pub(crate) async fn unconfirmed(
     session: &Session,
     slot: &str,
@@ -125,7 +129,7 @@ pub(crate) async fn unconfirmed(
     Ok(confirmed.map(|confirmed| confirmed.bytes_behind(end)))
 }
 
-/// Flushes what was committed without a wait for the disk, and returns the position behind it.
+/// Flushes asynchronous commits, and returns the WAL position after them.
 pub(crate) async fn last_commit(session: &Session) -> Result<pgha_core::Lsn, SessionError> {
     session
         .query(
@@ -136,7 +140,7 @@ pub(crate) async fn last_commit(session: &Session) -> Result<pgha_core::Lsn, Ses
     session.position().await
 }
 
-/// Removes what a move has made in this session's database, and its slots.
+/// Removes the objects and slots that a migration created in this session's database.
 pub(crate) async fn remove_feed(
     session: &Session,
     database: &Database,
@@ -148,9 +152,9 @@ pub(crate) async fn remove_feed(
     feed::remove_guard(session, say).await
 }
 
-// On the server that it comes to.
+// Methods for the target of a migration.
 
-/// Whether this session's database has tables of users.
+/// Whether this session's database has user tables.
 pub(crate) async fn has_tables(session: &Session) -> Result<bool, SessionError> {
     super::has_any(
         session,
@@ -159,7 +163,8 @@ pub(crate) async fn has_tables(session: &Session) -> Result<bool, SessionError> 
     .await
 }
 
-/// Subscribes, and copies the rows that the tables have. The subscription's name has this server's timeline.
+/// Subscribes and copies the existing rows. The subscription's name includes this server's
+/// timeline.
 pub(crate) async fn subscribe_and_copy(
     session: &Session,
     source: &Conninfo,
@@ -188,8 +193,8 @@ async fn timeline_now(session: &Session) -> Result<String, SessionError> {
     Ok(timeline.unwrap_or_default())
 }
 
-/// None without a subscription. Otherwise whether the server has stayed on its timeline since: a failover may lose rows that
-/// the source does not send again.
+/// Whether the server has stayed on its timeline since it subscribed: a failover may lose rows that
+/// the source does not resend. Returns `None` without a subscription.
 pub(crate) async fn has_all_it_confirmed(session: &Session) -> Result<Option<bool>, SessionError> {
     let name = session
         .value(&format!("SELECT subname FROM {OWN}"), SHORT)
@@ -214,7 +219,8 @@ pub(crate) async fn cancel_subscription(
     .await
 }
 
-/// Empties the tables that extensions have filled when they were created. The source's rows take their place.
+/// Empties the tables that extensions have filled when they were created. The source's rows take
+/// their place.
 pub(crate) async fn empty_tables(session: &Session) -> Result<(), SessionError> {
     super::run_each(session, &format!(
         "SELECT 'TRUNCATE ' || string_agg(c.oid::regclass::text, ', ') || ' CASCADE' FROM {PUBLISHED} AND pg_relation_size(c.oid) > 0 \
@@ -223,8 +229,8 @@ pub(crate) async fn empty_tables(session: &Session) -> Result<(), SessionError> 
     .await
 }
 
-/// Gives the schema `public` the owner and privileges that it has in `source`, or drops it. `pg_dump` assumes the defaults of
-/// its own version.
+/// Gives the schema `public` the owner and privileges that it has in `source`, or drops it.
+/// `pg_dump` assumes the defaults of its own version.
 pub(crate) async fn copy_public_schema(
     session: &Session,
     source: &Session,
@@ -244,8 +250,8 @@ pub(crate) async fn copy_public_schema(
         .map(drop)
 }
 
-/// Fills the materialized views that are filled in the database of `like`. One that reads another comes after it, as
-/// `pg_dump` has made them in that order.
+/// Refreshes the materialized views that are populated on the source. OID order respects their
+/// dependencies, as `pg_dump` created them in that order.
 pub(crate) async fn refresh_views(session: &Session, like: &Session) -> Result<(), SessionError> {
     let views = "SELECT oid::regclass FROM pg_class WHERE relkind = 'm'";
     let filled = like

@@ -4,7 +4,7 @@ use pgha_postgres::session::Session;
 use pgha_postgres::session::SessionError;
 use pgha_postgres::session::logical::SHORT;
 
-/// So many names of one kind are shown.
+/// Maximum number of names shown per check.
 const NAMES_MAX: usize = 10;
 
 /// As [`Session::names`], with the name of the database.

@@ -1,4 +1,4 @@
-//! What a change of version would lose or break, found before it begins.
+//! Preflight checks for what a major upgrade would lose or break.
 
 use pgha_postgres::session::logical::SHORT;
 use pgha_postgres::session::{Session, SessionError};
@@ -6,27 +6,27 @@ use pgha_postgres::session::{Session, SessionError};
 use super::names::{names, names_here};
 use super::{identity, search_path};
 
-/// Something that keeps a change of version from beginning.
+/// Something that prevents a major upgrade from starting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Obstacle {
-    /// What, and the way out.
+    /// The problem and a hint.
     pub text: String,
-    /// Which way fails by it.
+    /// Which upgrade method it prevents.
     pub prevents: Prevents,
 }
 
 /// See [`Obstacle::prevents`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Prevents {
-    /// The change by logical replication.
+    /// An upgrade by logical replication.
     Replication,
-    /// The change in place.
+    /// An in-place upgrade.
     InPlace,
-    /// Either.
+    /// Both methods.
     Both,
 }
 
-/// A query for names, and the sentence for them.
+/// A query that returns object names, and the message template for them.
 type Question = (&'static str, &'static str);
 
 const OF_SERVER: [(Question, Prevents); 4] = [
@@ -84,7 +84,7 @@ const OF_DATABASE: [Question; 5] = [
     ),
 ];
 
-/// What goes through, and may surprise the application.
+/// Checks that do not block the upgrade, but find things that may surprise the application.
 const WARNINGS: [Question; 3] = [
     (
         "SELECT partrelid::regclass FROM pg_partitioned_table WHERE partstrat <> 'h' AND partrelid NOT IN (SELECT inhrelid FROM pg_inherits)",
@@ -115,7 +115,7 @@ const LOSSES: [Question; 2] = [
 
 const LARGE_OBJECTS: &str = "SELECT oid FROM pg_largeobject_metadata";
 
-/// The obstacles that belong to no database. There are no others for a change in place.
+/// Lists the server-wide obstacles. An in-place upgrade has no others.
 pub(crate) async fn obstacles_of_server(session: &Session) -> Result<Vec<Obstacle>, SessionError> {
     let mut found = Vec::new();
     for (question, prevents) in OF_SERVER {
@@ -139,7 +139,7 @@ pub(crate) async fn obstacles(session: &Session) -> Result<Vec<Obstacle>, Sessio
     Ok(found)
 }
 
-/// What keeps logical replication from carrying this session's database.
+/// Lists what prevents logical replication of this session's database.
 pub(crate) async fn obstacles_here(
     session: &Session,
     is_move: bool,
@@ -170,18 +170,19 @@ async fn ask_here(session: &Session, questions: &[Question]) -> Result<Vec<Strin
     Ok(found)
 }
 
-/// What has come into this database past the guard, and that logical replication has not carried.
+/// Reports objects that got past the schema guard into this database and were not replicated.
 pub(crate) async fn uncarried(session: &Session) -> Result<Option<String>, SessionError> {
     names_here(session, OF_DATABASE[0]).await
 }
 
-/// Whether a transaction has begun to write and has not ended. On a standby whose primary has stopped that is a prepared one,
-/// which `pg_prepared_xacts` does not show there.
+/// Whether a write transaction is still open. On a standby whose primary has stopped, it must be a
+/// prepared transaction, which `pg_prepared_xacts` does not show there.
 pub(crate) async fn has_undecided(session: &Session) -> Result<bool, SessionError> {
     super::has_any(session, "SELECT WHERE age((txid_snapshot_xmin(txid_current_snapshot()) % 4294967296)::text::xid) > 0").await
 }
 
-/// The prepared transactions of a primary. Their rows are not committed, so logical replication has not carried them.
+/// The prepared transactions of a primary. Their rows are not committed, so logical replication has
+/// not carried them.
 pub(crate) async fn prepared(session: &Session) -> Result<Option<String>, SessionError> {
     names(
         session,
@@ -193,7 +194,8 @@ pub(crate) async fn prepared(session: &Session) -> Result<Option<String>, Sessio
     .await
 }
 
-/// Physical slots of users, and streams to servers that are no members: they cannot follow another version.
+/// Reports user-defined physical slots and streams to external servers, which cannot follow another
+/// major version.
 pub(crate) async fn foreign_standbys(
     session: &Session,
     replication: &str,

@@ -1,5 +1,5 @@
-//! Finds functions that fail on a subscriber. Its workers evaluate constraints, generated columns and index expressions with an
-//! empty `search_path`.
+//! Finds functions that fail on a subscriber. Its workers evaluate constraints, generated columns
+//! and index expressions with an empty `search_path`.
 
 use pgha_postgres::session::logical::SHORT;
 use pgha_postgres::session::{Session, SessionError};
@@ -21,7 +21,8 @@ const CALLS: &str = "SELECT DISTINCT ON (p.oid, expression) p.oid, prosrc, proco
      JOIN pg_class c ON c.oid = relation AND relkind = 'r' AND relpersistence = 'p', pg_get_expr(tree, relation) AS expression \
      WHERE tree IS NOT NULL ORDER BY p.oid, expression, relpages DESC";
 
-/// A name that the function `f` calls without a schema, and that is not built in. This covers code that the probe does not reach.
+/// A name that the function `f` calls without a schema, and that is not built in. This covers code
+/// that the probe does not reach.
 const UNQUALIFIED: &str = r"SELECT word[1] FROM regexp_matches(lower(regexp_replace(f.prosrc, '--[^\n]*|''[^'']*''', '', 'g')), '(?<![.\w])(\w+)\s*\(', 'g') AS word
      WHERE coalesce(f.proconfig::text, '') !~ 'search_path=' AND word[1] NOT IN (SELECT k.word FROM pg_get_keywords() AS k)
      AND (SELECT bool_and(pronamespace <> 'pg_catalog'::regnamespace) FROM pg_proc WHERE proname = word[1]::name) LIMIT 1";

@@ -11,12 +11,12 @@ const BATCH: usize = 200;
 /// The sequences of one database.
 #[derive(Debug, Default)]
 pub(crate) struct Sequences {
-    /// For each one, a query for the statement that sets it to where it is.
+    /// For each sequence, a query that returns the `setval` statement for its current value.
     queries: Vec<String>,
 }
 
 impl Sequences {
-    /// Those of the session's database. Unlogged ones are left out, as their tables are.
+    /// Lists the sequences of the session's database. Unlogged ones are skipped, like their tables.
     pub(crate) async fn of(session: &Session) -> Result<Self, SessionError> {
         let sql = "SELECT format('SELECT format(%L, %L, last_value, is_called) FROM %s', 'SELECT setval(%L, %s, %L)', \
                    oid::regclass, oid::regclass) FROM pg_class WHERE relkind = 'S' AND relpersistence = 'p'";
@@ -28,7 +28,8 @@ impl Sequences {
         })
     }
 
-    /// Sets each sequence of `to` that is elsewhere in `from`. A standby shows a value that is at least the primary's.
+    /// Sets each sequence in `to` whose value differs from that in `from`. A standby shows a value
+    /// at least as high as the primary's.
     pub(crate) async fn carry(&self, from: &Session, to: &Session) -> Result<(), SessionError> {
         for queries in self.queries.chunks(BATCH) {
             let queries = queries.join(";");

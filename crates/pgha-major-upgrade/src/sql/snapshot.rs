@@ -8,8 +8,9 @@ use pgha_postgres::session::{Session, SessionError};
 use super::subscribe::sender_options;
 use crate::sql::compare::rows;
 
-/// Opens a snapshot that has exactly the commits before the returned position. It comes from a temporary logical slot, whose
-/// creation waits for the transactions that write now, and blocks none.
+/// Opens a snapshot that has exactly the commits before the returned position. It comes from a
+/// temporary logical slot, whose creation waits for the transactions that write now, and blocks
+/// none.
 pub(crate) async fn open_snapshot_at_position(session: &Session) -> Result<Lsn, SessionError> {
     let options = sender_options(session.version().major, true);
     let mut connection =
@@ -25,7 +26,8 @@ pub(crate) async fn open_snapshot_at_position(session: &Session) -> Result<Lsn, 
     };
     rows::open_snapshot(session, Some(snapshot)).await?;
     connection.close().await?;
-    // The snapshot comes from the WAL, and may count a commit whose process has yet to mark it as one.
+    // The snapshot comes from the WAL, and may count a commit whose process has yet to mark it as
+    // one.
     let committing = "SELECT FROM pg_locks, txid_current_snapshot() AS s WHERE locktype = 'transactionid' AND mode = 'ExclusiveLock' \
                       AND age(transactionid) > age((txid_snapshot_xmax(s) % 4294967296)::text::xid) \
                       AND transactionid::text NOT IN (SELECT (txid_snapshot_xip(s) % 4294967296)::text)";
@@ -35,7 +37,8 @@ pub(crate) async fn open_snapshot_at_position(session: &Session) -> Result<Lsn, 
     position.parse().map_err(|_| wrong())
 }
 
-/// Terminates the senders of abandoned calls of [`Session::open_snapshot_at_position`]. They keep their slots while they wait.
+/// Terminates the senders of abandoned calls of [`Session::open_snapshot_at_position`]. They keep
+/// their slots while they wait.
 pub(crate) async fn abandon_snapshots(session: &Session) -> Result<(), SessionError> {
     let sql = format!(
         "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE starts_with(slot_name, '{NAME}_snapshot_')"

@@ -1,4 +1,5 @@
-//! The side that follows: one subscription in each database, which begins at an exact position of the source.
+//! The subscriber side: one subscription per database, which starts at an exact WAL position of the
+//! source.
 
 use pgha_core::Lsn;
 use pgha_data::config::{Conninfo, quote_literal};
@@ -6,11 +7,12 @@ use pgha_postgres::session::connect::startup_options;
 use pgha_postgres::session::logical::{LONG, NAME, SHORT};
 use pgha_postgres::session::{Session, SessionError};
 
-/// The subscriptions of this database that a change of version has made.
+/// The subscriptions that pgha created in this database.
 pub(super) const OWN: &str = "pg_subscription s WHERE starts_with(subname, 'pgha_upgrade') \
      AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())";
 
-/// Settings that a publisher needs beside those of pgha's sessions. Subscribers pin the formats only since PostgreSQL 15.
+/// Settings that a publisher needs beside those of pgha's sessions. Subscribers pin the formats
+/// only since PostgreSQL 15.
 const SENDER: &str = "-c datestyle=ISO -c intervalstyle=postgres -c extra_float_digits=3 -c row_security=off \
      -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 -c standard_conforming_strings=on -c array_nulls=on";
 
@@ -49,7 +51,7 @@ pub(super) async fn subscription_options(
     Ok(options)
 }
 
-/// Whether the subscription with this number knows where it goes on.
+/// Whether the subscription with this number exists and has a start position.
 pub(crate) async fn is_subscribed(session: &Session, number: u64) -> Result<bool, SessionError> {
     let sql = format!(
         "SELECT FROM {OWN} AND subname = '{NAME}_{number}' AND pg_replication_origin_progress('pg_' || s.oid, false) IS NOT NULL"
@@ -57,7 +59,8 @@ pub(crate) async fn is_subscribed(session: &Session, number: u64) -> Result<bool
     super::has_any(session, &sql).await
 }
 
-/// Subscribes this database, which has every commit of the source before `from` and none after it. The subscription is off.
+/// Creates a disabled subscription for this database, which must contain exactly the source's
+/// commits before `from`.
 pub(crate) async fn subscribe(
     session: &Session,
     number: u64,
@@ -76,7 +79,8 @@ pub(crate) async fn subscribe(
     session.query(&begin, SHORT).await.map(drop)
 }
 
-/// Gives the workers of subscriptions the settings of this session. Those of a role override those of a database.
+/// Gives the workers of subscriptions the settings of this session. Those of a role override those
+/// of a database.
 pub(crate) async fn pin_worker_settings(session: &Session) -> Result<(), SessionError> {
     super::run_each(
         session,
@@ -107,7 +111,8 @@ pub(crate) async fn unsubscribe(session: &Session) -> Result<(), SessionError> {
     super::run_each(session, &sql).await
 }
 
-/// Gives the planner statistics of all databases: `pg_upgrade` keeps none before PostgreSQL 18, and not all since.
+/// Collects planner statistics in all databases: `pg_upgrade` keeps none before PostgreSQL 18, and
+/// not all since.
 pub(crate) async fn analyze_all(
     session: &Session,
     target: Option<u32>,
@@ -124,7 +129,8 @@ pub(crate) async fn analyze_all(
     Ok(())
 }
 
-/// Gives the planner statistics of this session's database. An index expression that fails costs only those of its table.
+/// Collects planner statistics in this session's database. A failing index expression affects only
+/// its own table.
 pub(crate) async fn analyze(session: &Session) -> Result<(), SessionError> {
     match session.query("ANALYZE", LONG).await {
         Err(error) if error.is_permanent() => {}

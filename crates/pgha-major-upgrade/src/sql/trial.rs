@@ -22,7 +22,8 @@ pub(crate) struct TrialRows {
 }
 
 impl TrialRows {
-    /// Deletes, inserts and updates rows of each table. `old` is the same database under the old version.
+    /// Deletes, inserts and updates rows of each table. `old` is the same database under the old
+    /// version.
     pub(crate) async fn write(session: &Session, old: &Session) -> Result<Self, SessionError> {
         let mut trial = Self::default();
         trial
@@ -98,7 +99,8 @@ pub(crate) async fn reindex_empty_tables(session: &Session) -> Result<(), Sessio
     .await
 }
 
-/// None for a table without columns.
+/// Rewrites some rows of a table and returns a condition that selects them, or `None` for a table
+/// without columns.
 async fn rewrite_rows(
     session: &Session,
     table: &Table,

@@ -1,4 +1,5 @@
-//! Watches the workers of a move's subscription, and finds out why they fail. PostgreSQL has no view of their errors.
+//! Monitors the workers of a migration's subscription, and finds out why they fail. PostgreSQL has
+//! no view of their errors.
 
 use std::pin::pin;
 
@@ -13,7 +14,7 @@ use super::subscribe::OWN;
 /// This much of the end of the server's log is read.
 const LOG_BYTES: u32 = 256 << 10;
 
-/// The state of a move's subscription.
+/// The state of a migration's subscription.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Workers {
     /// The tables that are not copied yet.
@@ -51,7 +52,8 @@ pub(crate) async fn workers(session: &Session) -> Result<Workers, SessionError> 
     })
 }
 
-/// PostgreSQL's error for a worker that fails: from its log if this session may read that, else by repeating the copy of a table.
+/// PostgreSQL's error for a worker that fails: from its log if this session may read that, else by
+/// repeating the copy of a table.
 pub(crate) async fn worker_error(
     session: &Session,
     source: &Session,
@@ -109,7 +111,8 @@ async fn copy_table(
     sink.finish().await
 }
 
-/// The errors with which logical replication workers have exited, each with the context that names its table.
+/// The errors with which logical replication workers have exited, each with the context that names
+/// its table.
 pub(crate) fn worker_errors(log: &str) -> Vec<String> {
     let lines: Vec<_> = log.lines().collect();
     let error = |(at, line): (usize, &&str)| {

@@ -159,7 +159,8 @@ impl Macros<'_> {
                  AND {{standalone c.oid, pg_class}}) UNION ALL SELECT indexrelid FROM pg_index \
                  WHERE NOT (indisvalid AND {{standalone indrelid, pg_class}}))"
             ),
-            // No member of an extension, as the target of a move may have another version of it.
+            // Exclude extension members, as the target of a migration may have another version of
+            // the extension.
             "standalone" if self.dialect.is_move && !is_guard => format!(
                 "{oid} NOT IN (SELECT objid FROM pg_depend WHERE refclassid = 'pg_extension'::regclass \
                  AND classid = '{catalog}'::regclass AND deptype = 'e')"

@@ -1,4 +1,5 @@
-//! Decides whether two deparsed definitions mean the same. Versions print SQL differently, so one server parses and prints both.
+//! Decides whether two deparsed definitions mean the same. Versions print SQL differently, so one
+//! server parses and prints both.
 
 use std::collections::HashSet;
 
@@ -8,9 +9,11 @@ use pgha_postgres::session::{Session, SessionError, SessionOptions};
 use super::objects::{Change, Definition, DefinitionKind, Difference, Objects, diff};
 use crate::sql::PINNED;
 
-/// Deparsing locks tables. This is less than `deadlock_timeout`, so no client loses a deadlock against pgha.
+/// Deparsing locks tables. This is less than `deadlock_timeout`, so no client loses a deadlock
+/// against pgha.
 pub(super) const LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms';";
-/// Ends the implicit transaction without a warning. If a statement before it fails, no transaction stays open.
+/// Ends the implicit transaction without a warning. If a statement before it fails, no transaction
+/// stays open.
 pub(crate) const UNDO: &str = "BEGIN; ROLLBACK";
 
 #[derive(Default)]

@@ -66,7 +66,8 @@ impl fmt::Display for Difference {
 #[derive(Debug, Default)]
 pub(super) struct Diff<'a> {
     pub(super) differences: Vec<Difference>,
-    /// Objects that differ only in the text of their definition: that of the source, then that of the copy.
+    /// Objects that differ only in the text of their definition: that of the source, then that of
+    /// the copy.
     pub(super) reworded: Vec<(&'a str, &'a Definition, &'a Definition)>,
 }
 
@@ -108,7 +109,8 @@ fn altered(source: &Object, copy: &Object) -> Option<String> {
     })
 }
 
-/// Removes the quotes of plain lower-case names. Versions differ in which of these they quote, as keywords.
+/// Removes the quotes of plain lower-case names. Versions differ in which of these they quote, as
+/// keywords.
 pub(crate) fn unquote(text: &str) -> String {
     let is_plain = |name: &str| {
         !name.is_empty()

@@ -14,7 +14,7 @@ const NAMED_MAX: usize = 10;
 /// What was compared, and what differs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Report {
-    /// Each names its object.
+    /// The differences, each naming its object.
     pub differences: Vec<String>,
     /// What was left out.
     pub not_compared: Vec<String>,

@@ -26,7 +26,7 @@ const REWRITES_MAX: u32 = 20;
 pub(crate) struct Table {
     /// Quoted and qualified.
     pub(crate) name: String,
-    /// The same as a `regclass` constant.
+    /// The name as a `regclass` constant.
     pub(crate) regclass: String,
     columns: String,
     key: Option<String>,
@@ -77,8 +77,8 @@ impl RowComparison {
         self.tables.is_empty()
     }
 
-    /// Compares tables until new snapshots are due. Both sessions need snapshots with the same commits, from
-    /// [`Session::open_snapshot`]; this closes them.
+    /// Compares tables until new snapshots are due. Both sessions need snapshots with the same
+    /// commits, from [`Session::open_snapshot`]; this closes them.
     pub(crate) async fn advance(
         &mut self,
         sessions: (&Session, &Session),
@@ -188,7 +188,8 @@ impl Table {
     }
 }
 
-/// The condition for the rows on some pages. Before PostgreSQL 14 a range would scan the whole table.
+/// The condition for the rows on some pages. Before PostgreSQL 14 a range would scan the whole
+/// table.
 fn on_pages(major: u32, from: u64, to: u64) -> String {
     match major {
         14.. => format!("ctid >= '({from},0)' AND ctid < '({to},0)'"),
@@ -212,8 +213,8 @@ pub(crate) async fn open_snapshot(
     session.query(&sql, SHORT).await.map(drop)
 }
 
-/// The tables to compare, and the names of the other relations with rows. Tables without a key come last: replication is most
-/// likely to change the wrong row there.
+/// The tables to compare, and the names of the other relations with rows. Tables without a key come
+/// last: replication is most likely to change the wrong row there.
 pub(crate) async fn tables(session: &Session) -> Result<(Vec<Table>, Vec<String>), SessionError> {
     let columns = "SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute \
                    WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped";
@@ -244,7 +245,8 @@ pub(crate) async fn tables(session: &Session) -> Result<(Vec<Table>, Vec<String>
     Ok((tables, skipped))
 }
 
-/// None if the table got a new file after the snapshot: `TRUNCATE` hides rows from older snapshots too.
+/// Computes a table's checksum. Returns `None` if the table got a new file after the snapshot:
+/// `TRUNCATE` hides rows from older snapshots too.
 async fn scan(
     session: &Session,
     table: &Table,

@@ -13,7 +13,8 @@ use crate::sql::PINNED;
 /// The schema of a database, kept for a comparison after its server has stopped.
 pub(crate) struct Schema(Vec<Objects>);
 
-/// Compares a database repeatedly. Catalogs whose rows have not changed since the last run are not read again.
+/// Compares a database repeatedly. Catalogs whose rows have not changed since the last run are not
+/// read again.
 pub(crate) struct SchemaComparison {
     queries: Vec<CatalogQuery>,
     /// The last result for each query.
@@ -40,7 +41,8 @@ impl SchemaComparison {
         }
     }
 
-    /// Names the primary, if it runs a newer version than the copy. It parses the definitions that the copy cannot.
+    /// Names the primary, if it runs a newer version than the copy. It parses the definitions that
+    /// the copy cannot.
     #[must_use]
     pub(crate) fn with_newer_source(mut self, primary: Option<SessionOptions>) -> Self {
         self.definitions.newer_source = primary;
