@@ -1,4 +1,5 @@
-//! What this member says of itself for people. A new fact is a field of [`Facts`], and filled in here.
+//! The facts that this member reports for operators. To add one, add a field to [`Facts`] and fill
+//! it in here.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,17 +12,18 @@ use crate::access::certificate_end;
 use crate::context::{Event, Node};
 
 const LOOK: Duration = Duration::from_secs(5);
-/// A change by less than this part of a disk is no news: each report wakes every member.
+/// Changes smaller than the disk's size divided by this are not reported, because each report wakes
+/// every member.
 const NEWS: u64 = 1000;
 
-/// Looks until the process ends.
+/// Polls until the process exits.
 pub async fn watch(node: Arc<Node>, of_disks: watch::Receiver<Facts>) {
     tokio::spawn(probe_store(Arc::clone(&node)));
     let mut told = Facts::default();
     loop {
         beat::next(LOOK).await;
         let of = Arc::clone(&node);
-        // A disk that hangs keeps this task, and no other.
+        // A hung disk blocks only this task.
         let looked = tokio::task::spawn_blocking(move || certificates(&of).collect::<Vec<_>>());
         let Ok(warnings) = looked.await else { return };
         let mut facts = of_disks.borrow().clone();
@@ -41,7 +43,7 @@ async fn probe_store(node: Arc<Node>) {
     }
 }
 
-/// Those that clients check, and that end soon.
+/// Warnings about client-facing certificates that expire soon.
 fn certificates(node: &Node) -> impl Iterator<Item = (String, Trouble)> {
     let of_postgres = || {
         let (server, joined) = (node.server.as_ref()?, node.joined()?);

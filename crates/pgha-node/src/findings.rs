@@ -1,4 +1,5 @@
-//! What does not work on this member and needs people. `status`, `doctor`, the page and notifications have it from here.
+//! Problems on this member that need an operator. `status`, `doctor`, the web UI and notifications
+//! read them from here.
 
 use std::collections::BTreeMap;
 
@@ -9,27 +10,27 @@ use pgha_core::text::single_line;
 
 use crate::wake::Wake;
 
-/// The trouble of a replica whose replay people have paused.
+/// The finding for a replica whose replay an operator has paused.
 pub(crate) const PAUSED: &str = "replay";
 
-/// The trouble of a member with damaged pages.
+/// The finding for a member with corrupt pages.
 pub const PAGES: &str = "pages";
 
-/// The problem of a member whose PostgreSQL would not start again.
+/// The finding for a member whose PostgreSQL would not start again.
 pub const TAKEOVER: &str = "takeover";
 
-/// The problem of a member that lacks what others have.
+/// The finding for a member that lacks something the others have.
 pub const DIFFERS: &str = "differences";
 
-/// Ends the name of a warning about a check without a result.
+/// The name suffix of a warning about a check that has no result.
 const UNCHECKED: &str = " check";
 
-/// By names that stay the same: `pooler`, `notifications`.
+/// This member's findings, keyed by stable names such as `pooler` or `notifications`.
 pub struct Troubles {
     known: Mutex<BTreeMap<String, Trouble>>,
-    /// What works today and will need people soon.
+    /// Things that still work but will need an operator soon.
     warnings: Mutex<BTreeMap<String, Trouble>>,
-    /// Brings news to the other members.
+    /// Wakes the agent, which reports changes to the other members.
     wake: Wake,
 }
 
@@ -46,7 +47,7 @@ impl Troubles {
         self.lock().clone()
     }
 
-    /// The trouble called `name` is this one from now on, or is over.
+    /// Sets the problem called `name`, or clears it with `None`.
     pub fn note(&self, name: &str, trouble: Option<Trouble>) {
         let trouble = trouble.map(on_one_line);
         let mut known = self.lock();
@@ -72,7 +73,7 @@ impl Troubles {
         warnings.clone()
     }
 
-    /// The warning called `name` is this one from now on, or is over.
+    /// Sets the warning called `name`, or clears it with `None`.
     pub fn warn(&self, name: &str, warning: Option<Trouble>) {
         let mut warnings = self.warnings.lock();
         match warning {
@@ -81,7 +82,8 @@ impl Troubles {
         };
     }
 
-    /// Records that the check called `name` failed or timed out, or with `None` that it has a result again.
+    /// Records that the check called `name` failed or timed out, or with `None` that it has a
+    /// result again.
     pub fn warn_unchecked(&self, name: &str, warning: Option<Trouble>) {
         self.warn(&format!("{name}{UNCHECKED}"), warning);
     }
@@ -106,7 +108,7 @@ impl Troubles {
     }
 }
 
-/// Users name tables and roles, and must not write lines of the log by that.
+/// Replaces control characters, so that user-chosen table and role names cannot forge log lines.
 fn on_one_line(Trouble { text, way_out }: Trouble) -> Trouble {
     let [text, way_out] = [text, way_out].map(|it| single_line(&it));
     Trouble { text, way_out }

@@ -14,13 +14,13 @@ pub async fn watch_rules(node: Arc<Node>) {
         return;
     };
     loop {
-        // A PostgreSQL that does not serve has another trouble, and this one would hide it.
+        // A PostgreSQL that does not serve has another finding, which this one would hide.
         let note = |is_late: bool| {
             let trouble = (is_late && node.is_serving()).then(unread);
             node.troubles.note(RULES, trouble);
         };
         server.has_read_rules(note).await;
-        // What was in force before is left out of the file, and the ports let clients in.
+        // Now the previous rules are removed from the file, and the ports admit clients.
         node.send(Event::WriteAccess);
     }
 }

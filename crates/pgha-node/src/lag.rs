@@ -1,4 +1,4 @@
-//! How far replicas are behind the primary.
+//! Replication lag: how far replicas are behind the primary.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,8 +9,9 @@ use pgha_guard::clock;
 
 use crate::context::Joined;
 
-/// The end of the primary's WAL, by its last report. Once another primary has opened, the last report of the
-/// earlier one does not count any more: what that one had beyond the line will never be replayed.
+/// The end of the primary's WAL according to its last report. Once a new primary has opened, the
+/// former primary's report is ignored, because its WAL beyond the fork point will never be
+/// replayed.
 pub fn end_of_primary<'a>(
     state: &ClusterState,
     reports: impl Iterator<Item = &'a MemberReport>,
@@ -27,10 +28,11 @@ pub fn end_of_primary<'a>(
         .max()
 }
 
-/// A report that is older says nothing of where the primary is now.
+/// Older reports are too stale to indicate the primary's current position.
 const TELLS_FOR: Duration = Duration::from_secs(10);
 
-/// The end of the WAL that the replica of this member could have by now; `None` where that is not known any more.
+/// The end of the WAL currently available to this member's replica, or `None` if it is no longer
+/// known.
 pub fn end_now(joined: &Joined, own: &MemberReport) -> Option<Lsn> {
     let view = joined.raft.state().borrow().clone();
     let (heard, now) = (joined.peers.heard(), clock::now());
@@ -41,7 +43,7 @@ pub fn end_now(joined: &Joined, own: &MemberReport) -> Option<Lsn> {
     let state = &view.state;
     end_of_primary(state, recent).or_else(|| {
         let has_writer = state.source.is_some() || state.primary().is_some_and(|p| p.opened);
-        // Without a primary nothing is written, so the furthest member is the end.
+        // Nothing is written without a primary, so the most advanced member has the end of the WAL.
         let rests = !has_writer && joined.raft.role().borrow().quorum_fresh;
         let all = heard.values().map(|heard| &heard.report).chain([own]);
         let ends = all.filter_map(|report| report.received).filter(|_| rests);
@@ -49,29 +51,29 @@ pub fn end_now(joined: &Joined, own: &MemberReport) -> Option<Lsn> {
     })
 }
 
-/// How much of the primary's WAL a replica has not replayed. The replica's own number is better than the
-/// difference of two reports: these are not of one moment, and what the primary wrote in between would look
-/// like a lag.
+/// Bytes of the primary's WAL that a replica has not replayed. Prefers the replica's own figure:
+/// two reports are taken at different times, so WAL written in between would look like lag.
 pub fn lag_of(report: &MemberReport, end: Option<Lsn>) -> Option<u64> {
     report
         .lag
         .or_else(|| Some(report.replayed?.bytes_behind(end?)))
 }
 
-/// How far the primary's WAL went, and when this member last knew that. It tells the age of a replica's data without a clock
-/// of another host.
+/// Recent WAL end positions of the primary, each with the time this member last saw it. Gives the
+/// age of a replica's data without relying on another host's clock.
 #[derive(Debug, Default)]
 pub struct Past {
     ends: VecDeque<(Lsn, Mono)>,
 }
 
-/// Longer ages are measured in larger steps.
+/// Samples per maximum age, so longer ages are measured more coarsely.
 const STEPS: u32 = 100;
 
 impl Past {
-    /// Notes that the primary's WAL ended at `end` at that time. Ages up to `longest` will be asked for.
+    /// Records that the primary's WAL ended at `end` at time `at`. Keeps enough samples for ages up
+    /// to `longest`.
     pub fn note(&mut self, end: Lsn, at: Mono, longest: Duration) {
-        // The WAL of an earlier primary may have gone further than the line does now.
+        // A former primary's WAL may extend beyond the end of the current timeline.
         while self.ends.back().is_some_and(|(last, _)| *last > end) {
             self.ends.pop_back();
         }
@@ -85,7 +87,7 @@ impl Past {
         }
     }
 
-    /// For how long a replica that has replayed this much may lack something; `None` if that is longer than anything here.
+    /// How stale a replica at `replayed` may be, or `None` if it is older than every sample.
     pub fn age(&self, replayed: Lsn, now: Mono) -> Option<Duration> {
         let all = self.ends.iter().rev();
         let mut had = all.filter(|(end, _)| *end <= replayed);
@@ -139,7 +141,7 @@ mod tests {
         assert_eq!(age(&past, 2999), Some(1500));
         assert_eq!(age(&past, 2000), Some(10_500));
         assert_eq!(age(&past, 100), None, "older than anybody asks for");
-        // The primary is idle, and then lost with what it had written last.
+        // The primary goes idle, then fails and its last writes are lost.
         past.note(Lsn(3000), ms(29_400), longest);
         assert_eq!(age(&past, 3000), Some(100));
         past.note(Lsn(2950), ms(29_450), longest);

@@ -1,4 +1,4 @@
-//! The times that the voters have measured, for `status` and `doctor`.
+//! Latencies measured by the voters, for `status` and `doctor`.
 
 use std::collections::BTreeMap;
 

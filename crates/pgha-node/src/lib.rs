@@ -1,4 +1,5 @@
-//! The member itself: it decides with the others who is primary, holds or grants the lease, and drives the local PostgreSQL.
+//! A cluster member: elects the primary together with its peers, holds or grants the lease, and
+//! manages the local PostgreSQL.
 
 #![allow(
     missing_docs,

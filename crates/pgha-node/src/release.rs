@@ -1,5 +1,6 @@
-//! Reports to all members that no process of an epoch's tree runs. The sidecar does this or, if the sidecar
-//! is gone, its guard, which runs `pgha release`.
+//! Releases a lease early by reporting to all members that no process of an epoch's tree is
+//! running. The sidecar sends the release; if it is gone, its guard does, by running
+//! `pgha release`.
 
 use std::io::Read;
 use std::process::ExitCode;
@@ -16,7 +17,7 @@ const SEND_MAX: Duration = Duration::from_secs(2);
 const TRIES: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The note that a grantor keeps of a release, with its steps in milliseconds.
+/// Builds the note that a grantor stores for a release, with step timings in milliseconds.
 pub fn note_of(request: &v1::ReleaseRequest) -> ReleaseNote {
     let step = |name: &str, us: u64| Step {
         name: name.to_owned(),
@@ -33,8 +34,8 @@ pub fn note_of(request: &v1::ReleaseRequest) -> ReleaseNote {
     }
 }
 
-/// Whether a release is of the cluster and generation that this member belongs to. The guard that sends it has
-/// no place in the Raft group, so the release names those of its primary.
+/// Checks that a release is for this member's cluster and generation. The sending guard is not part
+/// of the Raft group, so the release carries those of its primary.
 pub fn check(state: &ClusterState, request: &v1::ReleaseRequest) -> Result<(), Status> {
     let (cluster, generation) = (&state.cluster_id, state.generation);
     let now = request.generation == 0 || request.generation == generation.0;
@@ -71,7 +72,7 @@ async fn send_to(address: &str, request: &v1::ReleaseRequest) -> bool {
     false
 }
 
-/// One try.
+/// Sends the release once, without retrying.
 pub async fn send_once(
     address: &str,
     request: v1::ReleaseRequest,
@@ -158,8 +159,8 @@ mod tests {
         assert!(check(&state, &of("d", 2)).is_err());
     }
     proptest! {
-        /// A release from the guard's own program is accepted by every member of its cluster, with the same
-        /// note.
+        /// A release from the guard's own program is accepted by every member of its cluster, with
+        /// the same note.
         #[test]
         fn any_release_is_taken_as_it_was_sent(
             words: [String; 3],

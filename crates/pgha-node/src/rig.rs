@@ -1,4 +1,4 @@
-//! For tests: what a member has beside its Raft group.
+//! Test fixtures for the parts of a member other than its Raft group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::wake::Wake;
 /// Nothing in these tests takes longer than this unless it is broken.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
 
-/// The configuration of n1, which has nothing but the defaults.
+/// The default configuration, for member n1.
 pub(crate) fn config() -> Config {
     let address = ("PGHA_ADVERTISE".into(), "127.0.0.1:1".into());
     let around = Surroundings::new([address], Some("n1".to_owned())).expect("text");
@@ -39,7 +39,7 @@ pub(crate) fn promotion(opened: bool) -> Phase {
     })
 }
 
-/// Its promises, by a process that began then.
+/// The member's lease grants, for a process started at `started`.
 pub(crate) fn grants(
     of: &Lone,
     started: Mono,

@@ -1,5 +1,5 @@
-//! The sidecar's own directory: made, checked and locked before anything else is touched. Helpers of an earlier sidecar
-//! that was killed are ended: they hold ports and files.
+//! Creates, checks and locks the sidecar's directory before anything else is touched. Also kills
+//! helper processes left by a killed sidecar, because they hold ports and files.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write as _};
@@ -22,10 +22,10 @@ const LOCK_RETRY: Duration = Duration::from_millis(10);
 const DIES_WITHIN: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(20);
 
-/// The locks on the sidecar's directory and on PostgreSQL's, held while it lives.
+/// The locks on the sidecar's and PostgreSQL's directories, held until dropped.
 pub struct Held(#[allow(dead_code)] Vec<GuardLock>);
 
-/// Makes what is missing and takes the locks.
+/// Creates missing directories and takes the locks.
 pub fn prepare(config: &Config) -> anyhow::Result<Held> {
     make(&config.data_dir, "data_dir")?;
     make(&config.run_dir(), "data_dir")?;
@@ -33,7 +33,7 @@ pub fn prepare(config: &Config) -> anyhow::Result<Held> {
     let mut held = vec![lock(&path, "data_dir", &config.data_dir)?];
     if !config.witness {
         let data_dir = &config.postgres.data_dir;
-        // As on a new host, which has no directory for PostgreSQL's clusters yet.
+        // A new host has no parent directory for PostgreSQL clusters yet.
         if let Some(parent) = data_dir.parent().filter(|parent| !parent.exists()) {
             make(parent, "postgres.data_dir")?;
         }
@@ -42,11 +42,11 @@ pub fn prepare(config: &Config) -> anyhow::Result<Held> {
     Ok(Held(held))
 }
 
-/// The path of the lock beside PostgreSQL's directory. Without it, a sidecar with another directory of its own
-/// would take this one's PostgreSQL for a leftover, and kill it.
+/// The path of the lock file next to PostgreSQL's data directory. Without this lock, a sidecar with
+/// a different `data_dir` would mistake this PostgreSQL for a leftover and kill it.
 fn lock_beside(data_dir: &Path) -> PathBuf {
     let parent = data_dir.parent().unwrap_or(data_dir);
-    // One directory has one lock, whatever links lead to it.
+    // Resolve symlinks so that each directory has exactly one lock.
     let real = data_dir.canonicalize().unwrap_or_else(|_| {
         let parent = parent.canonicalize().unwrap_or_else(|_| parent.to_owned());
         parent.join(data_dir.file_name().unwrap_or_default())
@@ -58,7 +58,8 @@ fn lock_beside(data_dir: &Path) -> PathBuf {
 
 fn lock(path: &Path, key: &str, directory: &Path) -> anyhow::Result<GuardLock> {
     let directory = directory.display();
-    // A sidecar that starts itself anew may have been starting another program just then, which still has the old locks.
+    // A sidecar that re-executed itself may have been spawning a child at the time, which still
+    // holds the old locks.
     let deadline = clock::now() + LOCK_WAIT;
     let taken = loop {
         match GuardLock::try_take(path) {
@@ -164,8 +165,8 @@ pub fn listen(key: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
     })
 }
 
-/// Ends the process whose id is in the first line of `pid_file`, if `argument` stands on its command line: the number may
-/// belong to another process by now.
+/// Kills the process whose id is on the first line of `pid_file`, but only if `argument` is on its
+/// command line, since the id may have been reused.
 pub async fn end_stray(pid_file: &Path, argument: &Path) -> anyhow::Result<()> {
     let text = std::fs::read_to_string(pid_file).unwrap_or_default();
     let pid = text

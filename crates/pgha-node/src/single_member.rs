@@ -1,4 +1,4 @@
-//! For tests: a Raft group of one, on a store of its own.
+//! Test fixture: a single-member Raft group with its own store.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use pgha_core::{Generation, RaftId};
 use pgha_raft::{Binding, FormedMember, RaftNode, RaftService, Store};
 use tempfile::TempDir;
 
-/// A member that is alone.
+/// The only member of a Raft group.
 pub(crate) struct Lone {
     pub(crate) store: Store,
     pub(crate) raft: Arc<RaftNode>,
@@ -14,7 +14,7 @@ pub(crate) struct Lone {
 }
 
 impl Lone {
-    /// n1, bound to a cluster that has no entry yet.
+    /// Starts n1, bound to a cluster with an empty log.
     pub(crate) async fn bound(dir: &TempDir) -> Self {
         let store = Store::open(&dir.path().join("raft")).unwrap();
         let members = vec![FormedMember {
@@ -42,7 +42,7 @@ impl Lone {
         }
     }
 
-    /// It elects itself.
+    /// Initializes the Raft group, so that the member elects itself.
     pub(crate) async fn initialize(&self) {
         self.raft.initialize(&self.members).await.unwrap();
     }

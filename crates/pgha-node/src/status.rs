@@ -17,8 +17,8 @@ use crate::latency::slow_disks;
 use crate::operations::describe::taken_back;
 use crate::peers::{HEARD_MAX, LatestReports};
 
-/// The member of a standby cluster that Patroni would call its leader: the first by name of those that stream from the
-/// source.
+/// The member of a standby cluster that Patroni would call its leader: the first by name of those
+/// that stream from the source.
 pub fn standby_leader<'a, 'b>(
     state: &'a ClusterState,
     report_of: impl Fn(&MemberName) -> Option<&'b MemberReport>,
@@ -33,7 +33,7 @@ pub fn standby_leader<'a, 'b>(
     members.find(|name| report_of(name).is_some_and(streams))
 }
 
-/// Everything as seen from this member.
+/// The cluster status as seen from this member.
 pub fn status(context: &Context) -> v1::StatusReply {
     let Some(joined) = context.node.joined() else {
         return unformed(context);
@@ -45,7 +45,7 @@ pub fn status(context: &Context) -> v1::StatusReply {
     let role = joined.raft.role().borrow().clone();
     let mut seen = joined.latest();
     if context.holder.agent_age(clock::now()) > context.node.config.standstill() {
-        // The others do not hear it either.
+        // The agent is stalled, so the other members receive no reports from it either.
         seen.forget_own();
     }
     let primary = seen.primary(&view);
@@ -106,8 +106,9 @@ pub fn synchronous(view: &StateView, seen: &LatestReports) -> v1::SyncStatus {
     }
 }
 
-/// The primary's `synchronous_commit`, if commits wait for no replica with it. `settings set` refuses that beside `sync.mode`, but a
-/// new cluster or a member may bring it along, as with Governor's files.
+/// The primary's `synchronous_commit`, if that value waits for no replica. `settings set` rejects
+/// such a value together with `sync.mode`, but a new cluster or a member may already have it, for
+/// example from Governor's files.
 pub fn skips_replicas(state: &ClusterState, seen: &LatestReports) -> Option<String> {
     const NAME: &str = "synchronous_commit";
     let primary = &state.primary()?.node;
@@ -119,7 +120,7 @@ pub fn skips_replicas(state: &ClusterState, seen: &LatestReports) -> Option<Stri
     (!waits_for_replicas(&value)).then_some(value)
 }
 
-/// How much of the primary's WAL the best replica lacks that could take over, by the last reports.
+/// The lag of the best failover candidate in bytes, according to the latest reports.
 fn behind(state: &ClusterState, seen: &LatestReports, primary: &MemberReport) -> Option<u64> {
     let others = state.data_members();
     let others = others.filter(|(_, member)| member.kept_from_leading().is_none());
@@ -147,7 +148,8 @@ fn unformed(context: &Context) -> v1::StatusReply {
     }
 }
 
-/// The age of this member's view; greater than any other's if this process has heard no Raft leader.
+/// The age of this member's view. Greater than any other member's if this process has had no
+/// contact with a Raft leader.
 pub fn stale_ms(joined: &Joined, role: &RoleView) -> u64 {
     age_ms(role, age(joined, role).unwrap_or(Duration::MAX)).min(u64::MAX / 2)
 }
@@ -159,7 +161,8 @@ fn age_ms(role: &RoleView, age: Duration) -> u64 {
     u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// For how long the Raft store has hung, if it does. The member then hears a quorum, but applies nothing.
+/// How long the Raft store has been blocked, or 0. A member with a blocked store still reaches a
+/// quorum but applies nothing.
 fn store_blocked_ms(joined: &Joined) -> u64 {
     const SLOW_FSYNC_MAX: Duration = Duration::from_secs(3);
     let blocked = joined.raft.store().fsync_time();
@@ -169,7 +172,7 @@ fn store_blocked_ms(joined: &Joined) -> u64 {
     })
 }
 
-/// The time since this member heard a Raft leader or, as the leader, since a quorum followed it.
+/// The time since the last contact with a Raft leader or, on the leader, with a quorum.
 fn age(joined: &Joined, role: &RoleView) -> Option<Duration> {
     if role.is_leader {
         return joined.raft.quorum_age();
@@ -209,8 +212,8 @@ fn explain_absence(
     if primary.is_some() {
         return (None, None);
     }
-    // The Raft leader's decision has what the cluster waits for. Until this member has heard it, it answers
-    // with what it sees itself.
+    // The Raft leader's decision has the reason why the cluster waits. Until that is received, use
+    // the local view.
     let leader = role.leader.as_ref();
     let told = leader.and_then(|leader| joined.peers.cluster_reason(&leader.name, HEARD_MAX));
     if let Some(told) = told {

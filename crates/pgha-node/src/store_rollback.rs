@@ -1,9 +1,9 @@
-//! How often each member's Raft store was written, as the other members remember it. This number tells an old
-//! copy of a store from the store.
+//! Detects a Raft store that was rolled back to an old copy. Members remember each other's store
+//! sequence, which counts the writes to the store.
 //!
-//! The number of one store never falls, over all processes that have it open one after the other, as a member
-//! reports it only once it is durable. A report may be late, so a low number alone proves nothing to the member
-//! that hears it. The member that owns the store compares what others remember with what it has.
+//! A store's sequence never decreases, even across restarts, because a member reports it only once
+//! it is durable. Reports can be delayed, so a low sequence alone proves nothing to the receiver.
+//! Instead, the store's owner compares what its peers remember with what it has.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use pgha_core::{Nonce, StoreId};
 use pgha_raft::RaftNode;
 use tokio::sync::watch;
 
-/// The highest number that a member has reported of its store.
+/// The highest store sequence that a member has reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
     pub store: StoreId,
@@ -22,7 +22,7 @@ pub struct Written {
 }
 
 impl Written {
-    /// The number in this report; `None` from a version that reports none.
+    /// The sequence in a report, or `None` if the sender's version does not report one.
     pub fn told(report: &MemberReport) -> Option<Self> {
         (report.store_sequence > 0).then(|| Self {
             store: report.store_id.clone(),
@@ -31,13 +31,13 @@ impl Written {
         })
     }
 
-    /// Whether `told`, which came later, is of the same store in an earlier state.
+    /// Whether a sequence received later shows an earlier state of the same store.
     pub fn is_above(&self, told: &Self) -> bool {
         self.store == told.store && self.times > told.times
     }
 }
 
-/// The number and the process as they are on the wire.
+/// The sequence and the reporter's nonce in wire format.
 pub fn wire(written: Option<&Written>) -> (u64, u64) {
     written.map_or((0, 0), |written| (written.times, written.by.0))
 }
@@ -45,23 +45,23 @@ pub fn wire(written: Option<&Written>) -> (u64, u64) {
 /// The proof that this member's store is an old copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WentBack {
-    /// How often the store had been written, as this member has reported to others.
+    /// The sequence that this member reported to its peers.
     pub told: u64,
-    /// How often the store that is here has been written.
+    /// The sequence of the local store.
     pub is: u64,
 }
 
 impl WentBack {
-    /// Compares what the process `by` reported, `told`, with the store. If that was this process, the store as
-    /// it is now counts. If it was an earlier one, the store as this process found it counts, since this
-    /// process has written to it.
+    /// Compares a reported sequence with the store. A report by this process is compared with the
+    /// current sequence. A report by an earlier process is compared with the sequence at open,
+    /// because this process has written to the store since.
     fn proven(told: u64, by: Nonce, me: Nonce, opened: u64, now: u64) -> Option<Self> {
         let is = if by == me { now } else { opened };
         (told > is).then_some(Self { told, is })
     }
 }
 
-/// This member's own store, and what other members remember of it.
+/// Compares this member's store with what its peers remember of it.
 pub struct OwnStore {
     raft: Arc<RaftNode>,
     nonce: Nonce,
@@ -74,20 +74,20 @@ impl OwnStore {
         Self { raft, nonce, proof }
     }
 
-    /// Takes what a peer remembers: the process `by` reported the number `told`. 0 if the peer remembers
-    /// nothing. That vouches for this store, too, as the peer cannot know more.
+    /// Checks the sequence and reporter that a peer remembers. The sequence is 0 if the peer
+    /// remembers nothing, which also vouches for this store, as the peer cannot know more.
     pub fn hear(&self, told: u64, by: Nonce) {
         let store = self.raft.store();
         let (opened, now) = (store.opened_sequence(), store.sequence());
         match WentBack::proven(told, by, self.nonce, opened, now) {
             Some(proof) => drop(self.proof.send_replace(Some(proof))),
-            // A peer that remembers less does not disprove that.
+            // A peer that remembers a lower sequence does not disprove a detected rollback.
             None if self.proof.borrow().is_some() => {}
             None => self.raft.vouched_for(),
         }
     }
 
-    /// Resolves to the proof that it is an old copy, if one ever comes.
+    /// Watches for proof that the store is an old copy.
     pub fn proof(&self) -> watch::Receiver<Option<WentBack>> {
         self.proof.subscribe()
     }
@@ -105,11 +105,11 @@ mod tests {
         for (by, told, is) in [
             (EARLIER, 0, None),
             (EARLIER, 95, None),
-            // Written since, or not: 96 is gone.
+            // Write 96 is lost, regardless of later writes.
             (EARLIER, 96, Some(95)),
             (ME, 96, None),
             (ME, 300, None),
-            // The machine was set back with the process in it.
+            // The machine was rolled back together with the running process.
             (ME, 301, Some(300)),
         ] {
             let proven = WentBack::proven(told, by, ME, 95, 300);

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-/// Something happened that a decision may depend on. Waking twice before the loop runs is waking once.
+/// Signals an event that a decision may depend on. Several wakeups before the loop runs count as
+/// one.
 #[derive(Clone, Debug, Default)]
 pub struct Wake(Arc<Notify>);
 

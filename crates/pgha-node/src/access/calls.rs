@@ -1,4 +1,4 @@
-//! What the sender of each call has to be, and the check of that in front of a service.
+//! The permission that each gRPC call requires, and the middleware that enforces it.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -18,7 +18,7 @@ use super::{Access, Sender};
 const VIEWER: Needs = Needs::Role(Role::Viewer);
 const OPERATOR: Needs = Needs::Role(Role::Operator);
 const ADMIN: Needs = Needs::Role(Role::Admin);
-/// By service and method. What is not in it is refused.
+/// Requirements by service and method. Unlisted calls are refused.
 pub(super) const CALLS: &[(&str, Needs)] = &[
     ("Admin/Status", VIEWER),
     ("Admin/History", VIEWER),
@@ -35,7 +35,7 @@ pub(super) const CALLS: &[(&str, Needs)] = &[
     ("Operate/Events", VIEWER),
     ("Operate/Settled", VIEWER),
     ("Operate/Maintain", OPERATOR),
-    // More for some orders: see `needed_for`.
+    // Some operations need a higher role: see `needed_for`.
     ("Operate/Order", OPERATOR),
     ("Operate/TestNotify", OPERATOR),
     ("Operate/RotateSecret", ADMIN),
@@ -43,7 +43,7 @@ pub(super) const CALLS: &[(&str, Needs)] = &[
     ("Backup/Run", OPERATOR),
     ("Backup/Remote", Member),
     ("Upgrade/State", VIEWER),
-    // It shows the users' statements, and takes room.
+    // Exposes users' statements and uses disk space.
     ("Upgrade/Examine", ADMIN),
     ("Upgrade/Compare", ADMIN),
     ("Upgrade/Reach", Member),
@@ -71,10 +71,10 @@ pub(super) const CALLS: &[(&str, Needs)] = &[
     ("Raft/Elect", Member),
 ];
 
-/// What a call needs.
+/// What a call requires of its sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Needs {
-    /// Nothing: the message proves itself.
+    /// Nothing: the message authenticates itself.
     Nothing,
     /// At least this role. A member has every role.
     Role(Role),
@@ -82,14 +82,15 @@ pub(super) enum Needs {
     Member,
 }
 
-/// What the call to an HTTP path needs; `None` for a path that the table lacks.
+/// The requirement for an HTTP path, or `None` if the path is not listed.
 pub(super) fn needs(path: &str) -> Option<Needs> {
     let call = path.strip_prefix("/pgha.v1.")?;
     let found = CALLS.iter().find(|(name, _)| *name == call);
     found.map(|(_, needs)| *needs)
 }
 
-/// The role for an order: who may restart a member need not be able to remove one.
+/// The role that an operation requires. Permission to restart a member does not imply permission to
+/// remove one.
 pub const fn needed_for(change: &Change) -> Role {
     match change {
         Change::Admit(_)
@@ -112,7 +113,7 @@ pub const fn needed_for(change: &Change) -> Role {
     }
 }
 
-/// A service whose calls are refused to those that may not make them.
+/// Wraps a service and refuses unauthorized calls.
 #[derive(Clone)]
 pub struct Checked<S> {
     inner: S,

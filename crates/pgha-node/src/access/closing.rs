@@ -1,5 +1,6 @@
-//! Whether the cluster asks for its secret: followed here, and noted for the next start of this member. Where one side of a
-//! connection lacks the secret of the other, both say so: nothing else would show that a file is missing or wrong.
+//! Tracks whether the cluster requires its secret, and persists that for this member's next start.
+//! If one side of a connection lacks the other's secret, both log it, since nothing else would
+//! reveal a missing or wrong file.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -16,11 +17,11 @@ use tonic::{Code, Status};
 
 use super::Access;
 
-/// Exists below `data_dir` while the cluster asks for its secret. A started member would otherwise let every caller in until it
-/// has read its Raft store.
+/// Marker file in `data_dir`, present while the cluster requires its secret. Without it, a starting
+/// member would admit every caller until it has read its Raft store.
 const FILE: &str = "require-secret";
 
-/// Refuses `require_secret` while a member would be shut out by it.
+/// Refuses `require_secret` if it would lock out a member.
 pub async fn check(access: &Access, state: &ClusterState) -> Result<(), Status> {
     let Some(dialer) = access.strict_dialer() else {
         return Err(Status::failed_precondition(
@@ -58,7 +59,8 @@ fn write(data_dir: &Path, closed: bool) -> io::Result<()> {
     }
 }
 
-/// Opens or closes this member's port as the cluster's settings say. The first look is done when this returns.
+/// Opens or closes this member's port as the cluster settings change. The current settings are
+/// applied before this returns.
 pub fn follow(access: &Arc<Access>, raft: &RaftNode, data_dir: &Path) {
     if !access.has_secret() {
         return;
@@ -67,7 +69,7 @@ pub fn follow(access: &Arc<Access>, raft: &RaftNode, data_dir: &Path) {
     let mut state = raft.state();
     let look = move |state: &ClusterState| {
         access.note_members(state);
-        // Before its first entry the state says nothing: what was known before the start goes on.
+        // The state is empty before the first entry, so keep the value from before the restart.
         if !state.is_created() {
             return;
         }
@@ -87,10 +89,10 @@ pub fn follow(access: &Arc<Access>, raft: &RaftNode, data_dir: &Path) {
     });
 }
 
-/// What speaks against each address, from the last try.
+/// The authentication error from the last call to each address.
 static KNOWN: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
 
-/// Notes how a call to the member at `address` ended, and logs what is new.
+/// Records the outcome of a call to the member at `address`, and logs new authentication errors.
 pub fn note<T>(address: &str, outcome: &Result<T, Status>) {
     let why = outcome.as_ref().err().and_then(reason);
     let mut known = KNOWN.lock();
@@ -104,7 +106,7 @@ pub fn note<T>(address: &str, outcome: &Result<T, Status>) {
     }
 }
 
-/// What spoke against the member at `address` at the last try.
+/// The authentication error from the last call to the member at `address`.
 pub fn of(address: &str) -> Option<String> {
     let known = KNOWN.lock();
     known.get(address).cloned()

@@ -1,4 +1,4 @@
-//! Who may call what on the gRPC port of this member.
+//! Authentication and authorization on this member's gRPC port.
 
 mod calls;
 pub mod closing;
@@ -22,22 +22,23 @@ pub use closing::follow;
 pub use own::{SecretFile, certificate_end};
 pub use ports::{Link, serve_this_host, take};
 
-/// The secret of this member's cluster, and whether callers have to prove themselves.
+/// The cluster's secret, and whether callers must authenticate.
 #[derive(Debug, Default)]
 pub struct Access {
     keyring: Option<Arc<Keyring>>,
     own: Option<Arc<OwnCertificate>>,
-    /// Of this cluster, as this member knows it.
+    /// The cluster's members, as known locally.
     members: Mutex<BTreeSet<MemberName>>,
-    /// Callers that prove nothing may do everything, and members without the secret are connected to.
+    /// If set, unauthenticated callers may do everything, and this member connects to members that
+    /// lack the secret.
     is_open: Arc<AtomicBool>,
     /// Names whose identities are refused.
     revoked: Mutex<BTreeSet<String>>,
 }
 
 impl Access {
-    /// From now on this process proves itself by the secret, if it has one. `is_member`: it belongs to a cluster, which may
-    /// have begun without a secret.
+    /// Makes this process authenticate with the secret, if it has one. `is_member` is true if it
+    /// already belongs to a cluster, which may have been formed without a secret.
     pub fn prepare(config: &Config, is_member: bool) -> anyhow::Result<Self> {
         if !config.proves_members() {
             return Ok(Self::open());
@@ -64,7 +65,7 @@ impl Access {
         })
     }
 
-    /// Without a secret.
+    /// Open access, for a member without a secret.
     pub fn open() -> Self {
         Self {
             is_open: Arc::new(AtomicBool::new(true)),
@@ -77,13 +78,13 @@ impl Access {
         self.keyring.is_some()
     }
 
-    /// Marks of the secrets that this member accepts, its own first.
+    /// Fingerprints of the secrets that this member accepts, its own first.
     pub fn marks(&self) -> Vec<String> {
         let keyring = self.keyring.as_ref();
         keyring.map_or_else(Vec::new, |keyring| keyring.marks())
     }
 
-    /// Connects to members that have the secret, and to no others.
+    /// A dialer that connects only to members that have the secret.
     pub fn strict_dialer(&self) -> Option<Dialer> {
         Some(Dialer::Member {
             keyring: Arc::clone(self.keyring.as_ref()?),
@@ -91,7 +92,7 @@ impl Access {
         })
     }
 
-    /// Whether callers that prove nothing may do everything.
+    /// Whether unauthenticated callers may do everything.
     pub fn is_open(&self) -> bool {
         self.is_open.load(Ordering::Relaxed)
     }
@@ -127,22 +128,22 @@ impl Access {
     }
 }
 
-/// The sender of a request, as every handler finds it there.
+/// The sender of a request, available to every handler in the request's extensions.
 #[derive(Clone, Debug)]
 pub struct Sender {
     caller: Caller,
-    /// Where it called from; empty for this host.
+    /// The caller's address; empty for a local caller.
     address: String,
-    /// It may do everything, as the cluster is open and it proved nothing.
+    /// The caller is unauthenticated but may do everything, because the cluster is open.
     is_let_in: bool,
-    /// Of a member with a certificate: who it may be.
+    /// For a member with a certificate, the names that it may use.
     names: ProvenNames,
 }
 
 impl Sender {
     pub fn of<T>(request: &Request<T>) -> Self {
         let sender = request.extensions().get::<Self>().cloned();
-        // Every request comes by a `Link`. One that does not has proved nothing.
+        // Every request arrives over a `Link`. Treat any other as unauthenticated.
         sender.unwrap_or_else(|| Self {
             caller: Caller::Stranger("it is not known who sent this"),
             address: String::new(),
@@ -151,7 +152,7 @@ impl Sender {
         })
     }
 
-    /// Refuses a request that needs `role`.
+    /// Refuses the request unless the sender has at least `role`.
     pub fn must_be(&self, role: Role) -> Result<(), Status> {
         match &self.caller {
             _ if self.is_let_in => Ok(()),
@@ -164,7 +165,8 @@ impl Sender {
         }
     }
 
-    /// Refuses a request that gives the rights of a superuser, if an open cluster has let its sender in without a proof.
+    /// Refuses unauthenticated senders even in an open cluster. Used for requests that grant
+    /// superuser rights.
     pub fn must_be_known(&self) -> Result<(), Status> {
         match self.caller {
             Caller::Stranger(_) => Err(Status::permission_denied(
@@ -174,7 +176,8 @@ impl Sender {
         }
     }
 
-    /// Refuses a request that brings a secret, unless its sender has proven to be a member.
+    /// Refuses the request unless the sender authenticated as a member. Used for requests that
+    /// carry a secret.
     pub fn must_have_the_secret(&self) -> Result<(), Status> {
         match &self.caller {
             Caller::Member(_) => Ok(()),
@@ -184,7 +187,7 @@ impl Sender {
         }
     }
 
-    /// The members that it may be.
+    /// The member names that the sender may use.
     pub const fn names(&self) -> &ProvenNames {
         &self.names
     }
@@ -198,8 +201,8 @@ impl Sender {
         }
     }
 
-    /// Who orders something, for the cluster's events. `said` is what the sender says itself; it counts where nothing is
-    /// proven, and from a member, which had it from the sender.
+    /// The requester's name for the cluster's event log. The name claimed in the request is used if
+    /// the sender is unauthenticated, or is a member forwarding it from the original sender.
     pub fn signature(&self, said: &str) -> String {
         match &self.caller {
             Caller::Person { name, role } if self.address.is_empty() => format!("{name} ({role})"),

@@ -1,4 +1,5 @@
-//! What this member proves itself by: the cluster's secret, and the certificate that its user's authority has signed. The sidecar reads both again when they change.
+//! This member's credentials: the cluster's secret, and a certificate signed by the user's CA. The
+//! sidecar reloads both when they change.
 
 use std::fs;
 use std::ops::Range;
@@ -17,9 +18,10 @@ use tonic::Status;
 use super::Access;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// How long before its end an operator is warned.
+/// How long before a certificate expires to start warning.
 const WARN_BEFORE: Duration = DAY.saturating_mul(14);
-/// Of a certificate that lives for days only, so much of its life has to be left: it is renewed all the time.
+/// Short-lived certificates are renewed constantly, so warn only when the time left is below the
+/// lifetime divided by this.
 const LEFT_OF_LIFE: u32 = 5;
 
 pub(super) fn follow(files: &OwnFiles, name: &MemberName) -> anyhow::Result<Arc<OwnCertificate>> {
@@ -48,18 +50,18 @@ fn now() -> Duration {
 }
 
 impl Access {
-    /// This member's certificate, if its user gave one.
+    /// This member's certificate, if one is configured.
     pub const fn certificate(&self) -> Option<&Arc<OwnCertificate>> {
         self.own.as_ref()
     }
 
-    /// Notes the members of the cluster.
+    /// Updates the cached member names.
     pub(super) fn note_members(&self, state: &ClusterState) {
         *self.members.lock() = state.members.keys().cloned().collect();
     }
 
-    /// Refuses orders under a certificate that names no member. A person's certificate without the URI of its role would
-    /// otherwise make an admin.
+    /// Refuses operations under a certificate that names no member. Otherwise a personal
+    /// certificate without a role URI would grant admin rights.
     pub(super) fn check_names(&self, names: &ProvenNames) -> Result<(), Status> {
         let members = self.members.lock();
         if names.fit_one_of(members.iter().map(MemberName::as_str)) {
@@ -70,12 +72,12 @@ impl Access {
         ))
     }
 
-    /// What an operator should know of it now.
+    /// A warning if this member's certificate has expired or expires soon.
     pub fn certificate_trouble(&self) -> Option<String> {
         trouble(&self.own.as_ref()?.valid(), now())
     }
 
-    /// Goes on with these secrets.
+    /// Switches to these secrets.
     pub fn use_secrets(&self, secrets: &Secrets) -> Result<(), String> {
         let keyring = self
             .keyring
@@ -117,12 +119,13 @@ fn end(valid: &Range<Duration>, now: Duration) -> Option<String> {
     Some(format!("{has} on {day}"))
 }
 
-/// The file that this member has its secret from.
+/// The file from which this member reads its secret.
 #[derive(Clone, Debug)]
 pub struct SecretFile(PathBuf);
 
 impl SecretFile {
-    /// Nothing but a restart changes a secret that is in a variable.
+    /// The configured secret file. Fails if the secret comes from an environment variable, which
+    /// only a restart can change.
     pub fn of(config: &Config) -> Result<Self, String> {
         let file = config.secret_file.clone().map(Self);
         file.ok_or_else(|| {
@@ -144,7 +147,7 @@ impl SecretFile {
         secrets.map_err(|error| format!("{}: {error}", self.0.display()))
     }
 
-    /// Replaces what is in the file. A link to it stays a link.
+    /// Replaces the file's contents, preserving a symlink to it.
     pub fn save(&self, secrets: &Secrets) -> Result<(), String> {
         let file = fs::canonicalize(&self.0);
         let file = file.map_err(|error| format!("{}: {error}", self.0.display()))?;
@@ -152,7 +155,7 @@ impl SecretFile {
         written.map_err(|error| error.to_string())
     }
 
-    /// Passes on what is in the file, at each change of it.
+    /// Invokes the callback with the file's secrets whenever it changes.
     pub fn follow(
         self,
         goes_on_with: impl Fn(&Secrets) -> Result<(), String> + Send + 'static,

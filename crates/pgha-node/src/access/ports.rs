@@ -1,4 +1,4 @@
-//! Takes connections, and finds out who is at their other end before they are served.
+//! Accepts connections and authenticates the caller before they are served.
 
 use std::collections::HashMap;
 use std::io;
@@ -22,19 +22,19 @@ use tonic::transport::server::Connected;
 use super::{Access, Sender};
 
 const HANDSHAKE_MAX: Duration = Duration::from_secs(3);
-/// After a failure to accept: the process or the system has no descriptors left.
+/// Delay after a failed accept, which means that the process or system is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const NO_IDENTITY: Caller = Caller::Stranger("none was given");
-/// Of all hosts together.
+/// Connection limit across all hosts.
 const ALL_MAX: usize = 512;
-/// Of one host: 25 members that start together on one, and people beside them.
+/// Connection limit per host: enough for 25 members starting together on one host, plus operators.
 const HOST_MAX: usize = 128;
 
-/// Where connections go.
+/// Queue of accepted connections for a gRPC server.
 pub(crate) type Served = mpsc::Sender<io::Result<Link>>;
 
-/// Takes the connections of the gRPC port. Those of members go to `members`, all others to `others`. Handshakes run on `main`:
-/// the thread that answers renewals of leases has no part in them.
+/// Accepts connections on the gRPC port. Members' connections go to `members`, the rest to
+/// `others`. Handshakes run on `main` to keep them off the thread that answers lease renewals.
 pub async fn take(
     listener: TcpListener,
     access: Arc<Access>,
@@ -52,7 +52,7 @@ pub async fn take(
                 continue;
             }
         };
-        // It works without, only slower: a renewal is one small packet.
+        // A failure only costs latency: a renewal is one small packet.
         let _ = stream.set_nodelay(true);
         if !access.has_secret() {
             let sender = access.sender(NO_IDENTITY, Some(address));
@@ -74,7 +74,7 @@ pub async fn take(
 }
 
 impl Access {
-    /// `address`: none for a connection from this host.
+    /// Builds the sender for a connection. `address` is `None` for a local connection.
     fn sender(&self, caller: Caller, address: Option<SocketAddr>) -> Sender {
         let proved_nothing = matches!(caller, Caller::Stranger(_));
         let address = address.map(|address| address.ip().to_canonical().to_string());
@@ -86,7 +86,7 @@ impl Access {
         }
     }
 
-    /// Also returns whether a member may be at the other end.
+    /// Performs the handshake. Returns the connection and whether the caller may be a member.
     async fn greet(
         &self,
         stream: TcpStream,
@@ -101,8 +101,8 @@ impl Access {
         let (stream, sender, may_be_member, stands): (Box<dyn Stream>, _, _, _) = match greeted {
             Greeted::Open(stream) => {
                 let sender = self.sender(NO_IDENTITY, Some(address));
-                // Members keep their connections for days: those from before the cluster was closed must not go on
-                // without TLS.
+                // Members keep connections for days. Those opened before the cluster was closed
+                // must not continue without TLS.
                 let stands = sender.is_let_in.then(|| Arc::clone(&self.is_open));
                 let may_be_member = sender.is_let_in;
                 (Box::new(stream), sender, may_be_member, stands)
@@ -130,7 +130,8 @@ impl Access {
     }
 }
 
-/// Takes connections of this host's accounts, which need no identity. They are only needed where there is a secret.
+/// Accepts connections from local accounts, which need no identity. Only needed if there is a
+/// secret.
 pub async fn serve_this_host(listen: SocketAddr, access: Arc<Access>, served: Served) {
     if !access.has_secret() {
         return;
@@ -165,7 +166,7 @@ fn name_of(uid: Uid) -> String {
     user.map_or_else(|| format!("user {uid}"), |user| user.name)
 }
 
-/// What carries the bytes.
+/// The underlying byte stream of a connection.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
@@ -174,9 +175,9 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 pub struct Link {
     stream: Box<dyn Stream>,
     sender: Sender,
-    /// It is cut once this is false.
+    /// The connection is aborted once this is false.
     stands: Option<Arc<AtomicBool>>,
-    /// Counts it until it is closed.
+    /// Counts the connection against the limits until it closes.
     _place: Option<Place>,
 }
 
@@ -250,11 +251,11 @@ impl AsyncWrite for Link {
     }
 }
 
-/// The connections of each host.
+/// The number of connections per host.
 #[derive(Debug, Default)]
 pub(super) struct Limits(Mutex<HashMap<IpAddr, usize>>);
 
-/// One counted connection. Its end makes room for another.
+/// One connection counted against the limits. Dropping it frees the slot.
 #[derive(Debug)]
 pub(super) struct Place {
     host: IpAddr,
@@ -262,7 +263,7 @@ pub(super) struct Place {
 }
 
 impl Limits {
-    /// Counts a connection, or refuses it: those that are there go on.
+    /// Takes a permit, or returns `None` at a limit. Existing connections are unaffected.
     pub(super) fn enter(self: &Arc<Self>, host: IpAddr) -> Option<Place> {
         let mut hosts = self.0.lock();
         let all: usize = hosts.values().sum();

@@ -17,7 +17,7 @@ const PROTOS: [&str; 8] = [
     include_str!("../../../../proto/pgha/v1/objects.proto"),
 ];
 
-/// Every call of every service, as the interface files have them.
+/// Every call of every service in the `.proto` files.
 fn all_calls() -> BTreeSet<String> {
     let mut calls = BTreeSet::new();
     for proto in PROTOS {
@@ -122,7 +122,7 @@ fn an_order_is_signed_with_what_was_proven() {
     assert!(ann.must_be_member().is_err() && passed_on.must_be_member().is_ok());
 }
 
-/// An authority signs more than members: the certificate of a person without a URI, or of a web server.
+/// A CA also signs certificates for non-members, such as a person without a URI or a web server.
 #[test]
 fn a_certificate_that_names_no_member_gives_no_orders() {
     let access = Access::default();
@@ -144,6 +144,6 @@ fn a_certificate_that_names_no_member_gives_no_orders() {
     };
     assert_eq!(code_of("Admin/SetSettings", "n1"), Code::Ok);
     assert_eq!(code_of("Admin/Status", "ann"), Code::Unauthenticated);
-    // It may be about to join.
+    // The caller may be about to join.
     assert_eq!(code_of("Member/Hello", "ann"), Code::Ok);
 }

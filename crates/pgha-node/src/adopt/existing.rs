@@ -18,7 +18,7 @@ use sha2::{Digest, Sha256};
 
 use crate::postgres::LocalPostgres;
 
-/// A segment may be there as that of an earlier timeline. More than this many are never looked for.
+/// A segment may be stored under an earlier timeline. At most this many are searched.
 const TIMELINES_MAX: u32 = 32;
 
 /// What the data directory holds. Nothing on a witness.
@@ -30,12 +30,13 @@ pub struct Existing {
     system_identifier: Option<SystemIdentifier>,
     /// Data that no cluster of pgha has marked.
     pub found: Option<Found>,
-    /// The settings of that data that only the settings of the cluster can keep.
+    /// PostgreSQL parameters of the existing data that can only be preserved as cluster settings.
     parameters: BTreeMap<String, String>,
 }
 
 impl Existing {
-    /// Looks into the directory. A member of a cluster has decided about its data before.
+    /// Inspects the data directory. If this is already a member, its data is not considered for
+    /// adoption again.
     pub fn look(server: Option<&Arc<LocalPostgres>>, is_member: bool) -> anyhow::Result<Self> {
         let Some(server) = server else {
             return Ok(Self::default());
@@ -62,7 +63,7 @@ impl Existing {
         })
     }
 
-    /// As the other members are told.
+    /// The description sent to other members.
     pub fn wire(&self) -> v1::DataDirectory {
         let found = self.found.as_ref();
         v1::DataDirectory {
@@ -75,7 +76,7 @@ impl Existing {
         }
     }
 
-    /// The newest WAL here, and its hash.
+    /// The newest local WAL range and its hash.
     pub fn newest_wal(&self) -> Option<(v1::WalRange, Vec<u8>)> {
         let (server, found) = self.server.as_ref().zip(self.found)?;
         let (from, bytes) = wal_before(&server.layout.data_dir, found.timeline, found.end)?;
@@ -87,7 +88,7 @@ impl Existing {
         Some((range, Sha256::digest(bytes).to_vec()))
     }
 
-    /// The hash of the same WAL here, where all of it is there.
+    /// The hash of the local WAL in `range`, if all of it is present.
     pub fn hash(&self, range: &v1::WalRange) -> Option<Vec<u8>> {
         let server = self.server.as_ref()?;
         let newest = range.timeline;
@@ -98,13 +99,14 @@ impl Existing {
         Some(Sha256::digest(bytes).to_vec())
     }
 
-    /// Writes what the server here keeps: its settings and rules.
+    /// Writes the settings and `pg_hba.conf` rules that the adopted server keeps.
     pub fn keep(&self, by_address: bool) -> anyhow::Result<()> {
         let server = self.server.as_ref().context("a witness has no data")?;
         let data_dir = &server.layout.data_dir;
         let kept = Kept::of(data_dir)?;
         kept.write(data_dir, by_address)?;
-        // An earlier cluster that never came about had no use for this data. The mark would be in every copy of it.
+        // An earlier cluster that never formed rejected this data. Remove the marker, or every
+        // clone would inherit it.
         match std::fs::remove_file(data_dir.join(ADOPTED_FILE)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
             _ => {}
@@ -123,8 +125,8 @@ impl Existing {
         Ok(())
     }
 
-    /// Keeps PostgreSQL from starting on this data: a copy of the cluster's takes its place, and the data itself is moved
-    /// aside and never deleted.
+    /// Prevents PostgreSQL from starting on this data. A clone of the cluster's data replaces it;
+    /// the original is moved aside and never deleted.
     pub fn reject(&self) -> anyhow::Result<PathBuf> {
         let server = self.server.as_ref().context("a witness has no data")?;
         let data_dir = &server.layout.data_dir;
@@ -133,7 +135,7 @@ impl Existing {
         Ok(data_dir.clone())
     }
 
-    /// Whether this data was rejected, for a cluster that may not come about.
+    /// Whether this data was rejected, possibly by a cluster that never forms.
     pub fn is_rejected(&self) -> bool {
         let marker = self
             .server
@@ -143,8 +145,8 @@ impl Existing {
     }
 }
 
-/// Data that no cluster has marked. Where it cannot be used, this member must not look as if it had none: the others
-/// would begin without it.
+/// Inspects data that no cluster has marked. Unusable data is an error: if this member appeared
+/// empty, the others would form the cluster without its data.
 fn unmarked(server: &LocalPostgres) -> anyhow::Result<Option<Found>> {
     if Marker::stands(&server.layout.run_dir)? {
         return Ok(None);
@@ -164,7 +166,7 @@ fn unmarked(server: &LocalPostgres) -> anyhow::Result<Option<Found>> {
     }
 }
 
-/// Without such a line the clients that it refuses would get in.
+/// Fails if a `reject` rule cannot be preserved, since the clients that it blocks would get in.
 fn refuse_open_rules(access: &[String]) -> anyhow::Result<()> {
     let refuses = |line: &str| line.split_whitespace().any(|field| field == "reject");
     for (line, now) in rules_by_address(access).changed {
@@ -177,7 +179,8 @@ fn refuse_open_rules(access: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// pgha makes its own role as a superuser that is there already. After a crash the roles on disk may be old ones.
+/// Checks that the configured superuser exists, because pgha creates its own role through it.
+/// Skipped after a crash, when the roles on disk may be stale.
 fn refuse_superuser(server: &LocalPostgres) -> anyhow::Result<()> {
     let control = ControlData::read(&server.installation(), &server.layout.data_dir)?;
     let is_clean = [ClusterState::ShutDown, ClusterState::ShutDownInRecovery];

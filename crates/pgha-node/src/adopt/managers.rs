@@ -1,4 +1,5 @@
-//! Other programs that manage the PostgreSQL of a data directory: two managers would start and stop it against each other.
+//! Detects other HA managers, such as Patroni or repmgr, on a data directory. Two managers would
+//! fight over starting and stopping PostgreSQL.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,14 +8,14 @@ use pgha_core::report::Trouble;
 
 use super::running::Process;
 
-/// Programs that start and promote PostgreSQL by themselves, and their services.
+/// Binaries that start and promote PostgreSQL automatically, with their service names.
 pub(super) const MANAGERS: [(&str, &str); 4] = [
     ("patroni", "patroni"),
     ("repmgrd", "repmgr"),
     ("pg_autoctl", "pgautofailover"),
     ("stolon-keeper", "stolon-keeper"),
 ];
-/// Where such a program is told its data directory: in a file, on its command line, or in a unit.
+/// Keys that specify a manager's data directory in a file, on a command line or in a systemd unit.
 const NAMED_BY: [&str; 6] = [
     "data_dir:",
     "data_directory=",
@@ -25,7 +26,7 @@ const NAMED_BY: [&str; 6] = [
 ];
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// All managers that run.
+/// The running managers of this data directory.
 pub(super) fn running(data_dir: &Path) -> Vec<Trouble> {
     let running = Process::all();
     let managers: Vec<u32> = running
@@ -33,7 +34,8 @@ pub(super) fn running(data_dir: &Path) -> Vec<Trouble> {
         .filter(|process| manager(&process.words).is_some())
         .map(|process| process.pid)
         .collect();
-    // One that another manager started ends with it, and would be started again if only it were ended.
+    // Skip children of another manager: they exit with their parent, and would be restarted if
+    // killed alone.
     let first = running
         .iter()
         .filter(|process| !managers.contains(&process.parent));
@@ -47,7 +49,7 @@ fn manages(process: &Process, data_dir: &Path) -> Option<Trouble> {
     let config = process.words.iter().skip(1).map(PathBuf::from);
     let told = config.filter(|path| path.is_absolute()).filter_map(read);
     let mut told = told.fold(process.words.join(" "), |all, text| all + "\n" + &text);
-    // `pg_autoctl run` takes it from there.
+    // `pg_autoctl run` reads the data directory from its environment.
     if let Some(named) = process.variable("PGDATA") {
         told += &format!("\nPGDATA={named}");
     }
@@ -64,7 +66,7 @@ fn manages(process: &Process, data_dir: &Path) -> Option<Trouble> {
     })
 }
 
-/// Stops a service, and keeps it from starting at the next boot.
+/// The command that stops a service and disables it at boot.
 pub(super) fn disable(unit: &str) -> String {
     format!(
         "systemctl disable --now {}",
@@ -72,7 +74,7 @@ pub(super) fn disable(unit: &str) -> String {
     )
 }
 
-/// The manager that a command line starts, as a program or as a script.
+/// The manager that a command line starts, as a binary or a script.
 fn manager(words: &[String]) -> Option<&'static str> {
     let mut programs = words.iter().take(2);
     programs.find_map(|word| {
@@ -89,7 +91,7 @@ pub(super) fn read(path: PathBuf) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Whether a configuration is for another data directory than this one, and not for this one too.
+/// Whether a configuration names only data directories other than this one.
 pub(super) fn names_another(text: &str, data_dir: &Path) -> bool {
     let real = |path: &str| {
         Path::new(path)

@@ -1,4 +1,4 @@
-//! A database that was there before pgha: what stands in the way of its move, and the move itself.
+//! Adoption of an existing PostgreSQL database: checks for obstacles, and takes it over.
 
 mod existing;
 mod managers;
@@ -43,7 +43,7 @@ impl AdoptArgs {
     }
 }
 
-/// Refuses data that another program manages. Only data that pgha has not taken over yet is looked at.
+/// Refuses data that another tool manages. Only checks data that pgha has not adopted yet.
 pub fn refuse_managers(server: &LocalPostgres) -> anyhow::Result<()> {
     let data_dir = &server.layout.data_dir;
     if server.is_marked() || !data_dir.join("PG_VERSION").exists() {
@@ -65,7 +65,8 @@ pub fn refuse_managers(server: &LocalPostgres) -> anyhow::Result<()> {
     )
 }
 
-/// All managers that run, and the services that would start one or PostgreSQL itself at the next boot.
+/// All managers that run, and the services that would start one or PostgreSQL itself at the next
+/// boot.
 fn obstacles(data_dir: &Path) -> Vec<Trouble> {
     let mut found = managers::running(data_dir);
     found.extend(services::enabled(Path::new("/"), data_dir));

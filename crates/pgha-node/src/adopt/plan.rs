@@ -1,4 +1,4 @@
-//! What taking a server over would do and change, for programs and for people.
+//! The adoption plan: what taking over a server would change, as JSON or text.
 
 use std::collections::BTreeMap;
 
@@ -13,27 +13,27 @@ use serde::{Serialize, Serializer};
 use super::{managers, obstacles, running};
 use crate::postgres::{LocalPostgres, find_programs};
 
-/// See [`Plan::of`]. Programs read it as JSON.
+/// The adoption plan, also printed as JSON. See [`Plan::of`].
 #[derive(Debug, Serialize)]
 pub(super) struct Plan {
     pub(super) data_directory: String,
     pub(super) major_version: u32,
-    /// As text: some readers of JSON round large numbers.
+    /// A string, because some JSON parsers round large numbers.
     pub(super) system_identifier: String,
     pub(super) timeline: u32,
     pub(super) is_primary: bool,
-    /// What has to be done before.
+    /// Obstacles to remove before adoption.
     #[serde(serialize_with = "serialize_steps")]
     pub(super) first: Vec<Trouble>,
     /// The port that PostgreSQL had.
     pub(super) port: u16,
-    /// The one that it gets, for replication.
+    /// PostgreSQL's new port, used for replication.
     pub(super) postgres_port: u16,
-    /// The one for applications, which leads to the primary.
+    /// The port for applications, which routes to the primary.
     pub(super) application_port: u16,
-    /// Settings that pgha sets otherwise.
+    /// Parameters that pgha overrides.
     pub(super) parameters: Vec<Change>,
-    /// Settings that go on as settings of the cluster.
+    /// Parameters that become cluster settings.
     pub(super) cluster_parameters: BTreeMap<String, String>,
     /// Lines of `pg_hba.conf`.
     pub(super) rules: Vec<Change>,
@@ -41,13 +41,13 @@ pub(super) struct Plan {
     pub(super) new_roles: Vec<String>,
     /// Whether PostgreSQL gets pgha's library by `LD_PRELOAD`.
     pub(super) ld_preload: bool,
-    /// What `postgres.superuser` has to be, where it is something else.
+    /// The required value of `postgres.superuser`, if the configured one is wrong.
     pub(super) superuser: Option<String>,
     /// Replication slots, which stay.
     pub(super) slots: Vec<String>,
 }
 
-/// What was, and what is then.
+/// A value before and after adoption.
 #[derive(Debug, Serialize)]
 pub(super) struct Change {
     pub(super) name: String,
@@ -56,7 +56,7 @@ pub(super) struct Change {
 }
 
 impl Plan {
-    /// Reads files only, of a server that may run.
+    /// Builds the plan. Only reads files, so the server may be running.
     pub(super) fn of(config: &Config) -> anyhow::Result<Self> {
         if config.witness {
             bail!("witness = true: a witness has no PostgreSQL to take over");
@@ -79,7 +79,8 @@ impl Plan {
             ),
         };
         let mut first = obstacles(data_dir);
-        // A manager stops its PostgreSQL, and would start it again if only that were stopped.
+        // Stopping a manager stops its PostgreSQL; stopping only PostgreSQL would make the manager
+        // restart it.
         if let Some(running) = running::foreign_server(data_dir)?
             && managers::running(data_dir).is_empty()
         {

@@ -1,4 +1,4 @@
-//! A PostgreSQL that runs on the data directory and that no sidecar started.
+//! Detects a PostgreSQL running on the data directory that no sidecar started.
 
 use std::fs;
 use std::path::Path;
@@ -9,8 +9,9 @@ use pgha_guard::tree::{self, Scope};
 
 use crate::postgres::LocalPostgres;
 
-/// Refuses to go on beside a server that somebody else started. A sidecar ends whatever an earlier sidecar left running,
-/// and without this check would kill the server of people who only name their data directory.
+/// Fails if a server that pgha did not start is running. A sidecar kills whatever an earlier
+/// sidecar left running, so without this check, merely pointing it at a data directory would kill
+/// the user's server.
 pub fn refuse_running(server: &LocalPostgres) -> anyhow::Result<()> {
     match started_by_others(server)? {
         Some(what) => bail!(what),
@@ -18,7 +19,7 @@ pub fn refuse_running(server: &LocalPostgres) -> anyhow::Result<()> {
     }
 }
 
-/// Names the server that runs on the data directory and that no sidecar started, and the way to stop it.
+/// Describes a server on the data directory that no sidecar started, and how to stop it.
 pub fn started_by_others(server: &LocalPostgres) -> anyhow::Result<Option<String>> {
     let data_dir = &server.layout.data_dir;
     let Some(running) = foreign_server(data_dir)? else {
@@ -43,16 +44,18 @@ pub(super) fn foreign_server(data_dir: &Path) -> anyhow::Result<Option<Process>>
     Ok(processes.find(|process| !is_started_by_pgha(&process.words)))
 }
 
-/// The postmaster's children have a title, such as `postgres: checkpointer`, in place of the command line.
+/// The postmaster's children have a title, such as `postgres: checkpointer`, in place of the
+/// command line.
 fn is_postmaster(process: &Process) -> bool {
     let title = process.words.first().map_or("", String::as_str);
     !title.contains(": ")
 }
 
-/// What stops the server for good: a service would be started again by systemd if PostgreSQL alone were stopped.
+/// The command that stops the server permanently. If it is a service, stopping only PostgreSQL
+/// would make systemd restart it.
 pub(super) fn stop_command(running: &Process, pg_ctl: &Path, data_dir: &Path) -> String {
     let unit = running.unit.as_deref();
-    // A server that was started by hand is in the service of the shell, or of whatever else started it.
+    // A manually started server runs in the unit of the shell, or of whatever else started it.
     let own = unit.filter(|unit| ["postgres", "pgsql"].iter().any(|name| unit.contains(name)));
     own.map_or_else(
         || {
@@ -70,23 +73,23 @@ pub(super) fn stop_command(running: &Process, pg_ctl: &Path, data_dir: &Path) ->
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Process {
     pub(super) pid: u32,
-    /// The process that started it, where that one still runs.
+    /// The parent process, if it is still running.
     pub(super) parent: u32,
-    /// Its program and arguments, as it was called.
+    /// The command line: binary and arguments.
     pub(super) words: Vec<String>,
-    /// The systemd unit that it runs in, where it runs in a service.
+    /// The systemd service that the process runs in, if any.
     pub(super) unit: Option<String>,
 }
 
 impl Process {
-    /// All that run now.
+    /// All running processes.
     pub(super) fn all() -> Vec<Self> {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         pids.filter_map(Self::of).collect()
     }
 
-    /// A variable of its environment. Only root and its own account may read that.
+    /// Reads an environment variable of the process. Only root and the process's owner can.
     pub(super) fn variable(&self, name: &str) -> Option<String> {
         let all = fs::read(format!("/proc/{}/environ", self.pid)).ok()?;
         let all = String::from_utf8_lossy(&all).into_owned();
@@ -94,7 +97,7 @@ impl Process {
         set.find_map(|(key, value)| (key == name).then(|| value.to_owned()))
     }
 
-    /// The process; nothing where it has ended, or is part of the kernel.
+    /// Reads a process from `/proc`. Returns `None` if it has exited or is a kernel thread.
     pub(super) fn of(pid: u32) -> Option<Self> {
         let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let words = line.split(|byte| *byte == 0);
@@ -112,7 +115,8 @@ impl Process {
     }
 }
 
-/// Fourth in `/proc/PID/stat`, after the number, the name in brackets and the state.
+/// The parent's pid: the fourth field of `/proc/PID/stat`, after the pid, the name in parentheses
+/// and the state.
 fn parent_of(pid: u32) -> Option<u32> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let (_, rest) = stat.rsplit_once(") ")?;

@@ -1,4 +1,4 @@
-//! Services that start a manager or PostgreSQL at the next boot, as their files show them.
+//! Detects, from their files, services that would start a manager or PostgreSQL at the next boot.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,23 +7,24 @@ use pgha_core::report::Trouble;
 
 use super::managers::{MANAGERS, disable, names_another, read};
 
-/// Where systemd finds what is enabled: links in directories named after what wants them.
+/// Parent of the `.wants` directories, which hold symlinks to enabled systemd units.
 const WANTED_IN: &str = "etc/systemd/system";
-/// Where the units themselves are, for links that lead nowhere.
+/// Directories of the unit files themselves, in case a symlink is dangling.
 const UNITS_IN: [&str; 3] = [
     "etc/systemd/system",
     "usr/lib/systemd/system",
     "lib/systemd/system",
 ];
-/// Debian's clusters, and the file that says whether one is started at boot.
+/// Debian's cluster configurations, whose `start.conf` controls starting at boot.
 const DEBIAN: &str = "etc/postgresql";
 
 /// Debian's script for repmgrd reads here whether and for which server to start it.
 const REPMGRD: &str = "etc/default/repmgrd";
-/// The scripts of the usual state of a host, by links that begin with S.
+/// Init scripts of the default runlevel. Links beginning with S are started.
 const SCRIPTS: &str = "etc/rc3.d";
 
-/// What would start another manager, or PostgreSQL on this data directory. `root` is `/`.
+/// Services that would start another manager or PostgreSQL on this data directory. `root` is `/`
+/// outside tests.
 pub(super) fn enabled(root: &Path, data_dir: &Path) -> Vec<Trouble> {
     let wanted = list(&root.join(WANTED_IN)).into_iter();
     let wanted = wanted.filter(|path| path.extension().is_some_and(|kind| kind == "wants"));
@@ -43,7 +44,7 @@ fn service(root: &Path, link: &Path, data_dir: &Path) -> Option<Trouble> {
     let is_manager = MANAGERS
         .iter()
         .any(|(_, service)| name.starts_with(service));
-    // An instance has the file of its template.
+    // A unit instance uses its template's file.
     let template = name.split_once('@').map(|(of, _)| format!("{of}@.service"));
     let files = [Some(unit.to_owned()), template].into_iter().flatten();
     let files = files.flat_map(|file| UNITS_IN.map(|directory| root.join(directory).join(&file)));
@@ -76,7 +77,7 @@ fn service(root: &Path, link: &Path, data_dir: &Path) -> Option<Trouble> {
     })
 }
 
-/// The Debian cluster of this data directory, where it is started at boot.
+/// The Debian cluster for this data directory, if it is started at boot.
 fn debian(root: &Path, data_dir: &Path) -> Option<Trouble> {
     let clusters = list(&root.join(DEBIAN)).into_iter();
     let mut clusters = clusters.flat_map(|version| list(&version));
@@ -93,7 +94,7 @@ fn debian(root: &Path, data_dir: &Path) -> Option<Trouble> {
     })
 }
 
-/// repmgrd has no unit of its own on Debian, but a script.
+/// Checks for repmgrd, which has an init script instead of a unit on Debian.
 fn repmgrd(root: &Path, data_dir: &Path) -> Option<Trouble> {
     let text = read(root.join(REPMGRD))?;
     let value = |key: &str| {

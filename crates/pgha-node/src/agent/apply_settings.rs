@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::formation::join;
 use crate::postgres::{CLIENTS_FIRST, idle_lines, opened_here};
 
-/// Pause before the next try after PostgreSQL or the disk has refused something.
+/// Delay before retrying after a PostgreSQL or disk error.
 const AGAIN: Duration = Duration::from_secs(1);
 
 impl Agent {
@@ -72,8 +72,9 @@ impl Agent {
         }
     }
 
-    /// A reload makes every process of PostgreSQL read its files, so PostgreSQL learns of its opening after the held clients'
-    /// logins. It learns of the end at once: only a late end could make it give a wrong answer.
+    /// Passes the opened timeline to PostgreSQL. A reload makes every backend reread its files, so
+    /// opening is applied only after the held clients have logged in. Closing is applied at once,
+    /// as only a delay there could make PostgreSQL give a wrong answer.
     fn apply_opening(&mut self, state: &ClusterState) {
         let opened = opened_here(state, self.own_name());
         if self.seen.opened != opened {
@@ -92,7 +93,8 @@ impl Agent {
         }
     }
 
-    /// Forgets the values of the cluster that were changed since. Those of this member's own stay as they are.
+    /// Stops leaving out cluster parameters whose value has changed. This member's own parameters
+    /// are unaffected.
     fn forget_left_out(&mut self, state: &ClusterState) {
         let name = self.me.name.clone();
         let stands = |parameter: &String, left_out: &LeftOut| {
@@ -105,7 +107,8 @@ impl Agent {
             .retain(|name, one| own.contains_key(name) || stands(name, one));
     }
 
-    /// An operator may have brought the file or the memory that PostgreSQL lacked.
+    /// Retries the left-out parameters: an operator may have provided the file or memory that
+    /// PostgreSQL lacked.
     pub(super) fn try_left_out(&self) {
         let Some(worker) = self.worker.clone().filter(|_| !self.left_out.is_empty()) else {
             return;
@@ -127,7 +130,7 @@ impl Agent {
         };
         let (context, events, state) = (Arc::clone(&self.context), self.events(), state.clone());
         let (reloading, runtime) = (Arc::clone(&self.reloading), Handle::current());
-        // Not in the loop: the lease is not renewed while that waits for a slow disk.
+        // Write outside the loop: the lease is not renewed while the loop waits for a slow disk.
         worker.write_in_turn(move |server| {
             let troubles = &context.node.troubles;
             troubles.note("rules for logins", idle_lines(&state));
@@ -175,7 +178,8 @@ impl Agent {
                     let _ = events.send(Event::Reloaded(pending));
                 }
                 Err(error) => {
-                    // Each start has such a moment, and the member's state shows a start that lasts.
+                    // This happens briefly at every start, and a slow start shows in the member's
+                    // state.
                     if let Some(SessionError::Refused(_) | SessionError::Starting(_)) =
                         error.downcast_ref()
                     {
@@ -191,8 +195,9 @@ impl Agent {
     }
 }
 
-/// Release 0.2.0 took `samehost` and `samenet` for every client of the ports, and 0.3.0 as PostgreSQL does. Either meaning
-/// can admit clients that the other rejects, so warn unless the configuration states which one it was written for.
+/// In release 0.2.0, `samehost` and `samenet` matched every proxied client; 0.3.0 treats them as
+/// PostgreSQL does. Either meaning can admit clients that the other rejects, so warn unless the
+/// configuration states which one it was written for.
 fn warn_of_samehost(context: &Context, state: &ClusterState) {
     const NAME: &str = "samehost rules";
     let config = &context.node.config;

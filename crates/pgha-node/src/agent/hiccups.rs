@@ -1,4 +1,4 @@
-//! Records the times in which the primary was out of contact with a quorum.
+//! Records hiccups: periods in which the primary was out of contact with a quorum.
 
 use pgha_core::decide::LeaseView;
 use pgha_core::lease::LeaseTiming;
@@ -8,7 +8,7 @@ use pgha_guard::clock;
 use super::Agent;
 use crate::context::wall_clock;
 
-/// Every report carries them.
+/// How many hiccups to keep. Every report includes them.
 const KEPT: usize = 16;
 
 #[derive(Default)]

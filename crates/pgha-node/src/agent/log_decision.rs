@@ -39,8 +39,8 @@ impl Agent {
     }
 }
 
-/// An operator who reads only warnings has to find what went wrong on this member, and that the cluster is without a
-/// primary. The steps of the members in an ordinary failover are not among them.
+/// The log level of a decision. Warnings alone must show this member's problems and a cluster
+/// without a primary, but not the members' steps in an ordinary failover.
 fn level(why: &Why) -> Level {
     let of_member = why.reason.map(Reason::severity);
     let of_cluster = why.cluster.as_ref().map(|(reason, _)| reason.severity());

@@ -1,5 +1,5 @@
-//! The one loop: gather, decide, execute in order, sleep until the decision's wake time or an
-//! event. Nothing beside [`pgha_core::decide::decide`] decides.
+//! The agent's main loop: gather, decide, execute the actions in sequence, then sleep until the
+//! decision's wake time or an event. All decisions are made by [`pgha_core::decide::decide`].
 
 mod apply_settings;
 mod events;
@@ -38,10 +38,10 @@ use crate::postgres::{CatchUp, DiskMonitor, Ended, Prober, SourceWatch, Worker};
 use execute::{Order, RunningJob, Secrets};
 use routes::Shares;
 
-/// How long the end of the process waits for releases that are still being sent.
+/// How long shutdown waits for releases that are still being sent.
 const RELEASE_MAX: Duration = Duration::from_secs(2);
 
-/// The agent.
+/// Runs a member's decision loop and executes its actions.
 pub struct Agent {
     context: Arc<Context>,
     joined: Arc<Joined>,
@@ -59,7 +59,7 @@ pub struct Agent {
     hiccups: hiccups::Hiccups,
     seen: Handled,
     guard: Option<Arc<GuardHandle>>,
-    /// Number of the present guard: an event with another number comes from an earlier guard.
+    /// Number of the current guard. Events with another number come from an earlier guard.
     guard_number: u64,
     /// When to check the guard again.
     guard_look: Mono,
@@ -67,10 +67,11 @@ pub struct Agent {
     /// None on a witness.
     disks: Option<DiskMonitor>,
     job: Option<RunningJob>,
-    /// Cancelled when the newest order to follow an upstream is superseded. The task that carries the order out
-    /// checks it first.
+    /// Cancelled when the latest action to follow an upstream is superseded. The task that executes
+    /// the action checks it first.
     following: CancellationToken,
-    /// Cancelled when another PostgreSQL starts: it has a list of standbys of its own.
+    /// Cancelled when PostgreSQL starts again, because each run has its own list of synchronous
+    /// standbys.
     synchronizing: CancellationToken,
     secrets: Secrets,
     busy: Busy,
@@ -81,34 +82,36 @@ pub struct Agent {
     unrecorded_stop: Option<Epoch>,
     /// Whether `pgha-ctl stop` was in force at the last decision.
     was_stopped: bool,
-    /// Each task that lets PostgreSQL read its files again holds one of these.
+    /// Each task that reloads PostgreSQL's configuration holds a clone, so the reference count
+    /// shows pending reloads.
     reloading: Arc<()>,
-    /// Parameters that PostgreSQL on this node does not start with, and runs without, by name.
+    /// Parameters that are left out because PostgreSQL does not start with them on this node, by
+    /// name.
     left_out: BTreeMap<String, LeftOut>,
     /// What `ALTER SYSTEM` has set here.
     altered: BTreeMap<String, u64>,
     /// The message with which PostgreSQL last refused to answer the prober.
     refusal: Option<String>,
-    /// Whether the note on disk that the data was rewound has to be removed.
+    /// Whether the on-disk rewind marker still has to be removed.
     noted_rewind: Arc<AtomicBool>,
     releases: Vec<JoinHandle<bool>>,
-    /// Why this process has to end although no request asked it to.
+    /// An error that forces this process to exit.
     broken: Option<anyhow::Error>,
-    /// The primary that ended last, until its data is replaced.
+    /// The last run as primary, kept until its data is replaced.
     ended: Option<Ended>,
     /// This process has run PostgreSQL in the data directory.
     ran: bool,
-    /// How far the primary's WAL went before.
+    /// Recent WAL end positions of the primary.
     past: Past,
     shares: Shares,
     readers: Readers,
     /// When to inspect unusable data again.
     data_look: Mono,
-    /// How many orders of maintenance were taken.
+    /// The number of maintenance operations accepted.
     orders: u64,
-    /// Asks what the cluster follows.
+    /// Polls the source that a standby cluster follows.
     source: Option<SourceWatch>,
-    /// How new data comes from elsewhere than from this primary.
+    /// Provides new data from somewhere other than the given primary.
     spares: Option<Spares>,
     catch_up: Option<CatchUp>,
 }
@@ -122,22 +125,24 @@ struct Handled {
     applied: u64,
     members: u64,
     parameters: u64,
-    /// The timeline on which this member has opened, and whether the reload for that is still to be ordered.
+    /// The timeline on which this member has opened, and whether the resulting reload is still to
+    /// be requested.
     opened: Option<TimelineId>,
     owes_opening: bool,
     why: Option<Why>,
-    /// Why the slots that the users declared are not as they should be.
+    /// The last error from reconciling user-declared slots.
     declared: Option<SlotError>,
     /// Why copies of logical slots could not be compared with the primary's.
     copies: Option<String>,
 }
 
-/// Orders that are still being carried out, so that a repeated one has no effect.
+/// Actions in progress, tracked so that repeating one has no effect.
 #[derive(Default)]
 struct Busy {
     proposing: bool,
     orders: BTreeSet<Order>,
-    /// The epoch for which the replication role is being made, and whether a first try has ended.
+    /// The epoch for which the replication role is being created, and whether the first attempt has
+    /// finished.
     roles: Option<(Epoch, bool)>,
     assuming: Option<Epoch>,
     guard: bool,
@@ -146,12 +151,13 @@ struct Busy {
     stuck: bool,
     adopting: Option<Epoch>,
     released: Epoch,
-    /// How many commits had no standby before the gate was opened.
+    /// The count of commits that no standby confirmed, as of when the gate opened.
     unconfirmed: u64,
 }
 
 impl Agent {
-    /// From now on new data, and WAL that no member has any more, come by these ways where they can.
+    /// Sets the preferred sources for new data, and for WAL that no member has any more, to take
+    /// load off the primary.
     pub fn spares_the_primary(
         &mut self,
         copies: impl Fn(&MemberName) -> Option<RestoredCopy> + Send + 'static,
@@ -161,8 +167,8 @@ impl Agent {
         self.catch_up = Some(catch_up);
     }
 
-    /// Creates an agent for a node on which no process of PostgreSQL is left. [`Self::go_on_with`] then adds a
-    /// standby that runs on.
+    /// Creates an agent for a node with no PostgreSQL processes. Use [`Self::go_on_with`] to add a
+    /// standby that is still running.
     pub fn new(
         context: Arc<Context>,
         joined: Arc<Joined>,
@@ -244,12 +250,12 @@ impl Agent {
         }
     }
 
-    /// The channel that brings events to the agent.
+    /// A sender for the agent's event channel.
     pub fn events(&self) -> mpsc::UnboundedSender<Event> {
         self.events.0.clone()
     }
 
-    /// Lets something go on beside the loop, which hears what comes of it.
+    /// Runs `work` in the background and delivers its result to the loop as an event.
     fn beside(&self, work: impl Future<Output = Event> + Send + 'static) {
         let events = self.events();
         tokio::spawn(async move {
@@ -257,7 +263,7 @@ impl Agent {
         });
     }
 
-    /// Runs until the process may end, or has to.
+    /// Runs until shutdown completes or a fatal error occurs.
     pub async fn run(mut self) -> anyhow::Result<()> {
         self.inspect();
         loop {
@@ -295,8 +301,8 @@ impl Agent {
     }
 
     fn decide(&mut self) -> Decision {
-        // Read the role before the state: then the state has at least the entries that the role counts as
-        // applied.
+        // Read the role before the state: then the state has at least the entries that the role
+        // counts as applied.
         let role = self.role.borrow_and_update().clone();
         let state = self.state.borrow_and_update().clone();
         self.observe(&state);
@@ -323,7 +329,8 @@ impl Agent {
         decision
     }
 
-    /// Adds the path of data that an operator has to look at: `pgha_core` does not know it.
+    /// Adds the data directory's path, which `pgha_core` does not know, if an operator has to
+    /// inspect the data.
     fn name_directory(&self, why: &mut Why) {
         use pgha_core::Reason::{DataForeign, DataUnreadable, MajorVersionDiffers};
         let (Some(worker), Some(DataForeign | DataUnreadable | MajorVersionDiffers)) =

@@ -18,10 +18,10 @@ use super::{Agent, Event};
 use crate::context::wall_clock;
 use crate::postgres::SourceWatch;
 
-/// How long the guard may take from the order to start PostgreSQL to its report of the start.
+/// How long the guard may take to report a start after receiving the command.
 const STARTED_MAX: Duration = Duration::from_secs(10);
-/// How long the guard may take from the order to kill PostgreSQL to its report that no process is left, or that
-/// some outlive SIGKILL.
+/// How long the guard may take after a kill command to report that no process is left, or that some
+/// survive SIGKILL.
 const KILLED_MAX: Duration = Duration::from_secs(5);
 
 impl Agent {
@@ -69,25 +69,25 @@ impl Agent {
         self.local.latency = latency(reports.map(|report| &report.facts));
     }
 
-    /// How many commits the ports have seen whose wait for standbys was cancelled.
+    /// The number of commits seen by the proxy whose wait for standbys was cancelled.
     pub(super) fn unconfirmed(&self) -> u64 {
         self.context.stats.unconfirmed_total.load(Ordering::Relaxed)
     }
 
-    /// Kills a guard that stands still, and PostgreSQL with it: such a guard could not kill PostgreSQL at the
-    /// deadline.
+    /// Kills a stalled guard together with PostgreSQL, because such a guard could not fence
+    /// PostgreSQL at the deadline.
     pub(super) fn look_at_guard(&mut self) {
         self.guard_look = Mono::NEVER;
         self.look_at_start();
         self.look_at_kill();
-        // Check the guard also while it is to assume a promoted tree: without its answer the epoch could not
-        // open.
+        // Also check the guard while it is assuming a promoted tree: the epoch cannot open without
+        // its answer.
         let under_deadline =
             matches!(self.local.tree, Tree::Primary { .. }) || self.busy.assuming.is_some();
         let guard = self.guard.as_ref().filter(|_| under_deadline);
         match guard.map(|guard| guard.health(clock::now())) {
             None | Some(Health::Alive) => {}
-            // Without a deadline nothing is lost by a guard that gets no processor on a busy host.
+            // Without a deadline, a guard starved of CPU on a busy host is harmless.
             Some(Health::Stalled { .. }) if self.joined.grants.has_no_end() => {}
             Some(Health::Doubtful { look_at }) => self.guard_look = self.guard_look.min(look_at),
             Some(Health::Stalled { silent }) => {
@@ -103,8 +103,8 @@ impl Agent {
         }
     }
 
-    /// Kills a guard that does not report a start in time: it may start PostgreSQL later, and an order to stop
-    /// would not prevent that.
+    /// Kills a guard that does not report a start in time. It might start PostgreSQL later, which a
+    /// stop command would not prevent.
     fn look_at_start(&mut self) {
         if let Tree::Standby { since, .. } | Tree::Primary { since, .. } = self.local.tree
             && self.local.starting
@@ -116,8 +116,8 @@ impl Agent {
         }
     }
 
-    /// Kills a guard that does not carry out an order to kill PostgreSQL. The guard of a standby has no
-    /// deadline, so only this shows that it stands still.
+    /// Kills a guard that does not execute a kill command in time. A standby's guard has no
+    /// deadline, so this is the only sign that it has stalled.
     fn look_at_kill(&mut self) {
         if let Some((StopMode::Kill, since)) = self.local.stopping
             && !self.busy.stuck

@@ -29,7 +29,7 @@ impl Agent {
         ))
     }
 
-    /// Whether something is on its way that `pgha-ctl wait` waits for.
+    /// Whether work that `pgha-ctl wait` waits for is in progress.
     fn is_busy(&self, decision: &Decision) -> bool {
         let proposes = |action: &Action| matches!(action, Action::Propose(_));
         let proposes = self.busy.proposing || decision.actions.iter().any(proposes);
@@ -39,7 +39,7 @@ impl Agent {
         proposes || reloads || (self.local.maintenance.is_some() && !is_stopped)
     }
 
-    /// Keeps what the next report is to say. Nobody has to wake for it before.
+    /// Stores data for the next report without waking subscribers.
     pub(super) fn keep(&self, keep: impl FnOnce(&mut Published)) {
         self.publish.send_if_modified(|published| {
             keep(Arc::make_mut(published));
@@ -73,7 +73,8 @@ impl Agent {
             applied_index: view.applied_index(),
             store_sequence: self.joined.raft.store_sequence(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            // As of the reload. The next answer of PostgreSQL would bring the names later than their values.
+            // Use the names from the reload. The next probe would deliver them later than their
+            // values.
             restart_pending: pending.keys().cloned().collect(),
             restart_values: pending,
             secrets: self.context.node.access.marks(),

@@ -1,4 +1,5 @@
-//! The routes of the ports: the primary for writes, and the replicas for reads, each with its share of the new readers.
+//! Proxy routing: writes go to the primary, and new read connections are load-balanced across the
+//! replicas by weight.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,13 +19,13 @@ use super::Agent;
 use crate::findings::PAUSED;
 use crate::lag::{end_of_primary, lag_of};
 
-/// A replica that this member has not heard for so long gets no new readers from it.
+/// A replica whose last report is older than this gets no new readers from this member.
 const HEARD_MAX: Duration = Duration::from_secs(2);
-/// The share of a replica that has served for a while and is up to date.
+/// The weight of a replica that has warmed up and is up to date.
 const FULL: u32 = 12;
-/// A replica that has just come back reads from its disk what the others have in memory.
+/// A replica that has just returned has a cold cache, so its weight ramps up over this period.
 const WARMS_UP: Duration = Duration::from_secs(60);
-/// The share grows in so many steps: each makes new routes.
+/// The weight grows in this many steps. Each step publishes new routes.
 const STEPS: u32 = 6;
 
 impl Agent {
@@ -71,7 +72,7 @@ impl Agent {
         });
     }
 
-    /// How PostgreSQL and other members are told of clients.
+    /// How client addresses are passed to PostgreSQL and to other members.
     fn origins(&self, state: &ClusterState) -> Origins {
         if !state.settings.client_addresses {
             return Origins::default();
@@ -86,12 +87,12 @@ impl Agent {
         }
     }
 
-    /// Whether PostgreSQL here would judge clients by the rules for their addresses.
+    /// Whether the local PostgreSQL would apply the `pg_hba.conf` rules for each client's address.
     fn knows_clients(&self, state: &ClusterState) -> bool {
         !state.settings.client_addresses || self.origins(state).stand_ins.is_some()
     }
 
-    /// Tells the health checks for how long this replica may be read.
+    /// Sets the time until which health checks report this replica as readable.
     pub(super) fn welcome_readers(&mut self, own: Option<&MemberReport>, arrives: Arrives) {
         let reading = own.and_then(|own| own.reading).unwrap_or_default();
         let readers = &mut self.readers;
@@ -129,7 +130,8 @@ impl Agent {
         let member = view.state.members.get(&record.node);
         match member {
             Some(member) if record.node != *self.own_name() && (record.opened || says_open) => {
-                // After this time the primary is lost with all that was sent to it, or only this member is cut off.
+                // After this time, either the primary is lost with everything sent to it, or only
+                // this member is partitioned.
                 let silence_max = view.state.settings.lease().suspension_max();
                 Route::Remote {
                     member: record.node.clone(),
@@ -143,8 +145,8 @@ impl Agent {
         }
     }
 
-    /// The replicas that may serve new reads, each with its share of them, and the other members with data that are not
-    /// known to be primary.
+    /// Returns the replicas that may serve new reads, with their weights, and the remaining data
+    /// members that are not known to be primary.
     fn replicas(
         &mut self,
         view: &StateView,
@@ -217,7 +219,7 @@ impl Agent {
         (fit, unfit)
     }
 
-    /// Remembers how far the primary has come, if the age of replicas matters.
+    /// Records the primary's WAL position, if reads are limited by replica age.
     fn note_end(
         &mut self,
         view: &StateView,
@@ -238,14 +240,14 @@ impl Agent {
         }
     }
 
-    /// The address at which the ports connect to the local PostgreSQL.
+    /// The address at which the proxy connects to the local PostgreSQL.
     fn dial(&self) -> SocketAddr {
         reachable(self.context.node.config.postgres.listen)
     }
 }
 
-/// The route to a member that reports an open gate for an epoch whose primary is not in the state yet. The state stands
-/// still while the disk of the Raft store hangs.
+/// The route to a member that reports an open gate for an epoch whose primary is not in the state
+/// yet. The state does not advance while the Raft store's disk hangs.
 fn primary_ahead(
     state: &ClusterState,
     peers: &BTreeMap<MemberName, Heard>,
@@ -264,7 +266,7 @@ fn primary_ahead(
     Some((epoch, route))
 }
 
-/// Whether `read.mode` lets the read-only port lead to this replica.
+/// Whether `read.mode` lets the read-only port route to this replica.
 fn reads_from(state: &ClusterState, name: &MemberName) -> bool {
     match state.settings.read_mode {
         ReadMode::Any => true,
@@ -285,8 +287,8 @@ fn readable(report: &MemberReport) -> bool {
     )
 }
 
-/// Decides by the state, as release 0.1.0 reports no `reading`. A replica is readable while it is attached, or
-/// if only the lack of a quorum keeps it from following.
+/// Fallback for release 0.1.0, which reports no `reading`. A replica is readable while it is
+/// streaming, or if only the lack of a quorum keeps it from following.
 fn readable_by_state(report: &MemberReport) -> bool {
     let is_attached = report.state == MemberState::Streaming;
     let lacks_quorum =
@@ -294,12 +296,12 @@ fn readable_by_state(report: &MemberReport) -> bool {
     report.role == Role::Replica && (is_attached || lacks_quorum)
 }
 
-/// Since when each replica may be read.
+/// Load-balancing weights, derived from when each replica became readable.
 #[derive(Debug, Default)]
 pub(super) struct Shares(BTreeMap<MemberName, Mono>);
 
 impl Shares {
-    /// The share of a replica that may be read now. It shrinks with the replica's part of the lag that is allowed.
+    /// The weight of a readable replica. It falls as the lag approaches `lag_max`.
     pub(super) fn of(&mut self, name: &MemberName, lag: u64, lag_max: u64, now: Mono) -> u32 {
         let since = *self.0.entry(name.clone()).or_insert(now);
         let served = now.since(since).min(WARMS_UP);
@@ -314,7 +316,7 @@ impl Shares {
         (FULL * steps / STEPS / behind).max(1)
     }
 
-    /// All others begin anew when they come back.
+    /// Forgets replicas not in `readable`, so that they warm up again when they return.
     pub(super) fn keep(&mut self, readable: &[ReadOnlyTarget]) {
         let is_there = |name: &MemberName| readable.iter().any(|target| target.member == *name);
         self.0.retain(|name, _| is_there(name));

@@ -1,4 +1,4 @@
-//! What the agent hears, and what it publishes.
+//! The events that the agent receives, and the state that it publishes.
 
 use std::collections::BTreeMap;
 
@@ -21,41 +21,41 @@ use crate::postgres::{Found, ProbeReport, StartJudged};
 pub enum Event {
     /// From the guard with this number.
     Guard(u64, pgha_guard::Event),
-    /// The outcome of the sidecar's try to kill what a dead guard left.
+    /// The outcome of the sidecar's attempt to kill a dead guard's processes.
     Emptied(Result<(), String>),
     /// From the prober.
     Probe(ProbeReport),
-    /// A job ended.
+    /// A job finished.
     Job(JobKind, anyhow::Result<JobDone>),
-    /// Progress of the running job, in words.
+    /// A progress message from the running job.
     Progress(String),
     /// The data directory was inspected.
     Inspected(Found),
     /// A start failed before the guard with this number had started PostgreSQL.
     StartFailed(u64, String),
-    /// Why PostgreSQL does not start, judged after so many failures in a row.
+    /// Why PostgreSQL does not start, diagnosed after this many consecutive failures.
     StartJudged(u32, StartJudged),
-    /// PostgreSQL would start with the parameters that were left out.
+    /// PostgreSQL would now start with the left-out parameters.
     StartsWithAll,
     /// The WAL receiver could not be pointed to this upstream.
     FollowFailed(Upstream, String),
-    /// PostgreSQL has read which standbys to wait for.
+    /// PostgreSQL has loaded the list of synchronous standbys.
     Synchronized(StandbysApplied),
     /// Standbys were asked to connect again.
     Reconnected,
-    /// The outcome of making and dropping replication slots.
+    /// The outcome of creating and dropping replication slots.
     Slots(Result<(), String>),
-    /// Logical slots of the users were made.
+    /// User-declared logical slots were created.
     SlotsMade(Vec<SlotMade>),
-    /// Why the slots that the users declared are not as they should be, if they are not.
+    /// User-declared slots were reconciled; contains the error, if any.
     Declared(Option<SlotError>),
-    /// Copies of logical slots were compared with those of this primary, or why they could not be.
+    /// The outcome of comparing local logical slot copies with this primary's slots.
     Compared(Upstream, Result<Compared, String>),
-    /// The replication role was made for this epoch, or could not be yet.
+    /// An attempt to create the replication role for this epoch has finished, successfully or not.
     RolesTried(Epoch),
-    /// A proposal has ended, with or without an outcome.
+    /// A proposal has finished, with or without an outcome.
     Proposed,
-    /// The try to store this epoch on disk has ended. If it failed, the next decision orders another one.
+    /// An attempt to persist this epoch has finished. If it failed, the next decision retries.
     Adopted(Epoch),
     /// Parameters were reloaded; these wait for a restart.
     Reloaded(BTreeMap<String, WaitingValue>),
@@ -63,35 +63,36 @@ pub enum Event {
     ApplyParameters,
     /// The access rules could not be written: write them again.
     WriteAccess,
-    /// `ALTER SYSTEM` has set these on this member; hashes of the values.
+    /// Parameters set by `ALTER SYSTEM` on this member, with hashes of their values.
     Altered(BTreeMap<String, u64>),
-    /// A second request to end the sidecar.
+    /// A second request to shut down the sidecar.
     Hurry,
-    /// An operator ordered maintenance of this member's PostgreSQL.
+    /// An operator requested maintenance of this member's PostgreSQL.
     Maintain(Maintenance),
-    /// An operator wants configuration and access rules read again.
+    /// An operator requested a reload of the configuration and access rules.
     Reload,
-    /// What the pooler of one port does.
+    /// The status of one port's pooler.
     Pool(PoolReport),
-    /// The pooler of the read-only port, or of the other one, does not run.
+    /// The pooler of the read-only or read-write port is not running.
     PoolEnded { read_only: bool },
-    /// What is known of the backups has changed.
+    /// The backup status has changed.
     Backup(Box<BackupReport>),
-    /// What people read of this member has changed.
+    /// The facts that operators see about this member have changed.
     Facts(Facts),
-    /// The room that PostgreSQL has, and how many bytes of WAL its disk can keep for a member that is away.
+    /// PostgreSQL's free space, and how many bytes of WAL its disk can retain for an absent member.
     Room(Room, Option<u64>),
-    /// What is known of the pages. Sorting is left out: the agent reads that itself.
+    /// The integrity of the data pages. Excludes collations, which the agent checks itself.
     Pages(Flaws),
     /// The running PostgreSQL was compared with its files.
     Binaries(Binaries),
     /// This member's profile has this hash now.
     Profile(u64),
-    /// What the twin does.
+    /// The status of the shadow instance.
     Twin(Option<TwinReport>),
-    /// The last orders for this member's PostgreSQL.
+    /// The latest operations on this member's PostgreSQL.
     OwnOrders(Vec<OwnOrder>),
-    /// The source that the cluster follows since the order with this Raft index answered, or did not.
+    /// A reply or error from the standby cluster's source, identified by the Raft index of the
+    /// operation that set it.
     Source(u64, Result<SourceSeen, String>),
 }
 
@@ -106,16 +107,16 @@ pub struct Binaries {
     pub is_replaced: bool,
 }
 
-/// Which standbys PostgreSQL has read that commits wait for.
+/// The synchronous standbys that PostgreSQL has loaded.
 #[derive(Debug)]
 pub struct StandbysApplied {
     /// The standbys.
     pub set: SyncSet<MemberName>,
-    /// Its backends certainly wait.
+    /// Whether all backends are guaranteed to wait for standbys.
     pub barrier: bool,
-    /// The PostgreSQL that read it: the next one is started with a list of its own.
+    /// The PostgreSQL run that loaded the list. The next run starts with its own.
     pub tree: Tree,
-    /// When its postmaster had read that, or why it did not.
+    /// When the postmaster loaded the list, or the error.
     pub at: Result<i64, String>,
 }
 
@@ -124,20 +125,20 @@ pub struct StandbysApplied {
 pub struct Published {
     /// The report; absent before the cluster knows this member.
     pub report: Option<MemberReport>,
-    /// Role, state and reasons, in words.
+    /// Role, state and reasons, for display.
     pub why: Why,
-    /// What the data holds, read after the WAL receiver had ended; absent if no job had to read it.
+    /// The data's position, read after the WAL receiver stopped. Absent if no job had to read it.
     pub position: Option<Position>,
     /// Counts changes of the report.
     pub sequence: u64,
-    /// Whether the agent has stopped everything and the process may end.
+    /// Whether the agent has stopped everything and the process may exit.
     pub done: bool,
-    /// How many orders of maintenance this member took, and the unfinished one.
+    /// The number of maintenance operations accepted, and the unfinished one.
     pub orders: u64,
     pub maintenance: Option<Maintenance>,
-    /// Why the last one was given up.
+    /// Why the last operation was abandoned.
     pub gave_up: Option<String>,
-    /// What the next report says for people.
+    /// Facts for operators, to be included in the next report.
     pub facts: Facts,
     pub own_orders: Vec<OwnOrder>,
 }

@@ -11,8 +11,8 @@ use super::Joined;
 const NOISE_US: u64 = 5000;
 
 impl Joined {
-    /// Adds the present measurements to `facts`. A value stays as last reported unless it has changed clearly, because each new
-    /// report wakes every member.
+    /// Adds the present measurements to `facts`. A value stays as last reported unless it has
+    /// changed clearly, because each new report wakes every member.
     pub fn measured(&self, facts: Facts) -> Facts {
         let published = self.published.borrow().clone();
         let before = published.report.as_ref().map(|report| &report.facts);

@@ -1,4 +1,4 @@
-//! What every service may see of this member.
+//! The member state shared by all services.
 
 mod agent;
 mod measured;
@@ -29,31 +29,32 @@ pub use agent::{Binaries, Event, Published, StandbysApplied};
 
 pub use node::Node;
 
-/// Limit for a proposal, and for the proof that a quorum is there.
+/// Timeout for a Raft proposal, and for confirming a quorum.
 pub const PROPOSE_MAX: Duration = Duration::from_secs(5);
 
-/// Timeout for a connection to a member, without its round trips.
+/// Timeout for connecting to a member, excluding round trips.
 const CONNECT_MAX: Duration = Duration::from_millis(500);
 
-/// The wall clock, for people to read. No decision depends on it.
+/// The wall-clock time, for display only. No decision depends on it.
 pub fn wall_clock() -> String {
     jiff::Timestamp::now()
         .strftime("%Y-%m-%dT%H:%M:%S%.3fZ")
         .to_string()
 }
 
-/// The state that the agent, the ports and the API share. Built once, when the ports are bound. Features get only [`Node`], and
-/// the few other fields that they need.
+/// The state that the agent, the ports and the API share. Built once, when the ports are bound.
+/// Features get only [`Node`], and the few other fields that they need.
 pub struct Context {
     pub node: Arc<Node>,
-    /// When this process began. Promises of an earlier process may last for a while from then on.
+    /// When this process started. Grants of an earlier process may remain valid for a while after
+    /// that.
     pub started: Mono,
     pub formation: Formation,
     pub gate: Arc<Gate>,
     pub admission: Arc<ReadOnlyAdmission>,
-    /// Where the ports send their clients.
+    /// Where the proxy routes its clients.
     pub routes: watch::Sender<Arc<Routes>>,
-    /// What the ports count.
+    /// The proxy's counters.
     pub stats: Arc<Stats>,
     /// Shows whether the agent still runs.
     pub holder: Arc<HolderShared>,
@@ -72,16 +73,16 @@ pub struct Joined {
     pub published: watch::Receiver<Arc<Published>>,
 }
 
-/// Another member that takes requests which this one passes on.
+/// A connection for forwarding requests to another member.
 pub struct OtherMember {
     pub channel: Channel,
-    /// Goes with each request, as `passed_on_by`. The address may be that of a member of another cluster by now, which must not
-    /// carry it out.
+    /// Sent with each request as `passed_on_by`. The address may now belong to a member of another
+    /// cluster, which must not execute the request.
     pub identity: v1::Identity,
 }
 
 impl Joined {
-    /// Listens to no other member yet.
+    /// Creates the joined state without subscribing to any peer yet.
     pub fn new(
         context: &Context,
         raft: Arc<RaftNode>,
@@ -104,13 +105,13 @@ impl Joined {
         }
     }
 
-    /// What is known of the members now.
+    /// The latest report of each member.
     pub fn latest(&self) -> LatestReports {
         let own = self.published.borrow().report.clone();
         LatestReports::new(own, &self.peers)
     }
 
-    /// The last rehearsal of the failover.
+    /// The last failover drill.
     pub fn rehearsal(&self) -> Option<Rehearsal> {
         let last = self.raft.state().borrow().state.rehearsal.clone()?;
         let sidecar = self.latest().report(&last.primary).map(|it| it.nonce);
@@ -123,7 +124,7 @@ impl Joined {
         net::connect(address, within).await.ok()
     }
 
-    /// Connects to another member, to pass something on.
+    /// Connects to another member to forward a request.
     pub async fn reach(&self, name: &MemberName) -> Result<OtherMember, Status> {
         let state = self.raft.state().borrow().state.clone();
         let member = state.members.get(name);
@@ -142,7 +143,7 @@ impl Joined {
         })
     }
 
-    /// The voters that this member does not hear.
+    /// The voters from which this member has no current report.
     pub fn silent_voters(&self, role: &RoleView) -> Vec<String> {
         let latest = self.latest();
         let voters = role.voters.iter().filter_map(|id| role.members.get(id));

@@ -1,4 +1,5 @@
-//! The part of a member that every feature needs: its configuration, its PostgreSQL, its view of the cluster and its findings.
+//! The part of a member that every feature needs: its configuration, its PostgreSQL, its view of
+//! the cluster and its findings.
 
 use std::sync::{Arc, OnceLock};
 
@@ -27,7 +28,7 @@ pub struct Node {
     pub server: Option<Arc<LocalPostgres>>,
     /// Wakes the agent.
     pub wake: Wake,
-    /// What does not work here and needs people.
+    /// Local problems that need an operator.
     pub troubles: Troubles,
     joined: OnceLock<Arc<Joined>>,
     agent: OnceLock<mpsc::UnboundedSender<Event>>,
@@ -54,27 +55,28 @@ impl Node {
         }
     }
 
-    /// `None` until this member belongs to a cluster and its agent is there.
+    /// `None` until this member belongs to a cluster and its agent exists.
     pub fn joined(&self) -> Option<&Joined> {
         self.joined.get().map(Arc::as_ref)
     }
 
-    /// Brings orders to the agent, once it is there.
+    /// The sender for the agent's events, once the agent exists.
     pub fn agent(&self) -> Option<&mpsc::UnboundedSender<Event>> {
         self.agent.get()
     }
 
-    /// From now on the agent takes orders.
+    /// Registers the agent's event channel, so that it can receive operations.
     pub fn obeys(&self, agent: mpsc::UnboundedSender<Event>) {
         let _ = self.agent.set(agent);
     }
 
-    /// From now on this member belongs to a cluster.
+    /// Records that this member now belongs to a cluster.
     pub fn join(&self, joined: Arc<Joined>) {
         let _ = self.joined.set(joined);
     }
 
-    /// Goes on with these secrets, and reports that: `pgha-ctl secret status` would show the old ones for a while.
+    /// Switches to these secrets and triggers a report, so that `pgha-ctl secret status` shows them
+    /// immediately.
     pub fn use_secrets(&self, secrets: &Secrets) -> Result<(), String> {
         self.access.use_secrets(secrets)?;
         self.wake.wake();

@@ -1,4 +1,5 @@
-//! Binds this member, and the others, to a cluster. The binding is on disk before another member hears of it.
+//! Binds this member and its peers to a cluster. The binding is on disk before any other member
+//! learns of it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,9 +23,10 @@ use crate::peers::{Doors, Replies};
 
 /// What the formation agreed on, for the cluster's first entry.
 const NOTE_FILE: &str = "formation.json";
-/// Time for an answer to leave before the process that gave it is replaced.
+/// Time for a reply to be sent before this process restarts.
 const LAST_WORD: Duration = Duration::from_millis(300);
-/// Timeout for another member to bind itself, beyond twice the time that this member needed.
+/// Timeout for another member to bind itself, in addition to twice the time that this member
+/// needed.
 const FORM_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Default, Serialize, Deserialize)]
@@ -35,13 +37,13 @@ pub struct Note {
     /// The parameters that the adopted data had.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: BTreeMap<String, String>,
-    /// The feature level that the programs of all members know.
+    /// The feature level that all members' binaries support.
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub level: Level,
 }
 
-/// Writes the note and its directory entry to disk before the binding: a bound member without its note could
-/// not write the cluster's first entry, and is never asked again.
+/// Durably writes the formation record. This must precede the binding: a bound member without the
+/// record could not write the cluster's first entry, and is never asked again.
 fn keep(path: &Path, note: &Note) -> anyhow::Result<()> {
     Ok(write_atomically(path, &serde_json::to_vec(note)?)?)
 }
@@ -54,7 +56,7 @@ fn is_bound_as(binding: Option<&Binding>, request: &v1::FormRequest) -> bool {
     })
 }
 
-/// The members as the request has them.
+/// The members listed in the request, with their addresses.
 fn listed(request: &v1::FormRequest) -> Doors {
     let members = request.members.iter();
     members
@@ -66,17 +68,17 @@ impl Formation {
     /// Accepts a request to form a cluster. The binding is on disk before the answer.
     pub async fn accept(&self, request: v1::FormRequest) -> Result<(), String> {
         if *self.started.borrow() {
-            // If this member's first answer came too late, the member has started since, and gets the same
-            // request again.
+            // The request is repeated if this member's first reply arrived too late, although the
+            // member has started since.
             if is_bound_as(self.store.binding().as_ref(), &request) {
                 return Ok(());
             }
             let is_ours =
                 request.cluster == self.config.cluster && listed(&request) == self.peers();
             if is_ours && !self.store.has_entries() {
-                // Another member lost its store before the first entry was written, so the cluster that was
-                // begun never comes about. The next process asks all peers, and drops the binding if that is
-                // so.
+                // Another member lost its store before the first entry was written, so the earlier
+                // cluster will never form. After the restart, this member checks that with all
+                // peers and drops the binding.
                 tokio::spawn(async {
                     tokio::time::sleep(LAST_WORD).await;
                     restart::again();
@@ -221,7 +223,7 @@ impl Formation {
         join_all(asked).await.into_iter().collect()
     }
 
-    /// This member as it asks for its place.
+    /// This member's description in a join request.
     pub fn as_member(&self) -> v1::FormMember {
         v1::FormMember {
             name: self.config.name.0.clone(),
@@ -248,7 +250,8 @@ impl Formation {
             &self.store,
         );
         let (raft_id, generation) = asked.await?;
-        // Only the others know the former id of a witness, or of a member that lost its whole directory.
+        // Only the others know the former id of a witness, or of a member that lost its whole
+        // directory.
         let known = replies.values().flatten().map(|reply| reply.your_raft_id);
         if let Some(former) = known.filter(|id| (1..raft_id.0).contains(id)).max() {
             tracing::warn!(
@@ -363,8 +366,8 @@ mod tests {
         }
     }
 
-    /// A member that was upgraded between its binding and the cluster's first entry writes that entry from
-    /// the note.
+    /// A member that was upgraded between its binding and the cluster's first entry writes that
+    /// entry from the record.
     #[test]
     fn a_released_note_has_the_same_members() {
         for release in RELEASES {

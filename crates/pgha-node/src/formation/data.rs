@@ -1,4 +1,4 @@
-//! What becomes of the data that this member had before it belonged to the cluster.
+//! Decides what happens to the data that this member had before it joined the cluster.
 
 use pgha_core::command::Adopted;
 use pgha_core::formation::Found;
@@ -10,8 +10,8 @@ use super::join::{Refusal, refuse};
 use crate::peers::{ANSWER_MAX, Doors, ask_peers};
 
 impl Formation {
-    /// Decides about the data here before Raft starts, and so before PostgreSQL does. The same process again, or a later
-    /// one, comes to the same decision. `doors` lead to the others.
+    /// Keeps or rejects the existing data before Raft, and so PostgreSQL, starts. Repeating this,
+    /// even in a later process, gives the same decision.
     pub(super) async fn settle_data(&self, doors: &Doors) -> anyhow::Result<()> {
         let Some(found) = self.existing.found else {
             return Ok(());
@@ -27,7 +27,7 @@ impl Formation {
                 theirs if theirs == found.system_identifier => {
                     Some("the cluster has gone on without it".to_owned())
                 }
-                // The agent names both, and leaves the data alone.
+                // The agent reports both identifiers and leaves the data untouched.
                 _ => return Ok(()),
             },
         };
@@ -52,7 +52,8 @@ impl Formation {
         kept.map_err(failed)
     }
 
-    /// Why the data here cannot follow that of the first primary; `None` if it is a part of it.
+    /// Why the local data cannot follow the first primary, or `None` if it is part of that
+    /// primary's history.
     async fn differs(
         &self,
         found: &Found,
@@ -78,7 +79,7 @@ impl Formation {
                 "{node} has the data that the cluster begins with, and does not answer"
             );
         };
-        // A copy that went its own way has the same timeline, and other WAL.
+        // A clone that diverged has the same timeline but different WAL.
         Ok(
             (reply.wal_hash != own).then(|| match reply.wal_hash.is_empty() {
                 true => format!("{node} has no longer the WAL to compare it with"),

@@ -1,4 +1,5 @@
-//! Finds the members of a new cluster, or the cluster to join, by one name that resolves to all of them.
+//! DNS discovery: finds the members of a new cluster, or the cluster to join, through one name that
+//! resolves to all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -13,9 +14,10 @@ use super::join::{Refusal, refuse};
 use super::wire::hello;
 use crate::peers::{ANSWER_MAX, Doors, Replies, ask_peers};
 
-/// An address that does not answer, and is in no answer any more, belongs to a host that is gone.
+/// An unresponsive address that has been missing from DNS answers for this long belongs to a host
+/// that is gone.
 const SILENT_MAX: Duration = Duration::from_secs(20);
-/// Five times the same three of seven addresses come by chance once in fifty million.
+/// The chance of getting the same three of seven addresses five times is one in fifty million.
 const ANSWERS_MIN: u32 = 5;
 
 /// The addresses that `name`, a host with a port, resolves to now.
@@ -27,10 +29,11 @@ pub async fn resolve(name: &str) -> Result<Vec<SocketAddr>, String> {
     Ok(found)
 }
 
-/// The addresses that a name has led to. A server of names may give a few of them at a time, as Consul does: three by chance.
+/// The addresses that a name has resolved to. A DNS server may return only a few at a time; Consul
+/// returns three at random.
 #[derive(Default)]
 pub(super) struct Sightings {
-    /// When each was last in an answer.
+    /// When each address last appeared in a DNS answer.
     addresses: BTreeMap<SocketAddr, Instant>,
     /// How many answers in a row had nothing new.
     nothing_new: u32,
@@ -47,7 +50,7 @@ impl Sightings {
         };
     }
 
-    /// Keeps what leads to a member, and for a while what does not.
+    /// Keeps addresses at which a member responds, and the others until they expire.
     fn forget(&mut self, replies: &Replies, now: Instant) {
         self.addresses.retain(|address, seen| {
             let answers = matches!(replies.get(&door(address)), Some(Some(_)));
@@ -55,7 +58,8 @@ impl Sightings {
         });
     }
 
-    /// Whether a further member would have shown. Otherwise some might form a cluster that the others do not know of.
+    /// Whether any further member would have appeared by now. Before that, some members might form
+    /// a cluster that the others do not know of.
     const fn are_settled(&self) -> bool {
         self.nothing_new >= ANSWERS_MIN
     }
@@ -68,13 +72,13 @@ impl Sightings {
     }
 }
 
-/// An address whose member has no name yet.
+/// A placeholder name for an address whose member is not known yet.
 fn door(address: &SocketAddr) -> MemberName {
     MemberName(address.to_string())
 }
 
-/// An address that does not answer, unless it can only be a second one of a member that does: a name may have an address of
-/// IPv4 and one of IPv6 for each member, which listens on one of them.
+/// Finds an unresponsive address, unless it can only be the second address of a responding member.
+/// A name may resolve to an IPv4 and an IPv6 address for each member, which listens on only one.
 fn silent_member(replies: &Replies) -> Option<&MemberName> {
     let is_v6 = |address: &MemberName| address.as_str().starts_with('[');
     let second = |silent: &MemberName| {
@@ -87,16 +91,16 @@ fn silent_member(replies: &Replies) -> Option<&MemberName> {
     silent.find(|(door, _)| !second(door)).map(|(door, _)| door)
 }
 
-/// What to do with what was found.
+/// The outcome of a discovery round.
 pub(super) enum Found {
     /// These members form a cluster, this one among them.
     Members(Doors),
-    /// A cluster is there, or others form it: this member joins by these addresses.
+    /// A cluster exists or others are forming it. This member joins through these addresses.
     Doors(Doors),
 }
 
 impl Formation {
-    /// Every address that may lead to a member of the cluster, beside those that the Raft log has.
+    /// Every address at which a member may be reachable, other than those in the Raft log.
     pub async fn all_doors(&self) -> Doors {
         let mut doors = self.doors();
         if let Some(name) = &self.config.discover {
@@ -107,8 +111,8 @@ impl Formation {
         doors
     }
 
-    /// Looks once. All members come to the same list, as each of them finds the same members in the end: it has the first
-    /// ones by name, and exactly as many as are expected.
+    /// Runs one discovery round. All members eventually find the same members, and so derive the
+    /// same list: the first ones by name, exactly as many as expected.
     pub(super) async fn discover(
         &self,
         name: &str,
@@ -202,7 +206,7 @@ mod tests {
             ("[fd00::2]:7400", None),
         ];
         assert_eq!(silent_member(&replies(&both)), None);
-        // One more address of IPv6 is one more member.
+        // An additional IPv6 address means an additional member.
         let more = [&both[..], &[("[fd00::3]:7400", None)]].concat();
         assert!(silent_member(&replies(&more)).is_some());
         for down in [

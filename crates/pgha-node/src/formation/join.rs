@@ -1,4 +1,4 @@
-//! Joins a cluster that runs, by the addresses of some of its members, or takes this member's place in it again.
+//! Joins or rejoins a running cluster through the addresses of some of its members (seeds).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use super::Formation;
 use super::wire::hello;
 use crate::peers::{ANSWER_MAX, Doors, Replies, ask_peers};
 
-/// Timeout for the Raft leader to admit this member, without its fsyncs.
+/// Timeout for the Raft leader to admit this member, excluding fsyncs.
 const TAKEN_MAX: Duration = Duration::from_secs(8);
 /// About how many fsyncs an admission waits for. They are assumed to be as fast as this member's.
 const FSYNCS_TO_ADMIT: u32 = 12;
@@ -23,8 +23,9 @@ const HOPS_MAX: u32 = 3;
 const FILE: &str = "members.json";
 
 impl Formation {
-    /// The addresses to join by. Those that were given have no names yet, so each stands for its own. A member that was
-    /// started alone, and has lost its place, finds the others that joined it by its note.
+    /// The addresses to join through. Configured addresses have no member name yet and serve as
+    /// their own. A member that was started alone and has lost its membership finds those that
+    /// joined it in its saved member list.
     pub(super) fn doors(&self) -> Doors {
         let given = self.config.join.iter().map(ToString::to_string);
         let given = given.map(|address| (MemberName(address.clone()), address));
@@ -37,7 +38,7 @@ impl Formation {
         noted.into_iter().chain(given).collect()
     }
 
-    /// Asks once for a place in the cluster. Nothing changes there before it is granted.
+    /// Requests admission once. Nothing changes in the cluster until it is granted.
     pub(super) async fn join(
         &self,
         doors: &Doors,
@@ -49,7 +50,8 @@ impl Formation {
         taken.map_err(|error| refused(&door, &error).into())
     }
 
-    /// The one cluster that the addresses lead to, and an address whose member reaches a quorum.
+    /// The single cluster found at the addresses, and the address of a member that reaches a
+    /// quorum.
     fn find_cluster(&self, replies: &Replies) -> anyhow::Result<(String, ClusterId)> {
         let answers = replies.iter();
         let answers = answers.filter_map(|(door, reply)| Some((door, reply.as_ref()?)));
@@ -116,7 +118,8 @@ fn refused(door: &str, error: &anyhow::Error) -> Refusal {
     if reason != Reason::ForeignCluster {
         return Refusal { reason, text };
     }
-    // The id that was asked by is the cluster's own. Only release 0.1.0 calls a new member that of another cluster.
+    // The request used the cluster's own id. Only release 0.1.0 reports a new member as belonging
+    // to another cluster.
     Refusal {
         reason: Reason::NotAdmitted,
         text: format!(
@@ -125,7 +128,7 @@ fn refused(door: &str, error: &anyhow::Error) -> Refusal {
     }
 }
 
-/// What this member asks for.
+/// Builds the admission request.
 pub fn request(cluster_id: &ClusterId, member: &v1::FormMember) -> v1::RejoinRequest {
     v1::RejoinRequest {
         cluster_id: cluster_id.0.clone(),
@@ -134,8 +137,8 @@ pub fn request(cluster_id: &ClusterId, member: &v1::FormMember) -> v1::RejoinReq
     }
 }
 
-/// Asks for a place in the cluster, at this address and then at the Raft leader's. Refuses a place in a
-/// generation that is over: `told_of` is the latest generation that this member has heard of.
+/// Requests admission at `address`, following redirects to the Raft leader. Refuses admission to a
+/// generation older than the latest that this member knows of.
 pub async fn ask(
     address: &str,
     cluster_id: &ClusterId,
@@ -169,7 +172,7 @@ pub async fn ask(
     bail!("the Raft leadership moves too fast")
 }
 
-/// Returns with a [`Refusal`] of this reason, as `bail!` does with an error that has none.
+/// Like `bail!`, but returns a [`Refusal`] with the given reason.
 macro_rules! refuse {
     ($reason:ident, $($text:tt)*) => {
         return Err($crate::formation::join::Refusal::error(
@@ -180,7 +183,7 @@ macro_rules! refuse {
 }
 pub(crate) use refuse;
 
-/// Why a member has not joined yet, or is not taken back, if there is a [`Reason`] for it.
+/// Why a member has not joined or been readmitted yet, if there is a [`Reason`] for it.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
 pub struct Refusal {
@@ -207,8 +210,8 @@ fn path(data_dir: &Path) -> PathBuf {
     data_dir.join(FILE)
 }
 
-/// Keeps this member's name for its next start: a container that is made anew has another host name, and is the same
-/// member by its store.
+/// Saves this member's name for its next start. A recreated container has a different host name,
+/// but its store makes it the same member.
 pub fn note_name(data_dir: &Path, name: &MemberName) {
     let path = data_dir.join(NAME_FILE);
     if std::fs::read_to_string(&path).is_ok_and(|known| known == name.0) {
@@ -219,7 +222,7 @@ pub fn note_name(data_dir: &Path, name: &MemberName) {
     }
 }
 
-/// Notes the members of `state` but this one.
+/// Saves the addresses of the other members in `state`.
 pub fn note(data_dir: &Path, me: &MemberName, state: &ClusterState) {
     let others = state.members.iter().filter(|(name, _)| *name != me);
     let others: BTreeMap<&MemberName, &String> =
@@ -233,7 +236,7 @@ pub fn note(data_dir: &Path, me: &MemberName, state: &ClusterState) {
     }
 }
 
-/// The members as they were noted last.
+/// Loads the saved member addresses.
 pub fn noted(data_dir: &Path) -> Doors {
     let text = std::fs::read(path(data_dir)).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()

@@ -1,5 +1,5 @@
-//! Makes a member of a cluster from a sidecar with a peer list: asks the peers, answers them, and binds the
-//! store. [`pgha_core::formation::next`] decides each step.
+//! Cluster bootstrap: turns a sidecar with a peer list into a member by querying the peers,
+//! answering them and binding the store. [`pgha_core::formation::next`] decides each step.
 
 mod bind;
 mod data;
@@ -26,22 +26,23 @@ pub use discover::resolve;
 pub use run::{Entry, Outcome};
 pub use wire::member;
 
-/// What this sidecar knows of itself until it is a member.
+/// The state of a sidecar that is forming or joining a cluster.
 pub struct Formation {
     config: Arc<Config>,
     pub(crate) store: Store,
     damaged: bool,
-    /// The generation that ruled an earlier store of this member out; 0 for none.
+    /// The generation that invalidated an earlier store of this member; 0 for none.
     ruled_out: Generation,
     /// What the data directory holds.
     existing: Existing,
     /// Whether Raft runs. From then on this member accepts no request to form a cluster.
     started: watch::Sender<bool>,
-    /// Ends the pause between two looks: the first election needs this member's vote right after its binding.
+    /// Interrupts the wait between polls, because the first election needs this member's vote right
+    /// after it is bound.
     bound: Notify,
-    /// The members that a discovery found, to form a cluster with.
+    /// The discovered members with which to form a cluster.
     discovered: Mutex<Doors>,
-    /// Where the name of a discovery has led to so far.
+    /// The addresses that the discovery name has resolved to so far.
     sightings: tokio::sync::Mutex<discover::Sightings>,
 }
 
@@ -75,7 +76,7 @@ impl Formation {
                 .map(|(name, address)| (name.clone(), address.to_string()))
                 .collect()
         } else {
-            // A member that is bound keeps to its list, whatever the name resolves to by now.
+            // A bound member keeps its list, whatever the name resolves to now.
             let bound = self.store.binding().into_iter();
             let bound = bound.flat_map(|binding| binding.members);
             bound.map(|member| (member.name, member.address)).collect()
@@ -102,7 +103,8 @@ impl Formation {
         }
     }
 
-    /// The generation that this member is bound to, or a later one that ruled its earlier store out.
+    /// The generation that this member is bound to, or a later one that invalidated its earlier
+    /// store.
     fn generation(&self) -> Generation {
         let bound = self.store.binding().map(|binding| binding.generation);
         bound.unwrap_or_default().max(self.ruled_out)
@@ -122,7 +124,8 @@ impl Formation {
         }
     }
 
-    /// The question that this member asks. With `compare` it wants to know the hash of that WAL, too.
+    /// Builds this member's Hello request. With `compare`, it also asks for the hash of that WAL
+    /// range.
     fn hello_request(&self, compare: Option<v1::WalRange>) -> v1::HelloRequest {
         let me = self.me();
         v1::HelloRequest {

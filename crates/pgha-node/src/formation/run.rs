@@ -1,4 +1,5 @@
-//! Asks the other members and does what is next, until this member belongs to a cluster.
+//! The formation loop: polls the peers and takes the next step until this member belongs to a
+//! cluster.
 
 use std::time::Duration;
 
@@ -18,21 +19,22 @@ use crate::peers::{ANSWER_MAX, Doors, ask_peers};
 use crate::store_rollback::WentBack;
 
 const ASK_PAUSE: Duration = Duration::from_millis(150);
-/// Part of the time for which a started member grants nothing. A peer that is silent now reports when it is
-/// back.
+/// Fits within the startup wait, during which a member grants nothing. A peer that is silent now
+/// reports when it returns.
 const ASK_MAX: Duration = Duration::from_millis(600);
 
-/// How this member takes part from now on.
+/// The result of formation.
 pub enum Outcome {
-    /// As the member that its store is bound as.
+    /// Run as the member that the store is bound to.
     Member(Entry),
-    /// Not with this store: the cluster is in this later generation by now.
+    /// The store is unusable: the cluster has advanced to this generation.
     RuledOut(Generation),
-    /// Not with this store: it is an old copy.
+    /// The store is unusable: it is an old copy.
     WentBack(WentBack),
-    /// Not with this store: the member was taken out of the cluster.
+    /// The store is unusable: the member was removed from the cluster.
     Removed(RaftId),
-    /// Not with this store: it was lost once, and the member has come back under another raft id since.
+    /// The store is unusable: it was lost once, and the member has since rejoined under another
+    /// Raft id.
     Replaced {
         /// The Raft id in the store.
         was: RaftId,
@@ -41,14 +43,14 @@ pub enum Outcome {
     },
 }
 
-/// How a member begins.
+/// How a member starts after formation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
     /// Whether this member initialises the Raft group.
     pub initialize: bool,
-    /// Whether the store may be an old copy: no other member answered that would know.
+    /// Whether the store may be an old copy, because no member that would know has answered.
     pub in_doubt: bool,
-    /// Whether another member answered that knows the present Raft id of this one.
+    /// Whether a member that knows this one's current Raft id has answered.
     pub is_known: bool,
 }
 
@@ -78,8 +80,8 @@ impl Formation {
         }
     }
 
-    /// Looks once, and does what is next. Returns how this member takes part once that is known, and a [`Refusal`] that
-    /// says what it waits for.
+    /// Polls once and takes the next step. Returns the outcome once it is known, or a [`Refusal`]
+    /// describing what this member waits for.
     async fn step(&self) -> anyhow::Result<Option<Outcome>> {
         let me = self.me();
         let request = self.hello_request(None);
@@ -89,7 +91,8 @@ impl Formation {
             match self.discover(&name.to_string(), &request).await? {
                 Found::Doors(found) => doors.extend(found),
                 Found::Members(found) if found != me.peers => {
-                    // Tell the others this list before any of them is asked to form a cluster.
+                    // Advertise this list to the others before asking any of them to form a
+                    // cluster.
                     *self.discovered.lock() = found;
                     return Ok(None);
                 }
@@ -101,10 +104,10 @@ impl Formation {
                 self.join(&doors, &request).await?;
             }
             self.settle_data(&doors).await?;
-            // The Raft leader sends the log to a member that has its place.
+            // The Raft leader sends the log to an admitted member.
             return Ok(Some(self.takes_part(Entry::default())));
         }
-        // Ask at this member's own address too: it may lead to another member.
+        // Query this member's own address too: it may reach another member.
         let mut replies = ask_peers(&me.peers, &request, ANSWER_MAX).await;
         if let Some(proof) = self.went_back(replies.values().flatten()) {
             return Ok(Some(Outcome::WentBack(proof)));
@@ -136,7 +139,7 @@ impl Formation {
                 if let Err(error) = self.rejoin(address, cluster_id, &replies).await {
                     let refusal = error.downcast_ref::<Refusal>();
                     let reason = match refusal.map(|refusal| refusal.reason) {
-                        // The peer list leads to a cluster that this member was never meant for.
+                        // The peer list points to a cluster that this member was never meant for.
                         Some(Reason::NotAdmitted) => Reason::ForeignCluster,
                         Some(reason) => reason,
                         None => Reason::StoreDamaged,
@@ -144,7 +147,8 @@ impl Formation {
                     let text = format!("{via} does not take this member: {error:#}");
                     return Err(Refusal::error(reason, text));
                 }
-                // The next look finds the cluster that this member is bound to, and compares its data.
+                // The next poll finds the cluster that this member is bound to, and compares its
+                // data.
                 let has_data = self.existing.found.is_some();
                 Ok((!has_data).then(|| self.takes_part(Entry::default())))
             }
@@ -152,7 +156,7 @@ impl Formation {
                 tracing::warn!("the formation that bound this member was lost: begun again");
                 self.store.unbind().await?;
                 if self.existing.is_rejected() {
-                    // The next process looks at this member's data anew.
+                    // The next process inspects this member's data again.
                     restart::again();
                 }
                 Ok(None)
@@ -185,9 +189,9 @@ impl Formation {
         let _ = tokio::time::timeout(ASK_PAUSE, self.bound.notified()).await;
     }
 
-    /// How this member goes on with the store that it has. It leaves the store if another member's answer rules
-    /// it out: by a later generation of the cluster, a later Raft id of this member, or a later state of this
-    /// very store. The promises and votes of that state are missing in the copy that was put back.
+    /// Decides whether this member can resume with its store. A peer's reply invalidates the store
+    /// if it shows a later generation, a later Raft id for this member, or a later state of the
+    /// same store, whose grants and votes the restored copy lacks.
     pub async fn resumed(&self) -> Outcome {
         let Some(binding) = self.store.binding() else {
             return Outcome::Member(Entry::default());
@@ -197,11 +201,11 @@ impl Formation {
             .iter()
             .map(|member| (member.name.clone(), member.address.clone()))
             .collect();
-        // Members that joined later are in the log alone.
+        // Members that joined later appear only in the log.
         let known = self.store.membership().borrow().clone();
         let known = known.members.values().cloned();
         others.extend(known.map(|peer| (peer.name, peer.address)));
-        // This member's own peer list has the newest addresses, if anything has.
+        // This member's own peer list is the most likely to have current addresses.
         others.extend(self.peers());
         others.extend(self.all_doors().await);
         others.remove(&self.config.name);
@@ -223,7 +227,7 @@ impl Formation {
         if let Some(newer) = newest.filter(|newest| *newest > binding.generation) {
             return Outcome::RuledOut(newer);
         }
-        // Raft ids that were given in another generation say nothing about this one.
+        // Raft ids assigned in another generation are meaningless in this one.
         let same = |reply: &&v1::HelloReply| reply.generation == binding.generation.0;
         let known = replies.iter().filter(same);
         let by = known.map(|reply| RaftId(reply.your_raft_id)).max();
@@ -243,15 +247,16 @@ impl Formation {
         }
         Outcome::Member(Entry {
             initialize: false,
-            // Without an answer, this member's own network may not be up yet. The members that remember a later
-            // state prove it when they reach this one.
+            // With no replies, this member's own network may not be up yet. Members that remember a
+            // later state prove the rollback once they reach this one.
             in_doubt: replies.is_empty(),
-            // A member that is starting itself answers without this id.
+            // A member that is itself still starting replies without this id.
             is_known: replies.iter().any(|reply| reply.your_raft_id != 0),
         })
     }
 
-    /// Whether another member remembers a later state of this store. Nothing is written to the store meanwhile.
+    /// Whether another member remembers a later state of this store. Nothing is written to the
+    /// store meanwhile.
     pub(super) fn went_back<'a>(
         &self,
         replies: impl IntoIterator<Item = &'a v1::HelloReply>,

@@ -1,4 +1,4 @@
-//! Names, addresses and members, from and to the wire.
+//! Converts names, addresses and members to and from their wire format.
 
 use pgha_core::command::Adopted;
 use pgha_core::formation::{Found, Hello, Standing};
@@ -47,7 +47,7 @@ pub(super) fn hello(reply: &v1::HelloReply) -> Hello {
     }
 }
 
-/// With the parameters that the member with the data told.
+/// Encodes the adopted data, with the parameters reported by the member that has it.
 pub(super) fn wire_adopted(adopted: &Adopted, told: Option<&v1::HelloReply>) -> v1::AdoptedData {
     let data = told.and_then(|reply| reply.data_directory.as_ref());
     v1::AdoptedData {
@@ -112,8 +112,8 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Only a member that reports the state `Nothing` may be formed: the unknown state of a later version
-        /// does not count as that.
+        /// Only a member that reports `Nothing` may form a cluster. An unknown state from a later
+        /// version must not decode as that.
         #[test]
         fn any_hello_is_taken_for_no_more_than_it_says(
             state in -1_i32..9,

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use super::{ElectorateWatch, HolderShared, MembershipId};
 use crate::wake::Wake;
 
-/// What this member has promised, and to which holder.
+/// The lease grants that this member has made, and to which holder.
 pub struct Grants {
     grantor: Mutex<Grantor<MembershipId>>,
     pub(super) electorate: ElectorateWatch,
@@ -29,23 +29,24 @@ pub struct Grants {
     endless: Mutex<Endless>,
 }
 
-/// The lease of the only voter, which has no end while no other member may support another primary.
-///
-/// The deadlines of gate and guard, and this voter's promise, get an end before this member acknowledges a membership with
-/// another voter or a later epoch, however slow the holder's thread is: one lease time after that another member may be
+/// The lease of a sole voter, which never expires as long as no other member can support another
 /// primary.
+///
+/// The gate's and guard's deadlines and this voter's grant become finite before this member
+/// acknowledges another voter or a later epoch, however slow the holder thread is. One lease period
+/// after that, another member may be primary.
 #[derive(Default)]
 struct Endless {
-    /// Since when the log names other voters.
+    /// When the log first contained other voters.
     others_since: Option<Mono>,
-    /// The epoch whose deadlines have no end now, and its lease time.
+    /// The epoch whose deadlines are currently unbounded, and its lease timing.
     given: Option<(Epoch, LeaseTiming)>,
 }
 
 impl Grants {
-    /// The grantor of a process that started at `started`. It has forgotten the promises of the process
-    /// before it, but not the flushed WAL position that a holder had reported. The gate is that of this member's own
-    /// lease.
+    /// Creates the grantor for a process started at `started`. The previous process's grants are
+    /// forgotten, but not the flushed WAL position that a holder reported. The gate is that of this
+    /// member's own lease.
     pub fn new(
         store: Store,
         electorate: ElectorateWatch,
@@ -87,7 +88,8 @@ impl Grants {
 
     /// Adopts an epoch: on disk first, then everywhere.
     pub async fn adopt(&self, epoch: Epoch) -> Result<(), StoreError> {
-        // The holder of an older epoch has to stop before the write begins, as the disk may be slow.
+        // The holder of an older epoch has to stop before the write begins, as the disk may be
+        // slow.
         self.adopted.send_if_modified(|adopted| {
             let higher = epoch > *adopted;
             *adopted = (*adopted).max(epoch);
@@ -123,7 +125,7 @@ impl Grants {
         answer
     }
 
-    /// Takes a release of `epoch` with its secret.
+    /// Handles a release of `epoch`, authenticated by its secret.
     pub fn release(&self, epoch: Epoch, secret: &[u8], note: ReleaseNote) -> Release {
         let release = self.lock().release(epoch, secret);
         if release == Release::First {
@@ -137,13 +139,13 @@ impl Grants {
         release
     }
 
-    /// Notes that this member has applied what a current Raft leader committed. `wait` is how long the
-    /// settings of that moment make a started member wait.
+    /// Records that this member has applied what a current Raft leader committed. `wait` is the
+    /// startup wait under the settings at that point.
     pub fn set_caught_up(&self, wait: Duration) {
         self.lock().set_caught_up(wait);
     }
 
-    /// Notes that the log named a primary of `epoch`.
+    /// Records that the log named a primary for `epoch`.
     pub fn know_epoch(&self, epoch: Epoch) {
         self.lock().know_epoch(epoch, clock::now());
     }
@@ -166,8 +168,8 @@ impl Grants {
         }
     }
 
-    /// The grantor, updated to the membership that this member has acknowledged by now. If a membership
-    /// came and was taken back between two calls, nothing was granted under it.
+    /// Locks the grantor and updates it to the latest acknowledged membership. If a membership was
+    /// appended and reverted between two calls, nothing was granted under it.
     fn lock(&self) -> MutexGuard<'_, Grantor<MembershipId>> {
         let mut grantor = self.grantor.lock();
         if let Some(membership) = self.electorate.membership() {
@@ -187,7 +189,7 @@ impl Grants {
             endless.given = None;
             return self.shared.set_deadlines(&self.gate, epoch, deadlines);
         }
-        // The holder's thread may not have read yet what ended its lease.
+        // The holder thread may not have noticed yet that its lease was ended.
         let is_over = endless.others_since.is_some() || *self.watch_adopted().borrow() > epoch;
         if !is_over && self.lock().promise_without_end(epoch) {
             endless.given = Some((epoch, timing));
@@ -195,12 +197,12 @@ impl Grants {
         }
     }
 
-    /// Whether the deadlines have no end now.
+    /// Whether the deadlines are currently unbounded.
     pub fn has_no_end(&self) -> bool {
         self.endless().given.is_some()
     }
 
-    /// Notes whether the log names a voter beside this member. Call this before the entry is acknowledged.
+    /// Records whether the log contains another voter. Call this before the entry is acknowledged.
     pub fn note_others(&self, has_others: bool) {
         let mut endless = self.endless();
         if has_others {
@@ -216,12 +218,12 @@ impl Grants {
         self.endless().others_since.unwrap_or(now)
     }
 
-    /// Lets what has no end last for one lease time from `now`.
+    /// Limits an unbounded lease to one lease period from `now`.
     pub(super) fn end_from(&self, now: Mono) {
         self.end(&mut self.endless(), now);
     }
 
-    /// The same if it belongs to an earlier epoch than this one.
+    /// Limits an unbounded lease to one more lease period if its epoch is older than `epoch`.
     fn end_before(&self, epoch: Epoch) {
         let mut endless = self.endless();
         if endless.given.is_some_and(|(given, _)| given < epoch) {

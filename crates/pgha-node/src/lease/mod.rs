@@ -1,5 +1,6 @@
-//! The lease, on threads of its own: renewals and grants must not wait for anything else in this
-//! process. No disk is in their path but for the first grant of an epoch.
+//! The primary's lease, which prevents split brain. It runs on dedicated threads, because renewals
+//! and grants must not wait for anything else in this process. Only the first grant of an epoch
+//! touches the disk.
 
 mod grants;
 mod holder;
@@ -34,7 +35,7 @@ pub struct HolderShared {
     pub agent_stamp: AtomicU64,
     /// PostgreSQL was declared hung.
     pub hung: AtomicBool,
-    /// The guard may have suspended PostgreSQL, so its silence is no hang.
+    /// The guard may have suspended PostgreSQL, so silence does not mean that it is hung.
     pub suspended: AtomicBool,
     /// The epoch for which the agent has opened the gate; 0 for none.
     pub open_epoch: AtomicU64,
@@ -75,7 +76,8 @@ impl HolderShared {
             .is_none_or(|board| board.set_deadlines(epoch, deadlines.into()));
         drop(board);
         if is_kept && self.open_epoch.load(Ordering::Acquire) == epoch.0 {
-            // Refused once the gate has closed for this epoch; the agent learns that from the lease.
+            // Refused once the gate has closed for this epoch; the agent learns that from the
+            // lease.
             let _ = gate.extend(epoch, deadlines.hold, deadlines.close);
         }
     }
@@ -96,10 +98,10 @@ fn gap_times() -> Histogram {
     Histogram::with_opts(options.buckets(bounds.into())).expect("the bounds are sorted")
 }
 
-/// Names an effective membership: the log id of its entry.
+/// Identifies an effective membership by the log id of its entry.
 pub(super) type MembershipId = (u64, u64, u64);
 
-/// The log id as the grantor and the holder compare it, in the order of the log.
+/// Converts a log id to the form that grantor and holder compare, which sorts by log position.
 pub(super) fn membership_id(log_id: Option<&v1::LogId>) -> MembershipId {
     log_id.map_or((0, 0, 0), |id| (id.term, id.leader_raft_id, id.index))
 }
@@ -112,24 +114,23 @@ fn is_settled(state: &StateView, log: &LogMembership) -> bool {
 /// The members that a holder asks, and the membership with which it counts their answers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Electorate {
-    /// The voter sets of the last committed and of the effective membership. A lease needs a majority
-    /// of each.
+    /// The voter sets of the last committed and of the effective membership. A lease needs a
+    /// majority of each.
     pub(super) quorums: Quorums,
     /// The effective membership.
     pub(super) membership: MembershipId,
-    /// Its members, with their addresses.
+    /// The members of the effective membership, with their addresses.
     pub(super) peers: BTreeMap<RaftId, Peer>,
 }
 
-/// The membership as the threads of the lease see it.
+/// The membership as the lease threads see it.
 ///
-/// These threads read the membership from the store, and not from the agent or any other task.
-/// Otherwise there could be two primaries: the Raft leader may count this member's acknowledgement of a
-/// new membership, commit the membership with it, and let the new voters grant the next epoch after one
-/// lease time. If this member learned of the membership from a loop that stands still for longer, it
-/// would go on renewing and granting by the old one, together with the members that lack the entry,
-/// too. The store publishes a membership before it acknowledges the entry, so after the acknowledgement
-/// no thread here counts, or grants, by the old one.
+/// These threads read the membership from the store, not from the agent or another task, to prevent
+/// split brain. The Raft leader may commit a new membership with this member's acknowledgement, and
+/// the new voters may grant the next epoch one lease period later. If this member learned of the
+/// membership from a loop that stalled for longer, it would keep renewing and granting under the
+/// old one, together with the members that lack the entry. The store publishes a membership before
+/// acknowledging the entry, so afterwards no thread counts or grants under the old one.
 #[derive(Clone)]
 pub struct ElectorateWatch {
     log: watch::Receiver<Arc<LogMembership>>,
@@ -137,7 +138,7 @@ pub struct ElectorateWatch {
 }
 
 impl ElectorateWatch {
-    /// The membership in this store's log, and in the state that was applied from it.
+    /// Watches the membership in the store's log and in the applied state.
     pub fn new(store: &Store, state: watch::Receiver<Arc<StateView>>) -> Self {
         let log = store.membership();
         Self { log, state }
@@ -149,22 +150,23 @@ impl ElectorateWatch {
         log.log_id.as_ref().map(|id| membership_id(Some(id)))
     }
 
-    /// For how long a member supports no new holder after its start, or after a change of its
-    /// membership.
+    /// How long a member supports no new holder after it starts or its membership changes.
     pub(super) fn start_wait(&self) -> Duration {
         self.state.borrow().state.settings.start_wait()
     }
 
-    /// Whether `id` is certainly no member for a holder that counts with `membership`: this log has
-    /// that membership or a later one. Do not rule out a member that an entry still to come may name.
+    /// Whether `id` is certainly not a member, given a holder that uses `membership`. This requires
+    /// the local log to have that membership or a later one, since a missing entry could still add
+    /// the member.
     pub(super) fn rules_out(&self, id: RaftId, membership: MembershipId) -> bool {
         let log = self.log.borrow();
         let as_new = log.log_id.is_some() && membership_id(log.log_id.as_ref()) >= membership;
         as_new && !log.members.contains_key(&id)
     }
 
-    /// The newest epoch before the effective membership, once that is applied. Not the newest applied epoch: a voter
-    /// that catches up before this is first asked could not vouch that it never granted the epochs that it missed.
+    /// The newest epoch before the effective membership, once that is applied. The newest applied
+    /// epoch would not do: a voter that catches up before the first call could not vouch that it
+    /// never granted the epochs that it missed.
     pub(super) fn settled_epoch(&self) -> Option<Epoch> {
         let log = self.log.borrow().clone();
         let state = self.state.borrow();
@@ -188,7 +190,7 @@ impl ElectorateWatch {
         tokio::select! {
             Ok(()) = self.log.changed() => {}
             Ok(()) = self.state.changed() => {}
-            // Both end with the process.
+            // Both channels close only when the process exits.
             else => std::future::pending().await,
         }
     }

@@ -1,4 +1,4 @@
-//! The lease on the wire: each grantor has one stream, which nothing else uses.
+//! The gRPC service for lease renewals. Each grantor has one dedicated stream.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Grants, MembershipId, membership_id};
 
-/// Answers that may wait to be sent on one stream. A holder that does not read them loses its lease
+/// Replies that may be queued on one stream. A holder that does not read them loses its lease
 /// anyway.
 const ANSWERS_MAX: usize = 32;
 
@@ -127,7 +127,7 @@ mod tests {
 
     use super::*;
 
-    /// Mostly lengths and times that fit, and some that never do.
+    /// Generates requests with mostly valid lengths and durations, and some invalid ones.
     fn any_request() -> impl Strategy<Value = v1::RenewRequest> {
         let lease_ms = prop_oneof![4 => 1000_u32..61_000, 1 => any::<u32>()];
         let hash = prop_oneof![
@@ -158,7 +158,7 @@ mod tests {
     }
 
     proptest! {
-        /// A renewal is taken as it was sent, or refused for a reason that is in it.
+        /// A renewal is decoded unchanged, or refused because one of its fields is invalid.
         #[test]
         fn any_renewal_is_taken_whole_or_refused(request in any_request()) {
             let timing = LeaseTiming::from_millis(u64::from(request.lease_ms));
@@ -175,7 +175,7 @@ mod tests {
                 let (term, leader_raft_id, index) = taken.membership;
                 let membership = v1::LogId { term, leader_raft_id, index };
                 prop_assert_eq!(membership, request.membership.unwrap_or_default());
-                // A member that starts never waits less than a promise may last.
+                // The startup wait is never shorter than a grant may last.
                 let wait = Duration::from_micros(request.start_wait_us);
                 prop_assert_eq!(taken.start_wait, wait.max(taken.timing.promise()));
             }

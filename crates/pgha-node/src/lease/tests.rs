@@ -1,5 +1,5 @@
-//! The lease beside a running Raft group of one, with no agent: its threads know only what
-//! the log says.
+//! Tests the lease with a single-member Raft group and no agent, so that its threads know only what
+//! is in the log.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,12 +36,12 @@ struct Member {
     _dir: TempDir,
 }
 
-/// The only voter of its group, who has waited for all promises of an earlier process.
+/// A sole voter that has waited out all grants of an earlier process.
 async fn member() -> Member {
     member_after(|_| Vec::new()).await
 }
 
-/// The same, whose grantor begins once these commands are applied.
+/// A sole voter whose grantor starts once these commands are applied.
 async fn member_after(commands: impl FnOnce(&Lone) -> Vec<Command>) -> Member {
     let dir = tempfile::tempdir().unwrap();
     let lone = Lone::bound(&dir).await;
@@ -65,12 +65,12 @@ async fn member_after(commands: impl FnOnce(&Lone) -> Vec<Command>) -> Member {
 }
 
 impl Member {
-    /// Adds raft id 2, which changes the membership; 1 goes on alone.
+    /// Changes the membership by adding Raft id 2 as a learner; id 1 remains the only voter.
     async fn changes_membership(&self) {
         self.changes_membership_with("127.0.0.1:1").await;
     }
 
-    /// The same with an address for raft id 2.
+    /// Adds Raft id 2 as a learner at `address`.
     async fn changes_membership_with(&self, address: &str) {
         let peer = Peer {
             name: "n2".into(),
@@ -81,7 +81,7 @@ impl Member {
         self.raft.change_membership(change, PATIENCE).await.unwrap();
     }
 
-    /// Also returns the membership by which it does.
+    /// Grants epoch 1, and returns the membership under which it was granted.
     async fn grants_epoch_1(&self) -> MembershipId {
         let membership = self.grants.electorate.membership().unwrap();
         let granted = self.grants.renew(&renewal(membership)).await.unwrap();
@@ -181,12 +181,13 @@ async fn a_holder_renews_by_a_new_membership_that_no_agent_told() {
     holder.hold(Epoch(1), timing(), release_hash(b"secret"));
     held_beyond(&holder, Mono::ZERO).await;
     member.changes_membership().await;
-    // By the old one its own grantor would refuse it, and the lease end before this.
+    // Under the old membership its own grantor would refuse, and the lease would expire before
+    // this.
     held_beyond(&holder, clock::now() + timing().lease()).await;
 }
 
-/// A process that stands still for a while costs no session where no other member can be primary. What another
-/// member may know ends it, whether the holder's thread has run since or not.
+/// If no other member can be primary, a process that stalls for a while loses no sessions. Another
+/// voter or a later epoch bounds the lease, whether or not the holder thread has run since.
 #[tokio::test]
 async fn the_only_voter_serves_without_an_end_until_another_one_comes() {
     for comes in ["a voter", "a later epoch"] {
@@ -234,7 +235,7 @@ async fn a_renewal_of_a_stranger_is_refused() {
     assert_eq!(text.code(), Code::FailedPrecondition);
     assert!(text.message().contains("raft id 2 is no member"), "{text}");
 
-    // Who counts with a newer membership may be in it: that heals, and is no error.
+    // A holder with a newer membership may be part of it. That resolves itself and is not an error.
     let newer = v1::LogId {
         index: 1000,
         ..request.membership.unwrap()
@@ -248,7 +249,7 @@ async fn a_renewal_of_a_stranger_is_refused() {
 
     member.changes_membership().await;
     request.membership = member.request().membership;
-    // Known by now, and answered as anybody after a change of the membership.
+    // The sender is now known, and gets the usual reply after a membership change.
     let reply = member.answers(&request).await.unwrap();
     assert_eq!(reply.refusal, "start_wait");
     for (store, text) in [("s9", "admitted with store s2"), ("", "from_store_id")] {
@@ -296,7 +297,8 @@ fn first_epoch(lone: &Lone) -> Vec<Command> {
     vec![Command::Create(create), bootstrap]
 }
 
-/// Without this voter no quorum may know how far the holder of such an epoch came, and then no replica takes over.
+/// Without this voter, there may be no quorum that knows the WAL position of that epoch's holder,
+/// and then no replica takes over.
 #[tokio::test]
 async fn a_voter_knows_that_it_never_granted_an_epoch_that_it_missed() {
     for (changes, remembers) in [(false, true), (true, false)] {
@@ -310,7 +312,7 @@ async fn a_voter_knows_that_it_never_granted_an_epoch_that_it_missed() {
     }
 }
 
-/// The next process of this member must refuse what is older, and it knows only what is on disk.
+/// This member's next process must refuse older epochs, and knows only what is on disk.
 #[tokio::test]
 async fn an_epoch_that_was_granted_is_on_disk() {
     let member = member().await;
@@ -336,7 +338,7 @@ async fn a_release_is_noted_once() {
     assert_eq!(view.released, Some(note("first")));
 }
 
-/// Tells of every renewal that arrives, and answers none.
+/// Reports every renewal that it receives, and answers none.
 struct Ear(mpsc::UnboundedSender<v1::RenewRequest>);
 
 #[tonic::async_trait]
@@ -375,6 +377,6 @@ async fn a_learner_is_asked_and_does_not_count() {
     let renewal = renewal.unwrap().unwrap();
     assert_eq!((renewal.epoch, &*renewal.holder), (1, "n1"));
     assert_eq!(renewal.identity.unwrap().to_raft_id, 2);
-    // It answers nothing, and the lease is held all the same.
+    // The learner never answers, yet the lease is held.
     held_beyond(&holder, clock::now() + timing().lease()).await;
 }

@@ -1,4 +1,4 @@
-//! Makes the Raft membership follow the replicated state, while this member is the Raft leader.
+//! Reconciles the Raft membership with the replicated state while this member is the Raft leader.
 //! [`pgha_core::membership`] decides each change.
 
 use std::collections::BTreeMap;
@@ -14,18 +14,19 @@ use pgha_raft::{MembershipChange, Peer, RaftNode, RoleView};
 use crate::context::{Context, Joined, wall_clock};
 
 const CHANGE_MAX: Duration = Duration::from_secs(20);
-/// Between two changes, and between two looks at a learner that is to get a vote.
+/// Interval between changes, and between checks of a learner awaiting its vote.
 const CHECK_PAUSE: Duration = Duration::from_millis(500);
-/// Between two looks while all votes are where they belong: a voter may go away for ever.
+/// Poll interval while no change is needed, since a voter may disappear permanently.
 const IDLE_PAUSE: Duration = Duration::from_secs(10);
-/// A learner supports no holder before the wait of a started member is over. A learner that has had twice that
-/// time and this margin gets its vote all the same.
+/// A learner supports no holder until its startup wait is over. After twice that time plus this
+/// margin, it becomes a voter regardless.
 const SUPPORT_MARGIN: Duration = Duration::from_secs(5);
-/// A voter that has not answered for so long loses its vote to a learner that answers. A host needs less to start.
+/// A voter that has been silent this long loses its vote to a responsive learner. This is longer
+/// than a host takes to boot.
 const GONE_AFTER: Duration = Duration::from_secs(60);
 const TRANSFER_MAX: Duration = Duration::from_secs(2);
 
-/// Changes the Raft membership for ever.
+/// Reconciles the Raft membership in an endless loop.
 pub async fn follow_members(raft: Arc<RaftNode>, context: Arc<Context>) {
     let mut state = raft.state();
     let mut role = raft.role();
@@ -69,7 +70,7 @@ pub async fn follow_members(raft: Arc<RaftNode>, context: Arc<Context>) {
     }
 }
 
-/// Takes a member out that was away for longer than it may.
+/// Removes a member that has been absent for longer than `member_ttl`.
 async fn take_out(raft: &RaftNode, change: Change) {
     let order = Order {
         by: "member_ttl".to_owned(),
@@ -86,16 +87,16 @@ async fn take_out(raft: &RaftNode, change: Change) {
     tokio::time::sleep(CHECK_PAUSE).await;
 }
 
-/// What the Raft leader remembers from one look to the next.
+/// State that the Raft leader keeps between polls.
 #[derive(Default)]
 struct Memory {
-    /// Since when this member leads.
+    /// When this member became the Raft leader.
     leads_since: Option<Mono>,
-    /// Since when each learner is one.
+    /// When each learner was first seen as one.
     learning: BTreeMap<RaftId, Mono>,
     /// Learners that can vote at once.
     ready: BTreeMap<RaftId, bool>,
-    /// The member whose change was in vain: the next one has its turn.
+    /// The member whose change failed, so that the next one gets its turn.
     passed: Option<MemberName>,
 }
 
@@ -116,8 +117,9 @@ impl Memory {
         for id in &role.learners {
             let since = *self.learning.entry(*id).or_insert(now);
             let patient = now < since + state.settings.start_wait() * 2 + SUPPORT_MARGIN;
-            // A learner without the promise would begin as a voter that refuses the primary for a whole lease time. The
-            // primary may need its vote: as the second of two voters it would cost the primary its lease.
+            // A learner that has not granted the lease would start as a voter that refuses the
+            // primary for a whole lease period. As the second of two voters, it would cost the
+            // primary its lease.
             let supports = state.primary().is_none_or(|record| {
                 heard.values().any(|heard| {
                     let grant = &heard.report.grant;
@@ -150,7 +152,8 @@ impl Memory {
         Some((name, change))
     }
 
-    /// The order that takes a member out which was away for too long. The time begins anew with each Raft leader.
+    /// The change that removes a member that has been absent too long. The timer restarts with each
+    /// Raft leader.
     fn overdue(
         &self,
         state: &ClusterState,
@@ -171,13 +174,14 @@ impl Memory {
         })
     }
 
-    /// Whether a learner may be ready at any moment.
+    /// Whether a learner is not ready yet but may be soon.
     fn learner_is_new(&self) -> bool {
         self.ready.values().any(|ready| !ready)
     }
 }
 
-/// A member of the group that has another address by now. Its store is the same, and so are its vote and its promises.
+/// The change for a Raft member whose address has changed. It has the same store, and so keeps its
+/// vote and grants.
 fn readdressed(state: &ClusterState, role: &RoleView) -> Option<(MemberName, MembershipChange)> {
     state.members.iter().find_map(|(name, member)| {
         let known = role.members.get(&member.raft_id)?;
@@ -218,8 +222,8 @@ fn change(state: &ClusterState, name: &MemberName, step: Step) -> Option<Members
     })
 }
 
-/// Hands over the Raft leadership, if this member has it: the next leader is elected sooner if the old one asks
-/// for it.
+/// Hands over the Raft leadership, if this member has it: the next leader is elected sooner if the
+/// old one asks for it.
 pub async fn leave_the_lead(joined: &Joined, me: &MemberName) {
     let role = joined.raft.role().borrow().clone();
     let view = joined.raft.state().borrow().clone();

@@ -1,5 +1,5 @@
-//! Changes among the members of a running cluster: the Raft membership that follows the replicated state, and members that
-//! come back without their store, at other addresses, or for the first time.
+//! Membership changes in a running cluster: reconciles the Raft membership with the replicated
+//! state, and admits members that are new, have lost their store or have changed addresses.
 
 mod follow;
 pub mod take_back;

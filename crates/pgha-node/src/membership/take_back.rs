@@ -1,4 +1,4 @@
-//! Takes members back into the cluster, on the Raft leader, and tells it of members that came back at other addresses.
+//! Admits new and returning members on the Raft leader, and reports changed member addresses to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::peers::{ANSWER_MAX, Doors, ask_peers};
 
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Answers a request for a place in the cluster.
+/// Handles a request to join or rejoin the cluster.
 pub async fn answer(
     context: &Context,
     joined: &Joined,
@@ -86,7 +86,8 @@ async fn admit(
         );
     }
     if known.store_id.0 == listed.store_id {
-        // The member has its place: it asks again as the first answer got lost, or has other addresses by now.
+        // The member is already admitted. It asks again because the first reply was lost or its
+        // addresses have changed.
         listed.raft_id = known.raft_id.0;
         let now = member(&listed).addresses;
         if now != known.addresses && state.level >= Level::SECOND {
@@ -120,7 +121,7 @@ async fn admit(
     Ok((raft_id, state.generation))
 }
 
-/// Takes a member in that the cluster does not have, if it is expected.
+/// Admits a member that is new to the cluster, if it is expected.
 async fn newcomer(
     context: &Context,
     joined: &Joined,
@@ -159,14 +160,13 @@ async fn newcomer(
     Ok((raft_id, state.generation))
 }
 
-/// Refuses a member that neither an operator nor the name by which the members find each other (`is_found`) has
-/// announced.
+/// Refuses a member unless an operator added it or DNS discovery found it (`is_found`).
 fn expect(state: &ClusterState, name: &MemberName, is_found: bool) -> anyhow::Result<()> {
     let removed = state.removed.iter().find(|removed| removed.name == *name);
     let may_return = removed.map_or(is_found, |removed| removed.may_return);
     let (reason, what, way_in) = match removed {
-        // Members of release 0.1.0 cannot read the entry that lets it join. It would cut them off, and stop a primary
-        // among them.
+        // Members of release 0.1.0 cannot read the entry that lets it join. It would cut them off,
+        // and stop a primary among them.
         _ if state.level < Level::SECOND => (
             Reason::NotAdmitted,
             "it is new, and not every member runs a version that takes new members",
@@ -191,7 +191,7 @@ fn slot(name: &MemberName) -> String {
     slot_name(TimelineId(1), name)
 }
 
-/// Whether the name by which the members of this cluster find each other leads to the address.
+/// Whether the cluster's discovery name resolves to `address`.
 async fn is_discovered(context: &Context, address: &str) -> bool {
     let Some(name) = &context.node.config.discover else {
         return false;
@@ -212,16 +212,16 @@ async fn put(
         name,
         replaces,
         member,
-        // Capped at the cluster's level: at the first level the field is not written, as release 0.1.0 does not
-        // know it.
+        // Capped at the cluster's level: at the first level the field is not written, as release
+        // 0.1.0 does not know it.
         knows: knows.min(state.level),
     };
     joined.raft.propose(command, PROPOSE_MAX).await??;
     Ok(())
 }
 
-/// Whether the member still runs with the store that the cluster knows. If this process has not heard the
-/// member yet, it may live all the same, so ask it.
+/// Whether the member is still running with the store that the cluster knows. Asks it directly if
+/// this process has no report from it, as it may be alive anyway.
 async fn is_alive(joined: &Joined, name: &MemberName, known: &Member) -> bool {
     let heard = joined.peers.heard();
     let lives = heard
@@ -237,8 +237,8 @@ async fn is_alive(joined: &Joined, name: &MemberName, known: &Member) -> bool {
     replies.any(|reply| reply.store_id == known.store_id.0)
 }
 
-/// Returns an id above every one that the log knows, as ids are never used again. A replaced id leaves the
-/// membership only after its successor, which is higher, is in.
+/// Returns an id above all those in the log, as ids are never reused. A replaced id leaves the
+/// membership only after its higher successor has joined.
 fn next_id(joined: &Joined, state: &ClusterState) -> RaftId {
     let role = joined.raft.role().borrow().clone();
     let members = state.members.values().map(|member| member.raft_id);
@@ -247,8 +247,8 @@ fn next_id(joined: &Joined, state: &ClusterState) -> RaftId {
     RaftId(known.map(|id| id.0).max().unwrap_or(0) + 1)
 }
 
-/// Finds members that have moved while there is no quorum to store their addresses. An address counts only for a store that
-/// the Raft group knows.
+/// Finds members that have moved while there is no quorum to store their addresses. An address
+/// counts only for a store that the Raft group knows.
 pub async fn watch(raft: Arc<RaftNode>, context: Arc<Context>) {
     let request = v1::HelloRequest {
         from_name: context.node.config.name.0.clone(),
@@ -279,13 +279,14 @@ async fn configured(context: &Context) -> Doors {
     addresses
 }
 
-/// Tells the cluster that this member is reached at other addresses by now: asks one member after the other, until the Raft leader has taken the addresses.
+/// Announces this member's new addresses, trying each member in turn until the Raft leader has
+/// accepted them.
 pub async fn tell(context: &Context, state: &ClusterState) {
     let config = &context.node.config;
     let (member, store) = (context.formation.as_member(), &context.formation.store);
     tracing::info!(addresses = ?config.addresses(), "this member has other addresses by now: telling the others");
     loop {
-        // A Raft leader is known to the others by its old address, so it takes its own word.
+        // The others know a Raft leader by its old address, so it handles its own request.
         if let Some(joined) = context.node.joined()
             && joined.raft.role().borrow().is_leader
         {

@@ -1,4 +1,4 @@
-//! An order as a sentence.
+//! Human-readable descriptions of operations.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use pgha_core::upgrade::Step;
 use pgha_core::{Addresses, Member, MemberKind, MemberName, RaftId, StoreId};
 use pgha_proto::v1;
 
-/// What became so by the order.
+/// Describes the effect of an operation.
 pub fn change(change: &Change) -> String {
     match change {
         Change::Admit(name) => format!("a new member {name} may join"),
@@ -117,7 +117,7 @@ fn upgrade(step: &Step) -> String {
     }
 }
 
-/// The order as a word for programs: docs/reference/pgha-ctl.md has all of them.
+/// The machine-readable kind of an operation. docs/reference/pgha-ctl.md lists all kinds.
 pub fn kind(change: &Change) -> &'static str {
     match change {
         Change::Admit(_) => "member_add",
@@ -144,7 +144,7 @@ pub fn kind(change: &Change) -> &'static str {
     }
 }
 
-/// The one member that the order is about.
+/// The member that the operation affects, if there is exactly one.
 pub fn member(change: &Change) -> Option<&MemberName> {
     match change {
         Change::Admit(name) | Change::Remove { name, .. } | Change::Tag { name, .. } => Some(name),
@@ -160,7 +160,7 @@ pub fn member(change: &Change) -> Option<&MemberName> {
     }
 }
 
-/// What a change of settings changed; none for other orders.
+/// The settings that an operation changed. `None` for other kinds of operation.
 pub fn settings(change: &Change) -> Option<v1::ChangedSettings> {
     let Change::Settings(change) = change else {
         return None;
@@ -178,7 +178,7 @@ pub fn settings(change: &Change) -> Option<v1::ChangedSettings> {
     })
 }
 
-/// What an operator should know of a value that pgha took back.
+/// Describes a setting that pgha reverted, for operators.
 pub fn taken_back((key, told): (&String, &ValueChange)) -> String {
     let (from, to) = (shown(told.from.as_ref()), shown(told.to.as_ref()));
     let why = told.why.as_deref().unwrap_or_default();

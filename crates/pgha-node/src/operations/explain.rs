@@ -52,9 +52,9 @@ fn commits(number: Option<u64>) -> String {
     }
 }
 
-/// What to say about an epoch without a known loss. A replica that was promoted without a report of the old
-/// primary may lack what that wrote after its last renewal, and this shows only once the old primary's data is
-/// back.
+/// The text for an epoch without a known loss. A replica promoted without a report from the old
+/// primary may lack what that primary wrote after its last renewal, which shows only once its data
+/// is back.
 fn nothing_known(entry: &JournalEntry) -> String {
     let heard = entry.evidence.iter().any(|report| report.former_primary);
     match &entry.previous_primary {
@@ -66,8 +66,8 @@ fn nothing_known(entry: &JournalEntry) -> String {
     }
 }
 
-/// The cause of an epoch. After a silence it says for how long the previous primary was out of contact: as that member
-/// measured it, or else as long as the others waited.
+/// The cause of an epoch. After a lease expiry it includes how long the previous primary was out of
+/// contact: as measured by that member, or else as long as the others waited.
 fn cause(entry: &JournalEntry, hiccups: &[Hiccup]) -> String {
     let (Cause::Expired { why: None, .. }, Some(previous)) =
         (&entry.cause, &entry.previous_primary)

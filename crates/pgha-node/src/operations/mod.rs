@@ -1,4 +1,5 @@
-//! Operations that operators request: their descriptions, their log, and manual switchover and failover.
+//! Operations that operators request: their descriptions, their log, and manual switchover and
+//! failover.
 
 pub mod describe;
 pub mod explain;
@@ -13,7 +14,7 @@ use crate::context::wall_clock;
 
 const BY_CHARS_MAX: usize = 100;
 
-/// `by` is what the operator's program says.
+/// Creates an operation. `by` is the requester, as stated by the client.
 pub fn ordered(by: &str, change: Change) -> Order {
     Order {
         by: signed(by),
@@ -22,13 +23,13 @@ pub fn ordered(by: &str, change: Change) -> Order {
     }
 }
 
-/// Who ordered it, as far as it fits into a line.
+/// Shortens the requester's name to one printable line.
 pub fn signed(by: &str) -> String {
     let by = by.chars().filter(|c| !c.is_control()).take(BY_CHARS_MAX);
     by.collect()
 }
 
-/// How long an order may take, in milliseconds. An operator's program may leave that open.
+/// An operation's timeout in milliseconds. The client sends 0 for the default.
 pub fn within_ms(given: u64) -> u64 {
     const DEFAULT_MS: u64 = 60_000;
     if given == 0 { DEFAULT_MS } else { given }

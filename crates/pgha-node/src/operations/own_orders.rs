@@ -1,4 +1,5 @@
-//! Keeps what operators ordered of this member's own PostgreSQL, and what the checks did to it, beyond the end of the sidecar: `pgha-ctl events` lists it.
+//! Records operations on this member's PostgreSQL, by operators or by the health checks, for
+//! `pgha-ctl events`. The records survive a sidecar restart.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,20 +11,20 @@ use pgha_data::write_atomically;
 use crate::context::{Event, Node};
 
 const FILE: &str = "orders.json";
-/// Each report has them.
+/// Small because every member report includes the stored operations.
 const KEPT_MAX: usize = 10;
 
-/// Two orders may come at once.
+/// Serializes concurrent operations.
 static TURN: Mutex<()> = Mutex::new(());
 
-/// Adds an order, and has the other members know it.
+/// Records an operation and reports it to the other members.
 pub async fn note_order(node: &Node, order: OwnOrder) {
     let path = path(node);
     let noted = tokio::task::spawn_blocking(move || add(&path, order)).await;
     node.send(Event::OwnOrders(noted.unwrap_or_default()));
 }
 
-/// Has the other members know the orders of earlier sidecars.
+/// Reports the operations recorded by earlier sidecars to the other members.
 pub fn begin(node: &Node) {
     node.send(Event::OwnOrders(noted(&path(node))));
 }

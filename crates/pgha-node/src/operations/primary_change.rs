@@ -1,4 +1,5 @@
-//! Brings an operator's order to the Raft leader, even if the leadership moves meanwhile.
+//! Routes a switchover or manual failover to the Raft leader, even if the leadership moves
+//! meanwhile.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +14,14 @@ use crate::context::{Node, OtherMember};
 use crate::rpc::Answer;
 use crate::rpc::progress::{Progressing, Sender, events, outcome, refused};
 
-/// The Raft leadership moves once after a change of primary. If it goes on moving, an operator has to look
-/// first.
+/// The Raft leadership moves once after a change of primary. If it keeps moving, an operator has to
+/// investigate first.
 const LEADERS_MAX: usize = 3;
-/// The Raft leader answers an order at once, and reports its progress later.
+/// The Raft leader accepts an operation at once, and reports its progress later.
 const ACCEPTED_MAX: Duration = Duration::from_secs(5);
 const PROGRESS_MAX: usize = 32;
 
-/// A change of primary that an operator orders.
+/// A change of primary requested by an operator.
 #[derive(Clone, Debug)]
 pub enum PrimaryChange {
     Failover(v1::FailoverRequest),

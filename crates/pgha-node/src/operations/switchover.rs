@@ -1,4 +1,4 @@
-//! Changes of primary that an operator orders.
+//! Switchovers and manual failovers.
 
 use std::time::Duration;
 
@@ -20,14 +20,14 @@ use crate::rpc::{RefusalCode, Refused};
 
 const HANDOVER_MAX_MS: u64 = 30_000;
 
-/// Why something was not done, in one line.
+/// Why a change of primary was not carried out, in one line.
 pub(super) enum NotDone {
-    /// This member is not the Raft leader any more and wrote nothing: another member has to carry out the
-    /// order.
+    /// This member is no longer the Raft leader and wrote nothing, so another member has to run the
+    /// operation.
     Moved(String),
-    /// The order will not be carried out.
+    /// The operation will not be carried out.
     Refused(Refused),
-    /// The order may still be carried out.
+    /// The operation may still be carried out.
     Unknown(String),
 }
 
@@ -43,15 +43,15 @@ impl From<Status> for NotDone {
     }
 }
 
-/// A planned change of primary. Refuses with the numbers that speak against it.
+/// Runs a switchover. A refusal includes the numbers that caused it.
 pub(super) async fn switch(
     node: &Node,
     request: v1::SwitchoverRequest,
     sender: &Sender,
 ) -> Result<(), NotDone> {
     let joined = node.require_joined()?;
-    // The primary reports its position with each renewal. Wait for one that was sent after the order came,
-    // before the lag of any replica is judged.
+    // The primary reports its position with each renewal. Wait for one sent after the request
+    // arrived before checking any replica's lag.
     let lease = joined.raft.state().borrow().state.settings.lease();
     tokio::time::sleep(lease.renew_interval() * 3).await;
     let view = joined.raft.state().borrow().clone();
@@ -86,7 +86,7 @@ pub(super) async fn switch(
         return Err(Refused::from(text).into());
     }
     match &target {
-        // The primary is its own successor. Older ones would wait for a replica of that name.
+        // The primary is its own successor. Older releases would wait for a replica of that name.
         Some(_) if request.restart && view.state.level >= Level::SECOND => {}
         Some(target) => targets.ready(target, told)?,
         None => targets.any_ready(told)?,
@@ -117,7 +117,7 @@ pub(super) async fn switch(
     Ok(())
 }
 
-/// An ordered failover: ends the epoch whether its holder answers or not.
+/// Runs a manual failover, which revokes the epoch whether or not its holder answers.
 pub(super) async fn fail_over(
     node: &Node,
     request: v1::FailoverRequest,
@@ -129,7 +129,7 @@ pub(super) async fn fail_over(
     let seen = joined.latest();
     let target = MemberName(request.to);
     let record = view.state.primary().map(|record| record.node.clone());
-    // A primary whose PostgreSQL ended while the cluster is paused is started again by this order.
+    // This operation also restarts a primary whose PostgreSQL exited while the cluster is paused.
     let serving = match view.state.paused {
         true => seen.primary(&view),
         false => record,
@@ -139,7 +139,8 @@ pub(super) async fn fail_over(
         seen: &seen,
         primary: serving.as_ref(),
     };
-    // The election would refuse it, after the epoch of a primary that may be well has ended.
+    // The election would refuse this target, but only after revoking the epoch of a possibly
+    // healthy primary.
     if let Some(why) = targets.answering(&target)?.unable_to_lead() {
         let text = format!("{target} cannot take over, {why}");
         return Err(Refused::because(RefusalCode::NotEligible, text).into());
@@ -173,8 +174,8 @@ pub(super) async fn fail_over(
     Ok(())
 }
 
-/// Reports progress until a later epoch than `from` has opened, the handover is given up, or the time is
-/// over.
+/// Reports progress until an epoch after `from` has opened, the handover is abandoned, or the
+/// timeout expires.
 async fn follow_change(
     node: &Node,
     from: Epoch,
@@ -227,8 +228,9 @@ enum Wanted {
     AnyBut(MemberName),
 }
 
-/// Refuses an order in a cluster that follows another one, and if another member has become primary since the operator looked: the order must not hit the
-/// next primary. `seen` is the newest epoch in which a primary had served then.
+/// Refuses the operation in a standby cluster, or if the primary has changed since the operator
+/// checked, so that it cannot hit the next primary. `seen` is the newest epoch in which a primary
+/// had served at that time.
 fn as_seen(state: &ClusterState, seen: Option<u64>) -> Result<(), NotDone> {
     if let Some(source) = &state.source {
         let text = format!(
@@ -287,7 +289,7 @@ mod tests {
 
     use super::*;
 
-    /// He was asked whether n3 is to replace n1, and n2 has done so while he read.
+    /// The operator was asked whether n3 should replace n1, and n2 took over before the answer.
     #[test]
     fn an_order_does_not_hit_a_primary_that_its_author_has_not_seen() {
         let last = LastPrimary {
@@ -298,7 +300,7 @@ mod tests {
             last_primary: Some(last),
             ..ClusterState::default()
         };
-        // It may be gone again: what it acknowledged is there all the same.
+        // Even if n2 has failed since, it may have acknowledged commits.
         let Err(NotDone::Refused(refused)) = as_seen(&state, Some(2)) else {
             panic!("carried out");
         };

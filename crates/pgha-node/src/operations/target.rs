@@ -1,5 +1,5 @@
-//! Whether the member that an operator names can become primary; if not, in one line why and what to
-//! do.
+//! Checks the target of a switchover or manual failover. A refusal gives the reason and a hint in
+//! one line.
 
 use pgha_core::report::{MemberReport, MemberState, Role};
 use pgha_core::{ClusterState, Lsn, Member, MemberName};
@@ -9,7 +9,7 @@ use crate::rpc::{RefusalCode, Refused};
 
 const OTHER_MEMBER: &str = "name another member";
 
-/// The members that an operator may name in the place of `primary`.
+/// The members that an operator may choose to replace `primary`.
 pub struct Targets<'a> {
     pub state: &'a ClusterState,
     pub seen: &'a LatestReports,
@@ -17,8 +17,8 @@ pub struct Targets<'a> {
 }
 
 impl Targets<'_> {
-    /// Accepts a data member that answers and is not the primary. That is enough for a failover, which judges
-    /// the rest by the members' reports for it.
+    /// Accepts a reachable data member that is not the primary. That is enough for a failover,
+    /// which checks the rest from the members' reports.
     pub fn answering(&self, target: &MemberName) -> Result<&MemberReport, Refused> {
         let member = self.data_member(target)?;
         if Some(target) == self.primary {
@@ -33,8 +33,8 @@ impl Targets<'_> {
         })
     }
 
-    /// Accepts a replica that can take over with nothing lost and without a long wait. `told` is the position
-    /// that the primary has reported to its grantors.
+    /// Accepts a replica that can take over without data loss or a long wait. The LSN is the
+    /// position that the primary has reported to its grantors.
     pub fn ready(&self, target: &MemberName, told: Option<Lsn>) -> Result<(), Refused> {
         let report = self.answering(target)?;
         let member = self.state.members.get(target);
@@ -88,7 +88,7 @@ impl Targets<'_> {
         Ok(())
     }
 
-    /// The member that is copying the data of `target`, if there is one.
+    /// The member that is cloning `target`, if any.
     fn copier_of(&self, target: &MemberName) -> Option<&MemberName> {
         let copies = |name: &&MemberName| {
             let report = self.seen.report(name);
@@ -130,7 +130,7 @@ impl Targets<'_> {
         }
     }
 
-    /// The way out: another name, where there is one.
+    /// A hint that lists the other data members, if there are any.
     fn others(&self) -> String {
         let names = self.state.data_members().map(|(name, _)| name);
         let names = names.filter(|name| Some(*name) != self.primary);

@@ -22,14 +22,14 @@ use crate::store_rollback::{OwnStore, Written};
 use crate::wake::Wake;
 use watch::{Table, Target, Watch, written_to};
 
-/// Addresses that lead to members. That of a member without a name yet stands for its name, too.
+/// Member addresses by name. An address whose member is not known yet serves as its own name.
 pub type Doors = BTreeMap<MemberName, String>;
-/// What is there; `None` where nothing answers in time.
+/// Hello replies by member; `None` if there was no reply in time.
 pub type Replies = BTreeMap<MemberName, Option<v1::HelloReply>>;
 
-/// Limit for the answer to a Hello.
+/// Timeout for the reply to a Hello.
 pub const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// A member that was not heard of for so long counts as unreachable.
+/// A member that has not reported for this long counts as unreachable.
 pub const HEARD_MAX: Duration = Duration::from_millis(1500);
 
 /// The newest report of every other member.
@@ -96,12 +96,12 @@ impl Peers {
         }
     }
 
-    /// How often this store was written, as far as its member has reported.
+    /// The highest sequence reported for this store.
     pub fn written(&self, store: &StoreId) -> Option<Written> {
         written_to(&self.table, store)
     }
 
-    /// All members that have ever reported to this process.
+    /// The last report of every member that has ever reported to this process.
     pub fn heard(&self) -> BTreeMap<MemberName, Heard> {
         let table = self.table.lock();
         table
@@ -119,7 +119,8 @@ impl Peers {
             .collect()
     }
 
-    /// What a member waits for or refuses as the Raft leader, if its last report is younger than `age`.
+    /// What a member waits for or refuses as the Raft leader, if its last report is younger than
+    /// `age`.
     pub fn cluster_reason(&self, leader: &MemberName, age: Duration) -> Option<v1::ClusterReason> {
         let table = self.table.lock();
         let known = table.get(leader)?;
@@ -132,7 +133,7 @@ impl Peers {
             .filter(|_| known.refused_at.is_none())
     }
 
-    /// What the addresses of members answer while those do not report.
+    /// The errors returned at the addresses of members that are not reporting.
     pub fn answers(&self) -> BTreeMap<MemberName, String> {
         let table = self.table.lock();
         let answers = table.iter();
@@ -142,8 +143,9 @@ impl Peers {
     }
 }
 
-/// Asks every listed peer what it is. `within` limits the connection, and then the answer. The time that the connection took is
-/// added for the answer, so that a distant member is not taken for a silent one.
+/// Sends a Hello to every listed peer. `within` limits the connection and then the reply. The reply
+/// timeout grows with the time taken to connect, so that a distant member is not mistaken for a
+/// silent one.
 pub async fn ask_peers(peers: &Doors, request: &v1::HelloRequest, within: Duration) -> Replies {
     let asks = peers.iter().map(|(name, address)| async move {
         let answer = async {
@@ -164,11 +166,11 @@ pub async fn ask_peers(peers: &Doors, request: &v1::HelloRequest, within: Durati
         .collect()
 }
 
-/// What is known of the members now.
+/// A snapshot of the latest report of each member.
 pub struct LatestReports {
     own: Option<MemberReport>,
     heard: BTreeMap<MemberName, Heard>,
-    /// What the addresses of members answer while those do not report.
+    /// The errors returned at the addresses of members that are not reporting.
     answers: BTreeMap<MemberName, String>,
 }
 
@@ -181,12 +183,12 @@ impl LatestReports {
         }
     }
 
-    /// What this member reported last says nothing about now.
+    /// Discards this member's own report as stale.
     pub fn forget_own(&mut self) {
         self.own = None;
     }
 
-    /// What the address of a member answers that does not report.
+    /// The error returned at the address of a member that is not reporting.
     pub fn answer(&self, name: &MemberName) -> Option<&String> {
         self.answers.get(name)
     }
@@ -220,7 +222,7 @@ impl LatestReports {
         (report.gate_open == Some(record.epoch)).then(|| record.node.clone())
     }
 
-    /// How far the source of a standby cluster is, as far as a member heard.
+    /// The furthest WAL position of a standby cluster's source that any member has seen.
     pub fn end_of_source(&self, state: &ClusterState) -> Option<Lsn> {
         let reports = state.members.keys().filter_map(|name| self.report(name));
         let heard = reports.filter_map(|report| report.source.as_ref());

@@ -1,4 +1,5 @@
-//! The stream of one member's reports, opened again and again, and the check that they are its own.
+//! Receives one member's reports, reconnecting as needed, and verifies that they come from that
+//! member.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,15 +19,15 @@ use crate::access::closing;
 use crate::store_rollback::{self, OwnStore, Written};
 use crate::wake::Wake;
 
-/// A stream that says nothing for so long is opened anew: its connection may be dead.
+/// A stream that is idle for this long is reopened, as its connection may be dead.
 const SILENT_MAX: Duration = Duration::from_millis(1500);
-/// Timeout for opening a stream, without its round trips.
+/// Timeout for opening a stream, excluding round trips.
 const OPEN_MAX: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// The pause after a try that has `lasted` so long. An election waits for a dead member until its address refuses a
-/// connection, so the first tries after a broken stream come soon.
+/// The delay after an attempt that took `lasted`. An election waits for a dead member until its
+/// address refuses a connection, so the first retries after a broken stream are quick.
 fn next_pause(last: Duration, lasted: Duration) -> Duration {
     match lasted > PAUSE_MAX {
         true => PAUSE_MIN,
@@ -37,23 +38,24 @@ fn next_pause(last: Duration, lasted: Duration) -> Duration {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Known {
     pub(super) report: Option<MemberReport>,
-    /// The highest number that the member has reported of writes to its store.
+    /// The highest store sequence that the member has reported.
     written: Option<Written>,
     /// Its store is an old copy.
     went_back: bool,
     pub(super) at: Mono,
     pub(super) since: Mono,
     pub(super) refused_at: Option<Mono>,
-    /// What the member's address answers while the member does not report. The address may be another process's
-    /// by now.
+    /// The error returned at the member's address while it is not reporting. The address may now
+    /// belong to another process.
     pub(super) answer: Option<String>,
     /// What the member waits for or refuses as the Raft leader.
     pub(super) cluster_reason: Option<v1::ClusterReason>,
 }
 
 impl Known {
-    /// Remembers how often the store was written, and refuses a report from an old copy of a store. The next
-    /// stream, opened at once, brings the remembered number to the member, whose next report decides.
+    /// Records the store sequence, and refuses a report from an old copy of a store. The next
+    /// stream, opened immediately, sends the remembered sequence to the member, whose next report
+    /// decides.
     fn follow_store(
         &mut self,
         name: &MemberName,
@@ -119,7 +121,7 @@ impl Watch {
             your_store_sequence,
             your_nonce,
         };
-        // TCP, TLS and the call take one each.
+        // TCP, TLS and the call take one round trip each.
         let within = OPEN_MAX + self.raft.round_trip(self.target.raft_id) * 4;
         let reports = tokio::time::timeout(within, client.watch(request)).await?;
         closing::note(&self.target.address, &reports);
@@ -160,7 +162,7 @@ impl Watch {
     fn note(&self, error: &anyhow::Error) {
         let status = error.downcast_ref::<tonic::Status>();
         status.inspect(|status| self.raft.note_refusal(status));
-        // An error that has a source is the transport's: no member answered.
+        // An error with a source comes from the transport, so no member answered.
         let answer = status.filter(|status| std::error::Error::source(*status).is_none());
         let address = &self.target.address;
         let answer = answer.map(|status| format!("{address} answers: {}", status.message()));
@@ -176,8 +178,8 @@ impl Watch {
         known.refused_at = Some(clock::now());
         drop(table);
         if news {
-            // The member's process is gone. If it was the Raft leader, an election need not wait for its
-            // silence.
+            // The member's process is gone. If it was the Raft leader, an election need not wait
+            // for a timeout.
             self.raft.leader_gone(self.target.raft_id);
             self.wake.wake();
         }
@@ -192,8 +194,8 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// The news in a report, if it is of the member that was asked. Another member may have the address by now,
-    /// and its position must not count as this one's.
+    /// Parses the update in a report, and checks that it comes from the expected member. Another
+    /// member may have the address by now, and its position must not count as this one's.
     pub(super) fn report(
         &self,
         name: &MemberName,
@@ -323,7 +325,7 @@ mod tests {
         assert_eq!(taken.map(|report| report.name), Some(name.clone()));
         assert_eq!(take(&asked, &v1::Report::default()).unwrap(), None);
 
-        // Even a beat without news has a sender.
+        // The sender of an empty heartbeat is checked too.
         assert!(take(&parties(3, "s3"), &v1::Report::default()).is_err());
         assert!(take(&parties(2, "s9"), &v1::Report::default()).is_err());
         for other in [
@@ -336,7 +338,8 @@ mod tests {
     }
 
     proptest! {
-        /// A changed or missing byte makes the report invalid, or leaves one of the same member.
+        /// After a byte is changed or removed, a report is either invalid or still from the same
+        /// member.
         #[test]
         fn a_damaged_report_is_refused_or_of_the_member_that_was_asked(
             at: Index,

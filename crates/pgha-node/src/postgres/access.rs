@@ -1,4 +1,5 @@
-//! The generated files that decide who may log in here, and how this member logs in at the others.
+//! Generates `pg_hba.conf`, `pg_ident.conf` and the password files with which this member logs in
+//! to the others.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -19,8 +20,8 @@ use pgha_postgres::pooler_rules::{Rule, rules_of_lines};
 use super::{LocalPostgres, files};
 
 impl LocalPostgres {
-    /// Writes the generated files that depend on the members and on the settings. Returns whether PostgreSQL has to read
-    /// them again.
+    /// Writes the generated files that depend on the members and on the settings. Returns whether
+    /// PostgreSQL has to read them again.
     pub fn write_access(&self, state: &ClusterState) -> anyhow::Result<bool> {
         std::fs::create_dir_all(&self.layout.conf_dir)?;
         let files = [self.layout.hba_file(), self.layout.ident_file()];
@@ -41,7 +42,8 @@ impl LocalPostgres {
         Ok(before != read())
     }
 
-    /// Before a start: writes the files again where somebody changed them, or where another role is the superuser now.
+    /// Rewrites the files before a start if they were modified externally or the superuser has
+    /// changed.
     pub fn renew_access(&self, state: &ClusterState) {
         let is_another = self.finds_superuser();
         // With `local_trust` the rules depend on the data directory, which may be new.
@@ -82,10 +84,10 @@ impl LocalPostgres {
         Ok(write_authentication(layout, &options, &ports)?)
     }
 
-    /// Who may log in here.
+    /// Collects the inputs for `pg_hba.conf`.
     fn rules(&self, state: &ClusterState) -> anyhow::Result<HbaOptions> {
         let members = addresses(state)?;
-        // A line that does not fit any more, as the members have changed since, must not keep them out.
+        // A line that a membership change has made invalid must not lock the members out.
         let refused = refused_lines(state, &members);
         for error in &refused {
             tracing::warn!(
@@ -98,7 +100,7 @@ impl LocalPostgres {
             let taken = lines.filter(|(key, _)| refused.iter().all(|error| error.key != *key));
             taken.map(|(_, line)| line.to_owned()).collect()
         };
-        // Without them everybody with a password would be let in.
+        // Without the preserved rules, anyone with a password could log in.
         let kept = kept_access(&self.layout.data_dir)?;
         let by_address = state.settings.client_addresses;
         let own = by_address.then(OwnNetworks::read).transpose()?;
@@ -110,7 +112,8 @@ impl LocalPostgres {
             // As in PostgreSQL, a container's `hba_file` replaces the rules in the data directory.
         } else if by_address || kept.translated.is_empty() {
             if kept.is_initial && !kept.rules.is_empty() && server_lines.is_empty() {
-                // These rules end with one for all clients, which would hide the cluster's settings.
+                // These rules end with one for all clients, which would hide the cluster's
+                // settings.
                 user_lines.append(&mut shared_lines);
             }
             server_lines.extend(kept.rules);
@@ -123,10 +126,11 @@ impl LocalPostgres {
         } else {
             user_lines.extend(kept.translated);
         }
-        // People may have edited them, and one wrong line must not keep PostgreSQL from starting.
+        // Operators may have edited these lines, and an invalid one must not keep PostgreSQL from
+        // starting.
         let lint_for = (!by_address).then_some(members.as_slice());
         user_lines.retain(|line| is_taken(line, lint_for));
-        // The names in a file that stands elsewhere (`@/etc/admins`) count for a pooler as well.
+        // Expand names from external files (`@/etc/admins`), so that they apply to a pooler too.
         let file = self.layout.hba_file();
         for line in user_lines.iter_mut().chain(&mut server_lines) {
             if let Ok(Some(named)) = with_names(line, &file) {
@@ -156,7 +160,8 @@ impl LocalPostgres {
         })
     }
 
-    /// As PostgreSQL does, goes on with the former lines while one of the new ones is wrong. Without any it leaves that line out.
+    /// Like PostgreSQL, keeps the previous lines while any new line is invalid. If there are no
+    /// previous lines, omits the invalid ones.
     fn settle(&self, lines: Vec<String>) -> Vec<String> {
         let mut known = self.known.of_server.lock();
         let Err(error) = lint_hba(&lines, None) else {
@@ -175,7 +180,8 @@ impl LocalPostgres {
         }
     }
 
-    /// Lines of this member's configuration that would let in every client of the ports.
+    /// Reports lines in this member's configuration that are invalid or would admit every proxied
+    /// client.
     pub fn refused_own(&self, state: &ClusterState) -> Option<Trouble> {
         let members = addresses(state).ok()?;
         let members = (!state.settings.client_addresses).then_some(members.as_slice());
@@ -207,7 +213,7 @@ impl LocalPostgres {
         })
     }
 
-    /// The rules for clients of a pooler, where clients are judged by their own addresses.
+    /// The rules for a pooler's clients, if clients are matched by their own addresses.
     pub fn pooler_rules(&self, state: &ClusterState) -> Option<Vec<Rule>> {
         let options = self.rules(state).ok()?;
         let own = options.own.as_ref()?;
@@ -218,7 +224,8 @@ impl LocalPostgres {
         Some(rules_of_lines(&options.lines(), own, others))
     }
 
-    /// Lines that do not mean the clients that they name, and what ends that.
+    /// Reports lines that cannot match their intended clients because the proxy hides client
+    /// addresses, and how to fix that.
     pub fn hidden_clients(&self, state: &ClusterState) -> Option<Trouble> {
         if state.settings.client_addresses {
             return None;
@@ -253,7 +260,8 @@ fn is_taken(line: &String, members: Option<&[HbaAddress]>) -> bool {
     }
 }
 
-/// Refuses new lines of the cluster's settings that no member takes. Those that stand are not judged again.
+/// Refuses new lines in the cluster settings that no member would accept. Existing lines are not
+/// checked again.
 pub fn check_lines(state: &ClusterState, before: &Settings) -> anyhow::Result<()> {
     let refused = refused_lines(state, &addresses(state)?).into_iter();
     let mut news = refused.filter(|error| before.lines.get(&error.key) != Some(&error.value));
@@ -263,7 +271,8 @@ pub fn check_lines(state: &ClusterState, before: &Settings) -> anyhow::Result<()
     }
 }
 
-/// Lines of the cluster's settings that are not in force here: the members, or the rules of pgha, have changed since.
+/// Reports lines in the cluster settings that are not in effect here, because the members or pgha's
+/// rules have changed.
 pub fn idle_lines(state: &ClusterState) -> Option<Trouble> {
     let refused = refused_lines(state, &addresses(state).ok()?);
     let text: Vec<String> = refused.iter().map(ToString::to_string).collect();
@@ -298,7 +307,7 @@ fn addresses(state: &ClusterState) -> anyhow::Result<Vec<HbaAddress>> {
         .data_members()
         .filter_map(|(_, member)| member.addresses.postgres.rsplit_once(':'))
         .flat_map(|(host, _)| {
-            // The kernel takes 127.0.0.1 for its own end of a connection to any loopback address.
+            // The kernel uses 127.0.0.1 as the source of a connection to any loopback address.
             let loopback = host.starts_with("127.").then_some("127.0.0.1");
             loopback.into_iter().chain([host])
         })

@@ -1,4 +1,4 @@
-//! What the answers of a running PostgreSQL say.
+//! Interprets the probe results of a running PostgreSQL.
 
 use std::time::Duration;
 
@@ -9,24 +9,25 @@ use pgha_guard::clock;
 use pgha_postgres::Session;
 use pgha_postgres::session::{self, SessionFilter};
 
-/// One slow answer is not a hang; the next one is asked for at once.
+/// One slow response is not a hang; the next probe is sent immediately.
 pub(super) const PROBE_MAX: Duration = Duration::from_secs(1);
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A standby without a receiver. If its upstream lacks the WAL that comes next, receivers start and end between two probes, and
-/// without slots nothing else shows that lack.
+/// Tracks a standby without a WAL receiver. If its upstream lacks the next WAL, receivers start and
+/// exit between probes, and without slots nothing else reveals the gap.
 #[derive(Default)]
 pub(super) struct Detached {
     since: Option<Mono>,
-    /// What ran since the last probe.
+    /// The receiver that ran since the last probe.
     seen: Option<session::Receiver>,
 }
 
 impl Detached {
-    /// A failover is over by then, and must not wait for a session that is busy.
+    /// Polling starts only after this, when a failover is over. A failover must not wait for a busy
+    /// session.
     const LOOKS_AFTER: Duration = Duration::from_secs(2);
 
-    /// Gives a probe without a receiver the one that ran just before it.
+    /// If the probe has no receiver, fills in the one that ran just before it.
     pub(super) fn complete(&mut self, probe: &mut session::Probe, asked: Mono) {
         let before = std::mem::take(self);
         if probe.in_recovery && probe.receiver.is_none() {
@@ -35,7 +36,8 @@ impl Detached {
         }
     }
 
-    /// Has PostgreSQL look for a receiver in the place of a pause. Returns whether it did.
+    /// Has PostgreSQL poll for a receiver instead of sleeping between probes. Returns whether it
+    /// did.
     pub(super) async fn looks_for(&mut self, span: Duration, session: &Session) -> bool {
         if self
             .since
@@ -48,8 +50,8 @@ impl Detached {
     }
 }
 
-/// The lag of replay. `None` if the receiver was silent for longer than the time between two probes: its
-/// primary may have written on.
+/// The replay lag. `None` if the receiver has been silent for longer than the probe interval, as
+/// its primary may have written more.
 pub(super) fn lag(probe: &session::Probe) -> Option<u64> {
     let receiver = probe.receiver.as_ref()?;
     let heard = receiver
@@ -60,9 +62,9 @@ pub(super) fn lag(probe: &session::Probe) -> Option<u64> {
     Some(probe.replay?.bytes_behind(end))
 }
 
-/// The lag for the report. Where nothing is written the replica hears its primary only now and then, so that the lag is
-/// known at one look and not at the next. Each change of the report would wake every member: a lag of nothing is left
-/// out while replay `rests`, and follows from the primary's position all the same.
+/// The lag to report. An idle primary contacts its replica only occasionally, so the lag is known
+/// at one probe and not at the next. Each change of the report wakes every member, so zero lag is
+/// omitted while replay is idle; it can still be derived from the primary's position.
 pub(super) fn worth_telling(lag: Option<u64>, rests: bool) -> Option<u64> {
     lag.filter(|lag| *lag > 0 || !rests)
 }
@@ -124,9 +126,9 @@ pub(super) fn translate(probe: session::Probe, settings_too_low: bool) -> Probe 
     }
 }
 
-/// Whether a receiver is no member's and calls itself by the name of one. A member streams by the slot that only it has, and
-/// a receiver outside by a slot of its own name. Between two timelines a walsender is in `startup`: it has no slot then, and
-/// confirms nothing.
+/// Whether a receiver uses a member's name without being one. A member streams through its own
+/// slot, and an external receiver through a slot with its own name. Between timelines a walsender
+/// is in `startup`, where it has no slot and confirms nothing.
 fn is_stranger(sender: &session::WalSender, slots: &[session::Slot]) -> bool {
     let has_own_slot = slots.iter().any(|slot| {
         let is_own = is_member_slot(&slot.name) || slot.name == sender.application_name;
@@ -135,13 +137,15 @@ fn is_stranger(sender: &session::WalSender, slots: &[session::Slot]) -> bool {
     sender.sync_priority > 0 && sender.state != "startup" && !has_own_slot
 }
 
-/// Ends the receivers of strangers: a copy that no failover can use would confirm commits.
+/// Terminates the walsenders of impostors. Otherwise a standby that no failover can use would
+/// confirm commits.
 pub(super) async fn end_strangers(session: &mut Session, probe: &session::Probe) {
     let mut senders = probe.walsenders.iter();
     if !senders.any(|sender| is_stranger(sender, &probe.slots)) {
         return;
     }
-    // A probe reads the slots after the walsenders, and a member may have reached the end of a timeline in between.
+    // A probe reads the slots after the walsenders, and a member may have reached the end of a
+    // timeline in between.
     let again = session.probe(PROBE_MAX).await;
     let probe = again.as_ref().unwrap_or(probe);
     let senders = probe.walsenders.iter();
@@ -158,7 +162,8 @@ pub(super) async fn end_strangers(session: &mut Session, probe: &session::Probe)
     }
 }
 
-/// A standby that streams. A copy of the data, and a receiver that still catches up, confirm nothing.
+/// Converts a streaming walsender. Base backups and receivers that are still catching up confirm
+/// nothing.
 fn sender(sender: session::WalSender) -> Option<Sender> {
     let priority = usize::try_from(sender.sync_priority).ok();
     (sender.state == "streaming").then(|| Sender {

@@ -1,4 +1,5 @@
-//! After a change of primary the held clients go first. Work that can wait would take processors and disk from their logins.
+//! Gives held clients priority after a failover or switchover, by delaying work that would compete
+//! with their logins for CPU and disk.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,13 +12,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// How long the held clients get to log in.
 pub const CLIENTS_FIRST: Duration = Duration::from_millis(100);
-/// A promotion that takes longer may fail, and the next election needs the member that waits.
+/// A promotion that takes longer may be failing, and the next election needs the waiting member.
 const PROMOTION_MAX: Duration = Duration::from_millis(300);
-/// A gate that stays closed for longer may wait for a standby that only a checkpoint lets rewind.
+/// A gate that stays closed longer may be waiting for a standby that needs a checkpoint to rewind.
 const OPENING_MAX: Duration = Duration::from_millis(300);
 const POLL: Duration = Duration::from_millis(10);
 
-/// Holds a new primary's checkpoint up for its clients. With synchronous commits they log in only once a standby follows.
+/// Delays a new primary's checkpoint so that its clients can log in. With synchronous replication,
+/// they can do so only once a standby follows.
 pub(super) async fn after_opening(open_epoch: &AtomicU64) {
     let until = Instant::now() + OPENING_MAX;
     while open_epoch.load(Ordering::Acquire) == 0 && Instant::now() < until {
@@ -26,8 +28,9 @@ pub(super) async fn after_opening(open_epoch: &AtomicU64) {
     sleep(CLIENTS_FIRST).await;
 }
 
-/// Holds the start of the standby `own` up for a promotion that is under way, and for its clients. Members may share a
-/// host or storage, and a start of PostgreSQL would slow both down. A standby that every commit needs starts at once.
+/// Delays the start of the standby `own` for a promotion in progress and its clients' logins.
+/// Members may share a host or storage, so starting PostgreSQL would slow both down. A standby that
+/// every commit needs starts immediately.
 pub(crate) async fn after_promotion(mut state: watch::Receiver<Arc<StateView>>, own: &MemberName) {
     let holds_up = |view: &Arc<StateView>| {
         let record = view.state.primary();

@@ -1,4 +1,5 @@
-//! The session in which this replica compares its logical slots with those of the primary, and what that has brought.
+//! The session in which this replica compares its logical slots with the primary's, and the results
+//! so far.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +10,13 @@ use pgha_postgres::copies::{LogicalPosition, SlotSource};
 
 use super::{LocalPostgres, STATEMENT_MAX, host_and_port};
 
-/// What the comparisons of this process have brought.
+/// The results of this process's slot comparisons.
 #[derive(Default)]
 pub(super) struct Comparing {
     source: Option<(Upstream, SlotSource)>,
-    /// Where the primary's slots were when their copies here had all that they need.
+    /// The positions of the primary's slots when their local copies were last found safe.
     pub(super) done: BTreeMap<String, LogicalPosition>,
-    /// Why a copy could not be moved.
+    /// Why each slot copy could not be advanced.
     failed: BTreeMap<String, String>,
 }
 
@@ -35,7 +36,7 @@ impl Comparing {
         }
     }
 
-    /// The session with the primary. What was compared with another one is void.
+    /// The session with the primary. Results from a previous session are discarded.
     pub(super) async fn source(
         &mut self,
         server: &LocalPostgres,

@@ -1,4 +1,5 @@
-//! Keeps copies of the primary's logical slots on this replica, before PostgreSQL 17.
+//! Logical slot failover before PostgreSQL 17: keeps copies of the primary's logical slots on this
+//! replica.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,14 +12,15 @@ use pgha_postgres::{Session, SessionError};
 
 use super::{ExclusiveSession, LocalPostgres, STATEMENT_MAX, Worker};
 
-/// PostgreSQL reads the WAL that the consumer had since the last time. That is much after an outage.
+/// Advancing a slot reads all WAL consumed since the last advance, which can be a lot after an
+/// outage.
 const MOVE_MAX: Duration = Duration::from_secs(120);
-/// From this version on PostgreSQL keeps copies itself.
+/// From this major version on, PostgreSQL synchronizes slots itself.
 pub const SYNCS_SINCE: u32 = 17;
 
 impl Worker {
-    /// Moves `copies` to where the slots of `upstream` are, and reads the files of those to `load`. Those that were safe
-    /// before are looked at again once their consumer has moved on.
+    /// Advances `copies` to the positions of the slots on `upstream`, and fetches the files of the
+    /// slots in `load`. Copies that were safe are rechecked once their consumer has advanced.
     pub async fn compare_copies(
         &self,
         state: &ClusterState,
@@ -62,7 +64,7 @@ impl Worker {
         })
     }
 
-    /// Moves one copy. True if a consumer can go on with it.
+    /// Advances one slot copy. Returns true if a consumer can resume from it.
     async fn moves(
         &self,
         name: &str,
@@ -82,7 +84,8 @@ impl Worker {
     }
 }
 
-/// Puts copies into the data directory of a replica that is about to start. Where that fails it starts without them.
+/// Installs slot copies in the data directory of a replica that is about to start. On failure it
+/// starts without them.
 pub(super) fn take_over(server: &LocalPostgres, files: &[SlotFile]) {
     for file in files {
         let name = &file.name;
@@ -95,8 +98,8 @@ pub(super) fn take_over(server: &LocalPostgres, files: &[SlotFile]) {
 }
 
 impl ExclusiveSession {
-    /// Before a promotion: drops the copies of logical slots that lack rows which a consumer needs. It would miss changes
-    /// without a word. The slots are made anew, and the journal says so.
+    /// Before a promotion, drops logical slot copies that lack rows needed by their consumer, which
+    /// would silently miss changes. The slots are recreated, and the journal records that.
     pub(super) async fn drop_unsafe_copies(
         &mut self,
         state: &ClusterState,

@@ -1,4 +1,4 @@
-//! What lies in the data directory, and the marks that this member leaves there.
+//! Inspects the data directory and manages this member's marker files in it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,40 +14,42 @@ use pgha_data::{DataDirectory, Marker, WalTail, end_of_wal, rewound_to, timeline
 
 use super::LocalPostgres;
 
-/// How often to try to read a directory that the system does not let the sidecar read.
+/// How many times to try reading the directory when system errors occur.
 const LOOKS_MAX: u32 = 5;
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
-/// Marks a data directory as that of a cluster's member: a member that lost only its Raft store must not look
-/// as if it never had one.
+/// Marks a data directory as a cluster member's, so that a member that lost only its Raft store is
+/// not mistaken for a new one.
 const MARK_FILE: &str = "pgha.cluster";
-/// Marks a data directory that was made and never served.
+/// Marks a newly initialized data directory that has never served clients.
 const FRESH_FILE: &str = "pgha.fresh";
 
-/// In the run directory: the epoch, system identifier and shutdown checkpoint of the last planned stop of a primary.
+/// In the run directory: the epoch, system identifier and shutdown checkpoint of the last planned
+/// stop of a primary.
 const STOP_FILE: &str = "clean_stop";
 
-/// A primary that ended.
+/// What is known about a primary that has exited.
 #[derive(Clone, Debug)]
 pub struct Ended {
     pub timeline: TimelineId,
-    /// Where this timeline began, if the primary was promoted and another process watched it.
+    /// Where the timeline began, if the primary was promoted under an earlier sidecar.
     pub fork: Option<Fork>,
-    /// The primary had flushed its WAL at least up to here. `None` if another process watched it.
+    /// The primary had flushed its WAL at least this far. `None` if it ran under an earlier
+    /// sidecar.
     pub flush: Option<Lsn>,
     /// The newest WAL of the primary, as long as the sidecar holds it open.
     pub tail: Option<Arc<Mutex<WalTail>>>,
 }
 
 impl Ended {
-    /// Whether the primary's last checkpoint can be on this timeline. A primary that ended soon after its
-    /// promotion had made none, so its last one is on the parent.
+    /// Whether the primary's last checkpoint can be on this timeline. If it exited soon after
+    /// promotion, its last checkpoint is on the parent timeline.
     fn may_be(&self, checkpointed: TimelineId) -> bool {
         let parent = self.fork.as_ref().map(|fork| fork.parent);
         checkpointed == self.timeline || Some(checkpointed) == parent
     }
 }
 
-/// What lies in a data directory.
+/// The result of inspecting a data directory.
 #[derive(Debug)]
 pub struct Found {
     pub data: Data,
@@ -56,17 +58,18 @@ pub struct Found {
 }
 
 impl LocalPostgres {
-    /// Returns what lies in the data directory. If a primary has ended, also reads the end of its WAL, even if
-    /// its directory was removed. `ran`: this process has run PostgreSQL there, so what is left of a directory
-    /// that is being removed is its own. Runs programs, so it must not be called on the runtime's threads.
+    /// Inspects the data directory. If a primary has exited, also reads the end of its WAL, even if
+    /// its directory was removed. `ran` means that this process has run PostgreSQL there, so a
+    /// partly removed directory is its own. Blocks on subprocesses: do not call it on the runtime's
+    /// threads.
     pub fn inspect(&self, ended: Option<&Ended>, ran: bool) -> Found {
         let mut data = self.look(ran);
         if let Data::Cluster(cluster) = &mut data {
             cluster.stopped_epoch = self.stopped_epoch(cluster);
         }
         let end = match (&mut data, ended) {
-            // The data was rewound, cloned or attached to another primary since. What that primary wrote is no
-            // lost WAL.
+            // The data has since been rewound, cloned or attached to another primary, whose WAL
+            // does not count as lost.
             (Data::Cluster(cluster), Some(ended))
                 if ended.flush.is_none() && !ended.may_be(cluster.timeline) =>
             {
@@ -87,8 +90,9 @@ impl LocalPostgres {
         Found { data, end }
     }
 
-    /// Records that the primary of `epoch` left `data`, if its shutdown was clean. The record is not flushed, as a switchover
-    /// may be waiting: without it the next start is that of a standby, which is always safe.
+    /// Records that the primary of `epoch` left `data`, if its shutdown was clean. The record is
+    /// not flushed, as a switchover may be waiting: without it the next start is that of a standby,
+    /// which is always safe.
     pub fn record_stop(&self, epoch: Epoch, data: &mut Data) {
         let Data::Cluster(cluster) = data else { return };
         let Some(checkpoint) = shutdown_checkpoint(cluster) else {
@@ -114,7 +118,8 @@ impl LocalPostgres {
         end_of_wal(&self.installation(), data_dir, ended.timeline, from)
             .inspect_err(|error| tracing::warn!(%error, "the end of WAL is not known"))
             .ok()
-            // A crash recovery begins at a record. Without one there, this is not the place to look.
+            // Crash recovery begins at a record, so if there is none, this was the wrong starting
+            // point.
             .filter(|end| ended.flush.is_some() || *end > from)
     }
 
@@ -132,8 +137,8 @@ impl LocalPostgres {
         }
     }
 
-    /// Inspects the data directory, several times before it counts as unreadable: data is not damaged because
-    /// the system has no process or descriptor left.
+    /// Inspects the data directory, retrying before it counts as unreadable. Running out of
+    /// processes or file descriptors does not mean that the data is corrupt.
     fn look(&self, ran: bool) -> Data {
         for _ in 1..LOOKS_MAX {
             match self.look_once(ran) {
@@ -153,7 +158,7 @@ impl LocalPostgres {
             return Ok(Data::Unfinished);
         }
         if let Some(major) = major_in(&self.layout.data_dir) {
-            // Without such programs the data shows as that of another version.
+            // Without matching binaries, the data is reported as being of another version.
             let _missing = self.use_major(major);
         }
         let found = DataDirectory::inspect(&self.installation(), &self.layout.data_dir)?;
@@ -274,8 +279,8 @@ mod tests {
 
     const MARK: &str = include_str!("../../../../fixtures/0.1.0/marks/pgha.cluster");
 
-    /// Without the mark a member that lost only its Raft store looks as if it never had one, and helps to
-    /// form a second cluster.
+    /// Without the marker, a member that lost only its Raft store appears new, and helps to form a
+    /// second cluster.
     #[test]
     fn a_data_directory_that_a_released_version_marked_is_marked() {
         let dir = tempfile::tempdir().expect("made");
@@ -285,7 +290,7 @@ mod tests {
         fs::write(&path, MARK).expect("written");
         assert!(server.is_marked());
 
-        // A released version marks the directory again where it finds another text.
+        // Earlier releases rewrite the marker if its contents differ.
         fs::remove_file(&path).expect("removed");
         server.mark(&ClusterState {
             cluster_id: MARK.trim().into(),

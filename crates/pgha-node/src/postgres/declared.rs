@@ -1,4 +1,5 @@
-//! Slots that the users declared, and what PostgreSQL needs for them.
+//! Reconciles user-declared replication slots, and derives the PostgreSQL parameters that they
+//! need.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +16,15 @@ use pgha_postgres::session::SlotSpec;
 use super::copies::SYNCS_SINCE;
 use super::{STATEMENT_MAX, Worker};
 
-/// Slots that PostgreSQL has room for unless a parameter says otherwise.
+/// PostgreSQL's default for `max_replication_slots`.
 const ROOM: usize = 10;
-/// Of these, members may need so many.
+/// How many of the default slots the members may need.
 const MEMBERS_MAX: usize = 6;
-/// `wal_keep_size` where slots keep nothing for members that are away: a restart of a host costs no copy.
+/// `wal_keep_size` when no slots retain WAL for absent members, so that a host reboot does not
+/// require a re-clone.
 const KEPT_WITHOUT_SLOTS: &str = "1GB";
-/// How much a primary may have written, and sent to consumers of changes, since it last told how far its WAL goes.
+/// How much WAL a primary may have written and sent to logical consumers since it last reported its
+/// position.
 const UNTOLD: u64 = 64 << 20;
 
 /// The context of an error with which PostgreSQL refuses this logical slot.
@@ -37,7 +40,7 @@ fn slot_error(error: &anyhow::Error) -> SlotError {
 }
 
 impl Worker {
-    /// Drops and makes slots. Returns the logical ones that were made, and the first error.
+    /// Drops and creates slots. Returns the logical slots created, and the first error.
     pub async fn keep_declared(
         &self,
         state: &ClusterState,
@@ -94,12 +97,12 @@ impl Worker {
         Ok(())
     }
 
-    /// Whether a logical slot is of another declaration, and one of this declaration can take its place. Its consumer may still
-    /// come back where the setting has a typing error.
+    /// Whether a logical slot differs from its declaration and a replacement can be created. If the
+    /// setting has a typo, the slot is kept, as its consumer may still return.
     async fn can_replace(&self, name: &str, database: &str, plugin: &str) -> anyhow::Result<bool> {
         let mut exclusive = self.exclusive().await;
         let session = exclusive.session().await?;
-        // Its database may have got another name since the last probe.
+        // The slot's database may have been renamed since the last probe.
         let is = session.logical_slot(name, STATEMENT_MAX).await?;
         if is.is_some_and(|is| is == (database.to_owned(), plugin.to_owned())) {
             return Ok(false);
@@ -111,8 +114,9 @@ impl Worker {
         Ok(true)
     }
 
-    /// PostgreSQL waits for every transaction that runs, so this does not hold the session that all tasks share. `None`
-    /// where the slot is there: the decision may rest on an answer from before it was made.
+    /// Creates a logical slot outside the shared session, because PostgreSQL waits for all running
+    /// transactions. Returns `None` if the slot exists: the decision may be based on a probe from
+    /// before its creation.
     async fn make_logical(
         &self,
         state: &ClusterState,
@@ -150,7 +154,7 @@ fn has_logical(state: &ClusterState) -> bool {
     declared.any(|(_, slot)| matches!(slot, DeclaredSlot::Logical { .. }))
 }
 
-/// PostgreSQL's parameters as the users set them, with what their slots need where they did not say otherwise.
+/// The user-set PostgreSQL parameters, plus defaults that the declared slots need.
 pub(super) fn parameters(state: &ClusterState, major: u32) -> BTreeMap<String, String> {
     let mut parameters = state.settings.postgres_parameters.clone();
     let mut needs = |name: &str, value: String| {
@@ -169,8 +173,8 @@ pub(super) fn parameters(state: &ClusterState, major: u32) -> BTreeMap<String, S
             needs("sync_replication_slots", "on".to_owned());
         }
     }
-    // PostgreSQL refuses to start with less where there is a logical slot, and one that is declared no longer stays on
-    // the primary.
+    // PostgreSQL does not start with a lower `wal_level` while a logical slot exists, and a slot
+    // that is no longer declared stays on the primary.
     let slots = state.settings.slots.values();
     if slots
         .into_iter()
@@ -181,7 +185,8 @@ pub(super) fn parameters(state: &ClusterState, major: u32) -> BTreeMap<String, S
     parameters
 }
 
-/// Where the WAL of a promoted member has to begin, if a consumer of changes may have got some that were lost.
+/// Where a promoted member's WAL must begin, if a logical consumer may have received changes that
+/// were lost.
 pub(super) fn begins_after(state: &ClusterState, record: &PrimaryRecord) -> Option<Lsn> {
     let entry = state
         .journal

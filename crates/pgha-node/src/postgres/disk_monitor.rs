@@ -1,4 +1,5 @@
-//! Tests the disks of PostgreSQL on a thread of its own, which may block for as long as a disk does.
+//! Tests the disks of PostgreSQL on a thread of its own, which may block for as long as a disk
+//! does.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -10,7 +11,7 @@ use pgha_data::flush_test::{FlushTest, is_disk_failure};
 use pgha_guard::clock;
 use pgha_runtime::beat;
 
-/// The thread exits after this is dropped.
+/// Handle to the disk-testing thread, which exits once this is dropped.
 pub struct DiskMonitor(Arc<Mutex<Shared>>);
 
 /// Never locked during I/O.
@@ -31,8 +32,8 @@ impl DiskMonitor {
         Self(shared)
     }
 
-    /// The state of the tests. They begin only while PostgreSQL runs, as a job may otherwise replace the directory, and go on
-    /// until a failed disk works again.
+    /// The state of the tests. They begin only while PostgreSQL runs, as a job may otherwise
+    /// replace the directory, and go on until a failed disk works again.
     pub fn poll(&self, postgres_runs: bool) -> DiskIo {
         let mut shared = self.0.lock();
         shared.postgres_runs = postgres_runs;

@@ -1,5 +1,5 @@
-//! Files that people change beside pgha: PostgreSQL's own, and those that pgha writes for it, its certificate among
-//! them.
+//! Files that operators may change outside pgha: PostgreSQL's own configuration, and the files that
+//! pgha generates, including the certificate.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -24,8 +24,8 @@ use super::LocalPostgres;
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 impl LocalPostgres {
-    /// Leaves out the lines that PostgreSQL refuses. Returns a setting for its command line where it would refuse a file all the
-    /// same: then it starts with pgha's own file alone.
+    /// Leaves out the configuration lines that PostgreSQL refuses. If it would still refuse a file,
+    /// returns a command-line setting that starts it with only pgha's own file.
     pub(super) fn reads_its_files(&self) -> Option<String> {
         let data_dir = &self.layout.data_dir;
         let accepted = &self.known.accepted;
@@ -42,7 +42,7 @@ impl LocalPostgres {
                 let own = data_dir.join(INCLUDE_FILE);
                 Some(format!("config_file={}", own.display()))
             }
-            // The start shows whether PostgreSQL takes them.
+            // The start will show whether PostgreSQL accepts the files.
             Err(error @ (RefusedError::Unknown(_) | RefusedError::File(_))) => {
                 tracing::warn!(%error, "PostgreSQL starts with its files as they are");
                 None
@@ -50,18 +50,18 @@ impl LocalPostgres {
         }
     }
 
-    /// Notes that the files of pgha are as they should be.
+    /// Records the hash of the generated files in their expected state.
     pub(super) fn has_written(&self) {
         let written = &self.known.written;
         written.store(self.hash_of_written(), Ordering::Release);
     }
 
-    /// Whether somebody changed, closed or removed a file of pgha's that PostgreSQL reads.
+    /// Whether a generated file that PostgreSQL reads was changed, made inaccessible or removed.
     pub(super) fn is_written_over(&self) -> bool {
         self.has_not_written(self.hash_of_written())
     }
 
-    /// The same, by a result of [`Self::hash_of_written`].
+    /// Whether a result of [`Self::hash_of_written`] differs from the recorded hash.
     pub fn has_not_written(&self, hash: u64) -> bool {
         let written = self.known.written.load(Ordering::Acquire);
         written != 0 && written != hash
@@ -86,14 +86,15 @@ impl LocalPostgres {
         hasher.finish() | 1
     }
 
-    /// The superuser that pgha logs in as without its own role. People may rename the one of the configuration, or forbid it to
-    /// log in.
+    /// The superuser that pgha logs in as when it lacks its own role. Operators may rename the
+    /// configured one or disable its login.
     pub(super) fn superuser_now(&self) -> String {
         let known = self.known.superuser.lock().clone();
         known.unwrap_or_else(|| self.config.postgres.superuser.clone())
     }
 
-    /// Finds a superuser in the files of a server that does not run, where the known one is none. Returns whether it did.
+    /// If the known role is no longer a superuser, finds one in the stopped server's files. Returns
+    /// whether it did.
     pub(super) fn finds_superuser(&self) -> bool {
         let there = stored_superusers(&self.layout.data_dir);
         if there.contains(&self.superuser_now()) {
@@ -103,14 +104,14 @@ impl LocalPostgres {
         first.is_some_and(|name| self.knows_superuser(name))
     }
 
-    /// Notes who is a superuser now. Returns whether that is another one than before.
+    /// Records the current superuser. Returns whether it changed.
     pub fn knows_superuser(&self, name: String) -> bool {
         let differs = self.superuser_now() != name;
         *self.known.superuser.lock() = Some(name);
         differs
     }
 
-    /// Returns true if pgha's own role can log in, by the last check or else by the catalog on disk.
+    /// Whether pgha's own role can log in, according to the last check or else the catalog on disk.
     pub(super) fn has_own_role(&self) -> bool {
         let checked = *self.known.has_own_role.lock();
         checked.unwrap_or_else(|| {
@@ -119,7 +120,7 @@ impl LocalPostgres {
         })
     }
 
-    /// Checks that role. Returns true if the access rules must be written again.
+    /// Checks pgha's own role. Returns true if the access rules must be rewritten.
     pub async fn check_own_role(&self, session: &Session) -> bool {
         if !self.config.postgres.local_trust {
             return false;
@@ -136,19 +137,21 @@ impl LocalPostgres {
         is_there.then_some(ServerCertificate { certificate, key })
     }
 
-    /// Whether members stream from each other by TLS alone. All have a certificate once the cluster asks for its secret.
+    /// Whether replication between members requires TLS. All members have a certificate once the
+    /// cluster requires its secret.
     pub(super) fn requires_tls(&self, state: &ClusterState) -> bool {
         self.config.proves_members() && state.settings.require_secret
     }
 
-    /// The file with the user's certificate for clients, where these parameters turn TLS on.
+    /// The user's server certificate file, if these parameters enable TLS.
     pub fn users_certificate(&self, parameters: &UserParameters) -> Option<PathBuf> {
         let file = parameters.get("ssl_cert_file").unwrap_or("server.crt");
         let is_on = parameters.get("ssl").and_then(switch) == Some(true);
         is_on.then(|| self.layout.data_dir.join(file))
     }
 
-    /// Why members could not follow a PostgreSQL with these parameters by TLS, which PostgreSQL itself would accept.
+    /// Why members could not replicate over TLS with these parameters, even though PostgreSQL would
+    /// accept them.
     pub async fn refuses_certificate(&self, parameters: &UserParameters) -> Option<String> {
         let file = self.users_certificate(parameters);
         let file = file.filter(|_| self.config.proves_members())?;
@@ -160,8 +163,8 @@ impl LocalPostgres {
         ))
     }
 
-    /// Why no member can copy the data of this PostgreSQL: it logs in to itself as they do. A server that does not
-    /// run, or that its own host does not reach by the address of the others, says nothing of that.
+    /// Why no member can clone this PostgreSQL, found by logging in as they do. Reports nothing if
+    /// the server is down or its own host cannot reach its advertised address.
     pub async fn turns_members_away(&self, state: &ClusterState) -> Option<String> {
         let source = SourceOptions {
             host: self.config.advertised.postgres.host().to_owned(),
@@ -180,7 +183,7 @@ impl LocalPostgres {
     }
 }
 
-/// Makes the certificate, once, and again where somebody damaged it.
+/// Generates the certificate if it is missing or corrupt.
 pub(super) fn write(server: &LocalPostgres) -> anyhow::Result<()> {
     let is_whole = |path: &Path| {
         let text = std::fs::read_to_string(path).unwrap_or_default();

@@ -1,5 +1,4 @@
-//! The local PostgreSQL: what does not change while the sidecar runs, and what the sidecar last knew of things that
-//! people may change.
+//! The local PostgreSQL: its fixed configuration, and cached state that operators may change.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,20 +27,20 @@ use super::STATEMENT_MAX;
 #[derive(Debug)]
 pub struct LocalPostgres {
     pub config: Config,
-    /// The programs of the data's version, then those of other versions that were found.
+    /// The binaries for the data's version, followed by those found for other versions.
     installations: Mutex<Vec<Installation>>,
-    /// Reserves the directories of the twin.
+    /// Locks the shadow instance's directories.
     pub twin: tokio::sync::Mutex<()>,
     pub layout: Layout,
-    /// Parameters of this member's own, which go before those of the cluster.
+    /// This member's own parameters, which override the cluster's.
     pub own_parameters: UserParameters,
     /// Parameters with which PostgreSQL here does not start, with their values.
     pub(super) unusable: Mutex<BTreeMap<String, String>>,
     pub(super) known: Known,
 }
 
-/// The PostgreSQL of the data's own version, or else the configured one, or else the newest. The data changes its version
-/// by an order, while the configuration stays.
+/// Finds the binaries for the data's major version, or else the configured or newest ones. A major
+/// upgrade changes the data's version without changing the configuration.
 pub fn find_programs(config: &PostgresConfig) -> Result<Installation, InstallationError> {
     let newest = Installation::find(config.bin_dir.as_deref())?;
     let other = major_in(&config.data_dir).filter(|major| *major != newest.version.major);
@@ -59,8 +58,8 @@ impl LocalPostgres {
             installations: Mutex::new(vec![installation]),
             twin: tokio::sync::Mutex::default(),
             layout: Layout {
-                // Resolve links: a job that replaces the data has to rename the directory, not a link to it on
-                // another disk.
+                // Resolve links: a job that replaces the data has to rename the directory, not a
+                // link to it on another disk.
                 data_dir: std::fs::canonicalize(&postgres.data_dir)
                     .unwrap_or_else(|_| postgres.data_dir.clone()),
                 run_dir: config.run_dir(),
@@ -76,7 +75,7 @@ impl LocalPostgres {
         }
     }
 
-    /// The programs for its data.
+    /// The binaries for the data's major version.
     pub fn installation(&self) -> Installation {
         self.installations.lock()[0].clone()
     }
@@ -85,7 +84,7 @@ impl LocalPostgres {
         self.installation().version.major >= 14
     }
 
-    /// The programs of a major version. They are kept, as a search takes time that a change of version does not have.
+    /// The binaries of a major version. Cached, because a search is too slow during a cutover.
     pub fn programs(&self, major: u32) -> anyhow::Result<Installation> {
         let known = self.installations.lock().clone();
         let is_meant = |it: &&Installation| it.version.major == major && it.bin_dir.exists();
@@ -108,7 +107,7 @@ impl LocalPostgres {
         Ok(found)
     }
 
-    /// Goes on with the programs of this major version. No PostgreSQL runs.
+    /// Switches to the binaries of this major version. PostgreSQL must not be running.
     pub(super) fn use_major(&self, major: u32) -> anyhow::Result<()> {
         let programs = self.programs(major)?;
         let mut known = self.installations.lock();
@@ -148,8 +147,8 @@ impl LocalPostgres {
         }
     }
 
-    /// The parameters without the values with which PostgreSQL here does not start anyway: they say nothing about a change of
-    /// others.
+    /// Removes values with which the local PostgreSQL does not start anyway, as they are irrelevant
+    /// when checking a change to other parameters.
     pub fn usable(&self, parameters: &UserParameters) -> UserParameters {
         let unusable = self.unusable.lock();
         let left_out = unusable
@@ -158,12 +157,14 @@ impl LocalPostgres {
         parameters.without(left_out.map(|(name, _)| name.as_str()))
     }
 
-    /// Takes effect when the parameters are applied next. Returns whether they have to be.
+    /// Sets the WAL limits for the next time that parameters are applied. Returns whether they
+    /// changed.
     pub fn bound_wal(&self, bounds: WalBounds) -> bool {
         std::mem::replace(&mut *self.known.wal_bounds.lock(), bounds) != bounds
     }
 
-    /// The variables by which PostgreSQL keeps off the reserve. It starts without them where they do not work.
+    /// The environment variables that load the reserve library. `None` if it does not work, in
+    /// which case PostgreSQL starts without it.
     pub(super) fn floor(&self) -> Option<pgha_reserve::Variables> {
         let provided = pgha_reserve::provide(&self.layout.run_dir, self.config.reserve?);
         let known = self.known.loads_floor.lock().clone();
@@ -177,17 +178,17 @@ impl LocalPostgres {
         tried.ok()
     }
 
-    /// Why PostgreSQL was last started without the library that keeps it off the reserve.
+    /// Why PostgreSQL was last started without the reserve library.
     pub fn lacks_floor(&self) -> Option<String> {
         self.known.loads_floor.lock().clone()?.err()
     }
 
-    /// Whether PostgreSQL archives by a command that its own files give.
+    /// Whether PostgreSQL's own configuration files set an archive command.
     pub(super) async fn archives_by_file(&self) -> Option<bool> {
         archives_by_file(&self.installation(), &self.layout.data_dir, STATEMENT_MAX).await
     }
 
-    /// Lets PostgreSQL itself check the parameters: a parameter that it refuses keeps it from its next start.
+    /// Has PostgreSQL check the parameters, since one that it refuses would prevent its next start.
     pub async fn check_parameters(&self, parameters: &UserParameters) -> Result<(), CheckError> {
         let data_dir = &self.layout.data_dir;
         check_parameters(&self.installation(), data_dir, parameters, STATEMENT_MAX).await
@@ -196,7 +197,7 @@ impl LocalPostgres {
 
 #[cfg(test)]
 impl LocalPostgres {
-    /// In an empty directory, with a PostgreSQL that is not there.
+    /// A test stub in an empty directory, with a nonexistent installation.
     pub fn stand_in(dir: &std::path::Path) -> Self {
         let layout = Layout {
             data_dir: dir.join("postgres"),
@@ -220,33 +221,33 @@ impl LocalPostgres {
     }
 }
 
-/// Of one PostgreSQL.
+/// Cached state of one PostgreSQL instance.
 #[derive(Debug, Default)]
 pub(crate) struct Known {
-    /// PostgreSQL accepts its files as they are with this fingerprint.
+    /// Fingerprint of the configuration files when PostgreSQL last accepted them.
     pub(super) accepted: AtomicU64,
-    /// The files that pgha wrote, as it wrote them.
+    /// Hash of the generated files as pgha wrote them.
     pub(super) written: AtomicU64,
     /// A superuser who can log in.
     pub(super) superuser: Mutex<Option<String>>,
     /// Whether pgha's own role can log in. None: not checked since PostgreSQL started.
     pub(super) has_own_role: Mutex<Option<bool>>,
-    /// The last rules for logins of a former server that were all understood.
+    /// The last fully valid `pg_hba.conf` lines taken over from a former server.
     pub(super) of_server: Mutex<Vec<String>>,
-    /// What the room on the disk allows of WAL.
+    /// The WAL limits that the free disk space allows.
     pub(super) wal_bounds: Mutex<WalBounds>,
-    /// Whether PostgreSQL loads the library that keeps it off the reserve. Absent before the first start.
+    /// Whether PostgreSQL loads the reserve library. `None` before the first start.
     pub(super) loads_floor: Mutex<Option<Result<(), String>>>,
-    /// How this host sorts text.
+    /// The result of this host's last collation comparison.
     pub(super) sorting: Mutex<Compared>,
-    /// Until when it may become primary although that differs.
+    /// Until when this member may become primary despite a collation mismatch.
     pub(super) sorting_accepted_until: Mutex<Mono>,
-    /// Rules for clients of the ports.
+    /// Rules for proxied clients.
     pub(super) rules: KnownRules,
     identified: Identified,
 }
 
-/// The rules of this process.
+/// Tracks the rules that this process has written for proxied clients.
 #[derive(Debug, Default)]
 pub(crate) struct KnownRules {
     pub(super) rules: Mutex<Rules>,
@@ -259,6 +260,6 @@ pub(crate) struct KnownRules {
 pub(crate) struct Rules {
     pub(super) newest: Option<Arc<PortRules>>,
     pub(super) in_force: Option<Arc<PortRules>>,
-    /// The addresses of this host that they were written for.
+    /// The host addresses that the rules were written for.
     pub(super) own: OwnNetworks,
 }

@@ -1,4 +1,4 @@
-//! Tests whether new clients can log in: open sessions show nothing of that.
+//! Tests whether new clients can log in, which existing sessions do not reveal.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,20 +17,21 @@ use tokio::time::timeout;
 use super::LocalPostgres;
 
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// How many attempts in a row have to go unanswered. A single one proves nothing: this process may have been paused in
-/// the middle of it.
+/// How many attempts in a row have to go unanswered. A single one proves nothing: this process may
+/// have been paused in the middle of it.
 const TRIES_MIN: u32 = 3;
-/// A full login reads the catalogs and takes a connection slot, so only every third round makes one while all is well.
+/// A full login reads the catalogs and takes a connection slot, so only every third round makes one
+/// while all is well.
 const FULL_EVERY: u64 = 3;
 
-/// Attempts in a row that a stuck postmaster has not answered.
+/// Consecutive login attempts that a stuck postmaster has not answered.
 #[derive(Clone, Debug)]
 pub struct Shut {
-    /// How many there were.
+    /// The number of attempts.
     tries: u32,
-    /// When the first of them began.
+    /// When the first attempt began.
     pub since: Mono,
-    /// How the last of them failed.
+    /// The last attempt's error.
     pub error: String,
 }
 
@@ -42,7 +43,8 @@ pub(super) struct LoginProbe {
 }
 
 impl LoginProbe {
-    /// Calls `report` with each system error, and with `None` once they end.
+    /// Starts probing. Calls `report` with each system error, and with `None` once logins work
+    /// again.
     pub(super) fn start(
         server: Arc<LocalPostgres>,
         report: impl Fn(Option<String>) + Send + 'static,
@@ -88,7 +90,7 @@ impl LoginProbe {
         }
     }
 
-    /// A primary is tested in each round.
+    /// Sets whether this is a primary, which is tested in every round.
     pub(super) fn set_primary(&self, is_primary: bool) {
         self.is_primary.store(is_primary, Ordering::Relaxed);
     }
@@ -106,7 +108,8 @@ impl Drop for LoginProbe {
     }
 }
 
-/// A full login that waits, for a catalog lock perhaps, stays in `full`, and no second one begins.
+/// Attempts a login. A blocked full login, perhaps waiting for a catalog lock, is kept in `full` so
+/// that no second one starts.
 async fn attempt(
     server: &LocalPostgres,
     is_full: bool,

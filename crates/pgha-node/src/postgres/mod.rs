@@ -45,10 +45,10 @@ pub use start::Running;
 pub use trial::{StartJudged, missing_folder, room};
 pub use worker::{ExclusiveSession, Worker};
 
-/// Statements of the worker that change something may take this long.
+/// Timeout for the worker's modifying statements.
 pub const STATEMENT_MAX: Duration = Duration::from_secs(10);
 
-/// An address of a PostgreSQL in its parts, an IPv6 address without brackets.
+/// Splits a PostgreSQL address into host and port, removing the brackets of an IPv6 address.
 fn host_and_port(address: &str) -> anyhow::Result<(String, u16)> {
     let parts = address.rsplit_once(':');
     let (host, port) = parts.with_context(|| format!("{address} has no port"))?;

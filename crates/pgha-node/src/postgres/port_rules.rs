@@ -1,7 +1,9 @@
-//! Rules for the clients of the ports, from the moment when they are written until PostgreSQL has read them.
+//! Tracks the `pg_hba.conf` rules for proxied clients, from when they are written until PostgreSQL
+//! has loaded them.
 //!
-//! The rules are written for addresses that stand in for clients. New rules take other addresses than those in force, which stay
-//! in the file meanwhile. So each connection is judged by the rules that its address was chosen for.
+//! The rules match alias addresses that represent clients. New rules use different addresses than
+//! the active ones, which stay in the file meanwhile. So each connection is checked against the
+//! rules that its address was chosen for.
 
 use std::fs;
 use std::sync::Arc;
@@ -20,16 +22,17 @@ use super::local::{KnownRules, Rules};
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 const AGAIN_FIRST: Duration = Duration::from_millis(5);
 const AGAIN_MAX: Duration = Duration::from_secs(1);
-/// A PostgreSQL that runs reads its files sooner.
+/// A running PostgreSQL reloads its files well within this time.
 const READ_WITHIN: Duration = Duration::from_secs(15);
 
 impl KnownRules {
-    /// Asks at once whether a PostgreSQL that has begun to answer has read them: clients wait for that.
+    /// Triggers an immediate check of whether a newly responsive PostgreSQL has loaded the rules,
+    /// because clients are waiting for that.
     pub(super) fn postgres_answers(&self) {
         self.answers.notify_one();
     }
 
-    /// Pauses before the next question, and returns the pause after that one.
+    /// Sleeps before the next check, and returns the following delay.
     async fn next_pause(&self, pause: Duration) -> Duration {
         match timeout(pause, self.answers.notified()).await {
             Ok(()) => AGAIN_FIRST,
@@ -41,7 +44,7 @@ impl KnownRules {
         self.rules.lock()
     }
 
-    /// Those that PostgreSQL has still to read.
+    /// The rules that PostgreSQL has yet to load.
     fn unread(&self) -> Option<Arc<PortRules>> {
         let rules = self.lock();
         let newest = rules.newest.clone();
@@ -80,7 +83,8 @@ impl LocalPostgres {
         }
         // An earlier process may have written the file that PostgreSQL has read.
         let text = fs::read_to_string(self.layout.hba_file()).unwrap_or_default();
-        // Not that of the last rules but one: a connection may have been on its way since.
+        // Avoid the turn of the second-to-last rules: a connection that uses them may still be in
+        // flight.
         let first = known
             .newest
             .as_ref()
@@ -101,7 +105,7 @@ impl LocalPostgres {
         options.port_rules(free.unwrap_or_default()).map(Arc::new)
     }
 
-    /// Who stands in for whom, by the rules that PostgreSQL has read.
+    /// The clients' alias addresses under the rules that PostgreSQL has loaded.
     pub fn stand_ins(&self) -> Option<Arc<StandIns>> {
         let rules = self.known.rules.lock();
         rules
@@ -110,7 +114,8 @@ impl LocalPostgres {
             .map(|rules| Arc::clone(&rules.stand_ins))
     }
 
-    /// Waits until PostgreSQL has read rules that are new. `is_late` is called with true while it does not.
+    /// Waits until PostgreSQL has loaded new rules. Calls `is_late` with true while that is
+    /// overdue.
     pub async fn has_read_rules(&self, is_late: impl Fn(bool)) {
         let known = &self.known.rules;
         known.written.notified().await;
@@ -121,7 +126,7 @@ impl LocalPostgres {
                 asks_for_password(reachable(self.config.postgres.listen), from, ANSWER_MAX).await;
             if let Ok(true) = asked {
                 let mut now = known.lock();
-                // The file may have changed again since the question.
+                // The file may have changed again since the check.
                 if now.newest.as_ref() == Some(&rules) {
                     now.in_force = Some(rules);
                 }
@@ -133,7 +138,7 @@ impl LocalPostgres {
         is_late(false);
     }
 
-    /// Whether this host has got other addresses since the rules were written for it.
+    /// Whether this host's addresses have changed since the rules were written.
     pub fn has_moved(&self) -> bool {
         let rules = self.known.rules.lock();
         rules.newest.is_some() && OwnNetworks::read().is_ok_and(|own| own != rules.own)

@@ -25,28 +25,30 @@ use super::logins::{LoginProbe, Shut};
 use super::recovery::Recovery;
 use crate::lease::HolderShared;
 
-/// While a standby streams: only its WAL position may change, and an election reads that anew.
+/// Probe interval for a streaming standby. Only its WAL position may change, and an election
+/// rereads that.
 const STREAMING_INTERVAL: Duration = Duration::from_secs(1);
-/// While a standby has no receiver.
+/// Probe interval while a standby has no WAL receiver.
 const DETACHED_INTERVAL: Duration = Duration::from_millis(50);
-/// Between tries to connect to a PostgreSQL that is starting.
+/// Delay between attempts to connect to a PostgreSQL that is starting.
 const CONNECT_PAUSE: Duration = Duration::from_millis(10);
 const CONNECT_PAUSE_MAX: Duration = Duration::from_millis(100);
-/// A login or a probe is given up after this time, and tried again.
+/// A login or probe is abandoned and retried after this time.
 const SLOW_MAX: Duration = Duration::from_secs(10);
 
 /// What the prober saw.
 #[derive(Clone, Debug)]
 pub enum ProbeReport {
-    /// PostgreSQL answered on the kept session. If a primary lets no new client in, also since when.
+    /// PostgreSQL answered on the existing session. Includes the login hang if a primary admits no
+    /// new clients.
     Answer(Box<Probe>, Option<Shut>),
-    /// PostgreSQL lives and refuses a session or a query, with this message.
+    /// PostgreSQL is alive but refused a session or query with this message.
     Refusal(String),
-    /// PostgreSQL runs and has not answered since then.
+    /// PostgreSQL is running but has not answered since the given time.
     Silent { since: Mono, error: String },
     /// A test login failed with this system error, or logins work again.
     Login(Option<String>),
-    /// PostgreSQL takes no sessions yet, and its recovery has advanced to this step.
+    /// PostgreSQL does not accept sessions yet, and its recovery has advanced to this step.
     Recovers(String),
     /// `standby.signal` is gone: PostgreSQL is being promoted, or was no standby.
     LeftRecovery,
@@ -54,10 +56,10 @@ pub enum ProbeReport {
     Removed,
 }
 
-/// Takes what the prober saw.
+/// Receives the prober's reports.
 type Reports = Arc<dyn Fn(ProbeReport) + Send + Sync>;
 
-/// A running prober; ends when dropped.
+/// A running prober. It stops when dropped.
 pub struct Prober {
     _tasks: JoinSet<()>,
     shared: Arc<Shared>,
@@ -75,7 +77,8 @@ struct Shared {
 }
 
 impl Prober {
-    /// Begins to watch the PostgreSQL that was just started. `moves_in`: it is the first primary of a cluster.
+    /// Starts probing a newly started PostgreSQL. For a cluster's first primary, also checks the
+    /// data's collations.
     pub fn start(
         server: &Arc<LocalPostgres>,
         holder: Arc<HolderShared>,
@@ -119,7 +122,8 @@ impl Prober {
         }
     }
 
-    /// Sets how often a primary is asked how far its standbys are: commits may wait for what comes of it.
+    /// Sets how often a primary is probed for its standbys' positions. Commits may be waiting on
+    /// the result.
     pub fn probes_every(&self, interval: Option<Duration>) {
         let interval = nanos(interval.unwrap_or(PROBE_INTERVAL));
         if self.shared.probe_interval.swap(interval, Ordering::AcqRel) > interval {
@@ -127,8 +131,8 @@ impl Prober {
         }
     }
 
-    /// Sets the interval at which the lease is renewed: the flush position that a primary reports to its voters
-    /// has to be as new as that (P3).
+    /// Sets the lease renewal interval. The flush position that a primary reports to its voters
+    /// must be at least that fresh (P3).
     pub fn renews_every(&self, interval: Duration) {
         let interval = nanos(interval);
         if self.shared.flush_interval.swap(interval, Ordering::AcqRel) != interval {
@@ -156,13 +160,14 @@ struct Run {
     shared: Arc<Shared>,
     reports: Reports,
     logins: LoginProbe,
-    /// The data has not been examined since it moved in.
+    /// The cluster's initial data has not been checked for a collation mismatch yet.
     moves_in: bool,
-    /// When the first query was sent that PostgreSQL has not answered, if it has answered none since.
+    /// When the first of the currently unanswered queries was sent.
     silent_since: Option<Mono>,
     /// The refusal that was last reported to the agent.
     refusal: Option<String>,
-    /// Reads the flush position from the WAL files while a primary does not answer. Empty for a replica.
+    /// Reads the flush position from the WAL files while a primary does not answer. Empty for a
+    /// replica.
     reading: JoinSet<()>,
     /// Notices that `standby.signal` is gone.
     recovery: JoinSet<()>,
@@ -173,7 +178,8 @@ impl Run {
         let (began, mut recovery) = (clock::now(), Recovery::new());
         loop {
             let (asked, options) = (clock::now(), self.server.session_options());
-            // Each try is a process and a line in PostgreSQL's log, so a long recovery is asked less often.
+            // Each attempt costs a process and a line in PostgreSQL's log, so back off during a
+            // long recovery.
             let mut pause = (asked.since(began) / 100).clamp(CONNECT_PAUSE, CONNECT_PAUSE_MAX);
             match self.answer(Session::connect(&options, SLOW_MAX)).await {
                 Ok(session) => self.watch(session).await,
@@ -193,8 +199,8 @@ impl Run {
         }
     }
 
-    /// Waits for an answer, and reports the silence each second. To give up and ask again would never succeed on a disk so
-    /// slow that each answer takes longer.
+    /// Waits for a response, reporting the silence every second. Giving up and retrying would never
+    /// succeed on a disk so slow that every response takes longer.
     async fn answer<T>(&mut self, answer: impl Future<Output = T>) -> T {
         let (asked, mut answer) = (clock::now(), std::pin::pin!(answer));
         loop {
@@ -206,8 +212,8 @@ impl Run {
         }
     }
 
-    /// Watches `standby.signal` from the first session on. Earlier a former primary has not got the file yet, and would
-    /// look like a replica that is being promoted.
+    /// Watches `standby.signal` from the first session on. Before that, a former primary lacks the
+    /// file and would be mistaken for a replica being promoted.
     fn watch_recovery(&mut self) {
         if self.recovery.is_empty() {
             let (server, reports) = (Arc::clone(&self.server), Arc::clone(&self.reports));
@@ -221,7 +227,7 @@ impl Run {
     async fn watch(&mut self, mut session: Session) {
         self.server.known.rules.postgres_answers();
         self.watch_recovery();
-        // Before the first answer, as no client is let in without one (P13).
+        // Do this before the first probe result, without which no client is admitted (P13).
         if std::mem::take(&mut self.moves_in) {
             self.server.examine_sorting(&session).await;
         }
@@ -247,7 +253,8 @@ impl Run {
                     match &probe.receiver {
                         _ if primary.is_some() => {}
                         None => interval = DETACHED_INTERVAL,
-                        // Probe often until the standby has caught up, as its lag is shown from then on.
+                        // Probe often until the standby has caught up, as its lag is shown from
+                        // then on.
                         Some(_) if asked < catches_up_until && lag(&probe) != Some(0) => {
                             interval = DETACHED_INTERVAL;
                         }
@@ -260,7 +267,7 @@ impl Run {
                     let shut = self.logins.shut();
                     let too_low = probe.replay_paused && self.settings_too_low(&session).await;
                     if probe.replay_paused && probe.receiver.is_none() && !too_low {
-                        // While it is paused PostgreSQL connects to no primary.
+                        // PostgreSQL does not connect to a primary while replay is paused.
                         tracing::warn!(
                             "replay goes on, as this replica has to follow another primary"
                         );
@@ -286,7 +293,7 @@ impl Run {
                     None
                 }
             };
-            // Without its rights it would see no standby.
+            // A session that has lost its privileges would see no standbys.
             if session.is_closed() || !sees_all && session.has_lost_rights(PROBE_MAX).await {
                 return;
             }
@@ -298,8 +305,8 @@ impl Run {
         }
     }
 
-    /// Whether replay is paused because settings here are lower than the primary's, and not by a user. The
-    /// control file has the settings of the primary as replay found them.
+    /// Whether replay is paused because settings here are lower than the primary's, and not by a
+    /// user. The control file has the settings of the primary as replay found them.
     async fn settings_too_low(&self, session: &Session) -> bool {
         let server = Arc::clone(&self.server);
         let read = move || ControlData::read(&server.installation(), &server.layout.data_dir);
@@ -347,8 +354,8 @@ impl Run {
         let shared = &self.shared;
         shared.holder.flush_lsn.store(flush.0, Ordering::Release);
         shared.heard.store(asked.as_nanos(), Ordering::Release);
-        // Do not wait for the lock: the task that has it may wait for a disk, and this thread serves the whole
-        // sidecar.
+        // Do not wait for the lock: its holder may be waiting for a disk, and this thread serves
+        // the whole sidecar.
         if let Some(mut tail) = shared.tail.try_lock() {
             tail.hold(timeline, flush);
         }
@@ -357,9 +364,9 @@ impl Run {
         }
     }
 
-    /// Reports that the query sent at `asked` got no usable answer. A recovery that takes long, a full table of
-    /// connections or a user's access rule is a refusal, and no silence: killed for it, PostgreSQL would refuse
-    /// again.
+    /// Reports that a query got no usable response. A long recovery, exhausted connection slots or
+    /// a user's access rule count as a refusal, not as silence: killing PostgreSQL would only make
+    /// it refuse again.
     fn fails(&mut self, error: &SessionError, asked: Mono, shut: Option<Shut>) {
         if let Some(refusal) = error.refusal().filter(|_| shut.is_none()) {
             let ends_silence = self.silent_since.take().is_some();
@@ -379,9 +386,9 @@ impl Run {
     }
 }
 
-/// Reads the flush position from the WAL files while the primary does not answer the prober. Such a primary may
-/// serve all the same, and its lease is still renewed. The position that the voters get limits what a failover
-/// may lose, so it must not become older than two intervals (P3).
+/// Reads the flush position from the WAL files while the primary does not answer the prober. Such a
+/// primary may serve all the same, and its lease is still renewed. The position that the voters get
+/// limits what a failover may lose, so it must not become older than two intervals (P3).
 async fn read_on(shared: Arc<Shared>) {
     loop {
         let now = clock::now();

@@ -1,4 +1,4 @@
-//! Shows whether a PostgreSQL that takes no sessions yet is making progress.
+//! Tracks the recovery progress of a PostgreSQL that does not accept sessions yet.
 
 use std::path::Path;
 use std::time::Duration;
@@ -26,7 +26,7 @@ impl Recovery {
         }
     }
 
-    /// Describes the present step, if recovery has advanced since the last call that looked.
+    /// Describes the current step if recovery has advanced since the last poll.
     pub(super) fn advance(&mut self, data_dir: &Path) -> Option<String> {
         if clock::now() < self.polled + POLL_INTERVAL {
             return None;

@@ -1,4 +1,5 @@
-//! Parameters of one member or role: those that the cluster gives to it, and those of this member's own configuration.
+//! PostgreSQL parameters scoped to one member or role, from the cluster settings and from this
+//! member's own configuration.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,31 +12,34 @@ use pgha_data::config::{CheckError, ParameterTrust, UserParameters, check_parame
 
 use super::{LocalPostgres, STATEMENT_MAX};
 
-/// The cluster's `parameters` with those of this member and of its role.
+/// Merges the parameters for this member and its role into the cluster's `parameters`.
 pub(super) fn with_scoped(
     state: &ClusterState,
     member: &MemberName,
     mut parameters: BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
     let scoped = state.scoped_parameters(member).into_iter();
-    // `initial` is checked before the members are known. A member whose name has dots could get such a parameter by it.
+    // `initial` is checked before the members are known, so a member with dots in its name could
+    // get a cluster-wide parameter through it.
     let scoped = scoped.filter(|(name, _)| !is_shared(name));
     parameters.extend(scoped.map(|(name, (_, value))| (name, value.clone())));
     parameters
 }
 
 impl LocalPostgres {
-    /// What PostgreSQL here is given in a cluster of this state. What cannot be in force is left out.
+    /// The parameters for the local PostgreSQL under `state`, without those that cannot take
+    /// effect.
     pub fn parameters(&self, state: &ClusterState) -> UserParameters {
         self.parameters_with(state, self.fitted(state))
     }
 
-    /// The same without the sizes that pgha fits to the host, for which it reads a dozen files.
+    /// Like [`Self::parameters`], but without the sizes fitted to the host, which take a dozen file
+    /// reads.
     pub fn given_parameters(&self, state: &ClusterState) -> UserParameters {
         self.parameters_with(state, BTreeMap::new())
     }
 
-    /// The same with sizes from [`Self::fitted`].
+    /// Like [`Self::parameters`], with sizes already obtained from [`Self::fitted`].
     pub fn parameters_with(
         &self,
         state: &ClusterState,
@@ -49,8 +53,8 @@ impl LocalPostgres {
     }
 }
 
-/// Checks the parameters of members and roles that change: by the rules of pgha and, if this member has one, by
-/// PostgreSQL.
+/// Checks changed member and role parameters against pgha's rules, and with PostgreSQL if this
+/// member has one.
 pub async fn check_scoped(
     server: Option<&LocalPostgres>,
     state: &ClusterState,
@@ -99,8 +103,9 @@ fn name_meant(state: &ClusterState, key: &str) -> Result<String, String> {
     }
 }
 
-/// Refuses names and values that PostgreSQL does not know. With one of them it would neither start nor reload. What
-/// else keeps it from a start, such as a missing library, shows there. Where PostgreSQL is not found, the sidecar says so.
+/// Refuses names and values that PostgreSQL does not know, which would prevent both starts and
+/// reloads. Other obstacles, such as a missing library, show up at the start. The sidecar reports a
+/// missing PostgreSQL separately.
 pub fn check_own_parameters(config: &Config) -> Result<(), ConfigError> {
     let parameters = &config.postgres.parameters;
     if config.witness || *parameters == UserParameters::default() {

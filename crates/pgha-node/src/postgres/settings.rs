@@ -1,4 +1,4 @@
-//! The managed settings: what PostgreSQL is given by file, at its start or by a reload.
+//! The managed settings, which pgha passes to PostgreSQL in a file at start or on reload.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use super::copies::SYNCS_SINCE;
 use super::scoped::with_scoped;
 use super::{ExclusiveSession, STATEMENT_MAX, declared, host_and_port};
 
-/// The last changes reach the repository at least this soon.
+/// The longest time before changes reach the backup repository.
 const ARCHIVE_TIMEOUT: &str = "5min";
 const KEEP: &str = "wal_keep_size";
 
-/// Parameters that PostgreSQL starts with, and those that had to be left out for it, by name.
+/// The parameters with which PostgreSQL starts, and those that had to be left out, by name.
 #[derive(Default)]
 pub(super) struct Startable {
     pub(super) good: UserParameters,
@@ -34,8 +34,8 @@ pub fn opened_here(state: &ClusterState, name: &MemberName) -> Option<TimelineId
 }
 
 impl ExclusiveSession {
-    /// Takes over the cluster's PostgreSQL parameters, below this member's own. Acts at the next start or reload. Returns
-    /// the values that are not in force here.
+    /// Sets the cluster's PostgreSQL parameters, overridden by this member's own, for the next
+    /// start or reload. Returns a finding for values that are not in effect here.
     pub async fn set_parameters(&mut self, state: &ClusterState) -> Option<Trouble> {
         let own = state.members.get(&self.server.config.name);
         self.source.clone_from(&state.source);
@@ -50,7 +50,7 @@ impl ExclusiveSession {
         self.settings.wal_bounds = *self.server.known.wal_bounds.lock();
         let is_given = state.settings.postgres_parameters.contains_key(KEEP);
         if self.settings.wal_bounds.without_slot.is_some() && !is_given {
-            // What `use_slots` asks for is a default too.
+            // The value derived from `use_slots` is only a default too.
             given.remove(KEEP);
         }
         if self.server.config.backup.is_some() {
@@ -67,7 +67,8 @@ impl ExclusiveSession {
             .into_iter()
             .map(|(name, (key, _))| (name, key.clone()))
             .collect();
-        // The parameters were checked before they were stored, but perhaps by a version that refused less.
+        // The parameters were checked before they were stored, but perhaps by a more lenient
+        // version.
         let (of_cluster, refused) =
             UserParameters::sift(given, ParameterTrust::from(&state.settings));
         let mut taken = of_cluster.overridden_by(&self.server.own_parameters);
@@ -119,14 +120,15 @@ impl ExclusiveSession {
         })
     }
 
-    /// A change of other settings is not judged by these values.
+    /// Records the unusable values, so that checks of other setting changes ignore them.
     pub(super) fn note_unusable(&self) {
         let known = self.left_out.iter().chain(&self.unreadable);
         let known = known.map(|(name, left_out)| (name.clone(), left_out.value.clone()));
         *self.server.unusable.lock() = known.collect();
     }
 
-    /// A change of other parameters must not bring those back with which PostgreSQL did not start.
+    /// Removes the parameters with which PostgreSQL did not start, so that changing others does not
+    /// reintroduce them.
     fn without_left_out(&self, taken: &UserParameters) -> UserParameters {
         let mut without = taken.without(self.left_out.keys().map(String::as_str));
         for (name, left_out) in &self.left_out {
@@ -138,11 +140,12 @@ impl ExclusiveSession {
         without
     }
 
-    /// The parameters that PostgreSQL on this node starts with. A parameter that it refuses would keep it from
-    /// its next start, and an unknown name from every reload, so that no receiver could be cut and no failover
-    /// succeed. The parameters may have been stored without a check by any PostgreSQL: a witness that leads the
-    /// Raft group has none. `None` if PostgreSQL cannot judge yet (without a data directory it refuses everything),
-    /// or refuses what no member does without.
+    /// Finds the parameters with which the local PostgreSQL starts. A refused parameter would
+    /// prevent its next start, and an unknown name every reload, so that no WAL receiver could be
+    /// stopped and no failover succeed. The parameters may have been stored unchecked, because a
+    /// witness acting as Raft leader has no PostgreSQL. Returns `None` if PostgreSQL cannot check
+    /// them yet (without a data directory it refuses everything), or refuses one that is never left
+    /// out.
     pub(super) async fn startable(
         &self,
         taken: &UserParameters,
@@ -160,14 +163,14 @@ impl ExclusiveSession {
                 left_out: BTreeMap::new(),
             });
         }
-        // Without a library that it was given, PostgreSQL would serve without an extension, an audit or a rule for
-        // passwords. So these parameters are never left out.
+        // Without a configured library, PostgreSQL would serve without an extension, auditing or a
+        // password policy. So these parameters are never left out.
         let (mut good, others) = taken.split_code();
         if self.refuses(&good, trial).await.is_some() {
             return None;
         }
-        // One parameter may need another one to be good: `ssl` needs the file that `ssl_cert_file` names. So what was
-        // refused is tried again once another one was taken.
+        // Parameters can depend on each other: `ssl` needs the file that `ssl_cert_file` names. So
+        // retry refused ones whenever another was accepted.
         let mut left_out: BTreeMap<String, LeftOut> = BTreeMap::new();
         let mut untried: Vec<(&str, &str)> = others.iter().collect();
         loop {
@@ -201,7 +204,7 @@ impl ExclusiveSession {
                 why,
                 "PostgreSQL here does not start with {name} = {value}; it is not applied, the others are. Mend the cause and run `pgha-ctl reload`, or give the value up: {way_out}"
             );
-            // The cluster's value stands in for one of the member's own.
+            // Fall back from the member's own value to the cluster's.
             let of_cluster = self.of_cluster.get(name).filter(|other| other != value);
             if let Some(value) = of_cluster {
                 let tried = good.with(name, value);
@@ -213,7 +216,7 @@ impl ExclusiveSession {
         Some(Startable { good, left_out })
     }
 
-    /// How an operator takes out a parameter of this value.
+    /// How an operator can remove a parameter with this value.
     fn way_out(&self, name: &str, value: &str) -> String {
         if self.server.own_parameters.get(name) == Some(value) {
             return format!("change postgres.parameters.{name} in this member's configuration");
@@ -225,14 +228,14 @@ impl ExclusiveSession {
         format!("`pgha-ctl settings set --unset {}`", self.key_of(name))
     }
 
-    /// The setting by which the cluster gives this parameter.
+    /// The key of the cluster setting for this parameter.
     fn key_of(&self, name: &str) -> String {
         let scoped = self.scoped_keys.get(name).cloned();
         scoped.unwrap_or_else(|| format!("{PARAMETER_PREFIX}{name}"))
     }
 
-    /// Why PostgreSQL refuses the parameters, if it does: when it reads them or, with a `trial`, which takes
-    /// longer, when it starts.
+    /// Why PostgreSQL refuses the parameters, if it does. Only parses them unless `trial` is set,
+    /// which runs a slower trial start.
     async fn refuses(&self, parameters: &UserParameters, trial: Option<Trial>) -> Option<String> {
         let outcome = match trial {
             Some(trial) => self.server.try_start(parameters, trial).await,
@@ -244,7 +247,8 @@ impl ExclusiveSession {
         }
     }
 
-    /// Applies the managed settings to the running PostgreSQL. Returns the parameters that wait for a restart.
+    /// Applies the managed settings to the running PostgreSQL. Returns the parameters that wait for
+    /// a restart.
     pub async fn reload(&mut self) -> anyhow::Result<BTreeMap<String, WaitingValue>> {
         let server = Arc::clone(&self.server);
         self.session().await?;
@@ -263,8 +267,8 @@ impl ExclusiveSession {
         Ok(report.pending_restart)
     }
 
-    /// The parameters that wait for a restart. A standby that runs with more than it is given, because its primary has
-    /// more, learns that with the first reload after its start.
+    /// The parameters that wait for a restart. If a standby runs with higher values than
+    /// configured, to match its primary, they appear after its first reload.
     pub async fn pending_restart(&mut self) -> anyhow::Result<BTreeMap<String, WaitingValue>> {
         Ok(self.session().await?.pending_restart(STATEMENT_MAX).await?)
     }
@@ -309,7 +313,8 @@ impl ExclusiveSession {
         Ok(config::Upstream {
             user: source.user.clone(),
             passfile: server.layout.source_passfile(),
-            // A member of the source may have the same name, and commits there wait for that one.
+            // A member of the source cluster may have the same name and be a synchronous standby
+            // there.
             application_name: match is_source {
                 true => format!("standby_{}_{}", server.config.cluster, server.config.name),
                 false => wanted.application_name,
@@ -319,7 +324,8 @@ impl ExclusiveSession {
         })
     }
 
-    /// The database that the receiver names. Only PostgreSQL 17 and later read it, and another name restarts the receiver.
+    /// The database in the WAL receiver's connection string. Only PostgreSQL 17 and later use it,
+    /// and changing it restarts the receiver.
     fn database_to_name(&self) -> String {
         match self.server.installation().version.major >= SYNCS_SINCE {
             true => self.database.clone(),
@@ -333,7 +339,7 @@ mod tests {
     use super::*;
     use crate::postgres::{LocalPostgres, Worker};
 
-    /// As an older version may have stored it.
+    /// An older version may have stored the bad parameter.
     #[tokio::test]
     async fn a_bad_parameter_is_named_and_does_not_keep_the_others_out() {
         let dir = tempfile::tempdir().expect("a directory");
@@ -350,7 +356,7 @@ mod tests {
         let mut exclusive = worker.exclusive().await;
         let idle = exclusive.set_parameters(&state).await;
         let taken: Vec<_> = exclusive.settings.parameters.iter().collect();
-        // Whether a file of PostgreSQL has a command is not known here.
+        // It is unknown here whether PostgreSQL's own files set an archive command.
         assert_eq!(taken, [("archive_mode", "on"), ("work_mem", "8MB")]);
         let idle = idle.expect("one is not in force");
         assert!(idle.text.contains("archive_command"), "{idle:?}");

@@ -1,4 +1,5 @@
-//! The sizes of memory of this member's PostgreSQL: where each is set, and what fits the host where one is set nowhere.
+//! PostgreSQL's memory settings on this member: where each is set, and a value fitted to the host
+//! for those that are unset.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,7 +14,7 @@ use pgha_proto::v1;
 use super::{LocalPostgres, host_and_port};
 
 impl LocalPostgres {
-    /// The parameters that pgha fits to this host in a cluster of this state.
+    /// The parameters that pgha fits to this host under `state`.
     pub fn fitted(&self, state: &ClusterState) -> BTreeMap<String, String> {
         if state.settings.sizes != Sizes::Host {
             return BTreeMap::new();
@@ -23,12 +24,12 @@ impl LocalPostgres {
         fitted.collect()
     }
 
-    /// What PostgreSQL here is given, and by what.
+    /// The local PostgreSQL's memory settings and the source of each.
     pub fn sizes(&self, state: &ClusterState) -> v1::MemberSizes {
         let data_dir = &self.layout.data_dir;
         let (memory, in_files) = on_disk(|| (Memory::find(), set_in_files(data_dir)));
         let unusable = self.unusable.lock().clone();
-        // In the order in which they count: PostgreSQL reads `pgha.conf` between its own two files.
+        // By precedence: PostgreSQL reads `pgha.conf` between its own two files.
         let set = |name: &str| {
             let in_file = in_files.get(name).and_then(|given| {
                 let file = given.file.as_ref()?;

@@ -1,4 +1,4 @@
-//! What this member knows of how its host sorts text. The agent reads it for each decision.
+//! Tracks whether this host has a collation mismatch. The agent reads the result for each decision.
 
 use std::time::Duration;
 
@@ -10,15 +10,15 @@ use tokio::time::timeout;
 
 use super::{LocalPostgres, STATEMENT_MAX};
 
-/// An election may wait for a comparison.
+/// Short, because an election may wait for a comparison.
 const COMPARE_MAX: Duration = Duration::from_secs(2);
-/// A handover waits no longer for the newest collations.
+/// How long a handover waits for the newest collations to be recorded.
 const RENEW_MAX: Duration = Duration::from_secs(1);
-/// Time for a switchover. A forgotten order must not allow a failover weeks later.
+/// Long enough for a switchover. A forgotten acceptance must not allow a failover weeks later.
 const ACCEPTED_FOR: Duration = Duration::from_secs(600);
 
 impl LocalPostgres {
-    /// The collations that this host sorted differently at the last comparison.
+    /// The collations that mismatched on this host at the last comparison.
     pub fn differing_collations(&self) -> Vec<String> {
         self.known.sorting.lock().differing.clone()
     }
@@ -40,7 +40,7 @@ impl LocalPostgres {
         self.known.sorting.lock().failure = Some(error.to_string());
     }
 
-    /// Lets this member become primary although it sorts differently. Returns for how long.
+    /// Lets this member become primary despite a collation mismatch. Returns for how long.
     pub fn accept_sorting(&self) -> Duration {
         *self.known.sorting_accepted_until.lock() = clock::now() + ACCEPTED_FOR;
         ACCEPTED_FOR
@@ -50,15 +50,16 @@ impl LocalPostgres {
         clock::now() < *self.known.sorting_accepted_until.lock()
     }
 
-    /// Sorts anew, as the host's libraries may have changed.
+    /// Compares the collations again, as the host's libraries may have changed.
     pub async fn compare_sorting(&self, session: &Session) -> Result<(), SessionError> {
         let compared = session.compare_sorting(None, STATEMENT_MAX).await?;
         *self.known.sorting.lock() = compared;
         Ok(())
     }
 
-    /// Sorts anew after a start, or else if replay has brought another note. Without an answer in time the result is
-    /// unknown, which does not bar a promotion: a busy PostgreSQL must not cost a failover.
+    /// Compares the collations after a start, or if replay has brought a new collation record. On
+    /// timeout the result is unknown, which does not block a promotion: a busy PostgreSQL must not
+    /// prevent a failover.
     pub(super) async fn follow_sorting(&self, session: &Session, has_started: bool) {
         let last = Some(self.known.sorting.lock().clone()).filter(|_| !has_started);
         match timeout(COMPARE_MAX, session.compare_sorting(last, STATEMENT_MAX)).await {
@@ -74,7 +75,7 @@ impl LocalPostgres {
         }
     }
 
-    /// Judges the data that a cluster begins with, before a client writes to it.
+    /// Checks the collations of a cluster's initial data before any client writes to it.
     pub(super) async fn examine_sorting(&self, session: &Session) {
         let status = session.note_sorting(Occasion::MovesIn, STATEMENT_MAX).await;
         if let Some(error) = status.map_or_else(Some, |status| status.amcheck_error) {
@@ -82,7 +83,7 @@ impl LocalPostgres {
         }
     }
 
-    /// Brings the note up to date, so that the next primary is compared by all collations.
+    /// Updates the collation record, so that the next primary is compared on all collations.
     pub(super) async fn renew_sorting(&self, session: &Session) {
         let noted = session.note_sorting(Occasion::HandsOver, RENEW_MAX);
         if !matches!(timeout(RENEW_MAX, noted).await, Ok(Ok(_))) {

@@ -1,4 +1,5 @@
-//! Asks the source that a standby cluster follows: where it takes writes, and which line it is on.
+//! Polls the source that a standby cluster follows for its writable address and its timeline
+//! history.
 
 use std::time::Duration;
 
@@ -14,12 +15,12 @@ use super::host_and_port;
 
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_secs(2);
-/// So much WAL may a slot without a reader keep: to move it costs a session.
+/// How much WAL an unread slot may retain before it is advanced, which costs a session.
 const UNREAD_MAX: u64 = 16 << 20;
 /// The receiver has to be gone before its slot can be dropped.
 const DROP_TRIES: u32 = 15;
 
-/// Asks until it is dropped.
+/// Polls the source until dropped.
 pub struct SourceWatch {
     source: Source,
     slot: Option<String>,
@@ -27,8 +28,9 @@ pub struct SourceWatch {
 }
 
 impl SourceWatch {
-    /// `hears` gets each answer with the Raft index of the order, and says whether to go on. `relayed` is the end
-    /// of WAL here while it comes through another member: the slot has no reader then, and would fill the source's disk.
+    /// Starts polling. The callback gets each reply with the operation's Raft index, and returns
+    /// whether to continue. `relayed` gives the local end of WAL while streaming through another
+    /// member: the slot is unread then, and would fill the source's disk.
     pub fn begin(
         source: Source,
         slot: Option<String>,
@@ -41,7 +43,8 @@ impl SourceWatch {
             loop {
                 let answer = ask(&asked, own_slot.as_deref()).await;
                 if let Ok(seen) = &answer {
-                    // It goes first from now on: the stream need not move for a member that is back.
+                    // Try this address first from now on, so that the stream need not switch when
+                    // another member returns.
                     asked
                         .addresses
                         .sort_by_key(|address| *address != seen.address);
@@ -63,12 +66,13 @@ impl SourceWatch {
         Self { source, slot, task }
     }
 
-    /// The Raft index of the order to follow this source.
+    /// The Raft index of the operation that set this source.
     pub const fn index(&self) -> u64 {
         self.source.index
     }
 
-    /// Lets the source remove the WAL that it has kept for this member.
+    /// Stops polling and drops the slot, so that the source can remove the WAL retained for this
+    /// member.
     pub fn end(self) {
         self.task.abort();
         let (Some(slot), source) = (self.slot.clone(), self.source.clone()) else {
@@ -82,7 +86,7 @@ impl SourceWatch {
                         continue;
                     };
                     match drop_source_slot(&options, &slot, ANSWER_MAX).await {
-                        // A later order may make one of the same name.
+                        // Stop here: a later operation may create a slot with the same name.
                         Ok(true) => return,
                         Ok(false) => {}
                         Err(error) => {
@@ -109,7 +113,7 @@ async fn release(source: &Source, seen: &SourceSeen, end: Lsn) -> anyhow::Result
     Ok(())
 }
 
-/// The first address that takes writes, or else the first that answers.
+/// Probes the source. Returns the first writable address, or else the first that answers.
 async fn ask(source: &Source, slot: Option<&str>) -> anyhow::Result<SourceSeen> {
     let mut found: Option<SourceSeen> = None;
     let mut failed = None;
@@ -167,7 +171,7 @@ pub(crate) fn options(
     })
 }
 
-/// What each address answers.
+/// Probes every address of the source.
 pub async fn ask_each(source: &Source) -> Vec<(String, Result<SourceAnswer, SourceError>)> {
     let asked = source.addresses.iter().filter_map(|address| {
         let options = options(source, address, None).ok()?;

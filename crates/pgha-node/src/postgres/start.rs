@@ -1,4 +1,5 @@
-//! Starts PostgreSQL by the guard, or takes over a standby that an earlier sidecar left running.
+//! Starts PostgreSQL through the guard, or takes over a standby that an earlier sidecar left
+//! running.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -34,8 +35,8 @@ const ENV_KEPT: [&str; 10] = [
     "HOME",
     "LD_LIBRARY_PATH",
     "PATH",
-    // The children of the postmaster must not inherit its protection from the OOM killer (manual, 18.4.4 "Linux
-    // Memory Overcommit").
+    // The children of the postmaster must not inherit its protection from the OOM killer (manual,
+    // 18.4.4 "Linux Memory Overcommit").
     "PG_OOM_ADJUST_FILE",
     "PG_OOM_ADJUST_VALUE",
     "SSL_CERT_FILE",
@@ -44,13 +45,13 @@ const ENV_KEPT: [&str; 10] = [
 ];
 /// A PostgreSQL that does not answer within this time is not taken over.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// How long a program that the earlier sidecar was just starting may still have that sidecar's sockets.
+/// How long a child that the earlier sidecar was spawning may still hold that sidecar's sockets.
 const SIDECAR_MAX: Duration = Duration::from_millis(300);
 const PAUSE: Duration = Duration::from_millis(10);
 
 impl Worker {
-    /// Prepares the data directory and the command line, and gives the order. No other task has the directory
-    /// before the order is given.
+    /// Prepares the data directory and the command line, and sends the start command. The directory
+    /// stays locked until the command is sent.
     pub async fn start(
         &self,
         role: StartRole,
@@ -61,8 +62,8 @@ impl Worker {
         order(self.plan_start(role, recovery).await?)
     }
 
-    /// Plans a start without a WAL receiver, as the data is compared first. Only rewound data starts with an
-    /// upstream.
+    /// Plans a start without a WAL receiver, as the data is compared first. Only rewound data
+    /// starts with an upstream.
     async fn plan_start(
         &self,
         role: StartRole,
@@ -83,7 +84,7 @@ impl Worker {
         let is_logical = settings.parameters.get("wal_level") == Some("logical");
         let plan = move || {
             let planned = plan(&server, &settings, role)?;
-            // With a lower level PostgreSQL refuses to start on a logical slot.
+            // With a lower `wal_level`, PostgreSQL refuses to start if a logical slot exists.
             if is_logical && matches!(planned.role, StartRole::Standby { .. }) {
                 take_over(&server, &copies);
             }
@@ -116,8 +117,8 @@ fn plan(
         StartRole::Standby { .. } => {
             prepare_standby(data_dir)?;
             let control = ControlData::read(&server.installation(), data_dir)?;
-            // Timeline numbers that were blocked for a promotion that never happened would be taken for the
-            // recovery target.
+            // Timeline numbers that were blocked for a promotion that never happened would be taken
+            // for the recovery target.
             timeline::unblock_timelines(data_dir, control.newest_timeline())?;
             timeline::remove_partial_segments(
                 data_dir,
@@ -156,7 +157,7 @@ fn plan(
 }
 
 impl LocalPostgres {
-    /// The command line of its PostgreSQL.
+    /// PostgreSQL's command line.
     pub(super) fn command(
         &self,
         floor: Option<StandbyFloor>,
@@ -180,9 +181,9 @@ impl LocalPostgres {
         }
     }
 
-    /// Takes over the guard of a running standby; `None` if there is no guard. The error is the reason to start
-    /// PostgreSQL anew: it runs as the earlier sidecar left it, and this sidecar goes on only with what it
-    /// knows.
+    /// Takes over the guard of a running standby; `None` if there is no guard. An error gives the
+    /// reason to restart PostgreSQL instead: this sidecar only adopts a standby whose state it can
+    /// verify.
     pub async fn adopt(&self, epoch: Epoch) -> anyhow::Result<Option<Running>> {
         let layout = &self.layout;
         let options = self.guard_options()?;
@@ -250,13 +251,13 @@ impl LocalPostgres {
 fn listen_addresses(ip: IpAddr) -> String {
     match ip {
         _ if ip.is_unspecified() => "*".to_owned(),
-        // Clients of the ports have IPv4 addresses there.
+        // Proxied clients connect from IPv4 addresses.
         IpAddr::V6(_) => format!("{ip},127.0.0.1"),
         IpAddr::V4(_) => ip.to_string(),
     }
 }
 
-/// A standby that goes on, and all that is known of it.
+/// A running standby taken over from an earlier sidecar, and the state of its data.
 pub struct Running {
     pub adopted: Adopted,
     pub data: Data,
@@ -311,8 +312,8 @@ mod tests {
         let mut start = Box::pin(worker.start(primary(), (None, None), order));
         assert!(start.as_mut().now_or_never().is_none());
         assert!(!ordered.get());
-        // The start may also be unfinished because it still prepares. But the directory is given in the order
-        // of the requests: the next turn is taken if the start waited for this one.
+        // The start could also be pending because it is still preparing. But the directory lock is
+        // fair, so it is taken now only if the start was waiting for it.
         drop(job);
         let turn = worker.directory().now_or_never();
         assert!(turn.is_none(), "the start did not wait for the job");

@@ -1,5 +1,5 @@
-//! Tests whether PostgreSQL would start on this node and could take over, before anything depends on it, and finds out
-//! why it did not start.
+//! Trial starts: test in advance whether PostgreSQL would start on this node and could take over,
+//! and diagnose failed starts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -16,32 +16,33 @@ use pgha_postgres::Session;
 use super::settings::Startable;
 use super::{ExclusiveSession, LocalPostgres};
 
-/// Limit for everything that comes before recovery, including the libraries that users load.
+/// Timeout for everything before recovery, including loading users' libraries.
 const TRIAL_MAX: Duration = Duration::from_secs(10);
-/// Limit for the trials that find the parameters that prevent a start: the next start waits for them.
+/// Total timeout for the trials that find the parameters preventing a start. The next start waits
+/// for them.
 const TRIALS_MAX: Duration = Duration::from_secs(30);
 const LOGIN_MAX: Duration = Duration::from_secs(2);
 /// How much of the log a message about a failed start quotes.
 const TAIL_LINES: usize = 3;
 const TAIL_BYTES_MAX: u64 = 16 * 1024;
-/// In PostgreSQL's first line of each start.
+/// Appears in PostgreSQL's first log line of each start.
 const STARTS: &str = "LOG:  starting PostgreSQL";
-/// In PostgreSQL's answer to clients that come too early.
+/// Appears in PostgreSQL's error for clients that connect too early.
 const REFUSES_CLIENTS: &str = "FATAL:  the database system is ";
 
 /// The cause of a failed start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StartJudged {
-    /// The data: in a trial PostgreSQL gets as far as that.
+    /// The data is the cause: a trial start gets as far as reading it.
     ByData,
-    /// PostgreSQL does not get as far as its data, for this reason.
+    /// PostgreSQL fails for this reason before it reads its data.
     Prevented(String),
-    /// These parameters, by name: without them PostgreSQL gets as far as its data.
+    /// These parameters are the cause: without them, PostgreSQL gets as far as reading its data.
     LeftOut(BTreeMap<String, LeftOut>),
 }
 
 impl LocalPostgres {
-    /// Starts PostgreSQL without data.
+    /// Runs a trial start of PostgreSQL without data.
     pub async fn try_start(
         &self,
         parameters: &UserParameters,
@@ -50,7 +51,7 @@ impl LocalPostgres {
         self.try_start_in(&self.layout, parameters, trial).await
     }
 
-    /// The same with the access rules of this state, which PostgreSQL does not have yet.
+    /// Runs a trial start with the access rules of `state`, which PostgreSQL does not have yet.
     pub async fn try_start_under(
         &self,
         state: &ClusterState,
@@ -84,8 +85,8 @@ impl LocalPostgres {
         try_start(installation, layout, &options, &settings, trial, TRIAL_MAX).await
     }
 
-    /// The parameters that take effect when PostgreSQL starts the next time, of those that differ and of `others`. Only a
-    /// PostgreSQL that runs knows them.
+    /// Which of the differing parameters and of `others` take effect only after a restart. Requires
+    /// a running PostgreSQL.
     pub async fn need_restart(
         &self,
         current: &UserParameters,
@@ -107,7 +108,8 @@ impl LocalPostgres {
             .unwrap_or_default()
     }
 
-    /// What would keep this member from taking over, and why a start could not be tried, if so.
+    /// Returns what would keep this member from taking over, and the error if no trial start could
+    /// be run.
     pub async fn obstacles(&self, parameters: &UserParameters) -> (Vec<String>, Option<String>) {
         let (mut found, mut untried) = (Vec::new(), None);
         let beside = Trial::Beside { memory: false };
@@ -143,14 +145,14 @@ impl LocalPostgres {
     }
 }
 
-/// Bytes that are free there.
+/// Free bytes on the directory's file system.
 pub fn room(directory: &Path) -> Option<u64> {
     pgha_reserve::free_space::free_bytes(directory)
 }
 
 impl ExclusiveSession {
-    /// Finds the cause of a failed start, and leaves out the parameters that prevent one. Call this only while
-    /// no PostgreSQL runs and no other task starts one.
+    /// Finds the cause of a failed start, and leaves out the parameters that prevent one. Call this
+    /// only while no PostgreSQL runs and no other task starts one.
     pub async fn judge_start(&mut self) -> StartJudged {
         let wanted = self.judged.clone();
         let wanted = wanted.unwrap_or_else(|| self.settings.parameters.clone());
@@ -175,7 +177,8 @@ impl ExclusiveSession {
         }
     }
 
-    /// Takes the parameters in again that were left out, if PostgreSQL starts with them now.
+    /// Restores the left-out parameters if PostgreSQL now starts with them. Returns whether it
+    /// does.
     pub async fn takes_left_out(&mut self) -> bool {
         let Some(wanted) = &self.judged else {
             return false;
@@ -191,7 +194,8 @@ impl ExclusiveSession {
         starts
     }
 
-    /// Names the parameters of this member's configuration that prevent a start and are not left out, if it is them.
+    /// Extends `why` with this member's parameters that are never left out, if they are what
+    /// prevents the start.
     async fn blame(&self, wanted: &UserParameters, why: String) -> String {
         let (code, others) = wanted.split_code();
         let code: Vec<String> = code
@@ -215,8 +219,8 @@ impl ExclusiveSession {
     }
 }
 
-/// The error that ended the last start, with the lines that PostgreSQL adds to it; the last lines if there is
-/// no error.
+/// The error that ended the last start, with the lines that PostgreSQL adds to it; the last lines
+/// if there is no error.
 fn reason(text: &str) -> String {
     let lines: Vec<&str> = text.lines().collect();
     let start = lines.iter().rposition(|line| line.contains(STARTS));
@@ -231,7 +235,7 @@ fn reason(text: &str) -> String {
     quoted.join(" | ")
 }
 
-/// The folder that a replica lacks for a tablespace of the primary, if a start failed for it.
+/// The tablespace directory that a replica lacks, if that made the start fail.
 pub fn missing_folder(reason: &str) -> Option<PathBuf> {
     let (_, rest) = reason.split_once("FATAL:  directory \"")?;
     let (folder, rest) = rest.split_once("\" does not exist")?;

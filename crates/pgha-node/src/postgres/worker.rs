@@ -1,4 +1,4 @@
-//! The worker: everything that changes something in PostgreSQL takes its turn.
+//! The worker, which serializes all changes to PostgreSQL.
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
@@ -19,18 +19,18 @@ use super::comparing::Comparing;
 use super::{LocalPostgres, STATEMENT_MAX};
 
 const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// A PostgreSQL that does not answer in this time keeps the session that it has.
+/// If PostgreSQL does not answer within this time, the existing session is kept.
 const RIGHTS_MAX: Duration = Duration::from_millis(500);
-/// How long to wait for a task that has the data directory and should not any more: a killed program is gone
-/// within half of this time.
+/// How long to wait for a task that should have released the data directory. A killed subprocess is
+/// gone within half of this time.
 const DIRECTORY_MAX: Duration = Duration::from_secs(10);
-/// A subscriber of PostgreSQL's own confirms within three rounds of its WAL writer.
+/// A built-in PostgreSQL subscriber confirms within three rounds of its WAL writer.
 const CONSUMERS_MAX: Duration = Duration::from_millis(700);
 const CONSUMERS_SEEN: Duration = Duration::from_millis(40);
-/// A checkpoint writes all that is in memory.
+/// Long, because a checkpoint writes all dirty buffers.
 const BARRIER_MAX: Duration = Duration::from_secs(600);
 
-/// The worker: everything that changes something in PostgreSQL takes its turn here.
+/// Serializes all changes to PostgreSQL.
 #[derive(Clone)]
 pub struct Worker {
     server: Arc<LocalPostgres>,
@@ -45,26 +45,28 @@ pub struct Worker {
     pub(super) patience: Duration,
 }
 
-/// What a task works with during its turn.
+/// The session and settings, held by one task at a time.
 pub struct ExclusiveSession {
     pub(super) server: Arc<LocalPostgres>,
     pub(super) session: Option<Session>,
-    /// This turn has checked the session's rights. Each check is a round trip that a failover waits for.
+    /// Whether the current holder has checked the session's privileges. Each check is a round trip
+    /// that delays a failover.
     is_checked: bool,
-    /// One that takes sessions and is no template.
+    /// A database that accepts connections and is not a template.
     pub(super) database: String,
     pub settings: ManagedSettings,
-    /// The parameters of the cluster alone. They are tried where PostgreSQL does not start with the member's own.
+    /// The cluster's parameters alone, as a fallback if PostgreSQL does not start with the member's
+    /// own.
     pub(super) of_cluster: UserParameters,
-    /// Their keys where the cluster gives them to this member or to its role, by name.
+    /// The setting keys of parameters scoped to this member or its role, by parameter name.
     pub(super) scoped_keys: BTreeMap<String, String>,
-    /// The parameters that PostgreSQL judged last.
+    /// The parameters that PostgreSQL checked last.
     pub(super) judged: Option<UserParameters>,
-    /// Those of them with which PostgreSQL did not start, by name.
+    /// Parameters with which PostgreSQL did not start, by name.
     pub(super) left_out: BTreeMap<String, LeftOut>,
-    /// Those that PostgreSQL does not understand, by name.
+    /// Parameters that PostgreSQL does not understand, by name.
     pub(super) unreadable: BTreeMap<String, LeftOut>,
-    /// What the cluster follows, if it has no primary of its own.
+    /// The source that a standby cluster follows.
     pub(super) source: Option<Source>,
 }
 
@@ -104,9 +106,9 @@ impl Worker {
         turn
     }
 
-    /// Reserves the data directory: for a start of PostgreSQL until it is ordered, for a step that replaces the
-    /// data until it has ended, cancelled or not. So no such step begins between the check of the marker (P8)
-    /// and the start that rests on it.
+    /// Locks the data directory. A start holds the lock until its command is sent; a job that
+    /// replaces the data holds it until it has finished, even if cancelled. So no such job begins
+    /// between the marker check (P8) and the start that relies on it.
     pub async fn directory(&self) -> anyhow::Result<OwnedMutexGuard<()>> {
         let limit = self.patience;
         let turn = Arc::clone(&self.directory).lock_owned();
@@ -119,7 +121,8 @@ impl Worker {
         })
     }
 
-    /// Runs `write` on a thread that may block, after the writes of the access rules that were requested before.
+    /// Runs `write` on a thread that may block, after the writes of the access rules that were
+    /// requested before.
     pub fn write_in_turn(&self, write: impl FnOnce(&LocalPostgres) + Send + 'static) {
         let (writes, server) = (self.access_writes.clone(), Arc::clone(&self.server));
         let mut before = 0;
@@ -140,7 +143,7 @@ impl Worker {
         let _ = writes.wait_for(|(requested, done)| requested == done).await;
     }
 
-    /// Opens the worker's session ahead of its first use: in a failover eleven milliseconds count.
+    /// Opens the worker's session ahead of its first use, which saves 11 ms in a failover.
     pub fn warm_up(&self) {
         let worker = self.clone();
         tokio::spawn(async move {
@@ -150,8 +153,8 @@ impl Worker {
         });
     }
 
-    /// Gives the consumers of logical slots a moment to confirm the last changes, and the lead of a change of version one to
-    /// see that: the other version then sends none of them twice.
+    /// Briefly waits for logical slot consumers to confirm the last changes, and for a major
+    /// upgrade's subscriber to see that, so that the other version sends none of them twice.
     pub async fn await_consumers(&self) {
         let confirmed = async {
             let mut exclusive = self.exclusive().await;
@@ -166,8 +169,9 @@ impl Worker {
         }
     }
 
-    /// Returns once backends certainly wait. The checkpoint that proves it may take long, so it keeps no other task from
-    /// PostgreSQL: a standby has to end its receiver at once in a failover.
+    /// Returns once all backends are guaranteed to wait for synchronous standbys. The checkpoint
+    /// that proves this may be slow, so it uses a separate session: in a failover, a standby has to
+    /// stop its receiver immediately.
     pub async fn await_backends(&self) -> anyhow::Result<()> {
         let options = self.server().session_options();
         let session = Session::connect(&options, STATEMENT_MAX).await?;
@@ -176,7 +180,7 @@ impl Worker {
 }
 
 impl ExclusiveSession {
-    /// The session, opened again where it was lost, or where somebody dropped its role.
+    /// Returns the session, reconnecting if it was lost or its role was dropped.
     pub async fn session(&mut self) -> Result<&mut Session, SessionError> {
         let serves = match &self.session {
             Some(session) if !session.is_closed() => {
@@ -196,7 +200,7 @@ impl ExclusiveSession {
             .ok_or_else(|| SessionError::Refused("no session".to_owned()))
     }
 
-    /// Makes and drops replication slots, so that PostgreSQL has exactly these of pgha's.
+    /// Creates and drops replication slots, so that pgha's slots are exactly `names`.
     pub async fn keep_slots(&mut self, names: &[String]) -> Result<(), SessionError> {
         let wanted = slots(names.iter().cloned());
         let keep = names.iter().cloned().collect();
@@ -208,7 +212,7 @@ impl ExclusiveSession {
         Ok(())
     }
 
-    /// Lets go of the WAL before these points.
+    /// Advances the slots, releasing the WAL before these positions.
     pub async fn advance_slots(&mut self, slots: &[(String, Lsn)]) -> Result<(), SessionError> {
         let session = self.session().await?;
         for (name, to) in slots {
@@ -222,8 +226,8 @@ impl ExclusiveSession {
         self.session().await?.logged_in(STATEMENT_MAX).await
     }
 
-    /// Makes pgha's own role, and the replication role with the cluster's secret. Returns
-    /// [`Self::roles_as_they_are`] after that.
+    /// Creates pgha's own role, and the replication role with the cluster's secret. Returns the
+    /// resulting [`Self::roles_as_they_are`].
     pub async fn ensure_roles(
         &mut self,
         state: &ClusterState,
@@ -237,7 +241,8 @@ impl ExclusiveSession {
         self.roles_as_they_are().await
     }
 
-    /// Describes both roles. If the text differs from an earlier one, another session has changed a role.
+    /// Describes both roles. If the text differs from an earlier one, another session has changed a
+    /// role.
     pub async fn roles_as_they_are(&mut self) -> Result<Option<String>, SessionError> {
         let name = self.server.config.postgres.replication_user.clone();
         let session = self.session().await?;
@@ -246,7 +251,8 @@ impl ExclusiveSession {
             .await
     }
 
-    /// Has PostgreSQL read another list. Returns when its postmaster had certainly read it, by PostgreSQL's clock.
+    /// Reloads PostgreSQL with a new list of synchronous standbys. Returns a time, on PostgreSQL's
+    /// clock, by which the postmaster had read it.
     pub async fn synchronize(&mut self, set: &SyncSet<MemberName>) -> anyhow::Result<i64> {
         self.settings.wait_for(set);
         let (server, settings) = (Arc::clone(&self.server), self.settings.clone());
@@ -257,7 +263,7 @@ impl ExclusiveSession {
         Ok(session.clock_micros(STATEMENT_MAX).await?)
     }
 
-    /// Ends the streams of these standbys, which connect again.
+    /// Terminates the streams of these standbys, so that they reconnect.
     pub async fn reconnect(&mut self, standbys: &[MemberName]) -> anyhow::Result<()> {
         let session = self.session().await?;
         for standby in standbys {
@@ -268,7 +274,7 @@ impl ExclusiveSession {
     }
 }
 
-/// Slots that have to keep nothing from before.
+/// Specifications for slots that need not retain earlier WAL.
 pub(super) fn slots(names: impl Iterator<Item = String>) -> Vec<SlotSpec> {
     let slot = |name| SlotSpec {
         name,

@@ -1,5 +1,6 @@
-//! Keeps the next primary as fast as this one. The primary notes its pages in memory and the tables that vacuum is due for. Replicas
-//! fetch that note and read those pages. A new primary has lost its counters, and analyses those tables.
+//! Prewarms replicas so that the next primary is as fast as this one. The primary writes a snapshot
+//! of its buffered pages and of the tables due for vacuum. Replicas fetch it and read those pages.
+//! A new primary has lost its statistics counters, and analyzes those tables.
 
 mod note;
 
@@ -27,13 +28,14 @@ use crate::postgres::{LocalPostgres, STATEMENT_MAX};
 use crate::rpc::tunnel::{CHUNKS, RemoteStream, bytes, send};
 
 const NAME: &str = "prewarm";
-/// How soon a change of `prewarm.every` counts.
+/// How soon a change of `prewarm.every` takes effect.
 const LOOK: Duration = Duration::from_secs(2);
-/// With many databases a note takes long. It takes no more than this part of the time.
+/// A snapshot of many databases is slow, so the interval is at least this multiple of its duration.
 const SHARE: u32 = 20;
-/// With fewer pages read and rows written the last note stands: a new one would write WAL.
+/// With fewer pages read and rows written, the last snapshot is kept, because a new one would write
+/// WAL.
 const WORK_MIN: u64 = 1000;
-/// A note of some terabytes of data.
+/// Enough for the snapshot of several terabytes of data.
 const NOTE_BYTES_MAX: usize = 256 << 20;
 const CHUNK_MAX: Duration = Duration::from_secs(30);
 
@@ -41,7 +43,7 @@ fn path(server: &LocalPostgres) -> PathBuf {
     server.layout.run_dir.join("hot_pages")
 }
 
-/// Works until the process ends.
+/// Runs until the process exits.
 pub async fn keep(context: Arc<Context>) {
     let (Some(server), Some(joined)) = (&context.node.server, context.node.joined()) else {
         return;
@@ -79,9 +81,9 @@ pub async fn keep(context: Arc<Context>) {
 
 #[derive(Default)]
 struct Primary {
-    /// The epoch in which the tables of the last note were analysed.
+    /// The epoch in which the tables of the last snapshot were analyzed.
     counted: Epoch,
-    /// [`Session::work_done`] at the last note.
+    /// [`Session::work_done`] at the last snapshot.
     work: u64,
     took: Option<Duration>,
 }
@@ -142,7 +144,7 @@ async fn count_anew(session: &Session, path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// On a replica that could take over.
+/// Fetches the snapshot and reads its pages, if this replica could take over.
 async fn warm(
     server: &LocalPostgres,
     joined: &Joined,
@@ -189,7 +191,7 @@ async fn fetch(joined: &Joined, primary: &MemberName, path: &Path) -> anyhow::Re
         .context("the note is not kept")
 }
 
-/// Gives the note to another member.
+/// Streams the snapshot to another member.
 pub async fn serve(server: &LocalPostgres) -> Result<RemoteStream, Status> {
     let file = tokio::fs::File::open(path(server)).await;
     let file = file.map_err(|_| Status::not_found("there is no note yet"))?;

@@ -1,5 +1,5 @@
-//! Reads the primary's note. It has numbers only: six in a line for pages, as [`pgha_postgres::Session::write_buffers`] says, and two
-//! for a table.
+//! Reads the primary's prewarm snapshot. Each line has only numbers: six for pages (see
+//! [`pgha_postgres::Session::write_buffers`]), or two for a table.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -12,7 +12,7 @@ use pgha_data::pages::PageFormat;
 
 const DEFAULT_TABLESPACE: i64 = 1663;
 const GLOBAL_TABLESPACE: i64 = 1664;
-/// By the number of the fork. The fourth is that of unlogged tables.
+/// File suffixes by fork number. The fourth fork, of unlogged tables, is left out.
 const FORKS: [&str; 3] = ["", "_fsm", "_vm"];
 
 fn lines<const N: usize>(note: File) -> impl Iterator<Item = [i64; N]> {
@@ -26,7 +26,7 @@ fn lines<const N: usize>(note: File) -> impl Iterator<Item = [i64; N]> {
         })
 }
 
-/// The tables by database. None without a note.
+/// The listed tables by database. Empty without a snapshot.
 pub(super) fn tables(note: &Path) -> BTreeMap<u32, Vec<u32>> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for numbers in File::open(note).into_iter().flat_map(lines) {
@@ -45,8 +45,8 @@ pub(super) struct Data {
 }
 
 impl Data {
-    /// Has the kernel bring the noted pages into its cache, so that PostgreSQL's buffers stay those of the replica's readers. Only
-    /// what comes from the disk counts for `rate`. Blocks.
+    /// Reads the listed pages into the kernel's page cache, leaving PostgreSQL's buffers to the
+    /// replica's readers. Only actual disk reads count towards `rate`. Blocks.
     pub(super) fn read_pages(&self, note: &Path, rate: u64) -> io::Result<()> {
         let (per_file, page_bytes) = (
             i64::from(self.format.pages_per_file),
@@ -107,7 +107,7 @@ impl Data {
     }
 }
 
-/// Where each row of set bits begins and ends.
+/// The start and end of each run of set bits.
 fn runs(mut bits: u64) -> impl Iterator<Item = (u32, u32)> {
     std::iter::from_fn(move || {
         let from = (bits != 0).then(|| bits.trailing_zeros())?;
@@ -117,7 +117,7 @@ fn runs(mut bits: u64) -> impl Iterator<Item = (u32, u32)> {
     })
 }
 
-/// What this thread has had the disks read, where the kernel counts that.
+/// The bytes that this thread has read from disk, if the kernel counts them.
 fn read_bytes() -> Option<u64> {
     let text = fs::read_to_string("/proc/thread-self/io").ok()?;
     text.lines()

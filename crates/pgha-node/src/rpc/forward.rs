@@ -80,7 +80,8 @@ impl Joined {
         self.reach(to).await?.forward(request).await
     }
 
-    /// Like [`Self::forward`], but returns the member's replies as a stream for the original caller.
+    /// Like [`Self::forward`], but returns the member's replies as a stream for the original
+    /// caller.
     pub async fn relay<Reply: 'static>(
         &self,
         to: &MemberName,
@@ -100,7 +101,8 @@ impl Node {
         })
     }
 
-    /// Unpacks a request and its sender. Refuses a forwarded request that is meant for another member or cluster.
+    /// Unpacks a request and its sender. Refuses a forwarded request that is meant for another
+    /// member or cluster.
     pub fn accept<T: Forwardable>(&self, request: Request<T>) -> Result<(Sender, T), Status> {
         let sender = Sender::of(&request);
         let mut request = request.into_inner();

@@ -11,20 +11,22 @@ use tonic::{Code, Status};
 use crate::context::{Joined, Node, OtherMember};
 use crate::rpc::{Answer, RefusalCode, Refused};
 
-/// An election is over within this.
+/// A Raft election finishes within this time.
 const LEADER_MAX: Duration = Duration::from_secs(3);
 
-/// With all voters there it does end, but busy hosts may need several. `pgha-ctl` waits for 10 s.
+/// With all voters reachable a leader does get elected, but busy hosts may need several rounds.
+/// `pgha-ctl` waits for 10 s.
 const ELECTIONS_MAX: Duration = Duration::from_secs(7);
 
 const LEADER_PAUSE: Duration = Duration::from_millis(100);
 
-/// How often a change is tried anew because the Raft leadership has moved.
+/// Maximum attempts of a change while the Raft leadership keeps moving.
 const LEADS_MAX: u32 = 5;
 
 impl Node {
-    /// The Raft leader, or `None` if this member is the leader. Waits for an election, for [`LEADER_MAX`] at
-    /// the most, or [`ELECTIONS_MAX`] while all voters answer, and fails without a quorum.
+    /// The Raft leader, or `None` if this member is the leader. Waits for an election, for
+    /// [`LEADER_MAX`] at the most, or [`ELECTIONS_MAX`] while all voters answer, and fails without
+    /// a quorum.
     pub async fn leader(&self) -> Result<Option<OtherMember>, Status> {
         let joined = self.require_joined()?;
         let began = clock::now();
@@ -58,7 +60,8 @@ impl Node {
     }
 }
 
-/// Makes a change by the present Raft leader, and anew where the lead moved before anything was ordered.
+/// Runs a change on the current Raft leader, and retries if the leadership moved before anything
+/// was proposed.
 pub async fn with_leader<T, F: Future<Output = Answer<T>>>(attempt: impl Fn() -> F) -> Answer<T> {
     let mut tries = 1;
     loop {
@@ -67,7 +70,7 @@ pub async fn with_leader<T, F: Future<Output = Answer<T>>>(attempt: impl Fn() ->
                 tries += 1;
                 tokio::time::sleep(LEADER_PAUSE).await;
             }
-            // To the client this would look like a refusal of this member.
+            // The client would mistake a transport error for a refusal by this member.
             Err(refusal) if refusal.source().is_some() => {
                 let why = refusal.message();
                 let text =
@@ -79,7 +82,7 @@ pub async fn with_leader<T, F: Future<Output = Answer<T>>>(attempt: impl Fn() ->
     }
 }
 
-/// Whether a member answered that it ordered nothing. An error of the transport leaves that open.
+/// Whether a member answered that it proposed nothing. After a transport error that is unknown.
 fn is_not_ordered(refusal: &Status) -> bool {
     refusal.code() == Code::Unavailable && refusal.source().is_none()
 }

@@ -1,4 +1,5 @@
-//! What the gRPC services of all features share: forwarding, refusals, progress messages and tunnels.
+//! What the gRPC services of all features share: forwarding, refusals, progress messages and
+//! tunnels.
 
 mod forward;
 mod leader;

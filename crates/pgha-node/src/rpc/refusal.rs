@@ -5,7 +5,7 @@ use std::fmt;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
-/// Carries the word beside the sentence. `pgha-ctl` prints it.
+/// The metadata key for a refusal's reason code. `pgha-ctl` prints it.
 const WORD: &str = "pgha-reason";
 
 /// The reason codes that docs/reference/pgha-ctl.md lists.
@@ -84,7 +84,7 @@ impl fmt::Display for Refused {
     }
 }
 
-/// What has no word of its own.
+/// A refusal without a specific reason code.
 impl From<String> for Refused {
     fn from(text: String) -> Self {
         Self::because(RefusalCode::NotPossible, text)

@@ -1,4 +1,4 @@
-//! Carries the bytes of a program or of a socket in a gRPC stream between members.
+//! Forwards the byte stream of a process or socket between members over gRPC.
 
 use pgha_proto::v1;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -8,10 +8,10 @@ use tonic::Streaming;
 use crate::rpc::ReplyStream;
 
 pub const CHUNK_BYTES: usize = 64 << 10;
-/// Chunks on their way.
+/// Maximum number of queued chunks.
 pub const CHUNKS: usize = 16;
 
-/// What the other member hears.
+/// The stream sent to the other member.
 pub type RemoteStream = ReplyStream<v1::RemoteBytes>;
 
 pub fn bytes(data: Vec<u8>) -> v1::RemoteBytes {
@@ -21,7 +21,7 @@ pub fn bytes(data: Vec<u8>) -> v1::RemoteBytes {
     }
 }
 
-/// Ends with what is read, or when the receiver is gone.
+/// Sends chunks until the input ends or the receiver is dropped.
 pub async fn send<T>(
     mut from: impl AsyncRead + Unpin,
     to: &mpsc::Sender<T>,

@@ -1,4 +1,4 @@
-//! Takes the guard's events, and cleans up after a guard that is gone.
+//! Handles the guard's events, and cleans up after a dead guard.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use pgha_guard::{self as guard, EmptyReport, GuardCommand, clock};
 use crate::agent::execute::order;
 use crate::agent::{Agent, Event};
 
-/// How long one try to kill the processes that a guard left may take. Another try follows.
+/// Timeout for one attempt to kill the processes that a guard left. Failed attempts are retried.
 const EMPTY_MAX: Duration = Duration::from_secs(5);
 
 impl Agent {
@@ -64,13 +64,13 @@ impl Agent {
             guard::Event::Refused { order, why } => {
                 tracing::error!(order, %why, "the guard refused an order");
                 if order == "assume" && self.busy.assuming.take().is_some() {
-                    // The epoch's secret went to the guard with the order, so the sidecar cannot release the
-                    // epoch. Without renewals the epoch ends by time, which is sooner than the deadline of a
-                    // promotion that does not come.
+                    // The epoch's secret went to the guard with the command, so the sidecar cannot
+                    // release the epoch. Without renewals the lease expires, which is sooner than
+                    // the promotion would time out.
                     self.lease.drop_lease();
                 }
-                // Only a refused start is a failed start: the guard may refuse another order because the start
-                // has not reached it yet.
+                // Only a refused start counts as a failed start: the guard may refuse another
+                // command because the start has not reached it yet.
                 if self.local.starting && order == "start" {
                     self.count_start_failure(why.to_string());
                     self.tree_is_empty();
@@ -155,12 +155,12 @@ impl Agent {
     pub(super) fn take_emptied(&mut self, outcome: Result<(), String>) {
         self.busy.guard = false;
         match outcome {
-            // The epoch's secret is lost with the guard, so the epoch ends by time.
+            // The epoch's secret is lost with the guard, so the lease has to expire.
             Ok(()) => {
                 self.guard = None;
-                // Ignore late events of the dead guard. Taken for events of the next guard, they would make a
-                // running tree count as empty, and this member would report the end of its WAL while its
-                // receiver goes on.
+                // Ignore late events from the dead guard. If mistaken for the next guard's, they
+                // would mark a running tree as empty, and this member would report the end of its
+                // WAL while still receiving more.
                 self.guard_number += 1;
                 self.tree_is_empty();
             }
@@ -171,7 +171,7 @@ impl Agent {
         }
     }
 
-    /// Kills what a dead or stalled guard left. [`Event::Emptied`] brings the outcome.
+    /// Kills a dead or stalled guard's processes. The outcome arrives as [`Event::Emptied`].
     pub(in crate::agent) fn bury_guard(&mut self) {
         let Some(guard) = self.guard.clone() else {
             return;

@@ -1,4 +1,4 @@
-//! The events that the agent takes, and what it learns from each.
+//! Dispatches the agent's events and updates its local state from them.
 
 mod guard;
 mod probe;
@@ -20,7 +20,8 @@ impl Agent {
             Event::Guard(_, event) => tracing::debug!(?event, "a guard of the past says something"),
             Event::Emptied(outcome) => self.take_emptied(outcome),
             Event::Probe(report) => {
-                // What the answer says about standbys depends on whether the lease is renewed.
+                // How the probe's standby information is interpreted depends on whether the lease
+                // is being renewed.
                 self.local.lease = self.lease.view();
                 self.take_probe(report);
             }
@@ -38,8 +39,8 @@ impl Agent {
                 }
             }
             Event::StartFailed(number, error) if number != self.guard_number => {
-                // The next start may have begun since, under another guard. Its PostgreSQL must not count as
-                // ended.
+                // The next start may already have begun under another guard. Its PostgreSQL must
+                // not be treated as exited.
                 tracing::warn!(error, "a start failed whose guard is gone");
             }
             Event::StartFailed(_, error) => {
@@ -89,7 +90,8 @@ impl Agent {
                 }
             }
             Event::Reloaded(pending) => self.restart_pending = pending,
-            // 0 equals no hash, so the next round applies the parameters, or writes the access rules, again.
+            // No hash is 0, so the next iteration reapplies the parameters or rewrites the access
+            // rules.
             Event::ApplyParameters => self.seen.parameters = 0,
             Event::Altered(altered) => self.altered = altered,
             Event::WriteAccess => self.seen.members = 0,
@@ -101,7 +103,7 @@ impl Agent {
                 self.local.finds_room(room, absent_wal_max, clock::now());
             }
             Event::Pages(flaws) => self.local.flaws = flaws,
-            // Until PostgreSQL answers, this may be about its last run.
+            // Until PostgreSQL answers, this may refer to its previous run.
             Event::Binaries(_) if self.local.probe.is_none() => {}
             Event::Binaries(binaries) => {
                 self.local.binary_replaced = binaries.is_replaced;

@@ -1,4 +1,4 @@
-//! What the prober saw of a running PostgreSQL.
+//! Handles the prober's reports on a running PostgreSQL.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -60,8 +60,8 @@ impl Agent {
         }
     }
 
-    /// Removes the note that the data was rewound. The data is consistent now, so the next start need not
-    /// attach PostgreSQL to a primary before it answers.
+    /// Removes the rewind marker. The data is consistent now, so the next start need not attach
+    /// PostgreSQL to a primary before it answers.
     fn is_consistent(&self) {
         let Some(worker) = &self.worker else {
             return;
@@ -70,7 +70,7 @@ impl Agent {
         let noted = Arc::clone(&self.noted_rewind);
         tokio::task::spawn_blocking(move || {
             if let Err(error) = forget_rewound(&run_dir) {
-                // Tried again with the next answer.
+                // Retry after the next successful probe.
                 noted.store(true, Ordering::Release);
                 tracing::warn!(%error, "the note of a rewind stays: the next start may clone for nothing");
             }
@@ -104,7 +104,7 @@ impl Agent {
         // This may be the first event after a pause.
         self.tick_health();
         let is_primary = matches!(self.local.tree, Tree::Primary { .. });
-        // Only an answer ends a silence.
+        // Only a response clears the hung state.
         if self
             .local
             .health
@@ -115,7 +115,7 @@ impl Agent {
         }
     }
 
-    /// Tells the lease thread whether PostgreSQL hangs.
+    /// Publishes to the lease thread whether PostgreSQL is hung.
     fn share_hung(&self, error: &str) {
         let hung = self.local.hung;
         if !self.context.holder.hung.swap(hung, Ordering::AcqRel) && hung {

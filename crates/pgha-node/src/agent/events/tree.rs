@@ -1,4 +1,4 @@
-//! The end of a PostgreSQL: what it means for the next start, and what lies in its directory now.
+//! Handles PostgreSQL's exit: diagnoses failed starts and inspects the data directory.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -17,14 +17,15 @@ use crate::postgres::{Ended, Prober, StartJudged, missing_folder};
 const UNUSABLE_LOOK: Duration = Duration::from_secs(5);
 
 impl Agent {
-    /// Notes that PostgreSQL has ended. If that was a failed start, the next start waits.
+    /// Checks whether PostgreSQL's exit was a failed start, in which case the next start is
+    /// delayed.
     pub(super) fn note_failed_start(&mut self) {
         // A stalled disk explains it, and reading the log would block the loop.
         if self.local.has_failed_to_start(clock::now()) && !self.local.health.io_stalls() {
             let server = self.worker.as_ref().map(|worker| worker.server());
             let other = server.and_then(|server| started_by_others(server).ok().flatten());
             if let Some(other) = other {
-                // The port and the lock that the log names are those of that server.
+                // The port and lock file mentioned in the log belong to the foreign server.
                 self.count_start_failure(other.clone());
                 return self.local.start_is_prevented(other);
             }
@@ -37,8 +38,9 @@ impl Agent {
         }
     }
 
-    /// Makes the folder of a tablespace that was created on the primary, so that replay goes on. Where that fails an
-    /// operator has to: the data is good, and a copy of it would need the folder as well.
+    /// Creates the directory for a tablespace created on the primary, so that replay can continue.
+    /// If that fails, an operator has to do it: the data is intact, and a re-clone would need the
+    /// directory too.
     fn make_folder(&mut self, folder: &Path) {
         let path = folder.display();
         if let Err(error) = std::fs::create_dir_all(folder) {
@@ -53,8 +55,8 @@ impl Agent {
         }
     }
 
-    /// Finds out whether the data is the cause of the failed start. If a certificate is missing or there is too
-    /// little memory, the data is not copied anew.
+    /// Determines whether the data caused the failed start, so that a missing certificate or a lack
+    /// of memory does not trigger a re-clone.
     fn judge_start(&self) {
         let Some(worker) = self.worker.clone() else {
             return;
@@ -70,8 +72,8 @@ impl Agent {
         });
     }
 
-    /// Takes the judgement on the last of so many failed starts. It is void if the count has changed since:
-    /// another start has failed, or PostgreSQL has answered.
+    /// Handles the diagnosis made after `failures` failed starts. It is stale if the count has
+    /// changed, because another start has failed or PostgreSQL has answered.
     pub(super) fn take_judged_start(&mut self, failures: u32, judged: StartJudged) {
         if failures != self.local.start_failures.count {
             return;
@@ -101,8 +103,8 @@ impl Agent {
         self.local.start_failed(detail, clock::now());
     }
 
-    /// Notes that no process of PostgreSQL is left: what was known of the run is void, and the data directory
-    /// is inspected again.
+    /// Called when no PostgreSQL process is left. Discards the run's state and inspects the data
+    /// directory again.
     pub(super) fn tree_is_empty(&mut self) {
         self.ended = self.ended_primary();
         self.unrecorded_stop = self
@@ -115,13 +117,13 @@ impl Agent {
         // Parameters that wait for a restart take effect at the next start.
         self.restart_pending.clear();
         self.binaries = Binaries::default();
-        // The PostgreSQL that hung has ended. If the flag stayed, this member would not get the lease of its
-        // next epoch.
+        // The hung PostgreSQL has exited. If the flag stayed set, this member would not get the
+        // lease for its next epoch.
         self.context.holder.hung.store(false, Ordering::Release);
         self.inspect();
     }
 
-    /// What is known of the PostgreSQL that has just ended, if it was a primary.
+    /// What is known about the PostgreSQL that just exited, if it was a primary.
     fn ended_primary(&self) -> Option<Ended> {
         let timeline = match (&self.local.tree, &self.local.probe) {
             (Tree::Primary { .. }, Some(probe)) if !probe.in_recovery => probe.timeline,
@@ -136,14 +138,14 @@ impl Agent {
         })
     }
 
-    /// The primary that an earlier process of this member ran. Only after a failed start: reading its WAL takes
-    /// time, which a first start must not wait for.
+    /// The primary that an earlier sidecar of this member ran. Returned only after a failed start,
+    /// because reading its WAL is slow and must not delay the first start.
     fn ended_before(&self) -> Option<Ended> {
         let state = &self.state.borrow().state;
         let mut entries = state.journal.iter().rev();
         let own = entries.find(|entry| entry.primary.as_ref() == Some(&self.me.name))?;
-        // The entry counts even if it does not say that the epoch was opened: this member may have served
-        // although no quorum learned of it.
+        // The entry counts even if the epoch is not marked as opened: this member may have served
+        // without a quorum learning of it.
         let timeline = own.timeline?;
         (self.local.start_failures.count > 0).then(|| Ended {
             timeline,
@@ -153,22 +155,23 @@ impl Agent {
         })
     }
 
-    /// Inspects the data directory. What was known of it is void until the result is there.
+    /// Inspects the data directory, treating its contents as unknown until the result arrives.
     pub(in crate::agent) fn inspect(&mut self) {
         if self.look() {
             self.local.data = Data::Unknown;
         }
     }
 
-    /// Inspects unusable data again from time to time, so that an operator who moves a foreign directory away
-    /// need not restart the sidecar as well.
+    /// Inspects unusable data again from time to time, so that an operator who moves a foreign
+    /// directory away need not restart the sidecar as well.
     pub(in crate::agent) fn inspect_unusable(&mut self, now: Mono) {
         if matches!(self.local.data, Data::Unusable(_)) && now >= self.data_look {
             self.look();
         }
     }
 
-    /// Begins an inspection beside the loop, if no PostgreSQL runs. Returns whether it has begun.
+    /// Starts a background inspection unless PostgreSQL is running. Returns whether one was
+    /// started.
     fn look(&mut self) -> bool {
         let Some(worker) = &self.worker else {
             return false;

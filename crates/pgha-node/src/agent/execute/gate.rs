@@ -1,4 +1,4 @@
-//! Opens, drains and closes the gate, and makes pgha's roles on a new primary.
+//! Opens, drains and closes the gate, and creates pgha's roles on a new primary.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,13 +16,13 @@ use crate::agent::{Agent, Event};
 use crate::postgres::{CLIENTS_FIRST, Worker};
 
 const ROLE_PAUSE: Duration = Duration::from_millis(500);
-/// Time between two checks of the roles: if a role was changed, a replica that starts meanwhile waits for so
-/// long at the most.
+/// Interval between role checks, and so the longest that a starting replica waits if a role was
+/// altered.
 const ROLE_CHECK: Duration = Duration::from_secs(5);
-/// How long the stop of PostgreSQL waits for sessions that are being drained.
+/// How long to wait for sessions to drain before stopping PostgreSQL.
 const DRAIN_MAX: Duration = Duration::from_millis(100);
-/// How long the stop waits for clients that are logging in, as no other server can continue their handshakes.
-/// Only a client that has stopped in the middle of its handshake takes longer.
+/// How long a stop waits for logins in progress, as no other server can continue their handshakes.
+/// Only a client stalled mid-handshake takes longer.
 const LOGIN_MAX: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(2);
 
@@ -44,7 +44,8 @@ impl Agent {
             hold_at: deadlines.hold,
             close_at: deadlines.close,
         };
-        // The gate is closed whenever PostgreSQL ends, so one that is still set has the sessions of this PostgreSQL.
+        // The gate closes whenever PostgreSQL exits, so a gate that is still set holds sessions of
+        // the current PostgreSQL.
         let opened = match self.local.gate_open {
             Some(_) => self.context.gate.reinstate(setting),
             None => self.context.gate.set(setting),
@@ -78,9 +79,9 @@ impl Agent {
         tokio::task::spawn_blocking(move || server.mark(&state.state));
     }
 
-    /// Begins to make the replication role, and returns whether the gate may open. Only a cluster's first
-    /// primary waits for the role: the other members copy its data as soon as the gate is open, and would be
-    /// refused.
+    /// Starts creating the replication role, and returns whether the gate may open. Only a
+    /// cluster's first primary waits for the role: the other members clone it as soon as the gate
+    /// opens, and would be refused.
     fn may_be_copied(&mut self, epoch: Epoch) -> bool {
         let view = Arc::clone(&self.state.borrow());
         let is_first =
@@ -93,9 +94,9 @@ impl Agent {
         !is_first || begun.is_some_and(|(_, tried)| tried)
     }
 
-    /// Makes pgha's roles on every new primary, as the job that made the data directory may have been
-    /// interrupted before it made them. Restores them while the epoch lasts: an operator's policy for all roles
-    /// may change them, and then no replica could come back.
+    /// Creates pgha's roles on every new primary, as the job that initialized the data directory
+    /// may have been interrupted first. Keeps restoring them during the epoch: an operator's policy
+    /// for all roles may alter them, and then no replica could reconnect.
     fn ensure_roles(&self, epoch: Epoch, is_first: bool) {
         let Some(worker) = self.worker.clone() else {
             return;
@@ -130,7 +131,7 @@ impl Agent {
                 }
                 let outcome = exclusive.ensure_roles(&state.state).await;
                 drop(exclusive);
-                // Report a failed try as well, so that clients do not wait for a second one.
+                // Report failed attempts too, so that clients do not wait for a retry.
                 let _ = events.send(Event::RolesTried(epoch));
                 match outcome {
                     Ok(now) => made = now,
@@ -151,7 +152,7 @@ impl Agent {
         self.local.gate_opened_at = None;
     }
 
-    /// Sends the order to stop once no session and no login is left, or these times are over.
+    /// Sends the stop command once all sessions and logins have finished or timed out.
     pub(super) fn stop_when_drained(
         &self,
         epoch: Epoch,
@@ -174,7 +175,8 @@ impl Agent {
             if let Some(worker) = worker {
                 let server = worker.server();
                 let mut spared = vec![server.config.postgres.replication_user.as_str()];
-                // These twins need the last checkpoint, however long that takes.
+                // The shadow instances of an in-place upgrade need the shutdown checkpoint, however
+                // long that takes.
                 spared.extend((in_place == Some(true)).then_some(OWN_ROLE));
                 end_consumers(&server.layout.data_dir, &spared).await;
             }
@@ -189,7 +191,7 @@ async fn drained(gate: &Gate, epoch: Epoch) {
     }
 }
 
-/// Returns when no client is logging in any more. New sessions are held already.
+/// Waits until no login is in progress. New sessions are already being held.
 async fn logged_in(gate: &Gate, epoch: Epoch, worker: Option<&Worker>) {
     let Some(worker) = worker else { return };
     loop {
@@ -197,7 +199,7 @@ async fn logged_in(gate: &Gate, epoch: Epoch, worker: Option<&Worker>) {
         if under_way.is_empty() {
             return;
         }
-        // The ports cannot see the end of an encrypted login, so ask PostgreSQL.
+        // The proxy cannot see when an encrypted login completes, so ask PostgreSQL.
         match worker.exclusive().await.logged_in().await {
             Ok(known) if under_way.iter().all(|from| known.contains(from)) => return,
             Ok(_) => {}

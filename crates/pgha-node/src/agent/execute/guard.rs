@@ -1,5 +1,5 @@
-//! Starts the guard if there is none, and sends it orders and the route of a release. Adopts epochs, has their secrets
-//! while no guard has them, and releases them once no process of their tree is left.
+//! Starts the guard and sends it commands and the release route. Adopts epochs, holds their secrets
+//! while no guard does, and releases them once their tree is empty.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::agent::{Agent, Event};
 use crate::postgres::Running;
 use crate::release;
 
-/// Between tries to write an epoch to a disk that fails.
+/// Delay between attempts to write an epoch to a failing disk.
 const ADOPT_PAUSE: Duration = Duration::from_millis(500);
 
 impl Agent {
@@ -49,7 +49,7 @@ impl Agent {
         }
     }
 
-    /// Takes a new guard. From now on the thread of the lease writes to this guard's board.
+    /// Installs a new guard. From now on the lease thread writes to this guard's board.
     fn has_guard(&mut self, guard: GuardHandle) {
         let lease = self.state.borrow().state.settings.lease().lease();
         guard.board().set_lease(lease);
@@ -58,7 +58,7 @@ impl Agent {
         self.guard = Some(Arc::new(guard));
     }
 
-    /// Goes on with the standby that an earlier sidecar left running, under its guard.
+    /// Takes over the standby that an earlier sidecar left running, together with its guard.
     pub fn go_on_with(&mut self, running: Running) -> anyhow::Result<()> {
         let worker = self.worker.as_ref().context("a witness has none")?;
         let options = worker.server().guard_options()?;
@@ -77,9 +77,9 @@ impl Agent {
         Ok(())
     }
 
-    /// Parts with a guard that an earlier sidecar started, once its PostgreSQL has ended. It has the version of
-    /// that sidecar, and the next start brings a guard of this version. The old guard takes the end of the
-    /// connection for the end of its sidecar, and leaves.
+    /// Drops a guard started by an earlier sidecar once its PostgreSQL has exited, so that the next
+    /// start uses a guard of this version. The old guard treats the closed connection as its
+    /// sidecar's exit, and exits too.
     pub(in crate::agent) fn part_with_adopted_guard(&mut self) {
         if self.guard.as_ref().is_some_and(|guard| guard.is_adopted()) {
             self.guard = None;
@@ -104,8 +104,8 @@ impl Agent {
                 .state
                 .members
                 .iter()
-                // Leave out this member: when the guard uses the route, the sidecar is dead, and the next one
-                // waits for the guard to leave.
+                // Omit this member: when the guard uses the route, the sidecar is dead and the next
+                // one is waiting for the guard to exit.
                 .filter(|(name, _)| *name != self.own_name())
                 .map(|(name, member)| Peer {
                     name: name.clone(),
@@ -174,14 +174,16 @@ impl Agent {
     }
 }
 
-/// Sends an order to the guard. If that fails, `GuardGone` follows, and the agent kills what is left.
+/// Sends a command to the guard. If that fails, `GuardGone` follows and the agent kills what is
+/// left.
 pub(in crate::agent) fn order(guard: &GuardHandle, order: &GuardCommand) {
     if let Err(error) = guard.send(order) {
         tracing::error!(%error, "an order did not reach the guard");
     }
 }
 
-/// Secrets that no guard has yet, and those that a guard gave back for an empty tree.
+/// Epoch secrets not yet handed to a guard, and those that a guard returned once its tree was
+/// empty.
 #[derive(Default)]
 pub(in crate::agent) struct Secrets {
     drawn: BTreeMap<Epoch, Secret>,
@@ -189,7 +191,7 @@ pub(in crate::agent) struct Secrets {
 }
 
 impl Secrets {
-    /// Draws the secret of an epoch and returns its hash.
+    /// Generates the secret of an epoch and returns its hash.
     pub(super) fn draw(&mut self, epoch: Epoch) -> ReleaseHash {
         let secret = self
             .drawn
@@ -198,7 +200,7 @@ impl Secrets {
         release_hash(secret.bytes())
     }
 
-    /// Hands the secret to the guard: from now on only an empty tree gives it back.
+    /// Hands the secret to the guard, which returns it only when its tree is empty.
     pub(super) fn hand_over(&mut self, epoch: Epoch) -> Option<Secret> {
         self.drawn.remove(&epoch)
     }

@@ -1,4 +1,4 @@
-//! Begins, cancels and ends the one job, and names it in the log.
+//! Starts, cancels, finishes and logs the agent's job. At most one runs at a time.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::agent::{Agent, Event};
 use crate::postgres::{JobContext, run_job};
 
-/// The job that runs beside the loop.
+/// The job running in the background.
 pub(in crate::agent) struct RunningJob {
     task: JoinHandle<()>,
     cancel: CancellationToken,
@@ -31,7 +31,8 @@ impl Agent {
             tracing::info!("{}", texts(&kind)[0]);
         }
         if matches!(kind, JobKind::Promote { .. }) {
-            // Cut the read-only sessions: once PostgreSQL is promoted, they could write past the gate.
+            // Disconnect read-only sessions: once PostgreSQL is promoted, they could write and
+            // bypass the gate.
             let epoch = self.state.borrow().state.epoch;
             if let Err(error) = self.context.admission.set(epoch, false) {
                 tracing::warn!(%error, "reads");
@@ -49,7 +50,7 @@ impl Agent {
                 .filter(|_| self.local.unreplayed.is_none()),
             copies: self.local.copies.clone(),
             restored: match &kind {
-                // A backup may have the same damage.
+                // A backup may have the same corruption.
                 JobKind::Clone { from, .. } if self.local.flaws.damage.is_none() => {
                     let spares = self.spares.as_ref();
                     spares.and_then(|spares| spares(from))
@@ -62,8 +63,9 @@ impl Agent {
             cancel: CancellationToken::new(),
         };
         let cancel = context.cancel.clone();
-        // Tasks get the exclusive session in any order. If an order to follow came after the job has cut the
-        // receiver, the receiver would go on beside the WAL position that this member then reports (P4).
+        // Tasks acquire the exclusive session in no fixed sequence. A follow action that ran after
+        // the job has stopped the WAL receiver would restart it, and stream past the WAL position
+        // that this member reports (P4).
         self.following.cancel();
         let task_kind = kind.clone();
         let task = tokio::spawn(async move {
@@ -81,7 +83,7 @@ impl Agent {
         }
         tracing::info!("{}: it is to end", doing.unwrap_or_default());
         if self.local.replacing().is_some() {
-            // The job ends like any other, once its program has ended.
+            // The job finishes in the usual way once its subprocess has exited.
             if let Some(job) = &self.job {
                 job.cancel.cancel();
             }
@@ -121,7 +123,7 @@ impl Agent {
                     self.look_again();
                 }
             }
-            // Another try would fail as well: the scripts are the users' to mend.
+            // A retry would fail too: the user has to fix the scripts.
             Err(error) if is_of_scripts(&error) => self.broken = Some(error),
             Err(error) => {
                 let detail = format!("{error:#}");
@@ -142,7 +144,7 @@ fn is_of_scripts(error: &anyhow::Error) -> bool {
     matches!(error, Some(JobError::Filling(_)))
 }
 
-/// What a job does while it runs, and what it did once it has succeeded.
+/// Log phrases for a job: one while it runs, one after it succeeds.
 fn texts(kind: &JobKind) -> [String; 2] {
     let (does, did, what) = match kind {
         JobKind::Initialize => ("making", "made", "a new data directory".to_owned()),

@@ -1,5 +1,5 @@
-//! Carries out the actions of a decision. Every action is idempotent. A slow one goes on beside the loop, and
-//! its result comes back as an event.
+//! Executes the actions of a decision. Every action is idempotent. Slow ones run in the background
+//! and return their result as an event.
 
 mod gate;
 mod guard;
@@ -23,7 +23,8 @@ pub(super) use job::RunningJob;
 pub(super) use replication::Order;
 
 const TRANSFER_MAX: Duration = Duration::from_secs(2);
-/// Raft refuses at once then, and a leader that is short of processor time would spend the rest on asking again.
+/// Without a quorum Raft refuses proposals immediately, so a leader short of CPU would spend what
+/// it has on retries.
 const NO_QUORUM_PAUSE: Duration = Duration::from_millis(100);
 
 impl Agent {

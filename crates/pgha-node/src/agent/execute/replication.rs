@@ -1,5 +1,5 @@
-//! Points the WAL receiver to its upstream, keeps the slots of the members that follow this one, and tells PostgreSQL
-//! which standbys commits wait for.
+//! Configures replication: the WAL receiver's upstream, the slots of downstream members, and the
+//! synchronous standbys.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,20 +15,24 @@ use crate::agent::{Agent, Event};
 use crate::context::StandbysApplied;
 use crate::postgres::Worker;
 
-/// Between two tries to make or drop slots where PostgreSQL refuses.
+/// Delay before retrying when PostgreSQL refuses to create or drop slots.
 const SLOTS_PAUSE: Duration = Duration::from_millis(500);
-/// The same for those of the users: an operator may have to do something first.
+/// Retry delay for user-declared slots, where an operator may have to act first.
 const DECLARED_PAUSE: Duration = Duration::from_secs(5);
-/// Between two comparisons of copies of logical slots: so much may a consumer get twice after a failover.
+/// Interval between comparisons of logical slot copies. A consumer may receive this much twice
+/// after a failover.
 const COPIES_PAUSE: Duration = Duration::from_secs(3);
-/// After a try that failed, and after streams were ended: the standbys need a moment to connect again.
+/// Delay after a failed attempt or after terminating streams, to give the standbys time to
+/// reconnect.
 const PAUSE: Duration = Duration::from_millis(200);
-/// While commits wait for standbys: one that stands still is let go of within a second.
+/// Probe interval under synchronous replication, so that a stalled standby is dropped within a
+/// second.
 const WATCHED: Duration = Duration::from_millis(200);
-/// While clients wait for a primary to open, or for a change of the standbys.
+/// Probe interval while clients wait for a primary to open or for the synchronous standbys to
+/// change.
 const AWAITED: Duration = Duration::from_millis(20);
 
-/// Orders that PostgreSQL carries out beside the loop. Each is over with an event.
+/// The kinds of background replication work. Each finishes with an event.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::agent) enum Order {
     /// The slots of members.
@@ -42,7 +46,7 @@ pub(in crate::agent) enum Order {
 }
 
 impl Order {
-    /// The order that is over with this event.
+    /// The task that this event finishes.
     pub(in crate::agent) const fn ended_by(event: &Event) -> Option<Self> {
         match event {
             Event::Slots(_) => Some(Self::Slots),
@@ -55,8 +59,8 @@ impl Order {
 }
 
 impl Agent {
-    /// Begins an order, unless one of its kind is under way: a repeated one has no effect. A job has PostgreSQL for
-    /// itself.
+    /// Starts a task unless one of its kind is in progress, or a job has exclusive use of
+    /// PostgreSQL.
     fn carry_out<F>(&mut self, order: Order, work: impl FnOnce(&mut Self, Worker) -> F)
     where
         F: Future<Output = Event> + Send + 'static,
@@ -112,8 +116,8 @@ impl Agent {
             async move {
                 let outcome = worker.exclusive().await.keep_slots(&names).await;
                 if outcome.is_err() {
-                    // Pause first: the next decision repeats the order at once, and each failure is a line in the
-                    // log.
+                    // Wait first: the next decision repeats the action immediately, and every
+                    // failure is logged.
                     tokio::time::sleep(SLOTS_PAUSE).await;
                 }
                 Event::Slots(outcome.map_err(|error| error.to_string()))
@@ -126,7 +130,7 @@ impl Agent {
             let slots = slots.to_vec();
             async move {
                 let outcome = worker.exclusive().await.advance_slots(&slots).await;
-                // Where PostgreSQL cannot move a slot as far as that yet, it would be asked again at once.
+                // Avoid an immediate retry if PostgreSQL cannot advance a slot that far yet.
                 tokio::time::sleep(SLOTS_PAUSE).await;
                 Event::Slots(outcome.map_err(|error| error.to_string()))
             }
@@ -176,7 +180,8 @@ impl Agent {
             let overtaken = agent.synchronizing.clone();
             async move {
                 let mut exclusive = worker.exclusive().await;
-                // The next PostgreSQL would wait for other standbys than this member believes.
+                // Otherwise the next PostgreSQL would wait for different standbys than this member
+                // assumes.
                 let mut read = match overtaken.is_cancelled() {
                     true => Err(anyhow::anyhow!("another PostgreSQL was started meanwhile")),
                     false => exclusive.synchronize(&set).await,
@@ -231,7 +236,8 @@ impl Agent {
                 self.local.compares_copies(upstream, found, clock::now());
                 self.seen.copies = None;
             }
-            // The copies stay as they are. Those that were good go on to be, as the primary keeps what they need.
+            // Leave the slot copies unchanged. Safe ones remain safe, because the primary retains
+            // what they need.
             Err(error) if self.seen.copies.as_ref() != Some(&error) => {
                 tracing::warn!(
                     error,
@@ -243,7 +249,8 @@ impl Agent {
         }
     }
 
-    /// Asks a primary about its standbys as often as something depends on them.
+    /// Adjusts how often a primary is probed for its standbys, depending on what is waiting for
+    /// them.
     pub(in crate::agent) fn watch_standbys(&self) {
         let Some(prober) = &self.prober else {
             return;
@@ -263,7 +270,7 @@ impl Agent {
                 let synchronous = &mut self.local.synchronous;
                 synchronous.has_read(told.set, at, told.barrier, clock::now());
             }
-            // If it was promoted meanwhile, it reads the list once more.
+            // If PostgreSQL was promoted meanwhile, it rereads the list.
             Ok(_) => {}
             Err(error) => {
                 tracing::warn!(error, "PostgreSQL was not told which standbys to wait for");
@@ -272,7 +279,7 @@ impl Agent {
         self.look_again();
     }
 
-    /// Of those that stream from this PostgreSQL, only members count, and the receiver that commits are to wait for.
+    /// Keeps only the WAL senders for members and for the receiver that commits must wait for.
     pub(in crate::agent) fn sift_senders(&self, probe: &mut Probe) {
         let state = &self.state.borrow().state;
         probe

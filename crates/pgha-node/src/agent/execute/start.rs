@@ -1,4 +1,5 @@
-//! Starts PostgreSQL, as a standby or as the primary of an epoch, watches it, and stops it as gently as was decided.
+//! Starts PostgreSQL as a standby or as the primary of an epoch, monitors it, and stops it in the
+//! decided shutdown mode.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,7 +18,8 @@ use crate::agent::{Agent, Event};
 use crate::postgres::{Prober, Worker, after_promotion};
 
 impl Agent {
-    /// `upstream` is set for rewound data only, which is not consistent before it has this primary's WAL.
+    /// Starts a standby. `upstream` is set only for rewound data, which needs that primary's WAL to
+    /// become consistent.
     pub(super) fn start_standby(
         &mut self,
         pinned: Option<TimelineId>,
@@ -35,7 +37,7 @@ impl Agent {
             self.local.follows(upstream.clone(), since);
         }
         let epoch = self.local.adopted;
-        // It knows the standbys that commits wait for only once it is promoted.
+        // A standby gets its list of synchronous standbys only once it is promoted.
         let waits = self.state.borrow().state.sync_set().confirmations() > 0;
         self.local.synchronous.starts(SyncSet::empty(), waits);
         let names = if waits { NO_STANDBY } else { "" };
@@ -63,7 +65,7 @@ impl Agent {
         };
         let epoch = self.local.lease.epoch;
         let Some(secret) = self.secrets.hand_over(epoch) else {
-            // A guard has it already.
+            // A guard already has the secret.
             return;
         };
         let since = clock::now();
@@ -83,14 +85,14 @@ impl Agent {
         });
     }
 
-    /// `None` while PostgreSQL must not be started.
+    /// Returns the worker, or `None` while PostgreSQL must not be started.
     fn worker_to_start(&self) -> Option<Worker> {
         let is_busy = self.local.starting || self.busy.guard || self.local.replacing().is_some();
         let may_start = !is_busy && matches!(self.local.tree, Tree::Empty);
         self.worker.clone().filter(|_| may_start)
     }
 
-    /// `set_standbys` sets the standbys that commits wait for from the start on.
+    /// Starts PostgreSQL through the guard. `set_standbys` sets the initial synchronous standbys.
     fn start(
         &mut self,
         worker: Worker,
@@ -99,7 +101,7 @@ impl Agent {
         recovery: (Option<TimelineId>, Option<Upstream>),
         set_standbys: impl FnOnce(&mut ManagedSettings) + Send + 'static,
     ) {
-        // The flush position of an earlier run says nothing about the next one.
+        // The flush position of an earlier run does not apply to the next one.
         self.context.holder.flush_lsn.store(0, Ordering::Release);
         self.watch_postgres();
         self.following.cancel();
@@ -114,8 +116,8 @@ impl Agent {
                 after_promotion(newest.clone(), &own).await;
             }
             worker.access_written().await;
-            // Write the newest parameters here. The task that brings changed ones may get the exclusive session
-            // only after this start, and would then not reload them.
+            // Write the newest parameters here. The task that applies changes may get the exclusive
+            // session only after this start, and would then not reload them.
             let state = Arc::clone(&newest.borrow());
             let mut exclusive = worker.exclusive().await;
             let idle = exclusive.set_parameters(&state.state).await;
@@ -199,8 +201,8 @@ impl Agent {
         }
     }
 
-    /// Makes the guard refuse a start as primary that is still under way when its lease has ended, by taking
-    /// its deadline away. A tree that runs keeps its deadline, as it may be reinstated until then.
+    /// Clears the deadline so that the guard refuses a pending start as primary whose lease has
+    /// expired. A running tree keeps its deadline, as it may be reinstated until then.
     fn refuse_late_start(&self, guard: &GuardHandle) {
         if let Tree::Primary { epoch, .. } = self.local.tree
             && self.local.starting
@@ -212,7 +214,7 @@ impl Agent {
         }
     }
 
-    /// On a second request to end the sidecar: cancels the job and kills PostgreSQL.
+    /// Cancels the job and kills PostgreSQL. Called on a second shutdown request.
     pub(in crate::agent) fn hurry(&mut self) {
         self.busy.hurried = true;
         self.cancel_job();

@@ -1,4 +1,4 @@
-//! What the agent makes of one event or one order after the other; its loop does not run.
+//! Feeds the agent individual events and actions without running its loop.
 
 mod rig;
 
@@ -16,11 +16,11 @@ use super::Event;
 use crate::postgres::{CLIENTS_FIRST, ProbeReport};
 use crate::rig::{PATIENCE, promotion};
 
-/// A deadline that does not pass by itself.
+/// A deadline that never passes.
 const LATER: Mono = Mono::NEVER;
 
-/// Another order is refused only because the start, sent before it, has not come to the guard yet: a
-/// PostgreSQL that is about to run must not count as none.
+/// Other commands may be refused merely because the earlier start has not reached the guard yet. A
+/// PostgreSQL that is about to run must not count as absent.
 #[tokio::test]
 async fn only_a_refused_start_is_a_failed_start() {
     let mut rig = Rig::new().await;
@@ -50,7 +50,7 @@ async fn a_tree_that_runs_is_not_taken_for_none_by_a_refusal() {
     assert_eq!(local.start_failures.count, 0);
 }
 
-/// A guard that is forgotten after the first failure leaves a tree that nobody ever proves empty.
+/// Forgetting the guard after the first failure would leave a tree that is never proven empty.
 #[tokio::test]
 async fn what_a_dead_guard_left_is_killed_again_until_it_is_gone() {
     let mut rig = Rig::new().await;
@@ -60,7 +60,7 @@ async fn what_a_dead_guard_left_is_killed_again_until_it_is_gone() {
     let killed = rig.next_event().await;
     assert!(matches!(killed, Event::Emptied(Ok(()))), "{killed:?}");
 
-    // Said of a process that outlives SIGKILL, which no test can make.
+    // Simulates a process that survives SIGKILL, which no test can create.
     rig.agent.take(Event::Emptied(Err("it is left".to_owned())));
     assert!(rig.agent.guard.is_some(), "forgotten with its tree");
     assert!(rig.agent.busy.guard, "not tried again");
@@ -72,7 +72,7 @@ async fn what_a_dead_guard_left_is_killed_again_until_it_is_gone() {
     assert_eq!(rig.agent.local.tree, Tree::Empty);
 }
 
-/// Its start hung in a write, and is over when the next guard already runs a tree.
+/// The first start hung in a write, and fails when the next guard already runs a tree.
 #[tokio::test]
 async fn a_start_of_a_buried_guard_that_fails_late_says_nothing_about_the_next() {
     let mut rig = Rig::new().await;
@@ -89,7 +89,8 @@ async fn a_start_of_a_buried_guard_that_fails_late_says_nothing_about_the_next()
     assert_eq!(rig.agent.local.tree, Tree::Empty);
 }
 
-/// The guard of a standby misses no deadline. One that stands still would leave it `stopping` for ever.
+/// A standby's guard has no deadline to miss. If it stalled, the standby would be `stopping`
+/// forever.
 #[tokio::test]
 async fn a_guard_that_does_not_kill_is_killed() {
     let mut rig = Rig::new().await;
@@ -111,7 +112,7 @@ async fn a_guard_that_does_not_kill_is_killed() {
     assert_eq!(rig.agent.local.tree, Tree::Empty);
 }
 
-/// Its last words wait in the queue when the next guard already runs a tree.
+/// The old guard's last events are still queued when the next guard already runs a tree.
 #[tokio::test]
 async fn a_buried_guard_says_nothing_about_the_next_ones_tree() {
     let mut rig = Rig::new().await;
@@ -130,7 +131,8 @@ async fn a_buried_guard_says_nothing_about_the_next_ones_tree() {
     assert_eq!(rig.agent.local.tree, Tree::Empty);
 }
 
-/// A promotion whose tree no guard holds never opens, and its lease would keep everybody else from it.
+/// A promotion whose tree no guard has assumed never opens, and its lease would block all other
+/// members.
 #[tokio::test]
 async fn a_guard_that_does_not_answer_to_a_promotion_is_buried() {
     let mut rig = Rig::new().await;
@@ -174,7 +176,7 @@ async fn a_hurry_kills_what_was_being_stopped_gently() {
     assert_eq!(rig.stopping(), Some(StopMode::Kill));
 }
 
-/// While the start is under way there is nothing to kill yet, and nobody asks a third time.
+/// During the start there is nothing to kill yet, and no third shutdown request will come.
 #[tokio::test]
 async fn a_hurry_during_a_start_is_remembered_until_there_is_something_to_kill() {
     let mut rig = Rig::new().await;
@@ -195,7 +197,7 @@ async fn what_has_started_without_a_hurry_is_left_to_the_next_decision() {
 }
 
 impl Rig {
-    /// Nothing was answered for a little longer, or shorter, than a primary may take.
+    /// Reports a silence that is longer or shorter than a primary's hang timeout.
     fn is_silent(&mut self, for_too_long: bool) {
         let hang = self.agent.context.node.config.primary_hang;
         let silent = if for_too_long { hang * 2 } else { hang / 2 };
@@ -209,21 +211,21 @@ impl Rig {
         self.agent.take(Event::Probe(report));
     }
 
-    /// What decisions see, and what the lease goes by.
+    /// The hung flag as seen by decisions and by the lease.
     fn hangs(&self) -> [bool; 2] {
         let shared = &self.agent.context.holder;
         [self.agent.local.hung, shared.hung.load(Ordering::Acquire)]
     }
 }
 
-/// The order to stop would come before a start that is overtaken by the end of its lease, so the guard has to refuse
-/// the start: it reads the board at that moment.
+/// If the lease expires during a start, a stop command would arrive before the start. So the guard
+/// has to refuse the start, based on the board that it reads then.
 #[tokio::test]
 async fn a_start_keeps_its_deadline_only_with_its_lease() {
     let timing = LeaseTiming::from_millis(1500).expect("the default");
     let (fast, immediate) = (StopMode::Fast, StopMode::Immediate);
     for (lease, runs, mode, kill_at, stopping) in [
-        // The order itself waits until there is something to stop.
+        // The stop command itself waits until there is something to stop.
         (None, false, immediate, Mono::ZERO, None),
         (Some(EPOCH.next()), false, immediate, Mono::ZERO, None),
         (Some(EPOCH), false, fast, LATER, None),
@@ -272,7 +274,7 @@ async fn only_an_answer_ends_a_silence() {
     rig.hears(ProbeReport::Answer(Box::default(), None));
     assert_eq!(rig.hangs(), [false; 2]);
 
-    // A table full of connections is no hang.
+    // Exhausted connection slots are not a hang.
     rig.is_silent(true);
     rig.hears(ProbeReport::Refusal(
         "sorry, too many clients already".to_owned(),
@@ -284,7 +286,7 @@ async fn only_an_answer_ends_a_silence() {
     assert_eq!(rig.agent.refused(), None);
 }
 
-/// The next epoch of this member would not get its lease.
+/// Otherwise this member would not get the lease for its next epoch.
 #[tokio::test]
 async fn silence_of_a_postgresql_that_has_ended_is_not_held_against_the_next() {
     let mut rig = Rig::new().await;

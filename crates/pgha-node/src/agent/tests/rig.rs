@@ -1,4 +1,4 @@
-//! An agent on a store of its own, beside a process that stands in for its guard.
+//! Test rig: an agent with its own store and a stub guard process.
 
 use std::sync::Arc;
 
@@ -17,14 +17,14 @@ use crate::rig::{PATIENCE, config, grants, holder};
 use crate::single_member::Lone;
 use crate::store_rollback::OwnStore;
 
-/// The epoch that something is started for.
+/// The epoch for which the tests start PostgreSQL.
 pub(super) const EPOCH: Epoch = Epoch(3);
 
-/// Between its fork and its start, a stand-in has the files of all tests open. Another rig that empties its tree would
-/// find it by its own lock, and kill it.
+/// Between fork and exec, a stub guard has the files of all tests open. Another rig emptying its
+/// tree would find it through its lock file and kill it.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
-/// The agent, its guard, and what both lie on.
+/// An agent, its guard and their temporary directory.
 pub(super) struct Rig {
     pub(super) agent: Agent,
     pub(super) guard: Arc<GuardHandle>,
@@ -33,7 +33,7 @@ pub(super) struct Rig {
 }
 
 impl Rig {
-    /// Nothing runs yet; the guard takes orders and carries none out.
+    /// Creates a rig with nothing running. The guard accepts commands but executes none.
     pub(super) async fn new() -> Self {
         let turn = ONE_AT_A_TIME.lock().await;
         let dir = tempfile::tempdir().expect("a directory");
@@ -48,14 +48,14 @@ impl Rig {
         }
     }
 
-    /// A start as primary is under way.
+    /// Marks a start as primary as in progress.
     pub(super) fn starts_primary(&mut self) {
         let since = clock::now();
         let epoch = EPOCH;
         self.agent.local.starts(Tree::Primary { epoch, since });
     }
 
-    /// The guard has begun the start.
+    /// Has the guard report that it started PostgreSQL.
     pub(super) fn has_started(&mut self) {
         self.says(guard::Event::Started {
             pid: 1,
@@ -64,14 +64,14 @@ impl Rig {
         });
     }
 
-    /// A start could not even be ordered from the guard that is there.
+    /// Simulates a start that failed before its command reached the current guard.
     pub(super) fn cannot_start(&mut self) {
         let error = "a disk that stood still".to_owned();
         let number = self.agent.guard_number;
         self.agent.take(Event::StartFailed(number, error));
     }
 
-    /// The guard refuses the order of this name.
+    /// Has the guard refuse the named command.
     pub(super) fn refuses(&mut self, order: &str) {
         self.says(guard::Event::Refused {
             order: order.to_owned(),
@@ -79,23 +79,23 @@ impl Rig {
         });
     }
 
-    /// The guard that is there says this.
+    /// Delivers an event from the current guard.
     pub(super) fn says(&mut self, event: guard::Event) {
         let number = self.agent.guard_number;
         self.agent.take(Event::Guard(number, event));
     }
 
-    /// It is decided that PostgreSQL is to stop.
+    /// Executes a decision to stop PostgreSQL.
     pub(super) fn stops(&mut self, mode: StopMode) {
         self.agent.execute(&Action::Stop(mode));
     }
 
-    /// The order to stop that counts as given.
+    /// The mode of the stop that the agent considers requested.
     pub(super) fn stopping(&self) -> Option<StopMode> {
         self.agent.local.stopping.map(|(mode, _)| mode)
     }
 
-    /// A standby runs.
+    /// Marks a standby as running.
     pub(super) fn runs_standby(&mut self) {
         let since = clock::now();
         let pinned = None;
@@ -103,13 +103,13 @@ impl Rig {
         self.agent.local.has_started();
     }
 
-    /// What the agent set going comes to its end, and the agent hears of it.
+    /// Waits for the agent's background task to finish, and delivers its event.
     pub(super) async fn goes_on(&mut self) {
         let event = self.next_event().await;
         self.agent.take(event);
     }
 
-    /// What comes back from what the agent set going.
+    /// The next event from the agent's background tasks.
     pub(super) async fn next_event(&mut self) -> Event {
         let event = tokio::time::timeout(PATIENCE, self.agent.events.1.recv());
         event.await.expect("in time").expect("the agent sends too")
@@ -122,7 +122,7 @@ impl Drop for Rig {
     }
 }
 
-/// A process that holds the guard's ends open and does nothing with them.
+/// A process that holds the guard's file descriptors open and ignores them.
 fn stand_in(dir: &TempDir) -> GuardHandle {
     let data_dir = dir.path().join("postgres");
     let mut options = GuardOptions::new(dir.path(), &data_dir).expect("a program");

@@ -1,4 +1,5 @@
-//! The holder's thread: sends renewals, counts the answers, and moves the deadlines of gate and guard.
+//! The holder's thread: sends renewals, counts the answers, and moves the deadlines of gate and
+//! guard.
 
 mod sending;
 mod stream;
@@ -22,7 +23,7 @@ use super::{Electorate, ElectorateWatch, Grants, MembershipId};
 /// Longer than any wait.
 const NEVER: Duration = Duration::from_secs(3600);
 
-/// The agent's orders to the holder's thread.
+/// Commands from the agent to the holder thread.
 #[derive(Debug)]
 enum Order {
     Hold {
@@ -45,7 +46,7 @@ pub struct HolderHandle {
 }
 
 impl HolderHandle {
-    /// Collects and renews the lease of this epoch from now on, and no other.
+    /// Starts acquiring and renewing the lease of this epoch, in place of any other.
     pub fn hold(&self, epoch: Epoch, timing: LeaseTiming, release_hash: ReleaseHash) {
         self.order(Order::Hold {
             epoch,
@@ -54,8 +55,9 @@ impl HolderHandle {
         });
     }
 
-    /// Renews the lease of `epoch` with this timing from now on. Only for a timing that was committed during that epoch:
-    /// the next holder has to know the longest promise that a voter may have forgotten (docs/decisions/0012).
+    /// Renews the lease of `epoch` with this timing from now on. Only for a timing committed during
+    /// that epoch: the next holder has to know the longest grant that a voter may have forgotten
+    /// (docs/decisions/0012).
     pub fn set_timing(&self, epoch: Epoch, timing: LeaseTiming) {
         self.order(Order::SetTiming { epoch, timing });
     }
@@ -65,13 +67,13 @@ impl HolderHandle {
         self.order(Order::Drop);
     }
 
-    /// The lease at this moment.
+    /// The current state of the lease.
     pub fn view(&self) -> LeaseView {
         *self.view.borrow()
     }
 
     fn order(&self, order: Order) {
-        // The thread ends only with the process.
+        // The thread exits only with the process.
         let _ = self.orders.send(order);
     }
 }
@@ -108,16 +110,16 @@ impl HolderThread {
     }
 }
 
-/// The lease that is being collected or held.
+/// The lease being acquired or held.
 struct Lease {
     holder: LeaseHolder<MembershipId>,
     release_hash: ReleaseHash,
     held_since: Option<Mono>,
-    /// How many renewals in a row were left out because PostgreSQL hangs.
+    /// Consecutive renewals skipped because PostgreSQL is hung.
     hung: u32,
 }
 
-/// What the thread works with.
+/// The state of the holder thread's loop.
 struct Run {
     thread: HolderThread,
     adopted: watch::Receiver<Epoch>,
@@ -184,7 +186,8 @@ impl Run {
         }
     }
 
-    /// When the next renewal is due. A lease that is over sends nothing until the next order.
+    /// When the next renewal is due. After a lease has ended, nothing is sent until the next
+    /// command.
     fn next_send(&mut self, sent_at: Option<Mono>, now: Mono) -> Mono {
         let Some(Lease { holder, .. }) = &mut self.lease else {
             return Mono::NEVER;
@@ -250,7 +253,8 @@ impl Run {
         }
     }
 
-    /// Call this before each send and each count, whatever woke the loop.
+    /// Applies a changed membership, and returns whether there was one. Call this before each send
+    /// and each count, whatever woke the loop.
     fn follow_membership(&mut self) -> bool {
         let electorate = self.changes.electorate();
         if electorate == self.electorate {
@@ -270,7 +274,7 @@ impl Run {
 
     fn take(&mut self, given: &Given) {
         let Some(lease) = &mut self.lease else { return };
-        // An epoch that is too high to be true must not end the lease.
+        // An implausibly high epoch must not end the lease.
         if is_believable(given.adopted, *self.adopted.borrow()) {
             lease.holder.heard_epoch(given.adopted);
         }
@@ -302,7 +306,7 @@ impl Run {
                 }
             }
         }
-        // A primary that collects the lease of its reinstatement is still suspended.
+        // A primary that is acquiring the lease for its reinstatement is still suspended.
         if hold != Hold::Collecting {
             let is_fenced =
                 matches!(hold, Hold::Lapsed | Hold::Superseded) && lease.held_since.is_some();
@@ -311,7 +315,7 @@ impl Run {
         }
         let view = LeaseView::of(&mut lease.holder, now, lease.held_since);
         let told = self.publish.send_if_modified(|current| {
-            // A mere extension is no news.
+            // A mere extension does not wake the agent.
             let is_same = discriminant(&current.hold) == discriminant(&hold);
             let news = current.epoch != epoch || !is_same;
             *current = view;

@@ -1,4 +1,4 @@
-//! Makes the renewals, and hands them to the stream of each voter.
+//! Builds the renewals and queues them on each voter's stream.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,13 +13,13 @@ use super::Run;
 use super::stream::{Given, GrantorStream, SENDS_MAX};
 use crate::lease::MembershipId;
 
-/// The only voter of a cluster gives up the lease of a PostgreSQL that hangs after so many renewals, one lease time: it
-/// would not end by itself. If the whole machine stood still, PostgreSQL answers before that.
+/// A sole voter's lease never expires, so it is abandoned once PostgreSQL has been hung for this
+/// many renewals (one lease period). If the whole machine was paused, PostgreSQL answers sooner.
 const HUNG_MAX: u32 = 10;
 
 impl Run {
-    /// Sends one renewal to every grantor. A lease must not keep a
-    /// useless primary, so nothing is sent while the agent stands still or PostgreSQL hangs.
+    /// Sends one renewal to every grantor. Sends nothing while the agent is stalled or PostgreSQL
+    /// is hung, so that a useless primary loses its lease.
     pub(super) fn renew(&mut self, now: Mono) {
         let shared = &self.thread.grants.shared;
         let Some(lease) = &mut self.lease else { return };
@@ -85,7 +85,7 @@ impl Run {
                 from_store: self.thread.store_id.clone(),
                 to,
                 to_store: store.filter(|id| !id.0.is_empty()).cloned(),
-                // Raft's own messages carry the level: this thread reads nothing of the replicated
+                // Raft's own messages carry the level; this thread does not read the replicated
                 // state.
                 level: Level::FIRST,
             })),

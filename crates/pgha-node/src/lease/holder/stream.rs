@@ -1,7 +1,8 @@
 //! Carries renewals to one voter, and its answers back, including late ones.
 //!
-//! After an outage a TCP connection waits for its next retransmission, which can take as long as the outage did. So while
-//! answers are overdue, new connections are opened beside the old one, and the first one that answers is kept.
+//! After an outage a TCP connection waits for its next retransmission, which can take as long as
+//! the outage did. So while answers are overdue, new connections are opened beside the old one, and
+//! the first one that answers is kept.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -17,15 +18,17 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::lease::HolderShared;
 
-/// Renewals that may wait for one connection. Further ones are dropped: a renewal that was not sent promises nothing.
+/// Renewals that may be queued on one connection. Further ones are dropped, which is safe because
+/// an unsent renewal yields no grant.
 pub(super) const SENDS_MAX: usize = 8;
-/// Renewals whose answers are still matched to them.
+/// How many unanswered renewals are remembered to match their replies.
 const PENDING_MAX: usize = 64;
-/// An answer is overdue after twice the last round trip and this. One lost packet takes 200 ms.
+/// A reply is overdue after twice the last round trip plus this margin. One lost packet costs 200
+/// ms.
 const OVERDUE_AFTER: Duration = Duration::from_millis(250);
-/// Connections that are being opened at one time.
+/// The limit on concurrent connection attempts.
 const ATTEMPTS_MAX: u32 = 16;
-/// The pause between two attempts grows with the silence, so that a slow handshake gets its time.
+/// The delay between attempts grows with the silence, so that a slow handshake can complete.
 const ATTEMPT_PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// What a grantor answered.
@@ -78,9 +81,9 @@ impl Connection {
 
 #[derive(Default)]
 struct Connections {
-    /// The one that answered last.
+    /// The connection that answered last.
     established: Option<Connection>,
-    /// Those that have not answered yet, oldest first.
+    /// Connections that have not answered yet, oldest first.
     attempts: VecDeque<Connection>,
     /// When the first renewal was sent since the last answer.
     waiting_since: Option<Mono>,
@@ -88,7 +91,7 @@ struct Connections {
 }
 
 impl Connections {
-    /// Drops the broken ones, and returns whether a renewal that is sent at `now` needs another.
+    /// Drops broken connections, and returns whether a renewal sent at `now` needs a new one.
     fn need_attempt(&mut self, now: Mono) -> bool {
         self.established.take_if(|it| it.task.is_finished());
         self.attempts.retain(|it| !it.task.is_finished());
@@ -129,7 +132,7 @@ impl GrantorStream {
                     if let Some(sent) = sent {
                         let took = clock::now().since(sent);
                         self.shared.renewal_times.observe(took.as_secs_f64());
-                        // The answers that an outage has delayed say nothing about the distance.
+                        // Replies delayed by an outage do not reflect the network latency.
                         connections.round_trip = took.min(OVERDUE_AFTER * 2);
                     }
                     connections.keep_only(opened_at);
@@ -173,8 +176,8 @@ mod tests {
 
     use super::*;
 
-    /// The voter's kernel accepted the connection and the request, then its host lost its power without
-    /// a sign.
+    /// The voter's kernel accepted the connection and the request, then its host silently lost
+    /// power.
     #[tokio::test]
     async fn a_voter_that_never_answered_the_opening_is_asked_again() {
         let voter = TcpListener::bind("127.0.0.1:0").await.expect("a free port");

@@ -1,5 +1,5 @@
-//! Jobs: work that takes longer than a step of the agent's loop. Each can be repeated from its
-//! beginning after it was interrupted anywhere.
+//! Jobs: work that takes longer than one iteration of the agent's loop. Each can be restarted after
+//! an interruption at any point.
 
 mod replace;
 mod settle;
@@ -28,30 +28,31 @@ pub use replace::{own_copy, reaches};
 /// A job without progress for this long is given up.
 const STALL_MAX: Duration = Duration::from_secs(120);
 
-/// Brings the stopped data up to the primary's by archived WAL. It ends only when its PostgreSQL has.
+/// Catches stopped data up with the primary by replaying archived WAL. Completes only after its
+/// PostgreSQL has exited.
 pub type CatchUp = Arc<dyn Fn(&JobContext) -> BoxFuture<'_, Result<(), String>> + Send + Sync>;
 
-/// What a job works with.
+/// The inputs of a job.
 pub struct JobContext {
     pub worker: Worker,
     pub state: ClusterState,
-    /// Says whether the gate is open.
+    /// Shows whether the gate is open.
     pub holder: Arc<HolderShared>,
-    /// What the data held before, where known.
+    /// The data's position before the job, if known.
     pub settled: Option<Position>,
-    /// What is known of its copies of logical slots.
+    /// The state of the local logical slot copies.
     pub copies: Copies,
-    /// How a clone gets the data without its source.
+    /// How a clone can get the data without reading it from its source.
     pub restored: Option<RestoredCopy>,
-    /// What a clone tries first, where the data only lacks WAL.
+    /// Tried before cloning if the data only lacks WAL.
     pub catch_up: Option<CatchUp>,
-    /// Tells how far it is, in words.
+    /// Reports a progress message.
     pub progress: Box<dyn Fn(String) + Send + Sync>,
-    /// Ends a clone or a rewind. Its task goes on until the program is gone.
+    /// Cancels a clone or rewind. The task keeps running until its subprocess has exited.
     pub cancel: CancellationToken,
 }
 
-/// Does the job.
+/// Runs a job.
 pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDone> {
     let _directory = match kind.replaces_data() {
         true => {
@@ -61,7 +62,7 @@ pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDo
         }
         false => None,
     };
-    // A job that was cancelled before it had the directory leaves the directory alone.
+    // A job cancelled before it acquired the directory leaves it untouched.
     anyhow::ensure!(!context.cancel.is_cancelled(), "it was cancelled");
     match kind {
         JobKind::Initialize => initialize(&context).await,
@@ -136,8 +137,8 @@ fn fill(context: &JobContext) -> Option<Fill> {
     })
 }
 
-/// The superuser's password if the configuration has none: drawn once, and kept in a file that only its owner
-/// reads.
+/// The superuser's password if none is configured: generated once, and stored in a file that only
+/// its owner can read.
 fn drawn_password(path: &Path) -> anyhow::Result<Secret> {
     use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt as _;

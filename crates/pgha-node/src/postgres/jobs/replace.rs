@@ -1,4 +1,5 @@
-//! Replaces this member's data by another member's, by a rewind or a clone, or by its twin.
+//! Replaces this member's data: by `pg_rewind`, by a base backup of another member, or with its
+//! shadow instance at cutover.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use tokio::time::timeout;
 use super::{JobContext, STALL_MAX};
 use crate::postgres::{LocalPostgres, host_and_port};
 
-/// Limit for counting the commits in WAL that is about to be given up.
+/// Timeout for counting the commits in WAL that is about to be discarded.
 const COUNT_MAX: Duration = Duration::from_secs(5);
 /// A login with TLS and a query take about ten round trips.
 const ASK_MAX: Duration = Duration::from_secs(10);
@@ -56,7 +57,8 @@ pub(super) async fn clone(
     if let Some(major) = context.state.major {
         server.use_major(major)?;
     } else if twin::major_in(&server.layout.data_dir).is_none() {
-        // Before a change of version a member without data would take the newer programs.
+        // Otherwise a member without data would pick the newer binaries installed for a major
+        // upgrade.
         let asked = timeout(ASK_MAX, job::ask_major(&options.job, &options.password)).await;
         if let Ok(Ok(major)) = asked {
             server.use_major(major)?;
@@ -68,7 +70,7 @@ pub(super) async fn clone(
         tracing::info!(path = %aside.display(), "the data directory that was here is kept");
     }
     on_disk(|| server.mark(&context.state));
-    // The copy has brought the rules that the cluster keeps from before.
+    // The clone includes the access rules preserved from before adoption.
     on_disk(|| server.write_access(&context.state))?;
     Ok(JobDone::Replaced {
         lost,
@@ -106,12 +108,12 @@ pub(super) async fn rewind(
     }
 }
 
-/// Lets the data and its twin change places, if the twin is the cluster's data now.
+/// Swaps the data directory with the shadow instance's, if that now holds the cluster's data.
 pub(super) async fn exchange(context: &JobContext) -> anyhow::Result<JobDone> {
     let server = context.worker.server();
     let (data_dir, wanted) = (&server.layout.data_dir, context.state.system_identifier);
     let _twin = server.twin.lock().await;
-    // An earlier sidecar may have left it running.
+    // An earlier sidecar may have left the shadow instance running.
     end_processes(data_dir).await?;
     let directory = twin::directory(data_dir);
     let programs = twin::major_in(&directory).map(|major| server.programs(major));
@@ -127,7 +129,7 @@ pub(super) async fn exchange(context: &JobContext) -> anyhow::Result<JobDone> {
     Ok(JobDone::Exchanged(wanted))
 }
 
-/// How this member copies the data of its own PostgreSQL.
+/// Options for cloning this member's own PostgreSQL.
 pub fn own_copy(server: &LocalPostgres, state: &ClusterState) -> anyhow::Result<CloneOptions> {
     Ok(CloneOptions {
         job: options(server, state, &server.config.name, state.epoch)?,
@@ -138,7 +140,7 @@ pub fn own_copy(server: &LocalPostgres, state: &ClusterState) -> anyhow::Result<
     })
 }
 
-/// Whether this member could copy data from that one.
+/// Checks that this member could clone the member `from`.
 pub async fn reaches(
     server: &LocalPostgres,
     state: &ClusterState,
@@ -191,8 +193,8 @@ fn options(
     })
 }
 
-/// The WAL that this member has beyond the point where the cluster's line left it. It is given up now, so the
-/// range is final.
+/// This member's WAL beyond the point where it diverged from the cluster's timeline history. It is
+/// being discarded, so the range is final.
 fn lost(context: &JobContext, diverged: Option<Lsn>) -> Option<(Epoch, LostRange)> {
     let position = context.settled.as_ref()?;
     let lineage = &context.state.lineage;
@@ -214,7 +216,7 @@ fn lost(context: &JobContext, diverged: Option<Lsn>) -> Option<(Epoch, LostRange
     ))
 }
 
-/// How many commits the lost range has. What pgha writes before it lets clients in does not count.
+/// Counts the commits in the lost range, excluding what pgha writes before it admits clients.
 async fn commits(context: &JobContext, lost: Option<(Epoch, LostRange)>) -> Option<u64> {
     let (_, range) = lost?;
     let timeline = context.settled.as_ref()?.timeline;

@@ -1,5 +1,5 @@
-//! Ends the WAL receiver, reads how far the data goes, and promotes the standby to the timeline that was assigned to
-//! it.
+//! A standby's jobs in a failover or switchover: stop the WAL receiver, read the end of the WAL,
+//! and promote to the assigned timeline.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,25 +23,26 @@ use crate::postgres::worker::slots;
 use crate::postgres::{ExclusiveSession, STATEMENT_MAX, declared};
 
 const CUT_MAX: Duration = Duration::from_secs(5);
-/// Replay of what is in `pg_wal` may stand still for this long before the job is given up and begun again.
+/// How long replay of `pg_wal` may stall before the job is abandoned and restarted.
 const REPLAY_MAX: Duration = Duration::from_secs(60);
-/// How long to wait for the replay of received WAL. It is done by then, unless a reader is in the way.
+/// How long to wait for received WAL to be replayed. This is enough unless a reader blocks replay.
 const CATCH_UP_MAX: Duration = Duration::from_millis(150);
-/// Limit for the replay of one WAL segment while PostgreSQL lets no session in.
+/// Timeout for replaying one WAL segment while PostgreSQL accepts no sessions.
 const SEGMENT_MAX: Duration = Duration::from_secs(5);
 const STARTING_POLL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(2);
-/// Each step of a promotion may go this long without progress. Creating a slot alone takes ten flushes.
+/// Each step of a promotion may go this long without progress. Creating a slot alone takes ten
+/// flushes.
 const PROMOTE_MAX: Duration = Duration::from_secs(45);
 
-/// Ends the receiver for certain, then reads what is there.
+/// Ensures that the WAL receiver has stopped, then reads the data's position.
 pub(super) async fn settle(context: &JobContext) -> anyhow::Result<JobDone> {
     let worker = &context.worker;
     let mut exclusive = worker.exclusive().await;
     if exclusive.judged.is_none() {
-        // No start by this sidecar has set the parameters. The cut of the receiver writes all settings, and
-        // would remove the users' parameters.
+        // This sidecar has not set the parameters through a start. Stopping the receiver writes all
+        // settings, and would remove the users' parameters.
         exclusive.set_parameters(&context.state).await;
     }
     let data_dir = worker.server().layout.data_dir.clone();
@@ -61,9 +62,9 @@ pub(super) async fn settle(context: &JobContext) -> anyhow::Result<JobDone> {
     })
 }
 
-/// Waits until PostgreSQL lets a session in. It lets none in before the data is consistent, and rewound data
-/// has much to replay until then. Gives up only if replay stands still: the WAL that it waits for may not exist
-/// any more.
+/// Waits until PostgreSQL accepts a session. That requires consistent data, and rewound data has a
+/// lot to replay first. Gives up only if replay stalls, as the WAL that it waits for may no longer
+/// exist.
 async fn let_in(exclusive: &mut ExclusiveSession, data_dir: &Path) -> anyhow::Result<()> {
     let (mut furthest, mut since) = (None, clock::now());
     while let Err(error) = exclusive.session().await.map(drop) {
@@ -80,7 +81,7 @@ async fn let_in(exclusive: &mut ExclusiveSession, data_dir: &Path) -> anyhow::Re
     Ok(())
 }
 
-/// What the data holds, and when that was read if there is more to replay.
+/// Returns the data's position and, if there is more to replay, the time when it was read.
 async fn position(
     session: &mut Session,
     data_dir: &Path,
@@ -101,8 +102,8 @@ async fn position(
             EndOfWal::Replaying { .. } => tokio::time::sleep(POLL * 5).await,
         }
     };
-    // Wait for replay: fork ids show only as far as it has come, and a promotion forks at the end of the last
-    // whole record. A reader in the way must not hold up the report, though.
+    // Wait for replay: fork ids are visible only once replayed, and a promotion forks at the end of
+    // the last complete record. But a reader that blocks replay must not delay the report.
     let catch_up = clock::now() + CATCH_UP_MAX;
     let (timeline, end, unreplayed) = loop {
         let probe = session.probe(STATEMENT_MAX).await?;
@@ -150,7 +151,7 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
         })?
         .clone();
     let server = context.worker.server();
-    // Before the session is taken: a script may take its time, and others need the session.
+    // Run the script before locking the session: it may be slow, and other tasks need the session.
     server.run_script(Occasion::PrePromote).await?;
     let mut exclusive = context.worker.exclusive().await;
     let dropped = exclusive.drop_unsafe_copies(&context.state, &context.copies);
@@ -160,7 +161,8 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
         .as_ref()
         .map_or(record.parent, |position| position.timeline);
     let session = exclusive.session().await?;
-    // Before the promotion: a member that comes back must find the WAL from there on.
+    // Create the slots before promoting, so that a returning member finds the WAL from that point
+    // on.
     let names = context.state.data_members().map(|(name, _)| name);
     let others = names.filter(|name| **name != record.node);
     let wanted = slots(others.map(|name| slot_name(record.timeline, name)));
