@@ -1,4 +1,5 @@
-//! The forms that web services ask for. Text of the cluster stays text in each of them.
+//! Request bodies for webhooks, Slack, Teams and PagerDuty. Text from the cluster is never
+//! interpreted as markup.
 
 use ring::hmac;
 use serde_json::{Value, json};
@@ -8,14 +9,14 @@ use pgha_core::notice::NoticeKind;
 
 /// PagerDuty refuses longer summaries.
 const SUMMARY_MAX: usize = 1000;
-/// And longer keys.
+/// PagerDuty refuses longer deduplication keys.
 const KEY_MAX: usize = 250;
 
 pub(crate) fn plain(messages: &[Message]) -> Value {
     json!(messages.first())
 }
 
-/// What proves that a message comes from a sender that has the secret: HMAC-SHA256 of the body, as GitHub signs its own.
+/// The webhook signature: HMAC-SHA256 of the body, in GitHub's format.
 pub(crate) fn signature(secret: &str, body: &str) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
     let tag = hmac::sign(&key, body.as_bytes());
@@ -23,7 +24,7 @@ pub(crate) fn signature(secret: &str, body: &str) -> String {
     format!("sha256={}", hex.collect::<String>())
 }
 
-/// Slack reads `<!channel>` as a call to everybody, unless it is escaped.
+/// The body for Slack, which treats an unescaped `<!channel>` as a mention of everybody.
 pub(crate) fn slack(messages: &[Message]) -> Value {
     let escaped = text(messages)
         .replace('&', "&amp;")
@@ -32,7 +33,8 @@ pub(crate) fn slack(messages: &[Message]) -> Value {
     json!({ "text": escaped, "mrkdwn": false })
 }
 
-/// A text run shows its text as it is; other elements of a card read Markdown.
+/// The body for Teams. A `TextRun` shows its text verbatim, while other card elements render
+/// Markdown.
 pub(crate) fn teams(messages: &[Message]) -> Value {
     let block = |text: String, weight: &str| {
         json!({
@@ -58,7 +60,7 @@ pub(crate) fn teams(messages: &[Message]) -> Value {
     })
 }
 
-/// The end of a problem resolves the incident that its begin opened.
+/// The body for PagerDuty. The end of a problem resolves the incident that its start opened.
 pub(crate) fn pagerduty(messages: &[Message], routing_key: &str) -> Value {
     let Some(message) = messages.first() else {
         return Value::Null;

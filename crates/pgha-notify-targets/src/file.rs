@@ -1,4 +1,4 @@
-//! The file that says who hears of what.
+//! Parses `notify_file`, which lists the notification targets and their events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -27,10 +27,10 @@ const PAGERDUTY: &str = "https://events.pagerduty.com/v2/enqueue";
 pub enum FileError {
     #[error("{0}")]
     Unreadable(#[from] std::io::Error),
-    /// It is no list of targets.
+    /// The file is not a list of targets.
     #[error("{0}")]
     Syntax(String),
-    /// A target is not possible.
+    /// A target is invalid.
     #[error("target {number}: {what}")]
     Target { number: usize, what: String },
 }
@@ -82,7 +82,7 @@ pub fn read(path: &Path, host: &str) -> Result<Vec<Target>, FileError> {
     parse(&pgha_tls::read_private(path)?, host)
 }
 
-/// Reads its text. Mail comes from an address at `host`, unless the file has another one.
+/// Parses the file's text. The default mail sender is an address at `host`.
 pub fn parse(text: &str, host: &str) -> Result<Vec<Target>, FileError> {
     let entries = match yaml::parse(text).map_err(FileError::Syntax)? {
         Node::Null => Vec::new(),
@@ -116,7 +116,7 @@ fn target(node: Node, host: &str) -> Result<Target, String> {
     let mut entry = Entry::new(node)?;
     let (word, channel) = channel(&mut entry, host)?;
     let events = match entry.items("events")? {
-        // An incident that nothing ends would stay open for ever.
+        // An incident for a one-time event would never be resolved.
         None if word == "pagerduty" => vec![NoticeKind::Problem],
         None => vec![NoticeKind::Primary, NoticeKind::Loss, NoticeKind::Problem],
         Some(texts) => kinds(texts)?,

@@ -1,5 +1,5 @@
-//! Brings notices to people: by mail, to chats and pagers, and to programs. Sending blocks the thread, for [`ANSWERS_WITHIN`] at
-//! most until each answer of the other side.
+//! Delivers notifications by mail, to chats and pagers, and to webhooks and scripts. Sending blocks
+//! the thread for at most [`ANSWERS_WITHIN`] per response.
 
 #![allow(
     missing_docs,
@@ -26,28 +26,28 @@ pub use web::Hook;
 /// How long a mail server may take for an answer, and a web server for a request.
 pub const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
 
-/// A place that hears of the cluster.
+/// A recipient of notifications.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Target {
-    /// Its name. The cluster remembers by it what was sent.
+    /// The name under which the cluster tracks what was sent.
     pub name: String,
-    /// What it wants to hear of.
+    /// The kinds of event that the target subscribes to.
     pub events: Vec<NoticeKind>,
-    /// The shortest time between two messages. What happens in between comes together.
+    /// The minimum interval between messages. Events in between are batched.
     pub pause: Duration,
     pub channel: Channel,
 }
 
-/// A way to people or programs.
+/// How a target is reached.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Channel {
     Mail(Mail),
     Hook(Hook),
-    /// A program on the member's host, which reads the message as JSON. The caller runs it.
+    /// A script on the member's host that reads the message as JSON. The caller runs it.
     Script(PathBuf),
 }
 
-/// Whether something happened, or lasts.
+/// Whether a message is about a one-time event, or the start or end of a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
@@ -66,17 +66,17 @@ impl fmt::Display for Stage {
     }
 }
 
-/// What a target gets. Programs read it as JSON.
+/// A message to a target. Webhooks and scripts receive it as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Message {
-    /// The same where a message comes twice, as its sender was lost before it could note that it had sent it.
+    /// Identifies duplicates, which occur if the sender fails before it records the delivery.
     pub id: String,
     pub cluster: String,
     pub kind: NoticeKind,
-    /// The same for the begin and the end of one problem.
+    /// Identical for the start and the end of one problem.
     pub subject: String,
     pub stage: Stage,
-    /// When, RFC 3339.
+    /// The time of the event, in RFC 3339 format.
     pub at: String,
     pub text: String,
     /// What to do; empty where there is nothing to do.
@@ -84,7 +84,7 @@ pub struct Message {
 }
 
 impl Message {
-    /// The message for a notice of this cluster. `id` is unique in it.
+    /// The message for a notification. `id` is unique within the cluster.
     pub fn new(cluster: &str, id: String, notice: &Notice) -> Self {
         let (subject, stage) = match &notice.about {
             About::Primary(epoch) => (format!("epoch {epoch}"), Stage::Happened),
@@ -115,7 +115,7 @@ impl Message {
         }
     }
 
-    /// The same with when it was, and what to do.
+    /// The message with its time and hint, on separate lines.
     fn lines(&self) -> String {
         let mut text = format!("{}\n{}", self.line(), self.at);
         if !self.way_out.is_empty() {
@@ -148,16 +148,17 @@ fn heading(messages: &[Message]) -> String {
 /// A message did not arrive.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
-    /// It may arrive later.
+    /// A temporary failure; a retry may succeed.
     #[error("{0}")]
     Failed(String),
-    /// The other side does not take this message, and never will.
+    /// The receiver rejects this message permanently.
     #[error("{0}")]
     Refused(String),
 }
 
 impl Target {
-    /// How many of the messages are sent at a time: people read them together, programs one by one.
+    /// How many of the messages are sent at once: batched for human readers, one by one for
+    /// applications.
     pub fn takes(&self, messages: &[Message]) -> usize {
         match &self.channel {
             Channel::Mail(_) => messages.len(),

@@ -1,4 +1,4 @@
-//! Messages by mail.
+//! Sends notifications by SMTP.
 
 use std::error::Error as _;
 use std::io;
@@ -14,17 +14,17 @@ use lettre::{SmtpTransport, Transport};
 
 use crate::{ANSWERS_WITHIN, Message, SendError, heading, trust};
 
-/// The port on which TLS begins before the first word.
+/// The port that uses implicit TLS instead of STARTTLS.
 const WRAPPED_PORT: u16 = 465;
 
-/// People who read mail, and the server that brings it to them.
+/// Mail recipients and their SMTP server.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Mail {
     pub to: Vec<Mailbox>,
     pub from: Mailbox,
     pub host: String,
     pub port: u16,
-    /// Whether the way there has to be encrypted.
+    /// Whether the connection to the server requires TLS.
     pub tls: bool,
     /// User and password.
     pub login: Option<(String, String)>,
@@ -38,7 +38,8 @@ impl Mail {
         let failed =
             |what: &str, error: &dyn std::fmt::Display| SendError::Failed(format!("{what}{error}"));
         let texts: Vec<String> = messages.iter().map(Message::lines).collect();
-        // By the last message: a second try may have more of them, and must not pass for the first mail once more.
+        // Use the last message's id: a retry may contain more messages, and must not be taken for a
+        // duplicate of the first mail.
         let id = messages.last().map(|message| message.id.as_str());
         let id = id.unwrap_or_default();
         let mut mail = lettre::Message::builder()
@@ -67,7 +68,8 @@ impl Mail {
         }
     }
 
-    /// The host knows the authority of the server. The inner error is that of the server.
+    /// Sends the mail, trusting the host's certificate authorities. The inner error is the
+    /// server's.
     fn send_by_host(&self, mail: &lettre::Message) -> Result<Result<(), SmtpError>, String> {
         let tls = if self.tls {
             let parameters = TlsParameters::builder(self.host.clone());
@@ -90,8 +92,8 @@ impl Mail {
         Ok(transport.build().send(mail).map(drop))
     }
 
-    /// The certificate is checked by `ca_file` after the handshake, which the library itself cannot do, and before the server
-    /// gets a word of the mail or the password.
+    /// Sends the mail, trusting `ca_file`. The library cannot do that check, so it happens after
+    /// the handshake and before the password or mail is sent.
     fn send_trusting(
         &self,
         mail: &lettre::Message,
@@ -134,7 +136,7 @@ impl Mail {
             server.auth(&[Mechanism::Plain, Mechanism::Login], &login)?;
         }
         server.send(mail.envelope(), &mail.formatted())?;
-        // The mail is taken, whatever becomes of the farewell.
+        // The mail has been accepted, even if `QUIT` fails.
         let _ = server.quit();
         Ok(())
     }
@@ -145,7 +147,7 @@ impl Mail {
     }
 }
 
-/// An identifier as RFC 5322 (3.6.4) has it: mail servers refuse one with a colon, as a time has it.
+/// A valid Message-ID (RFC 5322, 3.6.4). Mail servers reject colons, which timestamps contain.
 fn message_id(id: &str) -> String {
     let plain = |c: char| {
         let is_plain = c.is_ascii_alphanumeric() || "/-_+".contains(c);
@@ -155,7 +157,7 @@ fn message_id(id: &str) -> String {
     format!("<{id}@pgha>")
 }
 
-/// A socket with a time limit reports that it would block.
+/// Whether the error is a timeout, which a socket reports as `WouldBlock`.
 fn is_late(error: &SmtpError) -> bool {
     let cause = error
         .source()
@@ -163,7 +165,7 @@ fn is_late(error: &SmtpError) -> bool {
     error.is_timeout() || cause.is_some_and(|cause| cause.kind() == io::ErrorKind::WouldBlock)
 }
 
-/// The error with its causes: the first line alone says no more than that the connection failed.
+/// The error with its causes. The top-level error only states that the connection failed.
 fn full(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -1,5 +1,5 @@
-//! The certificates that a user trusts for one server. Taken is what curl takes with `--cacert`: an authority, one between it and the
-//! server, or the server's own certificate.
+//! Verifies a server against the user's `ca_file`. Accepts the same as curl's `--cacert`: a root
+//! CA, an intermediate CA, or the server's own certificate.
 
 use std::fmt;
 use std::io::{self, Read as _, Write as _};
@@ -18,7 +18,7 @@ use ureq::unversioned::transport::{
     TransportAdapter,
 };
 
-/// For connections to a server with such a certificate.
+/// A TLS connector that trusts the certificates in `ca_file`.
 pub(crate) fn connector(ca_file: &Path) -> Result<SslConnector, String> {
     let store = store(ca_file, None)?;
     let connector = || {
@@ -29,7 +29,7 @@ pub(crate) fn connector(ca_file: &Path) -> Result<SslConnector, String> {
     connector().map_err(|error: ErrorStack| error.to_string())
 }
 
-/// Refuses the certificates that a server has shown, unless they lead to one of the file and are for `host`.
+/// Verifies that a server's chain leads to a certificate in `ca_file` and is valid for `host`.
 pub(crate) fn check(ca_file: &Path, host: &str, shown: &[Vec<u8>]) -> Result<(), String> {
     let store = store(ca_file, Some(host))?;
     let verdict = || {
@@ -121,7 +121,7 @@ fn why(error: HandshakeError<TransportAdapter>) -> String {
     }
 }
 
-/// A connection by TLS.
+/// A TLS connection.
 pub(crate) struct Encrypted {
     buffers: LazyBuffers,
     stream: SslStream<TransportAdapter>,

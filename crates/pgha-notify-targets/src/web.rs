@@ -1,4 +1,4 @@
-//! Messages to web servers.
+//! Sends notifications to webhooks over HTTP.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,12 +12,12 @@ use ureq::unversioned::transport::{ConnectProxyConnector, Connector as _, TcpCon
 
 use crate::{ANSWERS_WITHIN, Message, SendError, bodies, trust};
 
-/// Of a request to a chat: Teams takes 28 KB, Slack 40,000 characters.
+/// Size limit of a request to a chat. Teams accepts 28 KB, Slack 40,000 characters.
 const CHAT_BYTES_MAX: usize = 24 * 1024;
-/// So much of a refusal is shown.
+/// How many characters of an error response are shown.
 const SHOWN_MAX: usize = 200;
 
-/// A web server that takes messages.
+/// A webhook endpoint.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Hook {
     pub url: String,
@@ -26,12 +26,12 @@ pub struct Hook {
     pub ca_file: Option<PathBuf>,
 }
 
-/// The form of a message.
+/// The format of the request body.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Form {
-    /// As [`Message`] is written, signed where there is a secret.
+    /// [`Message`] as JSON, signed if there is a secret.
     Plain { secret: Option<String> },
-    /// For an incoming webhook of Slack, or of a chat that takes the same.
+    /// For an incoming webhook of Slack or a compatible chat.
     Slack,
     /// For a workflow of Microsoft Teams.
     Teams,
@@ -44,7 +44,8 @@ impl Hook {
         matches!(self.form, Form::Slack | Form::Teams)
     }
 
-    /// As many as fit into one message of a chat, which drops a longer one or cuts it off. Programs get one at a time.
+    /// How many messages fit into one request. A chat drops or truncates an oversized one;
+    /// applications get one message at a time.
     pub(crate) fn takes(&self, messages: &[Message]) -> usize {
         let mut count = messages.len().min(1);
         if !self.is_read_by_people() {
@@ -99,7 +100,7 @@ impl Hook {
         let said: String = crate::one_line(&said).chars().take(SHOWN_MAX).collect();
         let text = format!("the server answered {status}: {said}");
         Err(match status.as_u16() {
-            // Another message would be taken, or this one in another form.
+            // The server rejects this particular body, so a retry would not help.
             400 | 413 | 422 => SendError::Refused(text),
             _ => SendError::Failed(text),
         })
@@ -109,7 +110,8 @@ impl Hook {
         let config = Agent::config_builder()
             .timeout_global(Some(ANSWERS_WITHIN))
             .http_status_as_error(false)
-            // The request would come without its body, as a browser repeats it, and be answered with 200.
+            // A redirected request would be repeated without its body, as in a browser, and be
+            // answered with 200.
             .max_redirects(0)
             .user_agent(concat!("pgha/", env!("CARGO_PKG_VERSION")));
         if let Some(path) = &self.ca_file {
@@ -129,14 +131,14 @@ impl Hook {
     }
 }
 
-/// Chats that answer every request with 200 say in the text what came of it.
+/// Some chats answer every request with 200, and report errors in the body.
 fn is_refusal(said: &str) -> bool {
     let answer: Value = serde_json::from_str(said).unwrap_or_default();
     let is_false = |key: &str| answer.get(key) == Some(&Value::Bool(false));
     is_false("ok") || is_false("success") || said.contains("message delivery failed")
 }
 
-/// The authorities that the host trusts, read anew each time, as they are renewed with its packages.
+/// The host's trusted CAs. They are read each time, because package updates change them.
 fn roots() -> RootCerts {
     let found = rustls_native_certs::load_native_certs().certs;
     let found = found
@@ -152,7 +154,7 @@ mod tests {
     use super::*;
     use crate::tests::message;
 
-    /// Teams drops a message of more than 28 KB, after it has answered that all is well.
+    /// Teams drops a message of more than 28 KB after reporting success.
     #[test]
     fn a_chat_gets_no_more_than_it_takes() {
         let long = "x".repeat(1000);

@@ -1,4 +1,4 @@
-//! Messages as a mail server and a web server get them, by TLS.
+//! Tests what a real mail server and web server receive over TLS.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -16,7 +16,7 @@ struct Sink {
 
 impl Sink {
     fn start(directory: &Path) -> Self {
-        // As `openssl req -x509` makes one: it is its own authority.
+        // A self-signed CA certificate, as `openssl req -x509` creates.
         let own = rcgen::KeyPair::generate().expect("a key");
         let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).expect("a name");
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -25,7 +25,7 @@ impl Sink {
         std::fs::write(&certificate, signed.pem()).expect("written");
         std::fs::write(&key, own.serialize_pem()).expect("written");
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/sink.py");
-        // The distribution's, which has its packages.
+        // Use the distribution's Python, which has the distribution's packages.
         let mut child = Command::new("/usr/bin/python3")
             .args([Path::new(script), &certificate, &key])
             .stdin(Stdio::piped())
