@@ -1,5 +1,5 @@
-//! Runs the user's scripts after this member's role has changed, one at a time, as Patroni runs its callbacks. No promise depends
-//! on them, and no change of primary waits for them.
+//! Runs the user's scripts one at a time after this member's role changes, like Patroni's
+//! callbacks. No guarantee depends on them, and no change of primary waits for them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +15,11 @@ const NAME: &str = "scripts";
 /// The standby leader also depends on the reports of other members.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The scripts of a running member.
+/// The task that runs a member's callback scripts.
 pub struct Callbacks(watch::Sender<()>, JoinHandle<()>);
 
 impl Callbacks {
-    /// None without such scripts.
+    /// Starts the task. Returns `None` if no callback is configured.
     pub fn start(node: &Arc<Node>) -> Option<Self> {
         let scripts = &node.config.scripts;
         let all = [&scripts.on_start, &scripts.on_stop, &scripts.on_role_change];
@@ -29,7 +29,7 @@ impl Callbacks {
         })
     }
 
-    /// Returns once `on_stop` has run for a PostgreSQL that has ended with its sidecar.
+    /// Returns once `on_stop` has run for a PostgreSQL that stopped together with its sidecar.
     pub async fn end(self) {
         drop(self.0);
         let _ended = self.1.await;
@@ -97,12 +97,13 @@ enum Role {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Roles {
     serves: Option<Role>,
-    /// The role that `on_role_change` has last got.
+    /// The role last passed to `on_role_change`.
     announced: Option<Role>,
 }
 
 impl Roles {
-    /// A former primary is a replica once another member is primary, even if it never serves again: its script has to give the address up.
+    /// A former primary counts as a replica once another member is primary, even if it never serves
+    /// again, because its script has to release the address.
     fn next(self, serves: Option<Role>, is_replaced: bool) -> Self {
         let demoted = self
             .announced
@@ -112,7 +113,7 @@ impl Roles {
         Self { serves, announced }
     }
 
-    /// The scripts to run on the way to `now`, each with its role.
+    /// The scripts to run for the transition to `now`, each with its role.
     fn actions(self, now: Self) -> impl Iterator<Item = (&'static str, Role)> {
         let changed = now.announced.filter(|_| now.announced != self.announced);
         let all = [
@@ -173,7 +174,7 @@ async fn run(node: &Node, action: &'static str, role: Role, superseded: impl Fut
         .call_back(command(node, action), [action, word, cluster], superseded)
         .await
     {
-        // An address may lead to another host now.
+        // An address may still point to another host.
         Err(error) if is_new_primary => {
             let trouble = Trouble {
                 text: format!("it is the primary, and its script has failed: {error:#}"),
@@ -181,7 +182,7 @@ async fn run(node: &Node, action: &'static str, role: Role, superseded: impl Fut
             };
             node.troubles.note(NAME, Some(trouble));
         }
-        // Scripts often fail to give back an address that the host does not have.
+        // Scripts often fail when releasing an address that the host does not have.
         Err(error) => tracing::warn!(error = format!("{error:#}"), "a script has failed"),
         Ok(()) => {}
     }

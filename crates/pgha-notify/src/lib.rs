@@ -1,5 +1,6 @@
-//! Tells people what happens to the cluster. The Raft leader notes it in the replicated state, and sends it to the targets of its
-//! own file; every member has the same file.
+//! Notifies operators of cluster events. The Raft leader records each notification in the
+//! replicated state and sends it to the targets in its own `notify_file`. Every member has the same
+//! file.
 
 #![allow(
     missing_docs,
@@ -38,11 +39,12 @@ pub trait ProblemSource: Send + Sync + 'static {
     /// The problems that the members' reports show.
     fn reported(&self) -> Problems;
 
-    /// What would keep a member from taking over. This is expensive: every member tries to start PostgreSQL.
+    /// What would keep a member from taking over. This is expensive: every member tries to start
+    /// PostgreSQL.
     fn takeover(&self) -> impl Future<Output = Problems> + Send;
 }
 
-/// What became of the last message to a target, for `status` and `doctor`.
+/// Records the outcome of the last message to a target, for `status` and `doctor`.
 fn note(node: &Node, target: &str, failure: Option<String>) {
     let trouble = failure.map(|text| Trouble {
         text,
@@ -53,7 +55,7 @@ fn note(node: &Node, target: &str, failure: Option<String>) {
     node.troubles.note(&name, trouble);
 }
 
-/// Reads the file. What became of messages to the targets of the earlier one says nothing of these.
+/// Reads the targets file, and clears the delivery failures of the previous targets.
 fn read(
     node: &Node,
     current: &watch::Sender<Targets>,
@@ -77,8 +79,8 @@ fn read(
     Ok(())
 }
 
-/// Begins to notify, where the configuration names a file. A file that cannot be used keeps no member from serving: it is logged,
-/// shown by `doctor`, and read once it is mended.
+/// Starts notifications if `notify_file` is set. An unusable file does not keep the member from
+/// serving: it is logged, shown by `doctor`, and read again once repaired.
 pub fn start(
     node: &Arc<Node>,
     targets: watch::Sender<Targets>,
@@ -89,7 +91,7 @@ pub fn start(
     };
     let files = WatchedFiles::new(vec![path.clone()]);
     let name = node.config.host_name();
-    // `status` and `doctor` have what is wrong.
+    // Errors are shown by `status` and `doctor`.
     let _ = read(node, &targets, &path, &name);
     let (shared, changes) = (Arc::clone(node), targets.subscribe());
     files.follow(move || read(&shared, &targets, &path, &name))?;
@@ -106,7 +108,7 @@ async fn run(node: Arc<Node>, mut changes: watch::Receiver<Targets>) {
             let node = Arc::clone(&node);
             senders.spawn(sender::run(node, target.clone(), changes.clone()));
         }
-        // Each ends after a change of the file, and not in the middle of a message.
+        // Each sender stops after the file changes, but never in the middle of a message.
         while senders.join_next().await.is_some() {}
         if targets.is_empty() && changes.changed().await.is_err() {
             return;
@@ -114,7 +116,7 @@ async fn run(node: Arc<Node>, mut changes: watch::Receiver<Targets>) {
     }
 }
 
-/// The state, if this member leads and every member knows notices.
+/// The cluster state, if this member is the Raft leader and all members support notifications.
 fn leading(joined: &Joined) -> Option<Arc<pgha_raft::StateView>> {
     let role = joined.raft.role().borrow().clone();
     let view = joined.raft.state().borrow().clone();
@@ -122,7 +124,7 @@ fn leading(joined: &Joined) -> Option<Arc<pgha_raft::StateView>> {
     (role.is_leader && role.quorum_fresh && knows(&view.state)).then_some(view)
 }
 
-/// Sends as many of the messages as the target takes at a time, and returns how many these were.
+/// Sends as many messages as the target accepts at once, and returns their number.
 async fn send(target: &Target, messages: &[Message]) -> Result<usize, SendError> {
     let count = target.takes(messages);
     let messages = messages[..count].to_vec();

@@ -7,7 +7,8 @@ use pgha_core::text::single_line;
 use pgha_raft::StateView;
 use tokio::sync::watch;
 
-/// Runs until Raft stops. Changes that this member had applied before its start are not logged again.
+/// Runs until Raft stops. Changes that this member had applied before its start are not logged
+/// again.
 pub async fn log_primary_changes(mut state: watch::Receiver<Arc<StateView>>) {
     let mut logged = None;
     loop {
@@ -28,7 +29,8 @@ pub async fn log_primary_changes(mut state: watch::Receiver<Arc<StateView>>) {
     }
 }
 
-/// Describes the change between the last two primaries that accepted writes. Failed promotions may lie in between.
+/// Describes the change between the last two primaries that accepted writes. Failed promotions may
+/// lie in between.
 fn last_change(journal: &[JournalEntry]) -> Option<(&Cause, String)> {
     let new = journal.iter().rposition(|entry| entry.opened)?;
     let old = journal[..new].iter().rposition(|entry| entry.opened)?;

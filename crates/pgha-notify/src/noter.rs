@@ -1,5 +1,5 @@
-//! Notes in the replicated state what people are to hear of, in words for a phone: changes of primary and losses from the journal,
-//! orders, and what `doctor` calls a problem for a while.
+//! Records notifications in the replicated state, short enough for a phone: changes of primary and
+//! data loss from the journal, operations, and persistent `doctor` problems.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use tokio::time::Instant;
 use crate::{ProblemSource, Problems, leading};
 
 const LOOK: Duration = Duration::from_secs(2);
-/// Every member tries a start of PostgreSQL for it.
+/// Long because every member does a trial start of PostgreSQL.
 const EXAMINE: Duration = Duration::from_secs(600);
-/// A change of primary or a restart is over by then.
+/// A change of primary or a restart finishes within this time.
 const LASTS: Duration = Duration::from_secs(30);
-/// A longer text is shortened: every snapshot has it.
+/// Longer texts are truncated, because every Raft snapshot contains them.
 const TEXT_MAX: usize = 1000;
 
 pub(crate) async fn run(node: Arc<Node>, problems: impl ProblemSource) {
@@ -46,7 +46,8 @@ pub(crate) async fn run(node: Arc<Node>, problems: impl ProblemSource) {
                     .as_ref()
                     .is_some_and(|(_, it)| it.contains_key(name))
             };
-            // A new obstacle may be a member that just starts: look again before it has lasted.
+            // A new obstacle may only be a member that is starting, so check again before it would
+            // be reported.
             let pause = if found.keys().all(is_known) {
                 EXAMINE
             } else {
@@ -71,7 +72,7 @@ async fn note(joined: &Joined, about: About, text: &str, way_out: String) {
         text: text.chars().take(TEXT_MAX).collect(),
         way_out,
     };
-    // What is not noted is found again by the next look, here or on the next leader.
+    // If this fails, the next poll finds the event again, here or on the next leader.
     let noted = joined
         .raft
         .propose(Command::Notice(notice), PROPOSE_MAX)
@@ -93,7 +94,7 @@ fn of_the_journal(state: &ClusterState) -> Vec<News> {
         let about = About::Loss(entry.epoch);
         let text = loss(entry)?;
         let known = |(_, notice): &(u64, Notice)| notice.about == about && notice.text == text;
-        // Of a change that was before the first target, or is forgotten, the loss is no news either.
+        // Skip the loss if its change of primary predates the first target or has been pruned.
         let mut kept = notices.kept.iter();
         let is_news = kept.any(|(_, notice)| notice.about == About::Primary(entry.epoch));
         (is_news && !notices.kept.iter().any(known)).then(|| (about, text, LOSS_WAY_OUT.to_owned()))
@@ -106,7 +107,7 @@ fn of_the_journal(state: &ClusterState) -> Vec<News> {
     changes.chain(losses).chain(orders).collect()
 }
 
-/// Since when each problem is there, or gone.
+/// Since when each problem has been present or absent.
 #[derive(Default)]
 struct ProblemTimers {
     there: BTreeMap<String, Instant>,
@@ -114,7 +115,8 @@ struct ProblemTimers {
 }
 
 impl ProblemTimers {
-    /// The problems that have lasted long enough to be noted, and those that have been over for as long.
+    /// Returns the problems that have lasted long enough to be recorded, and those that have been
+    /// resolved for as long.
     fn look(&mut self, notices: &Notices, found: Problems, now: Instant) -> Vec<News> {
         let open: BTreeMap<&str, &Notice> = notices.problems().collect();
         self.there.retain(|name, _| found.contains_key(name));
@@ -123,7 +125,8 @@ impl ProblemTimers {
         let mut news = Vec::new();
         for (name, Trouble { text, way_out }) in found {
             let since = *self.there.entry(name.clone()).or_insert(now);
-            // pgha mends damaged pages sooner than that, and the disk needs people all the same.
+            // pgha repairs corrupt pages sooner than the delay, but the disk still needs an
+            // operator's attention.
             let is_urgent = name.starts_with(&format!("{PAGES} on "));
             if (is_urgent || now - since >= LASTS) && !open.contains_key(name.as_str()) {
                 news.push((About::Problem(name), text, way_out));
@@ -146,7 +149,7 @@ impl ProblemTimers {
 pub(crate) const LOSS_WAY_OUT: &str =
     "`pgha-ctl history` has the range, and docs/replication.md how to lose nothing";
 
-/// What happened, and what to do.
+/// The text and hint for a change of primary.
 pub(crate) fn change(entry: &JournalEntry) -> (String, String) {
     let primary = entry.primary.as_ref();
     let previous = entry
@@ -174,7 +177,7 @@ pub(crate) fn change(entry: &JournalEntry) -> (String, String) {
     (text, way_out)
 }
 
-/// What an earlier primary had and the cluster lacks, once its data was read.
+/// Describes the commits lost with an earlier primary, once its data has been read.
 pub(crate) fn loss(entry: &JournalEntry) -> Option<String> {
     let lost = entry
         .lost
@@ -208,7 +211,7 @@ mod tests {
         let mut state = ClusterState::default();
         let began = Instant::now();
         let mut told = Vec::new();
-        // There from 10 s to 100 s, but for a moment.
+        // Present from 10 s to 100 s, with one short interruption.
         for second in (0..200).step_by(10) {
             let is_there = (10..100).contains(&second) && second != 60;
             let text = Trouble {

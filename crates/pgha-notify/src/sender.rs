@@ -1,5 +1,5 @@
-//! Sends one target what it has not got yet. Without a quorum nothing can be noted in the replicated state: one of the members
-//! that are left says so by itself.
+//! Delivers pending notifications to one target. Without a quorum nothing can be recorded in the
+//! replicated state, so one of the remaining members reports the outage directly.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,12 +19,12 @@ const LOOK: Duration = Duration::from_secs(1);
 const AGAIN_FIRST: Duration = Duration::from_secs(5);
 const AGAIN_MAX: Duration = Duration::from_secs(600);
 
-/// Serves the target until the file changes.
+/// Sends to the target until the targets file changes.
 pub(crate) async fn run(node: Arc<Node>, target: Target, changes: watch::Receiver<Targets>) {
     let mut outage = Outage::default();
     let mut pause = AGAIN_FIRST;
     let mut next = Instant::now();
-    // How far the target had got when it last refused a message.
+    // The target's delivery position when it last refused a message.
     let mut refused_at = None;
     while !changes.has_changed().unwrap_or(true) {
         beat::next(LOOK).await;
@@ -41,7 +41,7 @@ pub(crate) async fn run(node: Arc<Node>, target: Target, changes: watch::Receive
         match sent {
             Ok(()) => pause = AGAIN_FIRST,
             Err(Unsent::Nothing) => {
-                // Another leader sends now, and says what becomes of that.
+                // Another leader is sending now, and reports its own failures.
                 if refused_at.is_some_and(|at| is_passed_on(&node, &target, at)) {
                     refused_at = None;
                     note(&node, &target.name, None);
@@ -74,7 +74,7 @@ pub(crate) async fn run(node: Arc<Node>, target: Target, changes: watch::Receive
     }
 }
 
-/// How far the target has got, by what the members have agreed on.
+/// The target's delivery position in the replicated state.
 fn position(node: &Node, target: &Target) -> Option<u64> {
     let view = node.joined()?.raft.state().borrow().clone();
     view.state.notices.sent.get(&target.name).copied()
@@ -90,9 +90,9 @@ fn is_passed_on(node: &Node, target: &Target, at: u64) -> bool {
 enum Unsent {
     /// There is nothing to send.
     Nothing,
-    /// It is tried again later.
+    /// A temporary failure; the message is retried later.
     Failed(String),
-    /// The target never takes it: the next one follows.
+    /// The target rejects the message permanently, so it is skipped.
     Refused(String),
 }
 
@@ -102,7 +102,7 @@ impl From<SendError> for Unsent {
     }
 }
 
-/// Sends the next notices that the target wants.
+/// Sends the next notifications that the target subscribes to.
 async fn news(node: &Node, target: &Target) -> Result<(), Unsent> {
     let joined = node.joined().ok_or(Unsent::Nothing)?;
     let view = leading(joined).ok_or(Unsent::Nothing)?;
@@ -159,7 +159,7 @@ fn due(notices: &Notices, target: &Target, cluster: &str, id: &str) -> Vec<(u64,
     messages.collect()
 }
 
-/// Sends a message to each target, and returns what came of it.
+/// Sends a test message to each target, and returns the results.
 pub async fn test(node: &Node, targets: Targets) -> Vec<(String, Result<(), String>)> {
     let tests = targets.iter().map(|target| async {
         let result = test_one(node, target).await;
@@ -193,10 +193,10 @@ async fn test_one(node: &Node, target: &Target) -> Result<(), SendError> {
     Ok(())
 }
 
-/// An outage that is shorter is an election, or a host that starts again.
+/// A shorter outage is an election or a host reboot.
 const LASTS: Duration = Duration::from_secs(60);
 
-/// What this process sees of the quorum, and has told one target about it.
+/// A loss of quorum as seen by this process, and whether it was reported to one target.
 #[derive(Default)]
 struct Outage {
     since: Option<(Instant, String)>,
@@ -219,7 +219,7 @@ impl Outage {
         due.then(|| outage(node, at, has_quorum))
     }
 
-    /// The message has arrived.
+    /// Records that the message was delivered.
     fn told(&mut self) {
         self.is_told = !self.is_told;
         if !self.is_told {
@@ -228,7 +228,8 @@ impl Outage {
     }
 }
 
-/// Of the members that hear each other, the first one by name speaks.
+/// Whether this member reports the outage: it is the first by name of the members that reach each
+/// other.
 fn speaks(node: &Node, joined: &Joined) -> bool {
     let now = pgha_guard::clock::now();
     let heard = joined.peers.heard();
