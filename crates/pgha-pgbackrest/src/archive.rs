@@ -1,9 +1,11 @@
-//! One call of PostgreSQL's `archive_command`: brings a WAL file into the repository.
+//! WAL archiving: one call of PostgreSQL's `archive_command`, which pushes a WAL file to the
+//! repository.
 //!
-//! The primary sends its files. A replica keeps each until it is there, so that after a failover the new primary sends
-//! what the former one still had. This process knows no cluster: the sidecar notes in files how far the archive is, and which
-//! timeline is the cluster's. A server that was promoted by hand would otherwise bring a timeline into the repository that no
-//! member goes on with, and a restore would follow it.
+//! The primary pushes its files. A replica keeps each one until it is archived, so that after a
+//! failover the new primary pushes what the old one had not. This process has no cluster state: the
+//! sidecar records the archive position and the cluster's timeline in files. Otherwise a manually
+//! promoted server would archive a timeline that no member continues, and a restore would follow
+//! it.
 
 use std::fs;
 use std::io::{self, Read as _};
@@ -24,34 +26,35 @@ const TIMELINE: &str = "timeline";
 const ROOM: &str = "room";
 const LOOK: Duration = Duration::from_millis(200);
 const LOOK_WHILE_SENDING: Duration = Duration::from_millis(20);
-/// WAL piles up while a repository hangs.
+/// How often the backlog is checked during a push: WAL piles up while a repository hangs.
 const COUNT_WHILE_SENDING: Duration = Duration::from_secs(1);
-/// A repository that hangs must show as one that fails.
+/// Timeout for a push, so that a hung repository is reported as failing.
 const SEND_MAX: Duration = Duration::from_secs(120);
-/// The replay of a dropped database waits for the archiver, which answers only between two calls.
+/// How long one call waits. Replay of DROP DATABASE waits for the archiver, which responds only
+/// between calls.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const SAID_BYTES_MAX: u64 = 16 << 10;
-/// A file of this name is in the repository with other content.
+/// pgBackRest's exit code when the repository has this file with different content.
 const DIFFERS: i32 = 45;
-/// Timeline, log and segment in hexadecimal.
+/// The length of a segment name: timeline, log and segment in hexadecimal.
 const SEGMENT_CHARS: usize = 24;
 const TIMELINE_CHARS: usize = 8;
-/// Every file is covered by it.
+/// The highest segment name, which makes every file count as archived.
 const LAST_OF_ALL: &str = "FFFFFFFFFFFFFFFFFFFFFFFF";
 
-/// How a call ends.
+/// The result of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// PostgreSQL may remove the file.
     Done,
     /// PostgreSQL tries again.
     Again,
-    /// PostgreSQL stops, and must not wait for the archive.
+    /// PostgreSQL is shutting down and must not wait for the archive.
     Stopping,
 }
 
 impl Outcome {
-    /// The exit code. PostgreSQL logs a code above 128 as a signal, and its archiver ends then.
+    /// The exit code. PostgreSQL logs a code above 128 as a signal, and its archiver then exits.
     pub const fn code(self) -> u8 {
         match self {
             Self::Done => 0,
@@ -61,25 +64,25 @@ impl Outcome {
     }
 }
 
-/// What a call is given.
+/// The arguments of one `archive_command` call.
 #[derive(Clone, Debug)]
 pub struct Archiving {
-    /// pgBackRest.
+    /// The pgBackRest binary.
     pub program: PathBuf,
-    /// Where its configuration is.
+    /// The directory with pgBackRest's configuration.
     pub directory: PathBuf,
     /// The cluster's name.
     pub stanza: String,
-    /// So many bytes of WAL wait for the repository at most. What comes then is given up.
+    /// Maximum bytes of WAL waiting to be archived. Beyond it, WAL is dropped.
     pub waits_max: u64,
-    /// As PostgreSQL names it, below the data directory.
+    /// The file to archive, relative to the data directory.
     pub file: PathBuf,
-    /// PostgreSQL's.
+    /// PostgreSQL's data directory.
     pub data_dir: PathBuf,
 }
 
 impl Archiving {
-    /// Brings the file there, or waits until it is.
+    /// Archives the file, or on a replica waits until the primary has.
     pub fn run(&self) -> Outcome {
         let Some(name) = self.file.file_name().and_then(|name| name.to_str()) else {
             return Outcome::Again;
@@ -107,13 +110,13 @@ impl Archiving {
         Outcome::Again
     }
 
-    /// Names begin with the timeline.
+    /// Whether the file's timeline, the start of its name, is at most the cluster's.
     fn is_of_cluster(&self, name: &str) -> bool {
         let noted = fs::read_to_string(self.directory.join(TIMELINE));
         noted.is_ok_and(|noted| name.get(..TIMELINE_CHARS) <= Some(noted.as_str()))
     }
 
-    /// The postmaster says in the eighth line of its file what it does.
+    /// Whether PostgreSQL is shutting down, going by the status in line 8 of `postmaster.pid`.
     fn is_stopping(&self) -> bool {
         let text = fs::read_to_string(self.data_dir.join("postmaster.pid")).unwrap_or_default();
         text.lines()
@@ -132,7 +135,8 @@ impl Archiving {
         match self.push() {
             Ok(None) => return Outcome::Stopping,
             Ok(Some(())) => {}
-            // Both the former primary and this one have written the file. That of this timeline's history counts.
+            // Both the former primary and this one wrote the file. The version in this timeline's
+            // history is the one that counts.
             Err((DIFFERS, _)) if self.has_newer_history(name) => {}
             Err((_, why)) => {
                 eprintln!("{name} is not archived: {why}");
@@ -160,7 +164,8 @@ impl Archiving {
         })
     }
 
-    /// Has pgBackRest send it. `None` if PostgreSQL stops meanwhile.
+    /// Runs pgBackRest's `archive-push`. Returns `None` if PostgreSQL starts to shut down
+    /// meanwhile.
     fn push(&self) -> Result<Option<()>, (i32, String)> {
         let failed = |error: io::Error| (0, format!("{}: {error}", self.program.display()));
         let mut command = Command::new(&self.program);
@@ -221,8 +226,9 @@ fn end(child: &mut Child) {
     let _ = child.wait();
 }
 
-/// Whether `name` is in the repository where the newest file there is `archived`. A name orders by its timeline first,
-/// then by the position; what a newer timeline begins with is a copy of the older one's.
+/// Whether `name` is archived, given that `archived` is the newest file in the repository. Names
+/// sort by timeline, then by position; a new timeline starts with a copy of the old one's last
+/// segment.
 fn is_covered(name: &str, archived: &str) -> bool {
     let length = match name.ends_with(".history") {
         true => TIMELINE_CHARS,
@@ -241,7 +247,7 @@ fn now() -> i64 {
     i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
 }
 
-/// Nothing is lost with such a note but a repetition, so a failure is left alone.
+/// Writes a state file atomically. Errors are ignored, as they only cause repeated work.
 fn note(path: &Path, text: &str) {
     let new = path.with_extension("new");
     let _ = fs::write(&new, text).and_then(|()| fs::rename(new, path));
@@ -251,19 +257,19 @@ fn is_noted(path: &Path, text: &str) -> bool {
     fs::read_to_string(path).is_ok_and(|noted| noted == text)
 }
 
-/// Notes what does not stand there yet.
+/// Writes a state file unless it already has this content.
 fn note_once(path: &Path, text: &str) {
     if !is_noted(path, text) {
         note(path, text);
     }
 }
 
-/// The repository has all WAL up to this file.
+/// Records that the repository has all WAL up to this file.
 pub fn note_archived(directory: &Path, name: &str) {
     note(&directory.join(ARCHIVED), name);
 }
 
-/// How many WAL files wait for the repository.
+/// The number of WAL files waiting to be archived.
 pub fn waiting_files(data_dir: &Path) -> u64 {
     let status = fs::read_dir(data_dir.join("pg_wal/archive_status"));
     let files = status.into_iter().flatten().flatten();
@@ -271,33 +277,33 @@ pub fn waiting_files(data_dir: &Path) -> u64 {
     files.filter(waits).count() as u64
 }
 
-/// The disk has room for so many bytes of WAL that waits. `None`: it sets no limit.
+/// Records how many bytes of unarchived WAL fit on the disk. `None` means no limit.
 pub fn note_room(directory: &Path, bytes: Option<u64>) {
     let text = bytes.map(|bytes| bytes.to_string());
     note_once(&directory.join(ROOM), &text.unwrap_or_default());
 }
 
-/// This member is the primary, on this timeline.
+/// Records that this member is the primary on `timeline`.
 pub fn note_timeline(directory: &Path, timeline: TimelineId) {
     note_once(&directory.join(TIMELINE), &format!("{:08X}", timeline.0));
 }
 
-/// This repository, as the configuration names it, has the cluster's files.
+/// Records that this repository, as named in the configuration, holds the cluster's files.
 pub fn note_place(directory: &Path, repository: &str) {
     note_once(&directory.join(PLACE), repository);
 }
 
-/// Whether this repository had the cluster's files once.
+/// Whether this repository is recorded as having held the cluster's files.
 pub fn was_there(directory: &Path, repository: &str) -> bool {
     is_noted(&directory.join(PLACE), repository)
 }
 
-/// No WAL is waited for: it is archived by another cluster, or not at all.
+/// Records that no WAL needs to wait: another cluster archives it, or none does.
 pub fn note_no_archive(directory: &Path) {
     note_once(&directory.join(ARCHIVED), LAST_OF_ALL);
 }
 
-/// The newest WAL file that is known to be in the repository, and when that was noted, in seconds since 1970.
+/// The newest WAL file known to be archived, and when that was recorded, in Unix seconds.
 pub fn sent(directory: &Path) -> Option<(String, u64)> {
     let path = directory.join(ARCHIVED);
     let name = fs::read_to_string(&path)
@@ -308,19 +314,20 @@ pub fn sent(directory: &Path) -> Option<(String, u64)> {
     Some((name, at))
 }
 
-/// Since when no WAL file reaches the repository, in seconds since 1970, and why.
+/// Since when archiving has been failing, in Unix seconds, and why.
 pub fn failing(directory: &Path) -> Option<(i64, String)> {
     let text = fs::read_to_string(directory.join(FAILING)).ok()?;
     let (since, why) = text.split_once('\n')?;
     Some((since.parse().ok()?, why.to_owned()))
 }
 
-/// A WAL file that was given up, as too many waited. From there on the data cannot be brought back until the next backup.
+/// A WAL file that was dropped because the backlog was full. PITR is impossible from there until
+/// the next backup.
 pub fn gap(directory: &Path) -> Option<String> {
     fs::read_to_string(directory.join(GAP)).ok()
 }
 
-/// A backup was made that needs none of the WAL that was given up.
+/// Clears the gap after a backup that needs none of the dropped WAL.
 pub fn close_gap(directory: &Path) {
     let _ = fs::remove_file(directory.join(GAP));
 }

@@ -1,4 +1,4 @@
-//! Runs pgBackRest, and reads what it says.
+//! Runs pgBackRest and parses its output.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -12,18 +12,18 @@ use tokio::process::{Child, Command};
 
 use crate::conf::file_in;
 
-/// pgBackRest's code for a lock that another process of it holds.
+/// pgBackRest's exit code when another pgBackRest process holds the lock.
 const BUSY: i32 = 50;
-/// Its code for a WAL file that the repository lacks.
+/// pgBackRest's exit code for a WAL file that is not in the repository.
 const MISSING: i32 = 1;
-/// Its code for a directory that has files, and should not.
+/// pgBackRest's exit code for a directory that should be empty but is not.
 const NOT_EMPTY: i32 = 40;
 const SAID_BYTES_MAX: u64 = 16 << 10;
 const DIRECTORIES: [&str; 3] = ["/usr/bin", "/usr/local/bin", "/opt/pgbackrest/bin"];
-/// A new primary has to be there before anything of it can be seen.
+/// The `PATH` for pgBackRest, whose environment is otherwise cleared.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// pgBackRest's program, where it is installed.
+/// Finds the pgBackRest binary.
 pub fn find_program() -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let places = std::env::split_paths(&path).chain(DIRECTORIES.map(PathBuf::from));
@@ -32,10 +32,10 @@ pub fn find_program() -> Option<PathBuf> {
         .find(|program| program.is_file())
 }
 
-/// What a running command says.
+/// One line of output from a running command.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ToolOutput {
-    /// So much is copied, in percent.
+    /// Copy progress, in percent.
     Copied(f64),
     /// Anything else.
     Line(String),
@@ -45,9 +45,9 @@ pub enum ToolOutput {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct Failure {
-    /// pgBackRest's, where it gave one.
+    /// pgBackRest's error code, if any.
     pub code: Option<i32>,
-    /// In one line.
+    /// A one-line message.
     pub text: String,
 }
 
@@ -59,7 +59,7 @@ impl Failure {
         }
     }
 
-    /// Another command of pgBackRest's works on the same stanza.
+    /// Whether another pgBackRest command is working on the same stanza.
     pub fn is_busy(&self) -> bool {
         self.code == Some(BUSY)
     }
@@ -68,13 +68,14 @@ impl Failure {
 /// pgBackRest with the configuration that pgha has written.
 #[derive(Clone, Debug)]
 pub struct Pgbackrest {
-    /// The program.
+    /// The pgBackRest binary.
     pub program: PathBuf,
     /// Where its configuration is.
     pub directory: PathBuf,
     /// The cluster's name.
     pub stanza: String,
-    /// Sees the repository as it was under an earlier major version of PostgreSQL: see [`crate::Stanza::former`].
+    /// Sees the repository as it was under an earlier major version of PostgreSQL: see
+    /// [`crate::Stanza::former`].
     pub former: Option<u64>,
 }
 
@@ -83,13 +84,13 @@ impl Pgbackrest {
         let mut command = Command::new(&self.program);
         let mut config = OsString::from("--config=");
         config.push(file_in(&self.directory));
-        // A variable of pgBackRest's would go before the file.
+        // pgBackRest's environment variables would override the file.
         command.env_clear().env("PATH", PATH).arg(config);
         command.stdin(Stdio::null()).kill_on_drop(true);
         command
     }
 
-    /// What is in a directory of the repository.
+    /// Lists a directory of the repository.
     pub async fn names(&self, directory: &str, within: Duration) -> Result<Vec<String>, Failure> {
         let arguments = ["--output=json", "repo-ls", directory];
         let (text, _) = self.answer(&arguments, within).await?;
@@ -98,13 +99,13 @@ impl Pgbackrest {
         Ok(files.into_keys().collect())
     }
 
-    /// A file of the repository.
+    /// Reads a file from the repository.
     pub async fn read(&self, path: &str, within: Duration) -> Result<String, Failure> {
         let answer = self.answer(&["repo-get", path], within).await;
         answer.map(|(text, _)| text)
     }
 
-    /// Fetches a WAL file for the PostgreSQL whose data is there. False if the repository lacks it.
+    /// Fetches a WAL file for the cluster in `data_dir`. Returns false if the repository lacks it.
     pub async fn wal(
         &self,
         name: &str,
@@ -114,7 +115,7 @@ impl Pgbackrest {
     ) -> Result<bool, Failure> {
         let of = format!("--pg1-path={}", data_dir.display());
         let to = to.display().to_string();
-        // Users may have it fetch files ahead, for a server that replays them all.
+        // Users may have enabled prefetching, which suits only a server that replays every file.
         let arguments = [&of, "--no-archive-async", "archive-get", name, &to];
         match self.answer(&arguments, within).await {
             Ok(_) => Ok(true),
@@ -123,7 +124,7 @@ impl Pgbackrest {
         }
     }
 
-    /// What it answers, and its warnings.
+    /// Runs a command and returns its standard output and its warnings.
     pub(crate) async fn answer(
         &self,
         arguments: &[&str],
@@ -146,7 +147,7 @@ impl Pgbackrest {
         Ok((answer.into_owned(), said.into_owned()))
     }
 
-    /// Runs a command to its end.
+    /// Runs a command to completion, passing its output to the callback.
     pub async fn run(
         &self,
         command: &str,
@@ -165,7 +166,7 @@ impl Pgbackrest {
         let mut running = running.spawn().map_err(|error| unstarted(&error))?;
         let mut errors = String::new();
         if let Some(output) = running.stdout.take() {
-            // What it quotes of a broken file is not text.
+            // pgBackRest may quote a corrupt file, so the output need not be UTF-8.
             let mut lines = BufReader::new(output).split(b'\n');
             while let Ok(Some(line)) = lines.next_segment().await {
                 let line = String::from_utf8_lossy(&line);
@@ -178,7 +179,7 @@ impl Pgbackrest {
                 }
             }
         }
-        // There is what it says of a wrong option, before it knows where to log, and nothing else.
+        // Standard error only has errors about invalid options, printed before logging is set up.
         if let Some(output) = running.stderr.take() {
             let _ = output
                 .take(SAID_BYTES_MAX)
@@ -192,8 +193,8 @@ impl Pgbackrest {
         }
     }
 
-    /// Runs the part of a command that another member asks for, by the configuration of this one. Its input and output are
-    /// the other member's.
+    /// Runs the remote side of another member's command with this member's configuration. The
+    /// caller connects its input and output to that member.
     pub fn serve_remote(&self, arguments: &[String]) -> Result<Child, Failure> {
         let Some((role, options)) = arguments
             .split_last()
@@ -214,7 +215,7 @@ impl Pgbackrest {
     }
 }
 
-/// Options about the other member's files, which this member has elsewhere.
+/// Whether an option refers to the calling member's files, which this member has elsewhere.
 fn is_own(option: &str) -> bool {
     const OWN: [&str; 9] = [
         "--cmd=",
@@ -239,7 +240,8 @@ fn unstarted(error: &std::io::Error) -> Failure {
     })
 }
 
-/// Reads a line of the log, such as `P01 DETAIL: backup file /data/base/1/1255 (640KB, 61.18%) checksum 5ab1`.
+/// Reads a line of the log, such as
+/// `P01 DETAIL: backup file /data/base/1/1255 (640KB, 61.18%) checksum 5ab1`.
 fn said(line: &str) -> ToolOutput {
     let copied = line.split_once("%)").and_then(|(before, _)| {
         let (_, percent) = before.rsplit_once(", ")?;
@@ -254,7 +256,7 @@ fn said(line: &str) -> ToolOutput {
     ToolOutput::Line(text.map_or(line, |(_, text)| text).trim().to_owned())
 }
 
-/// The first error in what pgBackRest has said, with its first hint.
+/// Extracts the first error and its first hint from pgBackRest's output.
 pub(crate) fn failure(said: &str, code: Option<i32>) -> Failure {
     if has_other_key(said) {
         return Failure {
@@ -275,14 +277,14 @@ pub(crate) fn failure(said: &str, code: Option<i32>) -> Failure {
         };
     };
     let (number, text) = first.split_once("]: ").unwrap_or(("", first));
-    // Between the error and its first hint stand the errors that it comes from.
+    // The underlying errors are listed between the error and its first hint.
     let hint = lines.find_map(|line| line.strip_prefix("HINT: "));
     let text = reason(text);
     let text = text.trim_end_matches(':');
     let code = number.parse().ok().or(code);
     let way_out = match code {
         Some(NOT_EMPTY) => Some("move them away"),
-        // pgha's users cannot give pgBackRest options and commands, as some hints ask them to.
+        // Drop hints that suggest pgBackRest options or commands, which pgha's users cannot pass.
         _ => hint.filter(|hint| !hint.contains("--") && !hint.contains("stanza-")),
     };
     Failure {
@@ -291,7 +293,8 @@ pub(crate) fn failure(said: &str, code: Option<i32>) -> Failure {
     }
 }
 
-/// What pgBackRest says of a repository's state or of another member, without what it puts before the reason.
+/// Extracts the reason from a pgBackRest message about a repository or another member, without its
+/// prefix.
 pub(crate) fn reason(text: &str) -> &str {
     if has_other_key(text) {
         return OTHER_KEY;
@@ -304,7 +307,7 @@ pub(crate) fn reason(text: &str) -> &str {
 const OTHER_KEY: &str = "the repository was made with another key, or none: give repo1-cipher-type and repo1-cipher-pass \
                          as they were then";
 
-/// Read with a wrong key, a file is no text, or has no right beginning.
+/// Detects a wrong encryption key, which shows as unparsable content or an invalid header.
 fn has_other_key(said: &str) -> bool {
     [
         "key/value found outside of section",

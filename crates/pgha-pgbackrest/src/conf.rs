@@ -14,9 +14,9 @@ use crate::repository::Repository;
 /// How long backups are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
-    /// So many full ones, with those that build on them.
+    /// This many full backups, and those that depend on them.
     Count(u32),
-    /// As many as it takes to go back so many days.
+    /// Enough backups for PITR this many days back.
     Days(u32),
 }
 
@@ -47,7 +47,7 @@ impl FromStr for Keep {
     }
 }
 
-/// The PostgreSQL whose data is copied.
+/// The PostgreSQL server to back up.
 #[derive(Clone, Debug)]
 pub struct Server {
     /// Its data directory.
@@ -56,30 +56,30 @@ pub struct Server {
     pub port: u16,
     /// Directory of its socket.
     pub socket_dir: PathBuf,
-    /// A superuser that is let in there.
+    /// A superuser that can log in over the socket.
     pub user: String,
 }
 
-/// All that pgBackRest is configured by.
+/// The complete pgBackRest configuration.
 #[derive(Clone, Debug)]
 pub struct Conf {
-    /// Where the file is, with what pgBackRest writes itself.
+    /// The directory for the configuration file and pgBackRest's working files.
     pub directory: PathBuf,
     /// The cluster's name.
     pub stanza: String,
-    /// This member's.
+    /// This member's name.
     pub member: String,
     /// Where backups are kept.
     pub repository: Repository,
-    /// How long.
+    /// How long backups are kept.
     pub keep: Keep,
-    /// Those of the users.
+    /// User-supplied options.
     pub options: Options,
-    /// The same, from a file that only this user reads.
+    /// User-supplied options from the private credentials file.
     pub credentials: Options,
     /// None on a witness, which may hold the repository.
     pub server: Option<Server>,
-    /// A shell's command that runs pgBackRest on another member, in the place of ssh.
+    /// The shell command that replaces ssh for running pgBackRest on another member.
     pub remote: String,
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn file_in(directory: &Path) -> PathBuf {
 }
 
 impl Conf {
-    /// Writes it, and makes the directories that it names.
+    /// Writes the configuration file and creates the directories that it names.
     pub fn write(&self) -> io::Result<()> {
         for name in ["", "lock", "log", "spool"] {
             let directory = self.directory.join(name);
@@ -104,7 +104,7 @@ impl Conf {
 
     fn text(&self) -> String {
         let mut lines = Lines(String::from("# Written by pgha at each start.\n[global]\n"));
-        // What users give may take the place of these.
+        // Defaults, which user options may override.
         let (kind, number) = match self.keep {
             Keep::Count(count) => ("count", count),
             Keep::Days(days) => ("time", days),
@@ -113,7 +113,8 @@ impl Conf {
             [
                 ("repo1-retention-full-type", kind.to_owned()),
                 ("repo1-retention-full", number.to_string()),
-                // It is tried several times, and a repository that is away has to show soon.
+                // pgBackRest retries several times, and an unreachable repository must be noticed
+                // quickly.
                 ("io-timeout", "15".to_owned()),
                 ("start-fast", "y".to_owned()),
             ]
@@ -147,7 +148,8 @@ impl Conf {
         ] {
             lines.add(name, &self.directory.join(file).display());
         }
-        // Replicas archive too, so that a new primary finds what the former one had not sent: pgha sorts that out.
+        // Replicas archive too, so that a new primary can push what the old one had not. pgha
+        // coordinates that.
         lines.add("archive-mode-check", &"n");
         for (name, values) in &of_commands {
             let (command, name) = name.split_once(':').unwrap_or_default();
@@ -162,7 +164,7 @@ impl Conf {
                 lines.add("pg1-socket-path", &server.socket_dir.display());
                 lines.add("pg1-user", &server.user);
             }
-            // It has to be there, and is not read for the repository.
+            // The option is required, but unused on a repository host.
             None => lines.add("pg1-path", &"/nowhere"),
         }
         lines.0
@@ -183,7 +185,7 @@ impl Lines {
     }
 }
 
-/// Replaces the file at once: a running pgBackRest starts others, which read it.
+/// Replaces the file atomically: a running pgBackRest starts more processes, which read it.
 fn write_new(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let new = path.with_extension("new");
     match fs::remove_file(&new) {

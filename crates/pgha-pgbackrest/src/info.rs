@@ -1,4 +1,4 @@
-//! What the repository holds, as `pgbackrest info --output=json` says it.
+//! The repository's contents, parsed from `pgbackrest info --output=json`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use crate::command::{Failure, Pgbackrest, reason};
 
-/// How much a backup copies. The larger one comes first.
+/// The backup type, ordered from largest to smallest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Kind {
     /// Everything.
@@ -23,10 +23,10 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Each, the largest first.
+    /// All types, largest first.
     pub const ALL: [Self; 3] = [Self::Full, Self::Differential, Self::Incremental];
 
-    /// pgBackRest's word for it.
+    /// pgBackRest's name for this type.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Full => "full",
@@ -63,19 +63,19 @@ pub struct Backup {
     pub label: String,
     /// Full, or what has changed since another one.
     pub kind: Kind,
-    /// In seconds since 1970.
+    /// The start time, in Unix seconds.
     pub started: i64,
-    /// The same. The data can be brought back as it was at any time from then on.
+    /// The end time, in Unix seconds. It is the earliest PITR target for this backup.
     pub ended: i64,
-    /// Of the data.
+    /// The size of the data.
     pub bytes: u64,
-    /// What it takes in the repository, beside the backups that it builds on.
+    /// The size in the repository, excluding the backups that it depends on.
     pub stored_bytes: u64,
     /// Where its WAL begins.
     pub start: Lsn,
-    /// Where it ends: recovery has to get as far.
+    /// Where its WAL ends. Recovery must replay at least this far.
     pub end: Lsn,
-    /// On which it ended.
+    /// The timeline on which the backup finished.
     pub timeline: TimelineId,
     /// Pages had wrong checksums.
     pub has_errors: bool,
@@ -84,9 +84,9 @@ pub struct Backup {
 /// The backups of one cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stanza {
-    /// It was made.
+    /// Whether the stanza has been created.
     pub exists: bool,
-    /// It is still to be made in one of several repositories.
+    /// Whether it is still missing in one of several repositories.
     pub is_partial: bool,
     /// Oldest first.
     pub backups: Vec<Backup>,
@@ -96,21 +96,23 @@ pub struct Stanza {
     pub archived: Option<String>,
     /// Why the repository cannot be used.
     pub trouble: Option<String>,
-    /// The cluster that it is of, by the number that `initdb` chose.
+    /// The system identifier of the backed-up cluster.
     pub system: Option<SystemIdentifier>,
     /// The major version of PostgreSQL that made the backups.
     pub major: Option<u32>,
-    /// The backups of the versions that served before, oldest first, each with its value for [`Pgbackrest::former`].
+    /// Backups of earlier major versions, oldest first, each with its value for
+    /// [`Pgbackrest::former`].
     pub former: Vec<(u64, Backup)>,
-    /// Lines of pgBackRest's configuration that count for nothing, as it says.
+    /// Configuration lines that pgBackRest reports as ignored.
     pub left_out: Vec<String>,
 }
 
-/// Codes of pgBackRest's that only say that something is not there yet: it has no stanza, no backup, or not all parts.
+/// pgBackRest status codes that only mean something does not exist yet: the stanza, a backup, or
+/// some part.
 const NOTHING_YET: std::ops::RangeInclusive<u32> = 1..=3;
-/// Those of a stanza that is not there, or lacks its own file.
+/// Status codes for a stanza that is missing or lacks its info file.
 const NO_STANZA: [u32; 2] = [1, 3];
-/// That of several repositories which differ.
+/// The status code for several repositories in different states.
 const MIXED: u32 = 4;
 
 #[derive(Deserialize)]
@@ -132,13 +134,13 @@ struct Archive {
     max: Option<String>,
 }
 
-/// One of several where `stanza-upgrade` has made the place another cluster's.
+/// A cluster in the stanza's history. Each `stanza-upgrade` adds one.
 #[derive(Deserialize)]
 struct Database {
     id: u64,
     #[serde(rename = "repo-key", default)]
     repository: u64,
-    /// Not said of the one that a backup is of.
+    /// Absent in a backup's reference to its cluster.
     #[serde(rename = "system-id")]
     system: Option<u64>,
     #[serde(default)]
@@ -207,7 +209,7 @@ impl Pgbackrest {
     }
 }
 
-/// What a warning says of a line in pgBackRest's configuration that counts for nothing.
+/// Parses a warning about an ignored line in pgBackRest's configuration.
 fn left_out(line: &str) -> Option<String> {
     let (_, what) = line.split_once("WARN: configuration file contains ")?;
     Some(what.trim().to_owned())
@@ -220,7 +222,7 @@ impl Stanza {
     }
 
     fn read_of(json: &str, former: Option<u64>) -> Result<Self, String> {
-        // It quotes a file that it cannot read as it is.
+        // pgBackRest quotes an unreadable file without escaping it.
         let json = single_line(json);
         let answers: Vec<Answer> = serde_json::from_str(&json)
             .map_err(|error| format!("its answer is not understood: {error}"))?;
@@ -243,7 +245,8 @@ impl Stanza {
         let current = databases.iter().max_by_key(|database| database.id);
         let (mut backups, mut earlier) = (Vec::new(), Vec::new());
         for entry in answer.backup {
-            // Data that served again after another version has the same system identifier, and a gap in its WAL.
+            // Data that is live again after a rollback from another version has the same system
+            // identifier, and a gap in its WAL.
             let (id, repository) = entry
                 .database
                 .as_ref()
@@ -276,7 +279,7 @@ impl Stanza {
 
 fn backup(entry: Entry) -> Option<Backup> {
     let (start, end) = entry.lsn.map_or((None, None), |lsn| (lsn.start, lsn.stop));
-    // Old versions of pgBackRest did not note it.
+    // Old versions of pgBackRest did not record LSNs.
     let position = |text: Option<String>| text.and_then(|text| text.parse().ok());
     // The name of a WAL file begins with its timeline.
     let last = entry.archive?.stop?;
@@ -299,7 +302,7 @@ fn backup(entry: Entry) -> Option<Backup> {
 mod tests {
     use super::*;
 
-    /// As pgBackRest 2.45 says it, with the fields that are not read left out in part.
+    /// Output of pgBackRest 2.45, with some unused fields removed.
     const ONE: &str = r#"[{"archive":[{"database":{"id":1,"repo-key":1},"id":"15-1","max":"000000010000000000000005",
         "min":"000000010000000000000002"}],"backup":[{"archive":{"start":"000000010000000000000003",
         "stop":"000000010000000000000003"},"backrest":{"format":5,"version":"2.45"},"database":{"id":1,"repo-key":1},
@@ -330,7 +333,7 @@ mod tests {
             has_errors: false,
         };
         assert_eq!(stanza.backups, [backup]);
-        // After an upgrade of PostgreSQL the older backups are another cluster's.
+        // After a major upgrade, the older backups belong to another cluster.
         let newer = r#""db":[{"id":2,"repo-key":1,"system-id":8,"version":"16"},{"#;
         let upgraded = Stanza::read(&ONE.replace(r#""db":[{"#, newer)).expect("read");
         assert_eq!(upgraded.system, Some(SystemIdentifier(8)));
@@ -347,7 +350,7 @@ mod tests {
         let json = r#"[{"name":"main","repo":[{"status":{"code":0}},{"status":{"code":1}}],"status":{"code":4}}]"#;
         let second = Stanza::read(json).expect("read");
         assert!(second.exists && second.is_partial && second.trouble.is_none());
-        // As it stands in the file that it quotes.
+        // An unescaped control character from a quoted file.
         let json = "[{\"name\":\"main\",\"status\":{\"code\":99,\"message\":\"line 1: \u{8}x\"}}]";
         let trouble = Stanza::read(json).expect("read").trouble;
         assert_eq!(trouble.as_deref(), Some("line 1:  x"));

@@ -1,4 +1,5 @@
-//! pgBackRest, as pgha drives it: where backups are, when they are due, what there is, and how WAL gets there.
+//! Drives pgBackRest for backups and PITR: the repository, its contents, the schedule, and WAL
+//! archiving.
 
 pub mod archive;
 mod command;

@@ -1,12 +1,12 @@
-//! Options of pgBackRest that users give: one by one, or in a file with credentials.
+//! User-supplied pgBackRest options, given individually or in a credentials file.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use pgha_input::{SECRET_BYTES_MAX, read_text};
 
-/// Options by their names, without leading dashes. `COMMAND:NAME` applies to one command, and a leading `STANZA/` to one stanza. A
-/// list has one value per line.
+/// Options by their names, without leading dashes. `COMMAND:NAME` applies to one command, and a
+/// leading `STANZA/` to one stanza. A list has one value per line.
 pub type Options = BTreeMap<String, String>;
 
 /// The options that pgBackRest accepts more than once, without the prefix `repoN-`.
@@ -64,8 +64,8 @@ fn current_name(name: &str) -> String {
     }
 }
 
-/// Returns the options of a file that apply to `stanza`, with pgBackRest's precedence: `[stanza:command]`, `[stanza]`,
-/// `[global:command]`, `[global]`.
+/// Returns the options of a file that apply to `stanza`, with pgBackRest's precedence:
+/// `[stanza:command]`, `[stanza]`, `[global:command]`, `[global]`.
 pub(crate) fn for_stanza(file: &Options, stanza: &str) -> Options {
     let section = |stanza: &str| -> Options {
         let prefix = format!("{stanza}/");
@@ -92,7 +92,7 @@ pub(crate) fn for_stanza(file: &Options, stanza: &str) -> Options {
 /// Collects the options of all stanzas in the order of the file.
 const ANY_STANZA: &str = "*";
 
-/// What pgha itself says to pgBackRest.
+/// Options that pgha sets itself.
 const OWNED: [&str; 12] = [
     "archive-mode-check",
     "backup-standby",
@@ -135,7 +135,8 @@ fn is_of_server(name: &str) -> bool {
         .is_some_and(|(number, _)| !number.is_empty() && number.chars().all(|c| c.is_ascii_digit()))
 }
 
-/// Reads a file with options, one in each line. An error never has the line's text, which may be a key.
+/// Reads a file with options, one in each line. An error never has the line's text, which may be a
+/// key.
 pub fn read_file(path: &Path) -> Result<Options, String> {
     let text = read_text(path, SECRET_BYTES_MAX).map_err(|error| error.to_string())?;
     let (mut options, mut stanza, mut command) = (Options::new(), "global", "");

@@ -9,17 +9,18 @@ use crate::options::Options;
 const EXPECTED: &str = "expected a directory (/backup), that of another member (NAME:/backup), s3://BUCKET/PATH, \
                         azure://CONTAINER/PATH or gs://BUCKET/PATH";
 
-/// A place for backups and WAL, as users write it.
+/// The location of backups and archived WAL, as configured.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repository {
     text: String,
-    /// The member whose directory it is. None: each member reaches it by itself.
+    /// The member that hosts the directory. `None` if every member accesses the repository
+    /// directly.
     pub member: Option<String>,
     options: Vec<(&'static str, String)>,
 }
 
 impl Repository {
-    /// Where it is, if that is a directory of this host.
+    /// The path, if the repository is a local directory.
     pub fn directory(&self) -> Option<&str> {
         let path = self.text.starts_with('/');
         path.then_some(self.text.as_str())
@@ -32,7 +33,8 @@ impl Repository {
             .map(|(name, value)| (*name, value.as_str()))
     }
 
-    /// Adds the options by which pgBackRest finds it. The URL overrides the user's options, which override its defaults.
+    /// Adds the options by which pgBackRest finds it. The URL overrides the user's options, which
+    /// override its defaults.
     pub(crate) fn add_options(&self, options: &mut Options) {
         options.extend(
             self.options()
@@ -91,14 +93,14 @@ fn directory(text: &str) -> Result<(Option<String>, Found), String> {
     Ok((member.map(str::to_owned), options))
 }
 
-/// Where buckets or containers are.
+/// An object storage service.
 struct Service {
-    /// Before `://`.
+    /// The URL scheme.
     scheme: &'static str,
-    /// pgBackRest's word for it.
+    /// pgBackRest's repository type.
     kind: &'static str,
     bucket: &'static str,
-    /// What may be said behind the question mark, and the option that it gives.
+    /// The accepted URL query parameters, and the option that each sets.
     more: &'static [(&'static str, &'static str)],
 }
 

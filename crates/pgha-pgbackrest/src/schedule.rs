@@ -1,4 +1,4 @@
-//! When which backup is due.
+//! The backup schedule.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,7 +9,7 @@ use jiff::{Timestamp, Zoned};
 
 use crate::info::{Backup, Kind};
 
-/// Times that come again, written as for cron, in the host's time zone.
+/// A cron expression, evaluated in the host's time zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Times {
     /// As it was written.
@@ -18,7 +18,7 @@ pub struct Times {
 }
 
 impl Times {
-    /// The first one after `since`, both in seconds since 1970.
+    /// The next occurrence after `since`, both in Unix seconds.
     pub fn next_after(&self, since: i64) -> Option<i64> {
         let since = Timestamp::from_second(since).ok()?;
         let since = Zoned::new(since, TimeZone::system());
@@ -75,8 +75,8 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// The backup that is due at `now`, and since when. A backup that was missed is made once, and a larger one counts for
-    /// the smaller ones.
+    /// The backup that is due at `now`, and since when. Missed backups are made up only once, and a
+    /// larger type also satisfies the smaller ones.
     pub fn due(&self, now: i64, backups: &[Backup]) -> Option<(Kind, i64)> {
         if !backups.iter().any(|backup| backup.kind == Kind::Full) {
             return Some((Kind::Full, now));

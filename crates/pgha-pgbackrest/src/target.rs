@@ -1,4 +1,4 @@
-//! The moment that data is brought back to.
+//! The recovery target of a point-in-time recovery (PITR).
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,14 +6,14 @@ use std::str::FromStr;
 use jiff::{Timestamp, Zoned, civil};
 use pgha_core::Lsn;
 
-/// Where recovery ends.
+/// Where recovery stops.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// With the last WAL that the repository has.
+    /// At the end of the archived WAL.
     Latest,
-    /// Where this backup ends.
+    /// At the end of this backup.
     Backup(String),
-    /// Before the first transaction after it.
+    /// Before the first transaction after this time.
     Time(Timestamp),
     /// At this position.
     Lsn(Lsn),
@@ -23,7 +23,7 @@ pub enum Target {
 
 const EXPECTED: &str = "expected latest, a time such as 2026-12-24 18:00, a position such as 1/5A000028, the label of a backup, \
                         or the name of a restore point";
-/// Of a restore point (`MAXFNAMELEN`).
+/// Maximum length of a restore point's name (`MAXFNAMELEN`).
 const NAME_BYTES_MAX: usize = 63;
 
 impl FromStr for Target {
@@ -34,7 +34,7 @@ impl FromStr for Target {
     }
 }
 
-/// As it is read again: a time is one that every host understands alike.
+/// Prints a form that parses back. Times are in UTC, so every host reads them alike.
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -72,7 +72,8 @@ impl Target {
     }
 }
 
-/// As pgBackRest names backups: 20261224-010000F, and with `_20261225-010000I` behind it.
+/// Whether this is a pgBackRest backup label: `20261224-010000F`, optionally followed by
+/// `_20261225-010000I`.
 fn is_label(text: &str) -> bool {
     let stamp = |part: &str, kinds: &[char]| {
         let part = part.strip_suffix(kinds).unwrap_or_default();
@@ -87,7 +88,8 @@ fn is_label(text: &str) -> bool {
     }
 }
 
-/// With an offset or in the time of this host. A time of day is the last one.
+/// Parses a time with an offset, or in the host's time zone. A bare time of day means its latest
+/// occurrence.
 fn time(text: &str, now: &Zoned) -> Option<Timestamp> {
     let there: Option<Timestamp> = text.parse().ok();
     let here = |at: civil::DateTime| Some(at.to_zoned(now.time_zone().clone()).ok()?.timestamp());

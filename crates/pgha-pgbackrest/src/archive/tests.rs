@@ -20,7 +20,8 @@ fn server(pgbackrest: &str) -> Server {
         fs::write(data_dir.join(ready), "").expect("written");
     }
     let program = directory.path().join("pgbackrest");
-    // Not by this process: a program that a fork of it has open for writing cannot be run.
+    // Write it from a child: a file cannot be executed while a fork of this process has it open for
+    // writing.
     let script = "printf '#!/bin/sh\\n%s\\n' \"$1\" >\"$0\" && chmod 700 \"$0\"";
     let made = Command::new("sh")
         .args(["-c", script])
