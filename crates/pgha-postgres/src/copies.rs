@@ -1,7 +1,8 @@
-//! Copies of a primary's logical slots on a replica, for PostgreSQL before version 17, which keeps none itself.
+//! Logical slot failover before PostgreSQL 17, which has no slot synchronization: copies the
+//! primary's logical slots to a replica.
 //!
-//! A replica cannot make a logical slot, but it goes on with one that it finds at its start. So the files of the slot
-//! come from the primary, and PostgreSQL moves the slot along afterwards.
+//! A replica cannot create a logical slot, but it loads one that it finds at startup. So pgha
+//! fetches the slot's files from the primary, and PostgreSQL advances the slot afterwards.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,17 +20,18 @@ use crate::session::{SessionError, within};
 
 pub use crate::session::LogicalPosition;
 
-/// A slot's file has some hundred bytes. Its snapshot has some for each transaction that changed the catalog.
+/// Size limit for a fetched file. A slot's state file is a few hundred bytes; its snapshot grows by
+/// a few bytes for each transaction that changed the catalog.
 const FILE_MAX: usize = 8 << 20;
-/// A slot that moves on while it is read is read once more, so often at most.
+/// Maximum number of attempts to read a slot that advances while it is being read.
 const TRIES: usize = 5;
 
 /// A session with the primary.
 pub struct SlotSource(Remote);
 
 impl SlotSource {
-    /// Logs in, and stays in this database: no template, which `CREATE DATABASE` could not copy meanwhile. `member` is the name of
-    /// the replica that asks.
+    /// Connects to `database`, which must not be a template: the open session would block
+    /// `CREATE DATABASE` from copying it. `member` is the name of the connecting replica.
     pub async fn connect(
         (host, port): (&str, u16),
         database: &str,
@@ -59,7 +61,8 @@ impl SlotSource {
         within(limit, self.0.rows(sql)).await
     }
 
-    /// Where the logical slots are, and which rows of the catalog the physical slot `own` holds back.
+    /// Returns the positions of the logical slots and the `catalog_xmin` of the physical slot
+    /// `own`.
     pub async fn positions(
         &self,
         own: &str,
@@ -89,7 +92,7 @@ impl SlotSource {
         Ok((slots, held))
     }
 
-    /// The files of a logical slot, which fit together. `None` where there is none of that name.
+    /// Reads a consistent set of a logical slot's files. Returns `None` if there is no such slot.
     pub async fn slot(
         &self,
         name: &str,
@@ -142,42 +145,45 @@ impl SlotSource {
 }
 
 impl LogicalPosition {
-    /// Whether a consumer can go on with this copy of the slot `original`. Decoding reads the catalog as it was, so no
-    /// row may be missing that a transaction from `catalog_xmin` on has deleted. The primary has removed no such row up
-    /// to now if its own slot is not ahead of the copy. It will remove none if it holds them back for this replica:
-    /// `held` is the `catalog_xmin` of the physical slot that the replica streams from.
+    /// Whether a consumer can resume from this copy of the slot `original`. Decoding reads historic
+    /// catalog rows, so every row deleted by a transaction at or after `catalog_xmin` must still
+    /// exist. The primary has removed none so far if its own slot is not ahead of the copy. It will
+    /// remove none if it retains them for this replica: `held` is the `catalog_xmin` of the
+    /// physical slot that the replica streams from.
     pub fn has_all_of(self, original: Self, held: Option<u32>) -> bool {
-        // Transaction ids go round (manual, 24.1.5 "Preventing Transaction ID Wraparound Failures").
+        // Transaction ids wrap around (manual, 24.1.5 "Preventing Transaction ID Wraparound
+        // Failures").
         let reaches = |xmin: u32| self.catalog_xmin.wrapping_sub(xmin).cast_signed() >= 0;
         reaches(original.catalog_xmin) && held.is_some_and(reaches)
     }
 }
 
-/// A logical slot as its primary has it on disk.
+/// The on-disk files of a logical slot on the primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotFile {
-    /// Its name.
+    /// The slot name.
     pub name: String,
     /// The file `state`.
     state: Vec<u8>,
-    /// What decoding starts from: without it changes of transactions that ran at that point would be skipped. A new slot
-    /// may have none yet, and needs none.
+    /// The snapshot that decoding starts from. Without it, changes of transactions in progress at
+    /// that point would be skipped. A new slot may have none yet, and needs none.
     snapshot: Option<Vec<u8>>,
 }
 
-/// Reads the file `state`. `None` where it is not that of the slot `name`.
+/// Parses a `state` file. Returns `None` if it does not belong to the slot `name`.
 fn read(state: &[u8], name: &str) -> Option<StoredSlot> {
     StoredSlot::read(state).filter(|slot| slot.name == name)
 }
 
-/// The file of the snapshot with which decoding starts at `at`, below the data directory.
+/// Path of the snapshot for decoding from `at`, relative to the data directory.
 fn snapshot_path(at: Option<Lsn>) -> String {
     let at = at.unwrap_or_default().to_string().replace('/', "-");
     format!("pg_logical/snapshots/{at}.snap")
 }
 
-/// Puts the slot into the place of the physical one of its name, which has kept the WAL that it needs. PostgreSQL must
-/// be stopped. False where there is no such slot, or where it has let go of that WAL.
+/// Installs the slot over the physical placeholder slot of the same name, which retained the WAL it
+/// needs. PostgreSQL must be stopped. Returns false if the placeholder is missing or has released
+/// that WAL.
 pub fn install(data_dir: &Path, slot: &SlotFile) -> Result<bool, FileError> {
     let path = data_dir.join("pg_replslot").join(&slot.name).join("state");
     let present = match fs::read(&path) {

@@ -1,4 +1,4 @@
-//! A server that is no member, as people name one to libpq: by a URI, or by `key=value` pairs.
+//! libpq connection strings for servers outside the cluster, as a URI or as `key=value` pairs.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -11,21 +11,22 @@ use tokio_postgres::config::{Host, SslMode};
 use crate::SessionOptions;
 use crate::session::OWN_ROLE;
 
-/// Longer than any that a provider gives out.
+/// Maximum length of a DSN; longer than any that a hosting provider issues.
 const CHARS_MAX: usize = 4096;
 
-/// How to log in.
+/// A parsed connection string.
 #[derive(Clone)]
 pub struct Dsn {
     pub(crate) config: Config,
-    /// The authority that has to have signed the server's certificate, and whether the certificate has to name the host.
+    /// The CA that must have signed the server certificate, and whether to verify the host name.
     pub(crate) verifies: Option<(PathBuf, bool)>,
 }
 
 impl FromStr for Dsn {
     type Err = String;
 
-    /// The library knows neither `sslrootcert` nor the modes that use it, so they are taken out first.
+    /// `tokio_postgres` supports neither `sslrootcert` nor the modes that use it, so they are
+    /// extracted first.
     fn from_str(text: &str) -> Result<Self, String> {
         if text.len() > CHARS_MAX {
             return Err(format!("it has more than {CHARS_MAX} characters"));
@@ -81,7 +82,7 @@ impl FromStr for Dsn {
 }
 
 impl Dsn {
-    /// pgha's own role at the socket of this member's PostgreSQL.
+    /// The DSN for pgha's own role on the Unix socket of this member's PostgreSQL.
     pub fn local(options: &SessionOptions, database: &str) -> Self {
         let mut config = Config::new();
         config
@@ -95,7 +96,7 @@ impl Dsn {
         }
     }
 
-    /// Takes this password, unless it has one.
+    /// Sets the password unless the DSN already has one.
     #[must_use]
     pub fn or_password(mut self, password: Option<String>) -> Self {
         if let (None, Some(password)) = (self.config.get_password(), password) {
@@ -104,7 +105,7 @@ impl Dsn {
         self
     }
 
-    /// The same server, and another database.
+    /// Returns a DSN for another database on the same server.
     #[must_use]
     pub fn in_database(&self, name: &str) -> Self {
         let mut other = self.clone();
@@ -112,7 +113,7 @@ impl Dsn {
         other
     }
 
-    /// For libpq's programs, which get it by a variable.
+    /// The password, for passing to libpq tools in an environment variable.
     pub fn password(&self) -> Option<String> {
         self.config
             .get_password()
@@ -132,7 +133,7 @@ impl Dsn {
             .join(",")
     }
 
-    /// The same for libpq, without the password.
+    /// Converts the DSN to a libpq conninfo string without the password.
     pub fn conninfo(&self) -> Result<Conninfo, QuoteError> {
         let config = &self.config;
         let ports: Vec<_> = config.get_ports().iter().map(ToString::to_string).collect();
@@ -160,7 +161,7 @@ impl Dsn {
     }
 }
 
-/// Without the password.
+/// Prints only the hosts, never the password.
 impl fmt::Display for Dsn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.hosts())

@@ -1,4 +1,5 @@
-//! A new cluster (manual, "initdb"), filled before any other process sees it.
+//! Creates a new cluster (manual, "initdb") and runs the init scripts before any other process can
+//! see it.
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -19,49 +20,51 @@ use tokio_util::sync::CancellationToken;
 
 use crate::job::{Control, JobError, Run, run};
 
-/// How a new cluster is made.
+/// Options for creating a cluster.
 #[derive(Clone, Debug)]
 pub struct InitdbOptions {
     /// The superuser's name.
     pub superuser: String,
-    /// The superuser's password for TCP. Over the socket the operating system vouches for the user.
+    /// The superuser's password for TCP. The Unix socket uses peer authentication.
     pub password: Secret,
-    /// `C.UTF-8` unless the operator chooses another one. Its sort order does not change with
-    /// the operating system's libraries, so indexes stay valid on replicas with other releases.
+    /// Defaults to `C.UTF-8`, whose collation does not depend on the operating system's libraries,
+    /// so indexes stay valid on replicas with other OS releases.
     pub locale: String,
     /// The epoch for which the cluster is made.
     pub epoch: Epoch,
-    /// More arguments. They go before pgha's own where both give one.
+    /// Extra `initdb` arguments. They take precedence over pgha's own.
     pub args: Vec<String>,
-    /// What the cluster gets beside what `initdb` makes.
+    /// Setup to run after `initdb`.
     pub fill: Option<Fill>,
-    /// pgha ends `initdb` after this time without output.
+    /// pgha kills `initdb` after this long without output.
     pub stall_limit: Duration,
-    /// Ends the work.
+    /// Cancels the job.
     pub cancel: CancellationToken,
 }
 
-/// What a new cluster gets beside what `initdb` makes.
+/// Setup of a new cluster after `initdb`.
 #[derive(Clone, Debug)]
 pub struct Fill {
     /// A database for applications.
     pub database: String,
-    /// Directory of the users' scripts.
+    /// Directory of user-supplied init scripts.
     pub scripts: Option<PathBuf>,
-    /// With what PostgreSQL runs meanwhile: a script may need a library that has to be loaded at the start.
+    /// PostgreSQL parameters while the scripts run: a script may need a preloaded library.
     pub parameters: UserParameters,
-    /// The default method for TCP clients in a container, where `initdb --auth` and the scripts may change the rules.
+    /// The default method for TCP clients in a container, where `initdb --auth` and the scripts may
+    /// change the rules.
     pub host_auth: Option<ClientAuth>,
 }
 
 const PROGRAM: &str = include_str!("fill.sh");
-/// A dump of some size is restored without a word.
+/// Generous, because restoring a large dump prints nothing.
 const SILENT_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Names the socket file, which lies where no application looks.
+/// Only determines the name of the socket file, which is in a directory that no application uses.
 const PORT: &str = "5432";
 
-/// Makes a cluster beside the data directory and renames it into place, so that a crash leaves no
-/// half-made one, whatever the scripts of [`Fill`] had done. The data directory must be missing or empty.
+/// Creates a cluster next to the data directory and renames it into place, so a crash never leaves
+/// a partial cluster, however far the [`Fill`] scripts got. The data directory must be missing or
+/// empty.
 pub async fn initdb(
     installation: &Installation,
     layout: &Layout,
@@ -97,7 +100,8 @@ pub async fn initdb(
         if let Some(method) = wanted.host_auth {
             append_host_rule(&staging, method)?;
         }
-        // `initdb` admits the superuser by the name of the system's user, and the two may differ.
+        // `initdb` sets up peer authentication, but the superuser's name may differ from the OS
+        // user's.
         let hba_file = layout.run_dir.join("initdb.hba");
         let mut postmaster = PrivatePostmaster::default();
         postmaster
@@ -164,7 +168,7 @@ fn initdb_args(options: &InitdbOptions, staging: &Path, pwfile: &Path) -> Vec<St
     args
 }
 
-/// As a program's own output: people look for what their scripts print.
+/// Prints script output directly to stdout, where operators expect it.
 fn show(line: &str) {
     // Ignore a failure: a reader that has closed the pipe has seen enough.
     let _ = writeln!(std::io::stdout(), "{line}");

@@ -1,5 +1,6 @@
-//! The rules for logins as PgBouncer applies them to its own clients. To PostgreSQL all of these come from PgBouncer, whose
-//! connection is encrypted whatever that of the client is, and has no certificate of the client.
+//! Translates `pg_hba.conf` rules into PgBouncer's HBA file. PostgreSQL cannot enforce them itself:
+//! it sees only PgBouncer's connection, which is always encrypted and carries no client
+//! certificate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,7 +14,7 @@ use pgha_data::config::{ClientAuth, OwnNetworks, quote_literal};
 use crate::session::answer::Row;
 use crate::session::{Session, SessionError};
 
-/// From this version on it passes replication on.
+/// The first PgBouncer version that forwards replication connections.
 const REPLICATES_SINCE: (u32, u32) = (1, 23);
 
 /// A line of `pg_hba.conf`.
@@ -22,13 +23,14 @@ pub struct Rule {
     kind: String,
     databases: Vec<String>,
     users: Vec<String>,
-    /// Where its clients are.
+    /// The client networks that the rule matches.
     networks: Vec<IpNet>,
     method: String,
     options: Vec<String>,
 }
 
-/// Lines of users for clients at their own addresses, and how all others log in. None: not at all.
+/// Builds rules from user-supplied HBA lines, which match real client addresses. `others` is the
+/// method for all other clients; `None` rejects them.
 pub fn rules_of_lines(
     lines: &[String],
     own: &OwnNetworks,
@@ -38,7 +40,7 @@ pub fn rules_of_lines(
         .iter()
         .filter_map(|line| Rule::of_line(line, own))
         .collect();
-    // The pooler has to prove to PostgreSQL who the client is, unless all are trusted.
+    // The pooler must authenticate to PostgreSQL as the client, unless everyone is trusted.
     if others != Some(ClientAuth::Trust) {
         let trusting = rules.iter_mut().filter(|rule| rule.method == "trust");
         trusting.for_each(|rule| "md5".clone_into(&mut rule.method));
@@ -48,18 +50,19 @@ pub fn rules_of_lines(
     rules
 }
 
-/// All rules, and the names that their patterns and groups stand for.
+/// All rules, and the names that their patterns and groups expand to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
     rules: Vec<Rule>,
-    /// By pattern (`/^app`) or group (`+staff`).
+    /// Role names by pattern (`/^app`) or group (`+staff`).
     users: BTreeMap<String, Vec<String>>,
-    /// By pattern.
+    /// Database names by pattern.
     databases: BTreeMap<String, Vec<String>>,
 }
 
 impl Session {
-    /// Finds the names that `rules` mean. None: they are those of PostgreSQL, to which all clients are at `seen_at`.
+    /// Expands the patterns and groups in `rules`. With `None`, uses PostgreSQL's rules for
+    /// `seen_at`, the address it sees for all clients.
     pub async fn rules(
         &self,
         databases: &[String],
@@ -100,7 +103,7 @@ impl Session {
         Ok(found)
     }
 
-    /// The rules that PostgreSQL has for clients at an address of its host.
+    /// Returns PostgreSQL's rules for clients at a local address.
     async fn rules_for(&self, address: IpAddr, limit: Duration) -> Result<Vec<Rule>, SessionError> {
         let sql = "SELECT type, pg_catalog.to_json(database) AS databases, pg_catalog.to_json(user_name) AS users, \
                    address, netmask, auth_method, pg_catalog.to_json(options) AS options \
@@ -145,7 +148,7 @@ fn everywhere() -> Vec<IpNet> {
     vec![Ipv4Net::default().into(), Ipv6Net::default().into()]
 }
 
-/// Whether a rule means connections from this address of the host. Names are left to PostgreSQL.
+/// Whether a rule matches connections from this local address. Host names are left to PostgreSQL.
 fn fits(row: &Row, address: IpAddr) -> bool {
     let mask = row.text("netmask").and_then(|mask| mask.parse().ok());
     match row.text("address").unwrap_or_default() {
@@ -160,14 +163,14 @@ fn fits(row: &Row, address: IpAddr) -> bool {
 }
 
 impl Rule {
-    /// Reads a line of users, for clients at their own addresses.
+    /// Parses a user-supplied HBA line, which matches real client addresses.
     fn of_line(line: &str, own: &OwnNetworks) -> Option<Self> {
         let line = HbaLine::read(line).ok()??;
         let is_refusal = line.method.text == "reject";
         let networks = match line.clients(own).ok()? {
             Clients::All => everywhere(),
             Clients::In(networks) => networks,
-            // PgBouncer asks for no names. Who may be refused is.
+            // PgBouncer does not resolve host names, so reject every client that might match.
             Clients::Named(_) if is_refusal => everywhere(),
             Clients::Named(_) => return None,
         };
@@ -194,7 +197,8 @@ impl Rule {
         self.databases.iter().any(is_it)
     }
 
-    /// What PgBouncer asks for. What it cannot check is refused, as PostgreSQL would refuse PgBouncer.
+    /// The authentication method for PgBouncer. Methods that it cannot check become `reject`, as
+    /// PostgreSQL would reject PgBouncer anyway.
     fn method(&self) -> &str {
         let wants_certificate = self
             .options
@@ -208,7 +212,7 @@ impl Rule {
 }
 
 impl Rules {
-    /// The text of PgBouncer's own file.
+    /// Renders PgBouncer's HBA file.
     pub fn text(&self, version: Option<(u32, u32)>) -> String {
         let mut text = String::from("# Written by pgha from the rules of PostgreSQL.\n");
         for rule in &self.rules {
@@ -252,7 +256,8 @@ impl Rules {
     }
 }
 
-/// The names as PgBouncer reads them. Before 1.23 it would leave out a whole line for a keyword that it does not know.
+/// Expands and quotes names for PgBouncer. Before 1.23 it skips a whole line that has an unknown
+/// keyword.
 fn names(
     given: &[String],
     meant: &BTreeMap<String, Vec<String>>,
@@ -268,7 +273,7 @@ fn names(
         Some(names) => names.iter().map(|name| quoted(name)).collect(),
         None => vec![quoted(name)],
     });
-    // A line break would begin another line. PgBouncer has no users of such names.
+    // A newline would start another rule. PgBouncer has no users with such names.
     each.filter(|name| !name.contains(char::is_control))
         .collect()
 }

@@ -23,18 +23,18 @@ pub(crate) enum Tls {
     Off,
     /// If the server offers it.
     Preferred,
-    /// Always, to a server that knows the password as well.
+    /// Always, with channel binding: the server must prove that it knows the password.
     Required,
 }
 
 impl Tls {
-    /// Between members: always, or never.
+    /// The mode between members, where TLS is either required or off.
     pub(crate) const fn required_if(required: bool) -> Self {
         if required { Self::Required } else { Self::Off }
     }
 }
 
-/// How to log in to another server.
+/// Connection parameters for a remote server.
 pub(crate) struct Login<'a> {
     pub(crate) host: &'a str,
     pub(crate) port: u16,
@@ -45,11 +45,12 @@ pub(crate) struct Login<'a> {
 }
 
 impl Login<'_> {
-    /// Logs in to a database that every cluster has until somebody drops it.
+    /// Connects to one of the default databases, falling back to the second in case the first was
+    /// dropped.
     pub(crate) async fn to_any(&self) -> Result<Remote, SessionError> {
         let [first, second] = DATABASES;
         match self.to(first).await {
-            // A server that takes no writes says so whatever the database is.
+            // A read-only server returns this error for every database.
             Err(error) if !error.is_code(&SqlState::READ_ONLY_SQL_TRANSACTION) => {
                 self.to(second).await
             }
@@ -57,7 +58,7 @@ impl Login<'_> {
         }
     }
 
-    /// Logs in to this database. The next statement notices the end of the connection.
+    /// Connects to `database`. A lost connection is detected by the next statement.
     pub(crate) async fn to(&self, database: &str) -> Result<Remote, SessionError> {
         let mut config = Config::new();
         config
@@ -67,7 +68,7 @@ impl Login<'_> {
             .password(self.password.expose())
             .dbname(database)
             .application_name(self.application_name)
-            // What users set for their applications must not keep this session from its few questions.
+            // Override settings meant for applications, which could break this session's queries.
             .options(remote_options());
         let client = connect(config, self.tls).await;
         client.map(Remote).map_err(SessionError::of_connect)
@@ -93,7 +94,7 @@ async fn connect(mut config: Config, tls: Tls) -> Result<Client, tokio_postgres:
 }
 
 impl Dsn {
-    /// Logs in.
+    /// Opens a session.
     pub async fn session(&self, limit: Duration) -> Result<Session, SessionError> {
         let client = within(limit, connect_to(self)).await?;
         let role = self.config.get_user().unwrap_or_default();
@@ -110,7 +111,7 @@ async fn connect_to(dsn: &Dsn) -> Result<Client, SessionError> {
     let libpq = libpq
         .map_err(|error| SessionError::Refused(format!("sslrootcert cannot be used: {error}")))?;
     let mut config = dsn.config.clone();
-    // The guard of a move lets this session pass.
+    // Exempts this session from the guard that a logical migration installs.
     config
         .application_name("pgha")
         .options(format!("{} -c pgha.moves=on", remote_options()));
@@ -135,7 +136,7 @@ impl Remote {
         self.0.is_closed()
     }
 
-    /// One statement, whose rows are returned.
+    /// Runs one statement and returns its rows.
     pub(crate) async fn rows(&self, sql: &str) -> Result<Rows, SessionError> {
         let answer = self.0.simple_query(sql).await;
         let answer = answer.map_err(|error| SessionError::of_query(error, self.is_closed()))?;

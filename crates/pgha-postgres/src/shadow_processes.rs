@@ -14,7 +14,8 @@ const ENDS_WITHIN: Duration = Duration::from_secs(10);
 
 const LOOK: Duration = Duration::from_millis(5);
 
-/// Ends the PostgreSQL programs that work in the directories of this data's twin, as a crash would.
+/// Kills, as a crash would, the PostgreSQL processes running in the shadow directories of
+/// `data_dir`.
 pub async fn end_processes(data_dir: &Path) -> io::Result<()> {
     let began = Instant::now();
     loop {
@@ -47,7 +48,8 @@ pub async fn end_processes(data_dir: &Path) -> io::Result<()> {
     }
 }
 
-/// The postmasters that `pg_upgrade` starts lead sessions of their own, and become children of the sidecar.
+/// Reaps postmasters started by `pg_upgrade`, which are session leaders and get reparented to the
+/// sidecar.
 fn reap_orphans() {
     let threads = fs::read_dir("/proc/self/task")
         .into_iter()

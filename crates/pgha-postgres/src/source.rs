@@ -1,4 +1,5 @@
-//! What a standby cluster asks the server that it follows: another cluster's read-write port, or a plain PostgreSQL.
+//! Queries that a standby cluster runs on its source: another cluster's read-write port, or a plain
+//! PostgreSQL.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,43 +12,43 @@ use crate::session::{FORK_ROWS, SessionError, parse_fork_row, timeline_of_walfil
 use pgha_data::config::quote_literal;
 use pgha_data::timeline::{TimelineError, history_name, parse_history};
 
-/// How to log in there.
+/// Connection options for the source.
 #[derive(Clone, Debug)]
 pub struct SourceOptions {
-    /// Its host.
+    /// The source's host.
     pub host: String,
-    /// Its port.
+    /// The source's port.
     pub port: u16,
-    /// The role, which may replicate.
+    /// A role with the replication privilege.
     pub user: String,
-    /// Its password.
+    /// The role's password.
     pub password: Secret,
-    /// Only by TLS.
+    /// Whether TLS is required.
     pub require_tls: bool,
-    /// The slot to make where it takes writes, if there is none of this name yet.
+    /// The slot to create, if it is missing and the source is writable.
     pub slot: Option<String>,
 }
 
-/// What the server is.
+/// The state of the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceAnswer {
-    /// The line of its data.
+    /// The source's timeline history.
     pub line: SourceLine,
     /// The end of its WAL.
     pub end: Lsn,
-    /// It takes writes.
+    /// Whether the source accepts writes.
     pub is_writable: bool,
     /// The timeline of its last checkpoint.
     pub checkpointed: TimelineId,
 }
 
-/// Why there is no answer that a standby cluster can use.
+/// Why the source returned no usable status.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    /// The cluster there has no primary of its own either.
+    /// The source is itself a standby cluster.
     #[error("it takes no writes now: {0}")]
     StandbyCluster(String),
-    /// The role may not do what a member does there.
+    /// The role lacks a privilege that members need on the source.
     #[error(
         "{user} may not {what} there: run GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), \
          pg_stat_file(text, boolean), pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) TO {user}, \
@@ -56,25 +57,25 @@ pub enum SourceError {
     NotAllowed {
         /// The role.
         user: String,
-        /// What it may not do.
+        /// The operation that was denied.
         what: &'static str,
     },
-    /// The history of its timeline is not understood.
+    /// The source's timeline history could not be parsed.
     #[error(transparent)]
     History(#[from] TimelineError),
-    /// It did not answer.
+    /// The connection or query failed.
     #[error(transparent)]
     Session(#[from] SessionError),
 }
 
 impl SourceError {
-    /// Whether the server answered that it takes no writes. No other failure proves that.
+    /// Whether the source reported that it is read-only. No other error proves that.
     pub const fn takes_no_writes(&self) -> bool {
         matches!(self, Self::StandbyCluster(_))
     }
 }
 
-/// Asks the server within `limit`.
+/// Queries the source's status within `limit`.
 pub async fn ask_source(
     options: &SourceOptions,
     limit: Duration,
@@ -82,7 +83,8 @@ pub async fn ask_source(
     within(limit, ask(options)).await
 }
 
-/// Lets the slot that [`ask_source`] made release the WAL before `to`, unless it has a reader.
+/// Advances the slot created by [`ask_source`] to `to`, releasing older WAL, unless the slot is
+/// active.
 pub async fn advance_source_slot(
     options: &SourceOptions,
     (slot, to): (&str, Lsn),
@@ -99,12 +101,12 @@ pub async fn advance_source_slot(
     .await
 }
 
-/// Logs in within `limit`, and asks nothing.
+/// Checks that a login succeeds within `limit`. Runs no query.
 pub async fn log_in_to_source(options: &SourceOptions, limit: Duration) -> Result<(), SourceError> {
     within(limit, connect(options)).await.map(drop)
 }
 
-/// Drops the slot that [`ask_source`] made. False where it is still in use, or is not there.
+/// Drops the slot created by [`ask_source`]. Returns false if it is active or missing.
 pub async fn drop_source_slot(
     options: &SourceOptions,
     slot: &str,
@@ -141,7 +143,7 @@ async fn connect(options: &SourceOptions) -> Result<Remote, SourceError> {
     })
 }
 
-/// The functions of the probe of the local PostgreSQL, as far as a role without more rights may call them.
+/// The subset of the local probe query that an unprivileged role may run.
 const WHAT_IT_IS: &str = "\
 SELECT r AS in_recovery, (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_identifier, \
  (SELECT timeline_id FROM pg_catalog.pg_control_checkpoint()) AS checkpointed, \
@@ -175,7 +177,7 @@ async fn ask(options: &SourceOptions) -> Result<SourceAnswer, SourceError> {
     })
 }
 
-/// Where it left each earlier timeline.
+/// Returns the LSN at which the source switched away from each ancestor timeline.
 async fn left(
     source: &Remote,
     options: &SourceOptions,
@@ -208,7 +210,7 @@ async fn fork_ids(source: &Remote) -> Result<BTreeMap<TimelineId, ForkId>, Sourc
     Ok(rows.collect())
 }
 
-/// It keeps the WAL from now on.
+/// Creates the slot if it is missing, reserving WAL immediately.
 async fn make_slot(source: &Remote, slot: &str) -> Result<(), SourceError> {
     let slot = quote_literal(slot).map_err(SessionError::from)?;
     let sql = format!(

@@ -1,4 +1,4 @@
-//! A new copy of another member's data directory (manual, "pg_basebackup").
+//! Clones another member's data directory with a base backup (manual, "pg_basebackup").
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,26 +25,29 @@ const KEPT: usize = 1;
 /// What to clone, and how.
 #[derive(Clone, Debug)]
 pub struct CloneOptions {
-    /// The source, and what a rewind has too.
+    /// The source, and the other options shared with a rewind.
     pub job: JobOptions,
     /// The password of the replication role: pgha asks the source for its tablespaces.
     pub password: Secret,
-    /// Bytes a second at most.
+    /// Maximum transfer rate in bytes per second.
     pub max_rate: Option<u64>,
-    /// A way to the data that spares the source. Where it fails, the source is copied.
+    /// A restore method that puts no load on the source. If it fails, the clone falls back to a
+    /// base backup.
     pub restored: Option<RestoredCopy>,
-    /// The copy keeps its WAL on the disk where this data directory does, and not where the one does that it replaces.
+    /// Put the clone's WAL on the same disk as the WAL of this data directory, rather than that of
+    /// the directory being replaced.
     pub wal_like: Option<PathBuf>,
 }
 
 type Restoring = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
-/// Fills a new data directory from elsewhere. What it leaves there goes on as a standby.
+/// A callback that restores a new data directory without the source. The result is started as a
+/// standby.
 #[derive(Clone)]
 pub struct RestoredCopy(Arc<dyn Fn(PathBuf) -> Restoring + Send + Sync>);
 
 impl RestoredCopy {
-    /// The function gets the directory.
+    /// Wraps `restore`, which receives the target directory.
     pub fn new(restore: impl Fn(PathBuf) -> Restoring + Send + Sync + 'static) -> Self {
         Self(Arc::new(restore))
     }
@@ -56,9 +59,9 @@ impl std::fmt::Debug for RestoredCopy {
     }
 }
 
-/// Starts a clone. It builds the copy beside the data directory and then puts it in place,
-/// ready to start as a standby; until then the old data stays untouched. Make the slot of this
-/// member on the source first, so that the source keeps the WAL that the standby will need.
+/// Starts a clone. The job builds it next to the data directory and then swaps it in, ready to
+/// start as a standby; until then the old data is untouched. Create this member's slot on the
+/// source first, so that the source retains the WAL the standby will need.
 pub fn clone(installation: Installation, layout: Layout, options: CloneOptions) -> Job {
     Job::spawn(JobKind::Clone, move |control| async move {
         end_leftover(&layout).await?;
@@ -67,7 +70,8 @@ pub fn clone(installation: Installation, layout: Layout, options: CloneOptions) 
             on_disk(|| discard_asides(data_dir, KEPT));
             return Ok(JobOutcome::Cloned { aside: None });
         }
-        // Refuse before the marker is up and hours of copying begin: after those, the old data would count as unfinished.
+        // Fail before writing the marker and copying for hours: after that, the old data would
+        // count as unfinished.
         check_replaceable(data_dir)?;
         let mut marker = Marker::begin(&layout.run_dir, JobKind::Clone, options.job.epoch)?;
         let copied = copy(&installation, data_dir, &options, &mut marker, &control).await;
@@ -97,7 +101,7 @@ async fn copy(
     if is_restored(data_dir, options, &staging, control).await? {
         return Ok(prepare_standby(&staging)?);
     }
-    // The disk here may stall for longer than that of a streaming member may.
+    // Tolerate longer local disk stalls than for a streaming member.
     let conninfo = options.job.conninfo(JobKind::Clone)?;
     let limits = replication_options(installation.version.major, "5min");
     let conninfo = conninfo.with("options", &limits)?;
@@ -128,13 +132,14 @@ async fn copy(
         on_disk(|| own.discard());
         return Err(error);
     }
-    // Do this before the copy is in place: it must never start as a primary.
+    // Do this before the clone is swapped in: it must never start as a primary.
     fs::metadata(staging.join("PG_VERSION")).at("inspect", &staging)?;
     sync_file_systems(&staging)?;
     Ok(prepare_standby(&staging)?)
 }
 
-/// Whether the staging directory was filled without the source. Directories elsewhere are laid out by a copy alone.
+/// Tries to restore the staging directory without the source, and returns true on success. Only a
+/// base backup can lay out an external WAL directory or tablespaces.
 async fn is_restored(
     data_dir: &Path,
     options: &CloneOptions,
@@ -182,12 +187,12 @@ async fn tablespaces_of(
     })
 }
 
-/// Whether a copy could be made from there: it begins with this question.
+/// Checks that the source can be cloned by running the first query of a clone.
 pub async fn ask_copied(source: &JobOptions, password: &Secret) -> Result<(), SessionError> {
     ask_tablespaces(source, password).await.map(drop)
 }
 
-/// The major version of PostgreSQL there.
+/// Returns the source's PostgreSQL major version.
 pub async fn ask_major(source: &JobOptions, password: &Secret) -> Result<u32, SessionError> {
     let sql = "SELECT pg_catalog.current_setting('server_version_num')::int / 10000 AS major";
     log_in(source, password)
@@ -210,7 +215,7 @@ async fn log_in(source: &JobOptions, password: &Secret) -> Result<Remote, Sessio
     login.to_any().await
 }
 
-/// Where another member has its tablespaces.
+/// Returns the source's tablespace locations.
 async fn ask_tablespaces(
     source: &JobOptions,
     password: &Secret,
@@ -226,11 +231,12 @@ async fn ask_tablespaces(
     Ok(locations.filter(|path| path.is_absolute()).collect())
 }
 
-/// Ends a process that the job of an earlier sidecar left running, before anything is written.
+/// Kills a job process left running by an earlier sidecar. Call this before writing anything.
 pub(super) async fn end_leftover(layout: &Layout) -> Result<(), JobError> {
     match Marker::read(&layout.run_dir) {
         Ok(Some(marker)) => Ok(marker.kill_leftover(LEFTOVER_LIMIT).await?),
-        // The marker is written atomically, so a damaged one was never complete and named no process.
+        // The marker is written atomically, so a corrupt one was never complete and named no
+        // process.
         Ok(None) | Err(MarkerError::Damaged { .. }) => Ok(()),
         Err(error @ MarkerError::File(_)) => Err(error.into()),
     }

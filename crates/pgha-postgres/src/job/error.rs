@@ -8,8 +8,8 @@ use pgha_data::control::ControlError;
 use pgha_data::files::FileError;
 use pgha_data::marker::{JobKind, LeftoverError, MarkerError};
 
-/// A job did not reach its goal. The marker shows whether the data directory is still usable:
-/// the job removes the marker if it has changed nothing.
+/// A failed job. The marker shows whether the data directory is still usable: the job removes the
+/// marker if it changed nothing.
 #[derive(Debug, thiserror::Error)]
 pub enum JobError {
     /// The sidecar cancelled the job.
@@ -39,7 +39,8 @@ pub enum JobError {
         /// Its last output.
         tail: String,
     },
-    /// The source refused, is unreachable or disconnected. Another source may work, or the same one later.
+    /// The source refused, is unreachable or disconnected. Another source may work, or the same one
+    /// later.
     #[error("{kind}: the source could not be reached or ended the connection: {tail}")]
     Source {
         /// The job.
@@ -61,23 +62,23 @@ pub enum JobError {
     Occupied {
         /// The data directory.
         data_dir: PathBuf,
-        /// What is there.
+        /// What the directory contains.
         what: String,
     },
-    /// Any other failure of the program.
+    /// Any other failure of the binary.
     #[error("{kind} failed ({status}): {tail}")]
     Failed {
         /// The job.
         kind: JobKind,
-        /// How it ended.
+        /// The exit status.
         status: String,
         /// Its last output.
         tail: String,
     },
-    /// What the users add to a new cluster failed. The next attempt begins with an empty one.
+    /// The setup after `initdb` failed. The next attempt starts from an empty cluster.
     #[error("the new database could not be filled, and is made anew at the next start: {0}")]
     Filling(#[source] Box<Self>),
-    /// The task of the job ended early.
+    /// The job's task panicked or was aborted.
     #[error("{kind} broke off: {reason}")]
     Broken {
         /// The job.
@@ -85,26 +86,27 @@ pub enum JobError {
         /// Why.
         reason: String,
     },
-    /// The data directory could not be looked into.
+    /// The data directory could not be inspected.
     #[error(transparent)]
     Control(#[from] ControlError),
     /// A process of an earlier sidecar still works on the directory.
     #[error(transparent)]
     Leftover(#[from] LeftoverError),
-    /// The marker could not be put up or taken down.
+    /// The marker could not be written or removed.
     #[error(transparent)]
     Marker(#[from] MarkerError),
-    /// A program did not start, or a file could not be worked on.
+    /// A binary failed to start, or a file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// An option does not fit.
+    /// An option value cannot be quoted.
     #[error(transparent)]
     Quote(#[from] QuoteError),
 }
 
 const DISK_FULL: [&str; 2] = ["No space left on device", "Disk quota exceeded"];
 
-/// What libpq and the programs print if the source is unreachable, refuses or disconnects.
+/// Messages from libpq and PostgreSQL's tools when the source is unreachable, refuses or
+/// disconnects.
 const SOURCE: [&str; 12] = [
     "could not connect to server",
     "connection to server",
@@ -121,7 +123,7 @@ const SOURCE: [&str; 12] = [
     "lost connection",
 ];
 
-/// Finds the cause in the last output of a failed program, which runs under `LC_ALL=C`.
+/// Classifies a failure by the last output of the binary, which runs under `LC_ALL=C`.
 pub(crate) fn classify(kind: JobKind, status: String, tail: String) -> JobError {
     let says = |words: &[&str]| words.iter().any(|word| tail.contains(word));
     if says(&DISK_FULL) {

@@ -1,4 +1,5 @@
-//! Slow work on the data directory: a clone or a rewind is one tracked job under the marker of P8.
+//! Long-running work on the data directory. Each clone or rewind is one tracked job, protected by a
+//! marker file (P8).
 
 mod clone;
 mod error;
@@ -33,7 +34,7 @@ pub struct Progress {
     pub total_bytes: u64,
 }
 
-/// How a job tells how far it is, and is ended.
+/// A job's progress channel and cancellation token.
 #[derive(Debug, Default)]
 pub(crate) struct Control {
     pub(crate) progress: watch::Sender<Progress>,
@@ -43,18 +44,18 @@ pub(crate) struct Control {
 /// What a finished job did.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JobOutcome {
-    /// The data directory is a new copy. The old one was moved aside or deleted.
+    /// The data directory is a fresh clone. The old one was moved aside or deleted.
     Cloned {
         /// Where the old directory is now.
         aside: Option<PathBuf>,
     },
     /// The data directory was rewound.
     Rewound {
-        /// Where the data had left the source's line, and on which timeline.
+        /// The LSN and timeline at which the data diverged from the source.
         diverged: Option<(Lsn, TimelineId)>,
     },
-    /// By its timeline number, the data directory already was on the source's line. Two different
-    /// timelines can have the same number: compare the fork ids before relying on this.
+    /// Going by timeline number, the data directory was already in the source's history. Two
+    /// different timelines can have the same number: compare the fork ids before relying on this.
     RewindNotNeeded,
 }
 
@@ -81,23 +82,23 @@ impl Job {
         }
     }
 
-    /// Its progress, to look at or to wait on.
+    /// Returns a receiver for the job's progress.
     pub fn progress(&self) -> watch::Receiver<Progress> {
         self.progress.clone()
     }
 
-    /// Whether the job has ended, with success or without.
+    /// Whether the job has finished, successfully or not.
     pub fn is_finished(&self) -> bool {
         self.task.is_finished()
     }
 
-    /// Kills the work. `wait` returns once the work has ended.
+    /// Cancels the job. `wait` returns once it has stopped.
     pub fn cancel(&self) {
         self.cancel.cancel();
     }
 
-    /// Waits for the end. The caller may drop this and call it again until it has returned a
-    /// result. Each job has its own limit: it ends after `stall_limit` without progress.
+    /// Waits for the job to finish. Cancel-safe: may be called again until it has returned a
+    /// result. The job itself times out after `stall_limit` without progress.
     pub async fn wait(&mut self) -> Result<JobOutcome, JobError> {
         match (&mut self.task).await {
             Ok(outcome) => outcome,
@@ -115,7 +116,7 @@ impl Drop for Job {
     }
 }
 
-/// The member that the data comes from, and for whom.
+/// Options shared by clone and rewind: the source member and the local member.
 #[derive(Clone, Debug)]
 pub struct JobOptions {
     /// The source's host.
@@ -126,20 +127,21 @@ pub struct JobOptions {
     pub user: String,
     /// File with its password.
     pub passfile: PathBuf,
-    /// The name of this member. The job connects as `pgha_<job>_<name>`, which no list of standbys contains: under
-    /// the member's own name the stream of a clone would count as a synchronous standby.
+    /// The name of this member. The job connects as `pgha_<job>_<name>`, which is in no standby
+    /// list: under the member's own name, a clone's WAL stream would count as a synchronous
+    /// standby.
     pub member: String,
     /// The epoch for which the job is done.
     pub epoch: Epoch,
-    /// The source is connected to by TLS alone.
+    /// Whether connections to the source require TLS.
     pub require_tls: bool,
-    /// pgha ends the job after this time without a sign of progress. A clone shows none while the source makes its
-    /// checkpoint and while the copy is flushed, a rewind none during crash recovery of the directory.
+    /// pgha kills the job after this long without progress. A clone reports none during the
+    /// source's checkpoint and the final flush, and a rewind none during crash recovery.
     pub stall_limit: Duration,
 }
 
 impl JobOptions {
-    /// How the job connects to the source.
+    /// The job's connection string for the source.
     fn conninfo(&self, kind: JobKind) -> Result<Conninfo, QuoteError> {
         Conninfo::new()
             .with("host", &self.host)?

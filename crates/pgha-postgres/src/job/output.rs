@@ -1,4 +1,4 @@
-//! Reads the output of PostgreSQL's programs.
+//! Parses the output of PostgreSQL's binaries.
 
 use std::collections::VecDeque;
 
@@ -9,7 +9,7 @@ use super::Progress;
 const TAIL_LINES_MAX: usize = 12;
 const LINE_CHARS_MAX: usize = 400;
 
-/// The last lines of a program that are worth showing.
+/// The last relevant output lines of a process.
 #[derive(Debug, Default)]
 pub(crate) struct Tail(VecDeque<String>);
 
@@ -83,7 +83,7 @@ mod tests {
         assert_eq!(diverged("pg_rewind: no rewind required"), None);
     }
 
-    /// The line with one letter removed, replaced or added.
+    /// Returns the line with one character removed, replaced or inserted.
     fn damaged(line: &str, at: Index, letter: Option<char>, keep: bool) -> String {
         let mut letters: Vec<char> = line.chars().collect();
         let at = at.index(letters.len());
@@ -109,7 +109,8 @@ mod tests {
             let _ = (progress(&line), diverged(&line));
         }
 
-        /// The lines of both programs. In a damaged line a number is read as it stands, or not at all.
+        /// Covers the formats of both tools. A number in a mutated line is parsed as written, or
+        /// not at all.
         #[test]
         fn progress_is_as_the_line_says(
             done in prop_oneof![0..u64::MAX / 1024 + 2, Just(u64::MAX)],

@@ -1,8 +1,9 @@
-//! Runs one of PostgreSQL's programs. The program begins only after the marker names its process, has
-//! a process group of its own, is watched for progress, and never outlives the task that waits for it.
+//! Runs a PostgreSQL binary. It starts only after the marker records its pid, runs in its own
+//! process group, is monitored for progress, and never outlives the task that waits for it.
 //!
-//! A parent-death signal would not do: it fires when the runtime's spawning thread ends, not when the
-//! process does. If the sidecar dies, the marker still names the process, and the next sidecar kills it.
+//! A parent-death signal would not do: it fires when the runtime's spawning thread ends, not when
+//! the process does. If the sidecar dies, the marker still names the process, and the next sidecar
+//! kills it.
 
 use std::ffi::OsString;
 use std::io;
@@ -27,16 +28,16 @@ use crate::CHECKPOINT_TIMEOUT;
 
 /// The number of lines that may wait in the queue.
 const LINES_MAX: usize = 64;
-/// How long pgha reads the output of an ended process: a grandchild may hold the pipe open.
+/// How long to keep reading output after the process exits: a grandchild may hold the pipe open.
 const DRAIN_LIMIT: Duration = Duration::from_secs(1);
 const BURY_POLL: Duration = Duration::from_millis(5);
 
-/// Flushing or recovering a large copy takes as long as the disk needs. If pgha killed it on
-/// the way, the next attempt would begin anew and end the same way.
+/// Flushing or recovering a large data directory takes as long as the disk needs. If pgha killed it
+/// midway, the next attempt would start over and fail the same way.
 const LOCAL_MAX: Duration = Duration::from_secs(3 * 3600);
 
-/// How long the program may be silent after this line, if a long step begins with it
-/// (PostgreSQL 14 to 18, messages of the C locale).
+/// Returns the stall timeout to use if this line announces a long, silent step (PostgreSQL 14 to
+/// 18, messages in the C locale).
 fn silent_for(line: &str) -> Option<Duration> {
     const STEPS: [(&str, Duration); 3] = [
         ("waiting for checkpoint to complete", CHECKPOINT_TIMEOUT),
@@ -47,22 +48,22 @@ fn silent_for(line: &str) -> Option<Duration> {
     step.map(|(_, limit)| *limit)
 }
 
-/// One run of a program.
+/// One invocation of a binary.
 pub(crate) struct Run<'a> {
     pub(crate) installation: &'a Installation,
     pub(crate) program: PathBuf,
     pub(crate) args: Vec<String>,
-    /// Variables beside those of this process. `None`: a clean environment.
+    /// Variables added to this process's environment. `None` means a clean environment.
     pub(crate) env: Option<Vec<(&'static str, OsString)>>,
-    /// If `program` runs `postgres`, that does not take a process with this id for a living postmaster.
+    /// A pid that `postgres`, if the binary runs it, must not mistake for a live postmaster.
     pub(crate) ignored_pid: Option<u32>,
-    /// pgha kills the program after this time without a line of output.
+    /// pgha kills the process after this long without a line of output.
     pub(crate) stall_limit: Duration,
     pub(crate) control: &'a Control,
 }
 
 impl<'a> Run<'a> {
-    /// `program` is the name of one of PostgreSQL's, or a whole path.
+    /// Takes the name of a PostgreSQL binary, or an absolute path.
     pub(crate) fn new(
         installation: &'a Installation,
         program: &str,
@@ -82,7 +83,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Runs the program to its end, and passes every line to `on_line` too.
+/// Runs the binary to completion and passes every output line to `on_line`.
 pub(crate) async fn run(
     run: Run<'_>,
     marker: &mut MarkerGuard,
@@ -114,7 +115,7 @@ pub(crate) async fn run(
             status = child.wait() => break status,
             () = run.control.cancel.cancelled() => {
                 end(&mut child, &group).await;
-                // The last output shows whether the program has touched the directory.
+                // The last output shows whether the process has modified the directory.
                 drain(&mut lines, &mut note).await;
                 return Err(JobError::Cancelled { kind });
             }
@@ -134,7 +135,8 @@ pub(crate) async fn run(
     }
 }
 
-/// The process group of a running job. Dropping this kills the group, also if the task itself is dropped.
+/// The process group of a running job. Dropping this kills the group, also if the task itself is
+/// dropped.
 struct Group(i32);
 
 impl Group {
@@ -150,8 +152,8 @@ impl Drop for Group {
     }
 }
 
-/// Spawns a shell that waits for a line of input before it becomes the program. So nothing is done before
-/// the marker names the process; if the sidecar dies before that, the pipe closes and the shell ends.
+/// Spawns a shell that waits for a line of input and then execs the binary, so nothing runs before
+/// the marker records the pid. If the sidecar dies first, the pipe closes and the shell exits.
 fn spawn_held(run: &Run<'_>) -> io::Result<(Child, Group)> {
     let mut command = Command::new("/bin/sh");
     command
@@ -177,8 +179,8 @@ fn spawn_held(run: &Run<'_>) -> io::Result<(Child, Group)> {
     Ok((child, Group(pid)))
 }
 
-/// Messages are in English, so that pgha understands them. No variable of libpq remains, as it could
-/// redirect the connection, and no HOME, as it may belong to the user who switched to this one.
+/// Clears the environment and forces English messages, which pgha parses. libpq variables could
+/// redirect the connection, and HOME may belong to the user who switched to this one.
 fn clean_environment(command: &mut Command) {
     command.env_clear().env("LC_ALL", "C");
     for name in ["TZ", "TMPDIR"] {
@@ -188,7 +190,7 @@ fn clean_environment(command: &mut Command) {
     }
 }
 
-/// This PostgreSQL's programs, then those of the system.
+/// The `PATH` for a job: this installation's binaries, then the system's.
 fn search_path(installation: &Installation) -> OsString {
     const SYSTEM: &str = "/usr/local/bin:/usr/bin:/bin";
     let mut path = installation.bin_dir.clone().into_os_string();
@@ -206,12 +208,12 @@ async fn release(child: &mut Child) -> io::Result<()> {
 
 async fn end(child: &mut Child, group: &Group) {
     group.kill();
-    // After a SIGKILL a process ends as soon as the kernel lets it go. A process that is stuck
-    // in the kernel must not hold the job for ever; the marker still names it.
+    // After SIGKILL a process exits as soon as the kernel releases it. One that is stuck in the
+    // kernel must not block the job forever; the marker still records it.
     let ended = async {
         let _status = child.wait().await;
-        // As a subreaper, this process has to reap what the program had started: `postmaster.pid`
-        // may name such a process, and PostgreSQL would not start while it exists.
+        // As a subreaper, this process must reap the job's children: `postmaster.pid` may name one,
+        // and PostgreSQL would not start while it exists.
         while waitpid(Pid::from_raw(-group.0), Some(WaitPidFlag::WNOHANG)).is_ok() {
             tokio::time::sleep(BURY_POLL).await;
         }

@@ -1,4 +1,4 @@
-//! Brings a diverged data directory back onto the line of another member (manual, "pg_rewind").
+//! Rewinds a diverged data directory onto another member's timeline history (manual, "pg_rewind").
 
 use pgha_core::TimelineId;
 
@@ -15,17 +15,18 @@ use pgha_data::{Installation, Layout, dead_postmaster, note_rewound, prepare_sta
 /// What to rewind to, and how.
 #[derive(Clone, Debug)]
 pub struct RewindOptions {
-    /// The source, and what a clone has too. The source is a primary that has made a checkpoint on its timeline:
-    /// before that its control file still shows the old timeline, and `pg_rewind` would do nothing. The replication
-    /// role may execute the four functions that `pg_rewind` needs.
+    /// The source, and the other options shared with a clone. The source must be a primary that has
+    /// checkpointed on its timeline: until then its control file shows the old timeline, and
+    /// `pg_rewind` would do nothing. The replication role may execute the four functions that
+    /// `pg_rewind` needs.
     pub job: JobOptions,
     /// The timeline of the data, if the cluster never assigned it. The source may have a different
     /// timeline with the same number, and the two history files may be the same, byte for byte.
     pub unassigned: Option<TimelineId>,
 }
 
-/// Starts a rewind. PostgreSQL must be stopped. After a crash `pg_rewind` first runs crash
-/// recovery by itself (version 13 and later).
+/// Starts a rewind. PostgreSQL must be stopped. After a crash, `pg_rewind` runs crash recovery
+/// automatically (version 13 and later).
 pub fn rewind(installation: Installation, layout: Layout, options: RewindOptions) -> Job {
     Job::spawn(JobKind::Rewind, move |control| async move {
         end_leftover(&layout).await?;
@@ -56,7 +57,8 @@ pub fn rewind(installation: Installation, layout: Layout, options: RewindOptions
         if done.is_ok() || !seen.touched {
             let is_flushed = !seen.recovered || (done.is_ok() && !seen.not_needed);
             if !is_flushed {
-                // The crash recovery that `pg_rewind` runs does not flush: `pg_rewind` flushes once, at its end.
+                // The crash recovery that `pg_rewind` runs does not flush: `pg_rewind` flushes
+                // once, at its end.
                 sync_file_systems(&layout.data_dir)?;
             }
             prepare_standby(&layout.data_dir)?;
@@ -94,8 +96,9 @@ impl RewindOutput {
         self.touched |= line.contains("need to copy");
     }
 
-    /// Refuses a rewind along a timeline that the cluster never assigned. `pg_rewind` compares only the
-    /// numbers of timelines, so this happens if the source moved on between the decision and the connection.
+    /// Refuses a rewind along a timeline that the cluster never assigned. `pg_rewind` compares only
+    /// the numbers of timelines, so this happens if the source moved on between the decision and
+    /// the connection.
     fn refuse_twin(&mut self, unassigned: Option<TimelineId>) -> Result<(), JobError> {
         match self.diverged {
             Some((lsn, timeline)) if unassigned == Some(timeline) => {
@@ -124,7 +127,7 @@ fn refuse_unfinished(layout: &Layout) -> Result<(), JobError> {
         return refuse("the directory has a backup_label: it was never replayed to consistency");
     }
     if let Some(kept) = swap::inside::kept(&layout.data_dir) {
-        // It removes what the source does not have.
+        // `pg_rewind` removes files that the source does not have.
         return refuse(&format!(
             "pg_rewind would delete the former data in {}, which is yours to delete",
             kept.display()
@@ -139,8 +142,8 @@ fn refuse_unfinished(layout: &Layout) -> Result<(), JobError> {
     }
 }
 
-/// Whether the source lacks this database or admits no session to it. Its message may be in any
-/// language, but names the database.
+/// Whether the source lacks this database or rejects connections to it. The message may be in any
+/// language, but it names the database.
 fn is_about(error: &JobError, database: &str) -> bool {
     let (JobError::Source { tail, .. } | JobError::Failed { tail, .. }) = error else {
         return false;
@@ -195,10 +198,11 @@ mod tests {
 
     use super::*;
 
-    /// A `pg_rewind` that is this shell script.
+    /// Installs a shell script as `pg_rewind`.
     fn program(bin_dir: &Path, script: &str) -> Installation {
         let program = bin_dir.join("pg_rewind");
-        // Another test's child may inherit a file that this process is writing, and Linux runs no such file.
+        // Another test's child may inherit a file that this process has open for writing, and Linux
+        // refuses to execute such a file.
         let draft = bin_dir.join("draft");
         fs::write(&draft, format!("#!/bin/sh\n{script}")).unwrap();
         let mut install = std::process::Command::new("install");
@@ -239,12 +243,13 @@ mod tests {
         }
     }
 
-    /// One thread: what the program says before the cancelling has not been read by then.
+    /// Single-threaded, so output printed before the cancellation is still unread at that point.
     #[tokio::test]
     async fn what_a_cancelled_rewind_said_last_counts() {
         let dir = tempfile::tempdir().unwrap();
         let layout = layout(dir.path());
-        // Once it is let go it says that it begins to copy, leaves a sign, and lives until it is killed.
+        // Once released, the script prints that it starts copying, creates a flag file, and sleeps
+        // until killed.
         let copies = "cd \"${0%/*}\"\n: >begun\nuntil [ -e go ]; do sleep 0.01; done\n\
                       echo 'pg_rewind: need to copy 1 MB' >&2\n: >copying\nexec sleep 60\n";
         let installation = program(dir.path(), copies);
@@ -270,7 +275,7 @@ mod tests {
         assert!(Marker::stands(&layout.run_dir).unwrap(), "half rewound");
     }
 
-    /// Two lines of one number: what was copied onto the wrong one is never started.
+    /// With two timelines of the same number, data rewound along the wrong one is never started.
     #[tokio::test]
     async fn data_that_was_rewound_along_a_twin_is_not_used() {
         let says =

@@ -1,4 +1,5 @@
-//! Whether members could follow a server that shows a certificate. PostgreSQL starts with some that no client gets along with.
+//! Checks that members can replicate from a server with a given TLS certificate. PostgreSQL starts
+//! with some certificates that no client can use.
 
 use std::path::Path;
 use std::pin::Pin;
@@ -13,13 +14,14 @@ use tokio_postgres::tls::TlsConnect as _;
 
 use super::tls::{Libpq, hash};
 
-/// Both ends are in this process.
+/// Short, because both ends of the handshake are in this process.
 const SHAKEN_WITHIN: Duration = Duration::from_secs(2);
 
 const NO_AGREEMENT: &str = "clients of PostgreSQL and this key find no way to encrypt: take an RSA key, or one on the curve P-256, P-384 or P-521";
 
-/// Why members could not follow a PostgreSQL with this certificate and key: it tries a handshake. `None` also where the files say
-/// nothing of it, as with a key that has a password: PostgreSQL itself judges the rest.
+/// Tries a handshake and returns why members could not connect to a PostgreSQL with this
+/// certificate and key. Also returns `None` if the check is inconclusive, as with an encrypted key:
+/// PostgreSQL validates the rest.
 pub async fn turns_members_away(certificate: &Path, key: &Path) -> Option<String> {
     let read = |path| pgha_input::read_bytes(path, pgha_input::CONFIG_BYTES_MAX).ok();
     let certificate = X509::from_pem(&read(certificate)?).ok()?;
@@ -52,7 +54,7 @@ mod tests {
         String::from_utf8_lossy(&said.stdout).into_owned()
     }
 
-    /// Expected are the digests that `openssl x509 -fingerprint` prints.
+    /// The expected digests come from `openssl x509 -fingerprint`.
     #[tokio::test]
     async fn members_follow_what_libpq_follows() {
         let directory = tempfile::tempdir().expect("a directory");
@@ -92,7 +94,7 @@ mod tests {
             let refusal = turns_members_away(&path, &key).await.expect("refused");
             assert!(refusal.to_lowercase().contains(kind), "{refusal}");
         }
-        // PostgreSQL starts with it, and no client offers that curve.
+        // PostgreSQL starts with this key, but no client offers its curve.
         make(&curve("ec_paramgen_curve:secp256k1"), &[]);
         let refusal = turns_members_away(&path, &key).await.expect("refused");
         assert!(refusal.contains("P-256"), "{refusal}");

@@ -1,4 +1,5 @@
-//! TLS as libpq speaks it: by OpenSSL, so with every key, curve and version that PostgreSQL may serve with.
+//! libpq-compatible TLS. It uses OpenSSL, so it supports every key, curve and protocol version that
+//! PostgreSQL can serve.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -23,19 +24,20 @@ use x509_cert::der::asn1::ContextSpecific;
 use x509_cert::der::{Decode as _, SliceReader, TagNumber};
 use x509_cert::spki::AlgorithmIdentifierOwned;
 
-/// Encrypts, and checks no certificate. Where the server has to prove itself, it does so by the password, through the same
-/// connection (`channel_binding`).
+/// A TLS connector that by default verifies no certificate. If the server must authenticate, it
+/// proves on the same connection that it knows the password (`channel_binding`).
 #[derive(Clone)]
 pub(super) struct Libpq {
-    /// Only for a client that checks the certificate. Any other makes it once a server offers TLS: OpenSSL's first use takes
-    /// 2 MiB of memory.
+    /// Set only if the certificate is verified. Otherwise the context is created when a server
+    /// offers TLS, because OpenSSL's first use takes 2 MiB of memory.
     verifier: Option<SslContext>,
     binds: bool,
     checks_name: bool,
 }
 
 impl Libpq {
-    /// With `binds`, a server whose certificate leaves no way to prove that is refused by name.
+    /// With `binds`, a certificate that does not support channel binding is rejected with a
+    /// specific error.
     pub(super) const fn new(binds: bool) -> Self {
         Self {
             verifier: None,
@@ -44,7 +46,8 @@ impl Libpq {
         }
     }
 
-    /// Takes only a certificate that an authority in this file has signed, as `sslmode=verify-ca` and `verify-full` do.
+    /// Accepts only certificates signed by a CA in `root`, like `sslmode=verify-ca` and
+    /// `verify-full`.
     pub(super) fn verifying(root: &Path, checks_name: bool) -> Result<Self, ErrorStack> {
         let mut context = context()?;
         context.set_verify(SslVerifyMode::PEER);
@@ -87,7 +90,7 @@ impl Handshake {
             None => Ssl::new(&context()?.build())?,
         };
         let host = &self.host;
-        // An address is no name that a server could be asked for (RFC 6066, 3).
+        // SNI does not allow IP addresses (RFC 6066, 3).
         if !host.is_empty() && host.parse::<IpAddr>().is_err() {
             ssl.set_hostname(host)?;
         }
@@ -125,7 +128,7 @@ where
         Box::pin(async move {
             let mut stream = SslStream::new(self.ssl()?, stream)?;
             if let Err(error) = Pin::new(&mut stream).connect().await {
-                // Only this result says why a certificate was refused.
+                // Only the verify result has the reason why a certificate was rejected.
                 let verified = stream.ssl().verify_result();
                 let checks = stream.ssl().verify_mode() != SslVerifyMode::NONE;
                 return Err(match checks && verified != X509VerifyResult::OK {
@@ -190,8 +193,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
     }
 }
 
-/// The hash of a server's certificate, by which the proof of a password holds for one connection alone (RFC 5929, 4.1
-/// `tls-server-end-point`). PostgreSQL and libpq choose its kind by the signature of the certificate.
+/// The hash of a server certificate for channel binding, which ties password authentication to one
+/// connection (RFC 5929, 4.1 `tls-server-end-point`). PostgreSQL and libpq choose the algorithm
+/// from the certificate's signature.
 pub(super) fn hash(certificate: &X509Ref) -> Result<Vec<u8>, String> {
     let digest = match digest(certificate) {
         Some(Nid::MD5 | Nid::SHA1) => Some(MessageDigest::sha256()),
@@ -218,7 +222,7 @@ fn digest(certificate: &X509Ref) -> Option<Nid> {
     (digest != Nid::UNDEF).then_some(digest)
 }
 
-/// RSA-PSS names it beside the algorithm (RFC 4055, 3.1).
+/// Reads the digest from the RSA-PSS algorithm parameters (RFC 4055, 3.1).
 fn digest_of_pss(certificate: &[u8]) -> Option<Nid> {
     let certificate = x509_cert::Certificate::from_der(certificate).ok()?;
     let Some(parameters) = certificate.signature_algorithm.parameters else {

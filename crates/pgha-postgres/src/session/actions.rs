@@ -1,4 +1,4 @@
-//! Short commands: a checkpoint, the synchronous barrier, the end of sessions.
+//! Short commands: checkpoint, synchronous barrier, session termination.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::{Session, SessionError};
 const CHECKPOINTER: &str =
     "SELECT pid FROM pg_catalog.pg_stat_get_activity(NULL) WHERE backend_type = 'checkpointer'";
 
-/// Which sessions to end.
+/// Which sessions to terminate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionFilter {
     /// All sessions of clients.
@@ -22,12 +22,12 @@ pub enum SessionFilter {
     IdleClients,
     /// WAL senders by their application name, base backups included.
     WalSenders(String),
-    /// One WAL sender, by its process.
+    /// One WAL sender, by pid.
     WalSender(i32),
 }
 
 impl Session {
-    /// How this server's pages are made.
+    /// Returns this server's page size, segment size and checksum setting.
     pub async fn page_format(&self, limit: Duration) -> Result<PageFormat, SessionError> {
         let sql = "SELECT database_block_size AS bytes, blocks_per_segment AS pages, current_setting('data_checksums') = 'on' AS checksums
             FROM pg_control_init()";
@@ -40,19 +40,19 @@ impl Session {
         })
     }
 
-    /// A checkpoint; on a standby a restartpoint.
+    /// Runs a checkpoint, or a restartpoint on a standby.
     pub async fn checkpoint(&self, limit: Duration) -> Result<(), SessionError> {
         self.query("CHECKPOINT", limit).await.map(|_| ())
     }
 
-    /// The size of the data without tablespaces of the users, which may be on other disks.
+    /// The size of the data, excluding user tablespaces, which may be on other disks.
     pub async fn data_bytes(&self, limit: Duration) -> Result<u64, SessionError> {
         let sql = "SELECT pg_catalog.sum(pg_catalog.pg_tablespace_size(oid))::pg_catalog.int8 AS bytes \
                    FROM pg_catalog.pg_tablespace WHERE spcname LIKE 'pg\\_%'";
         self.rows(sql, limit).await?.one()?.required("bytes")
     }
 
-    /// Ends a pause of replay.
+    /// Resumes paused WAL replay.
     pub async fn resume_replay(&self, limit: Duration) -> Result<(), SessionError> {
         let sql = "SELECT pg_catalog.pg_wal_replay_resume()";
         self.value(sql, limit).await.map(drop)
@@ -64,7 +64,7 @@ impl Session {
         Ok(self.value(sql, limit).await?.as_deref() != Some("latest"))
     }
 
-    /// Whether a limit of this standby is lower than allowed.
+    /// Whether any limit on this standby is below its required minimum.
     pub async fn is_below(
         &self,
         floor: StandbyFloor,
@@ -96,7 +96,7 @@ impl Session {
         self.rows(sql, limit).await?.one()?.required("now")
     }
 
-    /// Ends sessions other than this one. Returns how many it signalled.
+    /// Terminates matching sessions other than this one. Returns how many were signalled.
     pub async fn terminate_sessions(
         &self,
         filter: &SessionFilter,
@@ -121,7 +121,7 @@ impl Session {
         self.count(&sql, limit).await
     }
 
-    /// One statement that answers with a number.
+    /// Runs one statement that returns a number.
     pub(super) async fn count(&self, sql: &str, limit: Duration) -> Result<u64, SessionError> {
         let count = self.value(sql, limit).await?;
         Ok(count.and_then(|text| text.parse().ok()).unwrap_or(0))

@@ -1,4 +1,5 @@
-//! What PostgreSQL answers: rows, all values as text, or an error, grouped by what it says about PostgreSQL's state.
+//! Query results: rows with all values as text, or an error classified by what it implies about
+//! PostgreSQL's state.
 
 use std::io;
 use std::str::FromStr;
@@ -13,10 +14,12 @@ pub enum SessionError {
     /// No socket, or no process listens on it: PostgreSQL is not running, or has not opened it yet.
     #[error("PostgreSQL refused the connection: {0}")]
     Refused(String),
-    /// PostgreSQL runs and admits no sessions now: it is starting, in recovery before consistency, or stopping.
+    /// PostgreSQL is running but not accepting connections: it is starting, not yet consistent in
+    /// recovery, or stopping.
     #[error("PostgreSQL takes no sessions now: {0}")]
     Starting(String),
-    /// No answer in time. PostgreSQL may hang, or the machine is slow: a single case proves nothing.
+    /// No response in time. PostgreSQL may be hung or the machine slow: a single timeout proves
+    /// nothing.
     #[error("PostgreSQL gave no answer within {waited:?}")]
     Silent {
         /// How long pgha waited.
@@ -25,7 +28,7 @@ pub enum SessionError {
     /// All connections are in use. PostgreSQL is alive.
     #[error("PostgreSQL has no free connection: {0}")]
     TooManyConnections(String),
-    /// An open session was ended.
+    /// An open session was terminated.
     #[error("PostgreSQL ended the session: {0}")]
     Closed(String),
     /// PostgreSQL answered with an error.
@@ -36,13 +39,13 @@ pub enum SessionError {
         /// The message.
         message: String,
     },
-    /// pgha gave up a login, as it lacks the password or does not trust the server.
+    /// pgha aborted the login because it lacks the password or does not trust the server.
     #[error("{0}")]
     Login(String),
-    /// PostgreSQL sent an answer that does not fit the query.
+    /// The response does not match the query.
     #[error("PostgreSQL's answer is not understood: {0}")]
     Unexpected(String),
-    /// A text cannot be put into a statement.
+    /// A string cannot be quoted for use in a statement.
     #[error(transparent)]
     Quote(#[from] pgha_data::config::QuoteError),
 }
@@ -103,8 +106,9 @@ impl SessionError {
         }
     }
 
-    /// PostgreSQL's message, if the answer shows that PostgreSQL works. An error about its files or its disk shows
-    /// only that one of its processes is alive (manual, appendix A: classes 53 and 58, and XX for damaged data).
+    /// Returns the message if the error shows that PostgreSQL is working. A file or disk error
+    /// shows only that one process is alive (manual, appendix A: classes 53 and 58, and XX for
+    /// corrupt data).
     pub fn refusal(&self) -> Option<&str> {
         let of_disk = |code: &str| {
             code == SqlState::DISK_FULL.code() || code.starts_with("58") || code.starts_with("XX")
@@ -116,8 +120,9 @@ impl SessionError {
         }
     }
 
-    /// Returns true if the operating system or PostgreSQL's files are the cause, and no rule, configured limit or full disk
-    /// (manual, appendix A). PostgreSQL reports a file without permissions in class 42, like a missing privilege.
+    /// Returns true if the cause is the operating system or PostgreSQL's files, rather than a rule,
+    /// a configured limit or a full disk (manual, appendix A). PostgreSQL reports a file permission
+    /// error in class 42, like a missing privilege.
     pub fn is_system_error(&self) -> bool {
         let Self::Server { code, message } = self else {
             return false;
@@ -129,13 +134,13 @@ impl SessionError {
             || code.starts_with("42") && message.starts_with("could not ")
     }
 
-    /// Whether PostgreSQL has met a page that it refuses, or cannot read.
+    /// Whether PostgreSQL hit a corrupt or unreadable page.
     pub fn shows_damage(&self) -> bool {
         self.is_code(&SqlState::DATA_CORRUPTED) || self.is_code(&SqlState::IO_ERROR)
     }
 
-    /// Returns true if the same statement would fail again: the data, the schema or a configured limit is the cause (manual,
-    /// appendix A).
+    /// Returns true if the same statement would fail again: the data, the schema or a configured
+    /// limit is the cause (manual, appendix A).
     pub fn is_permanent(&self) -> bool {
         const CODES: [&str; 13] = [
             "22", "23", "2B", "2F", "38", "39", "3F", "42", "44", "53200", "53400", "54", "P0",
@@ -246,7 +251,7 @@ impl Row {
     }
 }
 
-/// Splits the answer to several statements.
+/// Splits a multi-statement response into one result per statement.
 pub fn split(messages: Vec<SimpleQueryMessage>) -> Vec<Rows> {
     let mut results = Vec::new();
     let mut current = Rows::default();
@@ -254,7 +259,7 @@ pub fn split(messages: Vec<SimpleQueryMessage>) -> Vec<Rows> {
         match message {
             SimpleQueryMessage::Row(row) => current.0.push(Row(row)),
             SimpleQueryMessage::CommandComplete(_) => results.push(std::mem::take(&mut current)),
-            // Column descriptions come with each row; the enum is open for later additions.
+            // Each row carries its column descriptions; the enum is non-exhaustive.
             _ => (),
         }
     }

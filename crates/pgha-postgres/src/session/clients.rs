@@ -1,4 +1,4 @@
-//! Which clients are logged in, and where they are, for people who look into PostgreSQL.
+//! Lists logged-in clients and exposes their real addresses to operators inside PostgreSQL.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};
@@ -8,12 +8,13 @@ use pgha_data::config::quote_literal;
 
 use super::{Session, SessionError};
 
-/// In the directory of PostgreSQL's socket: for each session through the ports the address that PostgreSQL sees, and that of the
-/// client.
+/// A file in PostgreSQL's socket directory. For each proxied session it maps the address that
+/// PostgreSQL sees to the client's real one.
 pub const CLIENTS_FILE: &str = "clients";
 
-/// Who may see a session in `pg_stat_activity` may see where its client is. It belongs to the first superuser, so that pgha's own
-/// role can be dropped and made anew.
+/// Defines `pgha.clients()`. A role that can see a session in `pg_stat_activity` can see its client
+/// address. The bootstrap superuser owns the function, so that pgha's own role can be dropped and
+/// recreated.
 const FUNCTION: &str = r"
 CREATE SCHEMA IF NOT EXISTS pgha;
 GRANT USAGE ON SCHEMA pgha TO PUBLIC;
@@ -35,7 +36,7 @@ DO $owner$ DECLARE first name := (SELECT rolname FROM pg_roles WHERE oid = 10); 
 END $owner$";
 
 impl Session {
-    /// Makes the function `pgha.clients()` in this database, if it is a primary's and lacks it.
+    /// Creates `pgha.clients()` in this database if it is missing and the server is a primary.
     pub async fn ensure_clients_function(&self, limit: Duration) -> Result<(), SessionError> {
         let is_missing = "SELECT NOT pg_catalog.pg_is_in_recovery() AND pg_catalog.to_regprocedure('pgha.clients()') IS NULL";
         if self.value(is_missing, limit).await?.as_deref() == Some("t") {
@@ -44,13 +45,14 @@ impl Session {
         Ok(())
     }
 
-    /// Whether PostgreSQL writes a line into its log for each connection.
+    /// Whether `log_connections` is on.
     pub async fn logs_connections(&self, limit: Duration) -> Result<bool, SessionError> {
         let sql = "SELECT pg_catalog.current_setting('log_connections') NOT IN ('off', '')";
         Ok(self.value(sql, limit).await?.as_deref() == Some("t"))
     }
 
-    /// Writes into PostgreSQL's log where clients are: as PostgreSQL sees them, and as they are.
+    /// Writes each client's real address to PostgreSQL's log, next to the address that PostgreSQL
+    /// sees.
     pub async fn log_clients(
         &self,
         clients: &[(SocketAddr, SocketAddr)],
@@ -80,8 +82,9 @@ const LOGGED_IN: &str = "SELECT client_addr, client_port \
      WHERE client_port > 0 AND state IS NOT NULL AND state <> 'starting'";
 
 impl Session {
-    /// The addresses of all clients that reached PostgreSQL over TCP and are logged in, encrypted or not. PostgreSQL
-    /// has sent each of them its first ReadyForQuery, or is sending it, and a fast stop will not prevent that.
+    /// The addresses of all clients that reached PostgreSQL over TCP and are logged in, encrypted
+    /// or not. PostgreSQL has sent each of them its first ReadyForQuery, or is sending it, and a
+    /// fast stop will not prevent that.
     pub async fn logged_in(&self, limit: Duration) -> Result<HashSet<SocketAddr>, SessionError> {
         let rows = self.rows(LOGGED_IN, limit).await?;
         rows.iter()

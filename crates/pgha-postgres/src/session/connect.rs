@@ -1,6 +1,6 @@
-//! Opens the session that the sidecar keeps, with settings of its own. Users change defaults for roles, databases, a server or the
-//! cluster, and have their applications in mind: with `default_transaction_isolation = serializable` a hot standby refuses every
-//! query.
+//! Opens the sidecar's session and pins its settings. Users change defaults per role, database,
+//! server or cluster to suit their applications, which can break pgha: with
+//! `default_transaction_isolation = serializable`, a hot standby rejects every query.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use super::{OWN_ROLE, Session, SessionError, SessionOptions, within};
 /// How long a cancel request may take; it has a connection of its own.
 const CANCEL_LIMIT: Duration = Duration::from_secs(1);
 
-/// For the first queries: the limit of `connect` includes them.
+/// Effectively no timeout for the setup queries: the timeout of `connect` covers them.
 const UNLIMITED: Duration = Duration::from_secs(3600);
 
-/// Databases that `initdb` makes and that admit sessions, the preferred one first. Users may
+/// Databases that `initdb` creates and that allow connections, in order of preference. Users may
 /// drop, rename or close them.
 pub const DATABASES: [&str; 2] = ["postgres", "template1"];
 
@@ -30,8 +30,9 @@ impl Session {
         within(limit, Self::open(options)).await
     }
 
-    /// Logs in as pgha's own role, which no policy of the users for roles affects. The role is missing if a replica
-    /// has not received it yet, or if an older version of pgha runs the cluster: the superuser replaces it then.
+    /// Logs in as pgha's own role, which users' role policies do not affect. Falls back to the
+    /// superuser if the role is missing, because a replica has not received it yet or an older pgha
+    /// runs the cluster.
     async fn open(options: &SessionOptions) -> Result<Self, SessionError> {
         match Self::open_as(OWN_ROLE, options).await {
             Err(error) if is_no_superuser(&error) => {
@@ -48,8 +49,8 @@ impl Session {
             opened => return opened,
         }
         let session = Self::open_in(second, role, options).await?;
-        // PostgreSQL copies no template database while a session is in it, and CREATE DATABASE
-        // would fail. So this session moves to another database.
+        // CREATE DATABASE fails while a session is connected to the template, so move to another
+        // database.
         match session.other_database().await? {
             Some(database) => Self::open_in(&database, role, options).await,
             None => Ok(session),
@@ -63,12 +64,12 @@ impl Session {
         self.value(sql, UNLIMITED).await
     }
 
-    /// Another session of the same role, in `database`.
+    /// Opens another session as the same role, in `database`.
     pub async fn visit(&self, database: &str, limit: Duration) -> Result<Self, SessionError> {
         within(limit, Self::open_in(database, &self.role, &self.options)).await
     }
 
-    /// The name of a database. None if it is gone, or admits no sessions.
+    /// Returns a database's name, or `None` if it was dropped or does not allow connections.
     pub async fn database_name(
         &self,
         oid: u32,
@@ -90,7 +91,7 @@ impl Session {
             .await
             .map_err(SessionError::of_connect)?;
         tokio::spawn(async move {
-            // The next statement notices the end of the connection; its error is logged once.
+            // The next statement detects the lost connection; the error is logged once here.
             if let Err(error) = connection.await {
                 tracing::debug!(%error, "session to the local PostgreSQL ended");
             }
@@ -100,7 +101,7 @@ impl Session {
         Ok(session)
     }
 
-    /// A session with a server that is no member. It cannot [`Self::visit`] another database.
+    /// Wraps a connection to a server outside the cluster. [`Self::visit`] does not work on it.
     pub(crate) async fn with_client(
         client: Client,
         (role, database): (&str, &str),
@@ -153,7 +154,8 @@ impl Session {
     pub(super) fn cancel_in_background(&self) {
         let token = self.client.cancel_token();
         let task = tokio::spawn(async move {
-            // Best effort: if the cancel request fails, the statement ends by itself or with PostgreSQL.
+            // Best effort: if the cancel request fails, the statement runs until it completes or
+            // PostgreSQL stops.
             let _ = tokio::time::timeout(CANCEL_LIMIT, token.cancel_query(NoTls)).await;
         });
         *self.cancelling.lock() = Some(task);
@@ -166,7 +168,8 @@ pub(super) fn is_no_superuser(error: &SessionError) -> bool {
         || error.is_code(&SqlState::INSUFFICIENT_PRIVILEGE) && !error.is_system_error()
 }
 
-/// The database was dropped or renamed, admits no sessions, has reached its connection limit, or has a damaged catalog.
+/// Whether the database was dropped or renamed, disallows connections, is at its connection limit,
+/// or has a corrupt catalog.
 pub(super) fn is_closed_database(error: &SessionError) -> bool {
     let closed = [
         SqlState::DATA_CORRUPTED,
@@ -191,12 +194,12 @@ pub(super) fn config(database: &str, role: &str, options: &SessionOptions) -> Co
 
 /// Settings that could prevent the session from opening, or its first statement. In the startup
 /// packet they override every default:
-/// - `role`: with another one, set for the database, the session would have no rights;
+/// - `role`: a different role set for the database would leave the session without privileges;
 /// - libraries: PostgreSQL refuses a session for which it cannot load one;
-/// - `session_replication_role`: triggers on DDL do not fire in it (before 17, for triggers on a login, this is all
-///   there is);
-/// - `exit_on_error`: the first refused statement would end the session;
-/// - `jit`: with its limits at 0 each probe would be compiled.
+/// - `session_replication_role`: disables event triggers (before 17 it is the only way to disable
+///   login triggers);
+/// - `exit_on_error`: the first failed statement would terminate the session;
+/// - `jit`: with its cost thresholds at 0, every probe would be compiled.
 const AT_STARTUP: [(&str, &str); 13] = [
     ("role", "none"),
     ("search_path", "pg_catalog"),
@@ -213,23 +216,25 @@ const AT_STARTUP: [(&str, &str); 13] = [
     ("lc_messages", "C"),
 ];
 
-/// The same, with the version of PostgreSQL that brought them.
+/// More startup settings, each with the PostgreSQL version that introduced it.
 const SINCE: [(u32, &str, &str); 3] = [
     (14, "idle_session_timeout", "0"),
     (17, "event_triggers", "off"),
     (17, "transaction_timeout", "0"),
 ];
 
-/// Settings that keep their value in the session, while all others get the value that PostgreSQL is built with:
+/// Settings that keep their value in the session, while all others are pinned to their built-in
+/// default:
 /// - those of the startup packet and of the client library;
-/// - `synchronous_commit`: pgha's own few writes must not wait for standbys that pgha is setting up;
+/// - `synchronous_commit`: pgha's own few writes must not wait for standbys that pgha is setting
+///   up;
 /// - those of a transaction: a standby refuses to change them;
 /// - `max_stack_depth`: PostgreSQL determines it at its start, and the built-in value is lower.
 const ELSEWHERE: &str = "'search_path', 'session_replication_role', 'jit', 'client_min_messages', 'lc_messages', \
      'client_encoding', 'application_name', 'synchronous_commit', 'transaction_isolation', 'transaction_read_only', \
      'transaction_deferrable', 'event_triggers', 'max_stack_depth'";
 
-/// Those of [`AT_STARTUP`] and [`SINCE`] that only a superuser may set.
+/// The settings in [`AT_STARTUP`] and [`SINCE`] that only a superuser may set.
 const OF_SUPERUSERS: [&str; 4] = [
     "event_triggers",
     "session_preload_libraries",
@@ -237,7 +242,7 @@ const OF_SUPERUSERS: [&str; 4] = [
     "lc_messages",
 ];
 
-/// `options` of the startup packet for sessions with another member's server, as a role with few rights.
+/// `options` of the startup packet for an unprivileged session on another member's server.
 pub fn remote_options() -> String {
     startup_options(0, false)
 }
@@ -255,7 +260,7 @@ pub fn startup_options(major: u32, is_superuser: bool) -> String {
 }
 
 impl Session {
-    /// Sets every setting that a session can change in this session itself, so that no reload changes it either.
+    /// Sets every session-level setting explicitly, so that a reload cannot change it either.
     pub(super) async fn pin_settings(&self, limit: Duration) -> Result<(), SessionError> {
         self.query("SET synchronous_commit = local", limit).await?;
         let pinned = format!(
@@ -268,7 +273,8 @@ impl Session {
             Err(SessionError::Server { .. }) => {}
             done => return done.map(drop),
         }
-        // A single setting was refused, as an extension may do with its own default. The others are set all the same.
+        // One setting was rejected, as an extension may reject its own default. Set the others one
+        // by one.
         let names = self.rows(&format!("SELECT name {pinned}"), limit).await?;
         for name in names.first_column() {
             let one = format!("SELECT {set} {pinned} AND name = {}", quote_literal(&name)?);

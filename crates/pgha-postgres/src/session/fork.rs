@@ -1,6 +1,6 @@
-//! Fork rows tell two timelines with the same number apart. Each promotion stores its fork id
-//! as a replication origin: a row of a shared catalog, which every database and every standby
-//! has, and which disturbs no user (manual, chapter "Replication Progress Tracking").
+//! Fork rows distinguish two timelines with the same number. Each promotion stores its fork id as a
+//! replication origin: a shared catalog row that is visible in every database and on every standby,
+//! and does not affect users (manual, chapter "Replication Progress Tracking").
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use pgha_data::config::quote_literal;
 
 const PREFIX: &str = "pgha_fork_";
 const ID_CHARS_MAX: usize = 64;
-/// The names of all that there are.
+/// Lists the names of all fork rows.
 pub(crate) const FORK_ROWS: &str = "SELECT roname FROM pg_catalog.pg_replication_origin \
      WHERE pg_catalog.starts_with(roname, 'pgha_fork_')";
 
@@ -22,7 +22,7 @@ pub enum ForkRowError {
     /// The id does not form a valid name.
     #[error("fork id `{0}` cannot be stored: 1 to 64 letters, digits, - and _ are accepted")]
     Id(ForkId),
-    /// PostgreSQL did not answer.
+    /// The query failed.
     #[error(transparent)]
     Session(#[from] SessionError),
 }
@@ -43,8 +43,8 @@ pub(crate) fn parse_fork_row(name: &str) -> Option<(TimelineId, ForkId)> {
 }
 
 impl Session {
-    /// Stores the fork id and flushes it on this node, without waiting for standbys. It may be
-    /// stored again. Returns the end of WAL after it.
+    /// Stores the fork id and flushes it locally, without waiting for standbys. Idempotent. Returns
+    /// the end of WAL afterwards.
     pub async fn create_fork_row(
         &self,
         timeline: TimelineId,

@@ -1,4 +1,5 @@
-//! What a primary knows and its replicas do not: which pages it has in memory, and which tables vacuum is due for.
+//! Primary state that is not replicated but matters after a failover: which pages are cached, and
+//! which tables are due for vacuum.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,18 +9,19 @@ use pgha_data::config::quote_literal;
 use super::logical::LONG;
 use super::{Session, SessionError};
 
-/// So many rows may change in a table, beside a fiftieth of it, before that is worth a note.
+/// A table is recorded once this many rows, plus 2% of the table, have changed.
 const ROWS_MIN: u32 = 500;
 
 impl Session {
-    /// Grows with the pages that were read and the rows that were written.
+    /// A counter that grows with pages read and rows written.
     pub async fn work_done(&self, limit: Duration) -> Result<u64, SessionError> {
         let sql = "SELECT sum(blks_read + tup_inserted + tup_updated + tup_deleted) AS work FROM pg_stat_database";
         self.rows(sql, limit).await?.one()?.required("work")
     }
 
-    /// Has a primary write a line for each 64 pages of which it has some in its buffers: tablespace, database, file, fork, the first
-    /// page, and a bit for each. The function of `pg_buffercache` exists for this one statement, so no database gets an extension.
+    /// Makes a primary dump a map of its shared buffers, one line per 64-page range with cached
+    /// pages: tablespace, database, file, fork, first page, and a bitmap. The `pg_buffercache`
+    /// function is created only for this statement, so no extension is installed.
     pub async fn write_buffers(&self, to: &Path) -> Result<(), SessionError> {
         let sql = format!(
             "BEGIN; CREATE FUNCTION pg_temp.buffers() RETURNS SETOF record LANGUAGE c AS '$libdir/pg_buffercache', 'pg_buffercache_pages'; \
@@ -33,7 +35,8 @@ impl Session {
         written.map(drop)
     }
 
-    /// The tables with many changed rows that autovacuum has not dealt with yet, by the numbers of database and table.
+    /// Returns the database and table OIDs of tables with many changed rows that autovacuum has not
+    /// processed yet.
     pub async fn changed_tables(&self, limit: Duration) -> Result<Vec<(u32, u32)>, SessionError> {
         let busy = format!(
             "SELECT datid FROM pg_stat_database WHERE tup_inserted + tup_updated + tup_deleted > {ROWS_MIN} AND datid <> 0"
@@ -61,8 +64,9 @@ impl Session {
         Ok(tables)
     }
 
-    /// Analyses those of these tables whose counters are missing or stale, at the pace of autovacuum, which counts their dead rows
-    /// again. Returns how many they were. A former primary keeps its old counters, but has restarted to become a replica.
+    /// Analyses the given tables whose counters are missing or stale, throttled like autovacuum, to
+    /// recount their dead rows. Returns how many were analysed. A former primary keeps its old
+    /// counters, but has restarted to become a replica.
     pub async fn count_anew(
         &self,
         database: u32,
@@ -88,7 +92,7 @@ impl Session {
                 .query(&format!("ANALYZE (SKIP_LOCKED) {table}"), LONG)
                 .await
             {
-                // It was dropped meanwhile, or a function of an index fails.
+                // The table was dropped meanwhile, or an index function fails.
                 Err(error @ SessionError::Server { .. }) => {
                     tracing::debug!(%error, "a table is not analysed");
                 }

@@ -1,5 +1,5 @@
-//! What the node has to know about logical replication: the databases, the slots of a major upgrade, and when the users'
-//! consumers have caught up.
+//! What the node has to know about logical replication: the databases, the slots of a major
+//! upgrade, and when the users' consumers have caught up.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Session, SessionError};
 
-/// The name of the schema, the publication and the triggers, and how those of slots and subscriptions begin.
+/// The name of the schema, publication and triggers, and the prefix of slot and subscription names.
 pub const NAME: &str = "pgha_upgrade";
 
 /// For statements that wait for the users' transactions, or read their tables.
@@ -22,39 +22,40 @@ pub const OF_USERS: &str = "pg_replication_slots s WHERE slot_type = 'logical' A
 
 const LOOK: Duration = Duration::from_millis(5);
 
-/// A database that admits sessions.
+/// A database that allows connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Database {
     /// Its name.
     pub name: String,
-    /// Stands for the name in that of a slot. Before PostgreSQL 15 `pg_upgrade` gives it another number.
+    /// A hash of the name, for use in slot names. The OID would not do: before PostgreSQL 15,
+    /// `pg_upgrade` changes it.
     key: String,
 }
 
 impl Database {
-    /// The slot that feeds it when it moves.
+    /// The name of the slot that replicates this database during a migration.
     pub fn slot_of_move(&self) -> String {
         self.slot_for(0)
     }
 
-    /// The slot that feeds this database of a server of that major version.
+    /// The name of the slot that replicates this database to a server of version `major`.
     pub fn slot_for(&self, major: u32) -> String {
         format!("{NAME}_to{major}_{}", self.key)
     }
 
-    /// The slot by which the guard acts until that one is made.
+    /// The name of the slot that activates the schema guard until the replication slot exists.
     pub fn first_slot(&self) -> String {
         format!("{NAME}_first_{}", self.key)
     }
 }
 
-/// Whether the slot is one of a change of version.
+/// Whether the slot belongs to a major upgrade.
 pub fn is_own_slot(name: &str) -> bool {
     name.starts_with(NAME)
 }
 
 impl Session {
-    /// The databases that admit sessions, that of this session first.
+    /// The databases that allow connections, this session's first.
     pub async fn databases(&self) -> Result<Vec<Database>, SessionError> {
         let sql = "SELECT datname, left(encode(sha256(convert_to(datname, 'UTF8')), 'hex'), 16) AS key FROM pg_database \
                    WHERE datallowconn AND datconnlimit <> -2 ORDER BY datname <> current_database(), datname";
@@ -74,8 +75,8 @@ impl Session {
         self.rows(sql, SHORT).await?.one()?.required("lsn")
     }
 
-    /// Waits until the consumers that are connected have confirmed all that is written. False where there is none, or where
-    /// that takes longer than `limit`.
+    /// Waits until the connected consumers have confirmed all WAL written so far. Returns false if
+    /// none is connected or `limit` expires.
     pub async fn await_consumers(&self, limit: Duration) -> Result<bool, SessionError> {
         let (until, end) = (Instant::now() + limit, self.position().await?);
         let sql =

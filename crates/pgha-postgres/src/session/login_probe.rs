@@ -1,4 +1,5 @@
-//! What PostgreSQL answers to new clients: open sessions continue even while the postmaster hangs, and tell nothing of the rules.
+//! Probes how PostgreSQL responds to new clients. An open session cannot show that: it keeps
+//! working while the postmaster hangs, and reveals nothing about the HBA rules.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -26,18 +27,20 @@ pub enum LoginAnswer {
     Failed(String),
     /// The postmaster is stuck.
     Unanswered(String),
-    /// The attempt itself was not possible, which says nothing about clients that connect by
-    /// another way: the socket was removed, or this process has no file descriptor left.
+    /// The attempt could not be made, because the socket was removed or this process is out of file
+    /// descriptors. Clients that connect another way may be unaffected.
     Undecided(String),
 }
 
-/// Asks for encryption on a new connection, and disconnects after the answer. A new backend answers before it
-/// checks the user and the number of connections (manual, "SSL Session Encryption" in "Message Flow"), so
-/// neither a full connection table nor a locked catalog delays it. PostgreSQL does not log such a disconnect.
+/// Asks for encryption on a new connection, and disconnects after the answer. A new backend answers
+/// before it checks the user and the number of connections (manual, "SSL Session Encryption" in
+/// "Message Flow"), so neither a full connection table nor a locked catalog delays it. PostgreSQL
+/// does not log such a disconnect.
 pub async fn try_login(options: &SessionOptions, limit: Duration) -> LoginAnswer {
     let mut stream = match UnixStream::connect(options.socket()).await {
         Ok(stream) => stream,
-        // The kernel's queue is full of connections that the postmaster has not accepted (`unix(7)`).
+        // The kernel's queue is full of connections that the postmaster has not accepted
+        // (`unix(7)`).
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             return LoginAnswer::Unanswered("the listen queue is full".to_owned());
         }
@@ -63,8 +66,9 @@ pub async fn try_login(options: &SessionOptions, limit: Duration) -> LoginAnswer
     }
 }
 
-/// Logs in and out: most system errors show only when a backend attaches shared memory and reads the catalogs. This has no
-/// time limit, as a backend that waits for a catalog lock would keep its connection slot after a disconnect.
+/// Logs in and out: most system errors show only when a backend attaches shared memory and reads
+/// the catalogs. This has no time limit, as a backend that waits for a catalog lock would keep its
+/// connection slot after a disconnect.
 pub async fn log_in(options: &SessionOptions) -> LoginAnswer {
     let mut outcome = log_in_as(OWN_ROLE, options).await;
     if outcome.as_ref().is_err_and(is_no_superuser) {
@@ -99,7 +103,7 @@ impl SessionOptions {
     }
 }
 
-/// Whether PostgreSQL asks a client at this address for a password, which it does by one line of the rules only.
+/// Whether PostgreSQL asks a client at this address for a password. Only one HBA line causes that.
 pub async fn asks_for_password(
     postgres: SocketAddr,
     from: Ipv4Addr,

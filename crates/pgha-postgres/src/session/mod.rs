@@ -1,8 +1,8 @@
-//! The session that a sidecar keeps to its own PostgreSQL, and its statements.
+//! The sidecar's persistent session to its own PostgreSQL, and the statements it runs.
 //!
-//! The session uses the unix socket and a role of pgha's own, and stays open: when all
-//! connections are in use, a new one fails, while an open one still answers within a millisecond.
-//! Every query has a limit and is cancelled when it expires; the session itself stays open.
+//! The session uses the Unix socket and pgha's own role, and stays open: when all connections are
+//! in use a new one fails, while an open one still responds within a millisecond. Every query has a
+//! timeout, which cancels the query but keeps the session.
 
 mod actions;
 pub mod answer;
@@ -68,13 +68,13 @@ pub struct SessionOptions {
     pub superuser: String,
     /// PostgreSQL's major version.
     pub major: u32,
-    /// The `postgres` program: it says which lines of its files it refuses.
+    /// The `postgres` binary, which reports the configuration lines that it rejects.
     pub postgres: PathBuf,
-    /// Shared by the sessions with these options.
+    /// The cached `IDENTIFY_SYSTEM` result, shared by all sessions with these options.
     pub identified: Identified,
 }
 
-/// The kept session.
+/// A persistent session to PostgreSQL.
 pub struct Session {
     client: Client,
     options: SessionOptions,
@@ -95,7 +95,7 @@ impl Session {
         self.version
     }
 
-    /// Whether the connection is closed: PostgreSQL ended the session, or PostgreSQL itself ended.
+    /// Whether the connection is closed because PostgreSQL terminated the session or exited.
     pub fn is_closed(&self) -> bool {
         self.client.is_closed()
     }
@@ -115,10 +115,10 @@ impl Session {
         &self.database
     }
 
-    /// Whether the session's role lost its rights since the session began. They end with the role, and one that is made anew under
-    /// the same name does not bring them back.
+    /// Whether the session's role has lost its privileges since the login. Dropping the role
+    /// removes them, and recreating it under the same name does not restore them.
     pub async fn has_lost_rights(&self, limit: Duration) -> bool {
-        // A superuser has every role, and the first one has this number.
+        // A superuser has every role, and OID 10 is the bootstrap superuser.
         let sql = "SELECT pg_catalog.pg_has_role(10::pg_catalog.oid, 'USAGE')";
         let has = self.value(sql, limit).await;
         has.is_ok_and(|has| has.as_deref() == Some("f"))
@@ -137,8 +137,8 @@ impl Session {
         }
     }
 
-    /// As [`Self::query`], for statements that repeat as long as the session lives, each with a name. PostgreSQL plans them
-    /// once: that takes longer than to run them.
+    /// Like [`Self::query`], for named statements that run repeatedly. They are prepared once,
+    /// because planning them takes longer than running them.
     async fn repeat(
         &self,
         statements: &[(&'static str, &str)],
@@ -150,7 +150,7 @@ impl Session {
             if !prepared().contains(name) {
                 match self.query(&format!("PREPARE {name} AS {sql}"), limit).await {
                     Ok(_) => {}
-                    // The answer to an earlier try came too late.
+                    // An earlier attempt succeeded after its timeout.
                     Err(error) if error.is_code(&SqlState::DUPLICATE_PSTATEMENT) => {}
                     Err(error) => return Err(error),
                 }
@@ -166,7 +166,7 @@ impl Session {
         self.prepared.lock().clear();
     }
 
-    /// One such statement, whose rows are returned.
+    /// Runs one prepared statement and returns its rows.
     pub async fn repeated_rows(
         &self,
         statement: (&'static str, &str),
@@ -175,8 +175,9 @@ impl Session {
         last(self.repeat(&[statement], limit).await?)
     }
 
-    /// A cancel request hits whatever statement runs when it arrives, so this sends nothing new before then.
-    /// If a request arrives later still, the statement that it cancelled had no effect and is sent once more.
+    /// Sends a query after any pending cancel request has completed, because a cancel hits
+    /// whichever statement is running. If one arrives even later, the cancelled statement had no
+    /// effect and is sent again.
     async fn send(&self, sql: &str) -> Result<Vec<SimpleQueryMessage>, tokio_postgres::Error> {
         self.await_cancel().await;
         match self.client.simple_query(sql).await {
@@ -190,17 +191,17 @@ impl Session {
     async fn await_cancel(&self) {
         let running = self.cancelling.lock().take();
         if let Some(running) = running {
-            // This fails only at the end of the runtime.
+            // This fails only when the runtime shuts down.
             let _ = running.await;
         }
     }
 
-    /// One statement, whose rows are returned.
+    /// Runs one statement and returns its rows.
     pub async fn rows(&self, sql: &str, limit: Duration) -> Result<Rows, SessionError> {
         last(self.query(sql, limit).await?)
     }
 
-    /// One statement with one row and one column.
+    /// Runs one statement and returns its single value.
     pub async fn value(&self, sql: &str, limit: Duration) -> Result<Option<String>, SessionError> {
         let rows = self.rows(sql, limit).await?;
         let value = rows.first().and_then(|row| row.first_text());

@@ -1,4 +1,4 @@
-//! The role and the positions of a PostgreSQL.
+//! Probes the role and WAL positions of a PostgreSQL server.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub struct Probe {
     pub timeline: TimelineId,
     /// Primary: flushed to disk up to here.
     pub flush: Option<Lsn>,
-    /// Standby: received and flushed up to here since it was started; none before the first.
+    /// Standby: received and flushed up to here since it started. `None` until it receives WAL.
     pub receive: Option<Lsn>,
     /// Standby: replayed up to here.
     pub replay: Option<Lsn>,
@@ -28,10 +28,11 @@ pub struct Probe {
     pub replay_paused: bool,
     /// Standby: the wait event of the startup process, if it waits.
     pub startup_wait: Option<String>,
-    /// Primary: a process waits for WAL to be written or flushed. Not while a new segment is filled, which takes long on a
-    /// slow disk.
+    /// Primary: a process is waiting for WAL to be written or flushed. False while a new segment is
+    /// initialised, which takes long on a slow disk.
     pub awaits_flush: bool,
-    /// PostgreSQL hides processes from the session, WAL senders among them: its role may have lost its rights.
+    /// PostgreSQL hides some processes from the session, including WAL senders: its role may have
+    /// lost its privileges.
     pub misses_processes: bool,
     /// Standby: its WAL receiver.
     pub receiver: Option<Receiver>,
@@ -41,7 +42,7 @@ pub struct Probe {
     pub slots: Vec<Slot>,
     /// Start of the postmaster, in microseconds of its wall clock: identifies the run.
     pub started_at_micros: i64,
-    /// Timeline of the last checkpoint, as the control file says.
+    /// Timeline of the last checkpoint, from the control file.
     pub checkpointed: TimelineId,
     /// Chosen at random by `initdb`.
     pub system_identifier: SystemIdentifier,
@@ -50,7 +51,7 @@ pub struct Probe {
 /// A WAL receiver (manual, 28.2.5 "`pg_stat_wal_receiver`").
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Receiver {
-    /// Its process.
+    /// The process id.
     pub pid: i32,
     /// `starting`, `streaming`, `waiting`, `restarting` or `stopping`.
     pub status: String,
@@ -67,7 +68,7 @@ pub struct Receiver {
 /// A WAL sender (manual, 28.2.4 "`pg_stat_replication`").
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalSender {
-    /// Its process.
+    /// The process id.
     pub pid: i32,
     /// The name that the standby gives itself.
     pub application_name: String,
@@ -89,11 +90,11 @@ pub struct Slot {
     pub name: String,
     /// Whether the slot is physical; logical slots belong to the users.
     pub physical: bool,
-    /// Of a logical one: the identifier of the database whose changes it has.
+    /// Logical slots: the OID of the slot's database.
     pub database_oid: Option<u32>,
-    /// The name of that database; empty while PostgreSQL has not told it.
+    /// The name of the slot's database; empty until it has been resolved.
     pub database: String,
-    /// Of a logical one: its output plugin.
+    /// Logical slots: the output plugin.
     pub plugin: String,
     /// The process that reads the slot, if there is one.
     pub active_pid: Option<i32>,
@@ -101,11 +102,11 @@ pub struct Slot {
     pub restart: Option<Lsn>,
     /// `reserved`, `extended`, `unreserved` or `lost`.
     pub wal_status: Option<String>,
-    /// It ends with the session that made it.
+    /// Whether the slot is dropped when its session closes.
     pub temporary: bool,
-    /// PostgreSQL 17 and later: it is to be kept on replicas too.
+    /// PostgreSQL 17 and later: whether the slot should be synchronized to replicas.
     pub failover: bool,
-    /// PostgreSQL itself keeps it as the primary has it.
+    /// Whether PostgreSQL synchronizes this slot from the primary.
     pub synced: bool,
 }
 
@@ -120,13 +121,13 @@ impl Probe {
 }
 
 impl Session {
-    /// Observes everything. `limit` applies to each query.
+    /// Runs a full probe. `limit` applies to each query.
     pub async fn probe(&mut self, limit: Duration) -> Result<Probe, SessionError> {
         self.probe_within(limit, limit).await
     }
 
-    /// The same, with `main_limit` for the one query that must succeed. It reads the control file, and so waits while
-    /// another process flushes that.
+    /// Runs a full probe, with `main_limit` for the one query that must succeed. That query reads
+    /// the control file, so it blocks while another process flushes the file.
     pub async fn probe_within(
         &mut self,
         main_limit: Duration,
@@ -168,8 +169,9 @@ impl Session {
         Ok(probe)
     }
 
-    /// Looks for a WAL receiver each millisecond of `span`, and returns the first one. A receiver that its upstream turns away
-    /// lives for about that long, so a probe meets it only by chance.
+    /// Polls for a WAL receiver every millisecond for `span`, and returns the first one found. A
+    /// receiver that its upstream rejects lives for about a millisecond, so a probe sees it only by
+    /// chance.
     pub async fn await_receiver(
         &self,
         span: Duration,
@@ -203,8 +205,8 @@ fn control_timeline(row: &Row) -> Result<TimelineId, SessionError> {
     Ok(TimelineId(checkpoint.max(recovery.unwrap_or(0))))
 }
 
-/// The first eight digits of a WAL file's name are its timeline. For the file that PostgreSQL
-/// writes to, it is the true one.
+/// Parses the timeline from the first eight digits of a WAL file name. For the file being written,
+/// this is the current timeline.
 pub(crate) fn timeline_of_walfile(name: &str) -> Result<TimelineId, SessionError> {
     let digits = name
         .get(..8)
@@ -237,8 +239,8 @@ fn parse_base(row: &Row) -> Result<Probe, SessionError> {
 fn parse_receiver(row: &Row) -> Result<Receiver, SessionError> {
     Ok(Receiver {
         pid: row.required("pid")?,
-        // Version 19 has a word of its own for the time from the login until the stream begins. A receiver that lacks WAL is
-        // seen only then.
+        // Version 19 has a separate status between login and the start of streaming. A receiver
+        // whose WAL is missing is only ever seen in that state.
         status: (row.text("status").unwrap_or_default()).replace("connecting", "streaming"),
         timeline: TimelineId(row.optional("received_tli")?.unwrap_or(0)),
         upstream_end: row.optional("latest_end_lsn")?,
@@ -274,11 +276,12 @@ fn parse_slot(row: &Row) -> Result<Slot, SessionError> {
     })
 }
 
-// The statements of a probe. All are in one message, so that they take one round trip and show one moment.
+// The probe's statements. They are sent in one message, so they take one round trip and describe
+// the same instant.
 //
-// They use functions and no views: the views over sessions join `pg_authid` and `pg_database`, so a lock on
-// one of those would make a living PostgreSQL look hung. All of the versions 13 to 19 have these columns; those that
-// PostgreSQL 17 added are read as fields of the row.
+// They use functions rather than views: the session views join `pg_authid` and `pg_database`, so a
+// lock on either would make a healthy PostgreSQL seem hung. Versions 13 to 19 all have these
+// columns; those added in 17 are read as JSON fields of the row.
 
 /// Role, positions and control data. `pg_is_in_recovery` is evaluated once, as it may change
 /// between two calls.
@@ -324,12 +327,12 @@ SELECT CASE WHEN r
  ELSE pg_catalog.pg_current_wal_flush_lsn() END
 FROM (SELECT pg_catalog.pg_is_in_recovery() AS r OFFSET 0) AS recovery";
 
-/// People may rename a database.
+/// How long database names are cached, since a database can be renamed.
 const KNOWN_FOR: Duration = Duration::from_secs(10);
 /// A lock on `pg_database` must not keep a probe waiting.
 const NAMES_MAX: Duration = Duration::from_millis(100);
 
-/// The names as PostgreSQL last told them.
+/// A cache of database names by OID.
 #[derive(Debug, Default)]
 pub(super) struct DatabaseNames {
     asked: Option<Instant>,
@@ -337,7 +340,7 @@ pub(super) struct DatabaseNames {
 }
 
 impl Session {
-    /// Fills in the names. A lock that people hold leaves those that were known before.
+    /// Fills in the slots' database names. If `pg_database` is locked, the cached names are used.
     pub(super) async fn name_databases(&mut self, slots: &mut [Slot], limit: Duration) {
         if slots.iter().all(|slot| slot.database_oid.is_none()) {
             return;

@@ -1,4 +1,4 @@
-//! Promotion.
+//! Promotes a standby to primary during a failover or switchover.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,13 +13,15 @@ use pgha_data::postmaster::{activity, end_archive_command};
 use pgha_data::timeline::{TimelineError, block_timelines, verify_promoted};
 
 const POLL: Duration = Duration::from_millis(2);
-/// Between two looks at replay. A look lists all sessions, and takes processor time from the promotion.
+/// Interval between replay checks. Each lists all sessions, which takes CPU time from the
+/// promotion.
 const LOOK: Duration = Duration::from_millis(20);
-/// A longer round was interrupted: the host was paused, or PostgreSQL suspended.
+/// A polling round counts for at most this long; a longer one means the host was paused or
+/// PostgreSQL suspended.
 const ROUND_MAX: Duration = Duration::from_secs(1);
-/// If replay stands still for this time and sessions block it, pgha ends these sessions.
+/// If replay stalls for this long, pgha terminates the sessions that block it.
 const PATIENCE: Duration = Duration::from_millis(60);
-/// Replay waits for a buffer that a reader has pinned. Version 19 has the second name for it.
+/// Wait events for a buffer that a reader has pinned. Version 19 uses the second name.
 const FOR_A_BUFFER: [&str; 2] = ["BufferPin", "BufferCleanup"];
 
 /// A promotion failed. Its timeline number is used up.
@@ -61,9 +63,9 @@ pub enum PromoteError {
 }
 
 impl Session {
-    /// Promotes to exactly `assigned` and verifies the result. `own` is the present timeline of
-    /// this standby. Ends sessions that block replay. Returns where the new timeline begins. `limit` counts
-    /// from the last progress, and `advances` is called at each.
+    /// Promotes to exactly the timeline `assigned` and verifies the result. `own` is this standby's
+    /// current timeline. Terminates sessions that block replay. Returns where the new timeline
+    /// begins. Any progress restarts `limit` and calls `advances`.
     pub async fn promote(
         &self,
         data_dir: &Path,
@@ -106,8 +108,9 @@ impl Session {
             if now.replay != last.replay {
                 moved_at = Instant::now();
             } else if moved_at.elapsed() >= PATIENCE {
-                // All processes have to answer for a dropped database, and from version 19 on for the promotion itself. The
-                // archiver answers only between two commands.
+                // Every process must acknowledge a barrier for a dropped database, and since
+                // version 19 for the promotion itself. The archiver does so only between two
+                // commands.
                 if now.wait.as_deref() == Some("ProcSignalBarrier") {
                     end_archive_command(data_dir);
                 }
@@ -115,7 +118,8 @@ impl Session {
                     .await?;
                 moved_at = Instant::now();
             }
-            // After the last record, and within a large one, only the I/O of the startup process shows progress.
+            // After the last record, and within a large one, only the I/O of the startup process
+            // shows progress.
             let work = now.startup.filter(|_| now.does_io).map(activity);
             if now.replay != last.replay || work > worked {
                 (stalled, worked) = (Duration::ZERO, work.max(worked));
@@ -142,9 +146,9 @@ impl Session {
         Ok(self.value(sql, limit).await?.as_deref() == Some("t"))
     }
 
-    /// Ends the sessions that replay waits for. If replay waits for a lock, these are the sessions that
-    /// hold a lock on the same object. If it waits for rows or a buffer, PostgreSQL does not show which
-    /// sessions block it, so this ends every session that has a snapshot. Returns the number of sessions.
+    /// Terminates the sessions that block replay, and returns their number. For a lock conflict,
+    /// these are the holders of a lock on the same object. For a snapshot or buffer conflict,
+    /// PostgreSQL does not show the blockers, so every session with a snapshot is terminated.
     pub async fn end_conflicting_sessions(
         &self,
         startup_wait: Option<&str>,

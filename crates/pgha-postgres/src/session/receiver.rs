@@ -1,4 +1,5 @@
-//! The WAL receiver: this points it to an upstream, ends it, and finds the end of what it received.
+//! Controls the WAL receiver: sets its upstream, stops it for a failover, and finds the end of the
+//! received WAL.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,10 +16,10 @@ use super::{Session, SessionError};
 use pgha_data::config::{ManagedSettings, Upstream};
 
 const POLL: Duration = Duration::from_millis(4);
-/// How many looks in a row, one poll apart, must find no receiver while the startup process is busy.
+/// How many consecutive polls must find no receiver while the startup process is busy.
 const CALM_LOOKS: u32 = 4;
 
-/// The receiver was not ended, so the member must not report the end of its WAL.
+/// The receiver was not stopped, so the member must not report the end of its WAL.
 #[derive(Debug, thiserror::Error)]
 pub enum CutError {
     /// The empty `primary_conninfo` had no effect.
@@ -46,23 +47,23 @@ pub enum EndOfWal {
     Replaying {
         /// How far replay is.
         at: Lsn,
-        /// The wait event of the startup process, none while it does_io.
+        /// The wait event of the startup process; `None` while it is working.
         waits_for: Option<String>,
     },
 }
 
-/// How recovery stands.
+/// A snapshot of the state of recovery.
 pub(super) struct Look {
     receivers: Vec<i32>,
     receive: Option<Lsn>,
     pub(super) replay: Option<Lsn>,
-    /// The wait event of the startup process, none while it does_io.
+    /// The wait event of the startup process; `None` while it is working.
     pub(super) wait: Option<String>,
     /// The startup process reads, writes or flushes a file.
     pub(super) does_io: bool,
     /// The id of the startup process, while there is one.
     pub(super) startup: Option<i32>,
-    /// That of a primary: recovery is over.
+    /// The primary's timeline, set once recovery has finished.
     pub(super) timeline: Option<TimelineId>,
 }
 
@@ -73,7 +74,8 @@ impl Look {
         self.wait.as_deref() == Some("RecoveryRetrieveRetryInterval")
     }
 
-    /// The startup process waits for a stream: a receiver may be about to start that is not in the process list yet.
+    /// The startup process waits for a stream: a receiver may be about to start that is not in the
+    /// process list yet.
     fn expects_stream(&self) -> bool {
         self.wait.as_deref() == Some("RecoveryWalStream")
     }
@@ -92,10 +94,10 @@ impl Session {
         self.apply_quickly(data_dir, settings, limit).await
     }
 
-    /// Ends the WAL receiver for certain: writes an empty `primary_conninfo`, reloads, then sends
-    /// SIGTERM to the process until there is none. The reload alone does not end the receiver
-    /// while replay waits for a reader, and the receiver would go on acknowledging WAL to the old
-    /// primary. SQL cannot end it either: `pg_terminate_backend` does not accept receivers.
+    /// Reliably stops the WAL receiver: writes an empty `primary_conninfo`, reloads, then sends
+    /// SIGTERM until no receiver is left. The reload alone does not stop it while replay waits for
+    /// a reader, so it would keep acknowledging WAL to the old primary. SQL cannot stop it either:
+    /// `pg_terminate_backend` does not accept receivers.
     pub async fn cut_receiver(
         &self,
         data_dir: &Path,
@@ -136,9 +138,9 @@ impl Session {
         }
     }
 
-    /// Sends the reload to the startup process directly. The postmaster passes a reload on to
-    /// one process after the other. Until the startup process has it, that process may request
-    /// a receiver from the old upstream, even after a while without any receiver.
+    /// Sends SIGHUP directly to the startup process. The postmaster forwards a reload to one
+    /// process at a time, and until the startup process gets it, it may request a receiver for the
+    /// old upstream, even after a period without one.
     async fn reload_startup(&self, limit: Duration) -> Result<(), SessionError> {
         if let Some(pid) = self.look(limit).await?.startup {
             signal(pid, Signal::SIGHUP)?;
@@ -146,8 +148,9 @@ impl Session {
         Ok(())
     }
 
-    /// Where the WAL of this standby ends. Only meaningful after `cut_receiver`. If the standby received WAL in
-    /// this run, the end is known at once; after a restart it is known once replay has read all of `pg_wal`.
+    /// Where the WAL of this standby ends. Only meaningful after `cut_receiver`. If the standby
+    /// received WAL in this run, the end is known at once; after a restart it is known once replay
+    /// has read all of `pg_wal`.
     pub async fn end_of_wal(&self, limit: Duration) -> Result<EndOfWal, SessionError> {
         let look = self.look(limit).await?;
         let at = look.receive.max(look.replay).unwrap_or(Lsn::ZERO);

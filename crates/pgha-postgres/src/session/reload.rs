@@ -15,7 +15,8 @@ use pgha_data::config::{
 };
 
 const POLL: Duration = Duration::from_millis(1);
-/// PostgreSQL reads its files within a few milliseconds. After this time it is asked whether it refuses one.
+/// PostgreSQL reloads within a few milliseconds. After this delay, pgha checks whether it rejects a
+/// file.
 const TAKEN_WITHIN: Duration = Duration::from_millis(100);
 
 /// The result of a reload.
@@ -43,14 +44,14 @@ pub enum ReloadError {
          error in it: {problems}"
     )]
     NotTaken {
-        /// How long it was waited.
+        /// How long pgha waited.
         waited: Duration,
-        /// What `pg_file_settings` says.
+        /// The errors in `pg_file_settings`.
         problems: String,
     },
 }
 
-/// For a list of SQL, which may be empty.
+/// Quotes names as a list of SQL literals. An empty list becomes `NULL`.
 pub fn literals<'a>(names: impl Iterator<Item = &'a str>) -> Result<String, QuoteError> {
     let quoted = names.map(quote_literal).collect::<Result<Vec<_>, _>>()?;
     Ok(if quoted.is_empty() {
@@ -72,7 +73,7 @@ impl Session {
         self.apply_quickly(data_dir, settings, limit).await?;
         let pending_restart = self.pending_restart(limit).await?;
         let mut refused = self.refused(&settings.parameters, limit).await?;
-        // PostgreSQL reports both kinds with the same word.
+        // PostgreSQL reports both cases with the same message.
         refused.retain(|name| !pending_restart.contains_key(name));
         Ok(ReloadReport {
             pending_restart,
@@ -121,7 +122,8 @@ impl Session {
         self.value(sql, limit).await.map(drop)
     }
 
-    /// Leaves out the lines for which PostgreSQL takes no settings. Returns whether there were any.
+    /// Disables the lines that make PostgreSQL reject its whole configuration. Returns whether
+    /// there were any.
     async fn leaves_out_refused(&self, data_dir: &Path) -> bool {
         let (postgres, data_dir) = (self.options.postgres.clone(), data_dir.to_owned());
         let mended = move || leave_out_refused(&postgres, &data_dir);
@@ -140,7 +142,7 @@ impl Session {
         }
     }
 
-    /// Those of these parameters that take effect at a start only.
+    /// Returns those of `names` that can only be set at server start.
     pub async fn need_restart(
         &self,
         names: &[&str],
@@ -164,7 +166,8 @@ impl Session {
         &self,
         limit: Duration,
     ) -> Result<BTreeMap<String, WaitingValue>, SessionError> {
-        // What no file gives any more goes back to its default, which this view has as a bare number of units.
+        // A parameter removed from all files reverts to its default, which this view shows without
+        // a unit.
         let sql = "SELECT s.name, pg_catalog.current_setting(s.name) AS running, COALESCE( \
                        (SELECT f.setting FROM pg_catalog.pg_show_all_file_settings() f \
                         WHERE pg_catalog.lower(f.name) = pg_catalog.lower(s.name) ORDER BY f.seqno DESC LIMIT 1), \

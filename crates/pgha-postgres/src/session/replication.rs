@@ -1,5 +1,6 @@
-//! A connection for commands of the replication protocol (manual, "Streaming Replication Protocol"). The client library does not
-//! speak it, but a few messages suffice: over the socket the operating system vouches for the user, so there is no password.
+//! A minimal client for the replication protocol (manual, "Streaming Replication Protocol"), which
+//! the client library lacks. A few messages suffice: the socket uses peer authentication, so there
+//! is no password exchange.
 
 use std::io;
 
@@ -22,7 +23,8 @@ pub struct ReplicationConnection {
 }
 
 impl ReplicationConnection {
-    /// Connects to the server of `session`: for logical replication of a database, or for physical replication.
+    /// Connects to the server of `session`: for logical replication of a database, or for physical
+    /// replication.
     pub async fn open(
         session: &Session,
         database: Option<&str>,
@@ -63,7 +65,7 @@ impl ReplicationConnection {
         fields.collect().map_err(broken)
     }
 
-    /// The server ends the session when the connection closes; there is nothing to wait for.
+    /// Sends Terminate and closes the connection. There is no response to wait for.
     pub async fn close(mut self) -> Result<(), SessionError> {
         self.send(|buffer| {
             frontend::terminate(buffer);

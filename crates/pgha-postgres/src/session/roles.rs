@@ -1,4 +1,4 @@
-//! The roles that pgha makes, and their passwords.
+//! The roles that pgha creates, and their passwords.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use super::scram::verifier_of_random;
 use super::{OWN_ROLE, Session, SessionError, within};
 use pgha_data::config::{quote_identifier, quote_literal};
 
-/// The functions that `pg_rewind` executes on its source if its role is no superuser (manual, "pg_rewind", Notes), and those
-/// that every role may execute until somebody takes that away.
+/// The functions that a non-superuser needs on the source of `pg_rewind` (manual, "pg_rewind",
+/// Notes), plus some that are public by default but may have been revoked.
 const REWIND_FUNCTIONS: [&str; 8] = [
     "pg_ls_dir(text, boolean, boolean)",
     "pg_stat_file(text, boolean)",
@@ -23,11 +23,12 @@ const REWIND_FUNCTIONS: [&str; 8] = [
     "pg_get_replication_slots()",
 ];
 
-/// Takes the place of libraries that the users load into every session, where one may be missing. `pg_dumpall` and `pg_upgrade` stop
-/// at an empty list. Every server has this one, as `initdb` needs it.
+/// Replaces the users' session preload libraries, one of which may be missing. An empty list would
+/// make `pg_dumpall` and `pg_upgrade` fail. Every server has this library, as `initdb` needs it.
 const HARMLESS_LIBRARY: &str = "plpgsql";
 
-/// A policy of the users for all roles that log in must not lock pgha out, or prevent its replicas from returning.
+/// Role attributes that undo any blanket policy on login roles, which could lock pgha out or keep
+/// replicas from reconnecting.
 const UNRESTRICTED: &str = "LOGIN VALID UNTIL 'infinity' CONNECTION LIMIT -1";
 
 /// Keeps statements with password verifiers out of logs and statistics, for one transaction.
@@ -40,8 +41,8 @@ SET LOCAL pg_stat_statements.track_utility = off;
 SET LOCAL pgaudit.log = 'none';\n";
 
 impl Session {
-    /// Makes pgha's own role, or restores its attributes. First revokes the role from its members:
-    /// a user who had made a role of this name before pgha did would otherwise become a superuser.
+    /// Creates pgha's own role, or restores its attributes. First revokes it from its members: a
+    /// user who created a role of this name before pgha did would otherwise become a superuser.
     pub async fn ensure_own_role(&self, limit: Duration) -> Result<(), SessionError> {
         let verb = self.verb_for(OWN_ROLE, limit).await?;
         let role = quote_identifier(OWN_ROLE)?;
@@ -92,8 +93,8 @@ impl Session {
         Ok(if exists { "ALTER" } else { "CREATE" })
     }
 
-    /// Makes the replication role, or corrects it. It gets login, replication and
-    /// [`REWIND_FUNCTIONS`], and no more. `password` has to be random: its verifier does not slow guessing down.
+    /// Creates or repairs the replication role. It gets only login, replication and
+    /// [`REWIND_FUNCTIONS`]. `password` must be random: its verifier does not slow down guessing.
     pub async fn ensure_replication_role(
         &self,
         name: &str,
@@ -123,7 +124,7 @@ impl Session {
         there.grant_rewind(&role, limit).await
     }
 
-    /// Admits a role, given quoted, to this database, to read files there.
+    /// Grants `role`, already quoted, the privileges that `pg_rewind` needs in this database.
     async fn grant_rewind(&self, role: &str, limit: Duration) -> Result<(), SessionError> {
         let database = quote_identifier(&self.database)?;
         // Up to version 13 `pg_rewind` keeps a list in a temporary table on its source.
@@ -143,8 +144,8 @@ impl Session {
         self.in_silence(&sql, limit).await
     }
 
-    /// Settings whose defaults for all roles could prevent or end a stream or a rewind. This
-    /// session has each of them turned off.
+    /// Settings whose global defaults could prevent or abort streaming or a rewind. They are all
+    /// off in this session.
     fn limits(&self) -> impl Iterator<Item = &'static str> {
         let limits = [
             (13, "default_transaction_isolation"),
@@ -162,7 +163,8 @@ impl Session {
         known.map(|(_, name)| name)
     }
 
-    /// A text of what the catalog holds about these roles: it changes once a session has changed one of them.
+    /// A fingerprint of the catalog entries for these roles. It changes whenever one of them is
+    /// altered.
     pub async fn roles_as_they_are(
         &self,
         names: &[&str],
@@ -191,7 +193,8 @@ impl Session {
 
     /// Runs a statement that contains a password, with statement logging off.
     pub async fn in_silence(&self, sql: &str, limit: Duration) -> Result<(), SessionError> {
-        // An implicit transaction: after an error no block stays open, even if the caller has stopped waiting.
+        // An implicit transaction: after an error no block stays open, even if the caller has
+        // stopped waiting.
         self.query(&format!("{SILENCE}{sql}"), limit)
             .await
             .map(drop)

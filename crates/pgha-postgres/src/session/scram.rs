@@ -1,5 +1,5 @@
-//! Verifiers of passwords: `SCRAM-SHA-256$ROUNDS:SALT$STORED:SERVER` (manual, "pg_authid"). PostgreSQL receives only these,
-//! never a password.
+//! Verifiers of passwords: `SCRAM-SHA-256$ROUNDS:SALT$STORED:SERVER` (manual, "pg_authid").
+//! PostgreSQL receives only these, never a password.
 
 use std::num::NonZeroU32;
 
@@ -11,13 +11,15 @@ use ring::{digest, hmac, pbkdf2};
 /// A role may store a verifier with any number of rounds. One with more is replaced.
 const ROUNDS_MAX: u32 = 100_000;
 
-/// For a password that a person may have chosen: PostgreSQL's 4096 rounds slow guessing down.
+/// Builds a verifier for a password that a person may have chosen. PostgreSQL's 4096 rounds slow
+/// down guessing.
 pub(super) fn verifier(password: &Secret) -> String {
     scram_sha_256(password.expose().as_bytes())
 }
 
-/// For 128 random bits, which cannot be guessed: one round. A standby computes the rounds at each login, and after a
-/// failover synchronous commits wait for that login.
+/// Builds a one-round verifier for a password of 128 random bits, which cannot be guessed. A
+/// standby computes the rounds at each login, and after a failover synchronous commits wait for
+/// that login.
 pub(super) fn verifier_of_random(password: &Secret) -> String {
     let (salt, rounds): ([u8; 16], _) = (rand::random(), NonZeroU32::MIN);
     let [stored, server] = keys(password, &salt, rounds);
@@ -25,7 +27,7 @@ pub(super) fn verifier_of_random(password: &Secret) -> String {
     format!("SCRAM-SHA-256${rounds}:{salt}${stored}:{server}")
 }
 
-/// None if `stored` is no verifier.
+/// Whether `stored` matches the password. Returns `None` if it is not a valid verifier.
 pub(super) fn is_verifier_of(stored: &str, password: &Secret) -> Option<bool> {
     let parts: Vec<_> = stored
         .strip_prefix("SCRAM-SHA-256$")?

@@ -1,4 +1,5 @@
-//! Replication slots: those of members, named by timeline and member (`pgha_t4_n2`), and the logical ones of consumers.
+//! Replication slots: those of members, named by timeline and member (`pgha_t4_n2`), and the
+//! logical ones of consumers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,9 +33,9 @@ pub struct LogicalPosition {
 }
 
 impl Session {
-    /// Makes the missing slots, which reserve WAL at once, and advances all slots to their points. A new slot
-    /// reserves WAL from the last checkpoint or restartpoint. This works on a standby too, so that the slots exist
-    /// before its promotion.
+    /// Creates the missing slots and advances each slot to its position. A new slot immediately
+    /// reserves WAL from the last checkpoint or restartpoint. This also works on a standby, so the
+    /// slots exist before its promotion.
     pub async fn ensure_slots(
         &self,
         wanted: &[SlotSpec],
@@ -55,8 +56,8 @@ impl Session {
         Ok(())
     }
 
-    /// The same, if all slots may be in use: a former primary still has the slots of its last
-    /// timeline, and this drops them then.
+    /// Like [`Self::ensure_slots`], but drops stale member slots if no slot is free: a former
+    /// primary still has those of its last timeline.
     pub async fn ensure_slots_in_place(
         &self,
         wanted: &[SlotSpec],
@@ -72,8 +73,8 @@ impl Session {
         }
     }
 
-    /// Releases the WAL before `to`. Never moves a slot backwards. A slot in use advances by
-    /// itself and is left alone.
+    /// Releases the WAL before `to`. Never moves a slot backwards. An active slot advances
+    /// automatically and is left alone.
     pub async fn advance_slot(
         &self,
         name: &str,
@@ -81,7 +82,8 @@ impl Session {
         limit: Duration,
     ) -> Result<(), SessionError> {
         let name = quote_literal(name)?;
-        // PostgreSQL refuses to advance a slot beyond its own end of WAL, so this asks for no more than that.
+        // PostgreSQL refuses to advance a slot beyond its own end of WAL, so this asks for no more
+        // than that.
         let sql = format!(
             "SELECT pg_catalog.pg_replication_slot_advance(s.slot_name, least('{to}'::pg_lsn, e.lsn)) \
              FROM pg_catalog.pg_get_replication_slots() AS s, \
@@ -142,7 +144,7 @@ impl Session {
         Ok(())
     }
 
-    /// The database of a logical slot, by its present name, and the plugin.
+    /// Returns the current database name and the plugin of a logical slot.
     pub async fn logical_slot(
         &self,
         name: &str,
@@ -159,7 +161,7 @@ impl Session {
         slot.transpose()
     }
 
-    /// Whether a logical slot can be made there. Tries it with one that ends with its session.
+    /// Checks that a logical slot can be created in `database`, by creating a temporary one.
     pub async fn try_logical_slot(
         options: &SessionOptions,
         database: &str,
@@ -174,8 +176,9 @@ impl Session {
         session.query(&sql, limit).await.map(drop)
     }
 
-    /// Makes a logical slot on a primary, from a session of its own in `database`. PostgreSQL waits until every
-    /// transaction that runs has ended. Returns the position from which on a consumer gets changes.
+    /// Creates a logical slot on a primary, in a separate session in `database`. PostgreSQL waits
+    /// for all running transactions to finish. Returns the position from which a consumer receives
+    /// changes.
     pub async fn make_logical_slot(
         options: &SessionOptions,
         database: &str,
@@ -184,7 +187,7 @@ impl Session {
         limit: Duration,
     ) -> Result<Lsn, SessionError> {
         let session = within(limit, Self::open_in(database, OWN_ROLE, options)).await?;
-        // PostgreSQL 17 and later keep the slot on the replicas themselves.
+        // PostgreSQL 17 and later synchronize the slot to the replicas natively.
         let failover = match session.version.major {
             ..17 => "",
             _ => ", failover => true",
@@ -196,8 +199,8 @@ impl Session {
         session.rows(&sql, limit).await?.one()?.required("lsn")
     }
 
-    /// Moves a copy of the primary's logical slot on a replica to `to`, from a session of its own in the slot's database.
-    /// Returns where it is then, if the replica has replayed that far.
+    /// Advances a replica's copy of a logical slot to `to`, in a separate session in the slot's
+    /// database. Returns its new position, if the replica has replayed that far.
     pub async fn move_logical_copy(
         options: &SessionOptions,
         name: &str,
@@ -211,7 +214,7 @@ impl Session {
         drop(session);
         let session = within(limit, Self::open_in(&database, OWN_ROLE, options)).await?;
         let name = quote_literal(name)?;
-        // Each move would write lines into PostgreSQL's log.
+        // Otherwise each advance would write to PostgreSQL's log.
         let sql = format!(
             "SET log_min_messages = fatal; \
              SELECT pg_catalog.pg_replication_slot_advance(slot_name, least('{to}'::pg_lsn, pg_catalog.pg_last_wal_replay_lsn())) \
@@ -237,13 +240,13 @@ impl Session {
         }))
     }
 
-    /// Writes nothing until the WAL has reached `to`. A consumer that was given changes from beyond the end of this
-    /// primary's WAL, as a failover lost them, asks for those after them: what is written here at the same positions
-    /// would never reach it.
+    /// Switches WAL segments until the WAL reaches `to`. A consumer may have received changes that
+    /// a failover lost, beyond the end of this primary's WAL. It resumes after them, so it would
+    /// never see new changes written at those positions.
     pub async fn skip_wal_to(&self, to: Lsn, limit: Duration) -> Result<(), SessionError> {
         let at = "SELECT pg_catalog.pg_current_wal_lsn() AS lsn";
         while self.rows(at, limit).await?.one()?.required::<Lsn>("lsn")? < to {
-            // PostgreSQL begins the next file only if there is something in this one.
+            // PostgreSQL switches segments only if the current one is not empty.
             let next = "SELECT pg_catalog.pg_create_restore_point('pgha'); SELECT pg_catalog.pg_switch_wal()";
             self.query(next, limit).await?;
         }

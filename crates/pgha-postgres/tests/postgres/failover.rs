@@ -1,4 +1,4 @@
-//! Cut, promote, follow, rewind: the parts of a failover on real PostgreSQL servers.
+//! The steps of a failover on real PostgreSQL servers: stop the receiver, promote, follow, rewind.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -12,7 +12,7 @@ use pgha_postgres::{Probe, Session};
 
 use crate::common::{self, LIMIT, Node, caught_up, count, execute, installation, until, value};
 
-/// As a primary leaves them that comes back and is elected: no room for another one.
+/// Uses up all replication slots, as on a former primary that returns and is elected.
 async fn fill_slots(session: &Session) {
     for member in 0..99 {
         let slot = SlotSpec {
@@ -49,8 +49,9 @@ fn a_whole_failover() {
         assert_eq!((probe.in_recovery, probe.timeline), (true, TimelineId(1)));
         caught_up(&on_a, &c, &mut on_c).await;
 
-        // Revoke: nothing that the old primary still writes may arrive any more. The next primary is cut last: with a
-        // record that came in between the other one would be ahead of it, and could not follow.
+        // Revoke: no further WAL from the old primary may arrive. Stop the next primary's receiver
+        // last: otherwise a record arriving in between would put the other standby ahead, unable to
+        // follow.
         for (node, session) in [(&mut c, &mut on_c), (&mut b, &mut on_b)] {
             let started = Instant::now();
             node.cut_receiver(session).await;
@@ -68,7 +69,7 @@ fn a_whole_failover() {
         assert_eq!(segment, Some(end.0 >> 32 << 32 | end.0 >> 24 & 0xFF));
         a.stop(Signal::SIGQUIT).await;
 
-        // Promote to an assigned number, with slots made before.
+        // Promote to an assigned timeline, with the slots created beforehand.
         let slots = [SlotSpec {
             name: "pgha_t4_c".into(),
             keep_from: Some(end),
@@ -111,7 +112,7 @@ fn a_whole_failover() {
         let slot = on_b.probe(LIMIT).await.unwrap().slots.pop().unwrap();
         assert!(slot.active_pid.is_some() && slot.physical, "{slot:?}");
 
-        // The old primary comes back, ahead on its own line: rewound, it follows.
+        // The old primary returns with diverged WAL, is rewound, and follows.
         on_b.checkpoint(LIMIT).await.unwrap();
         let diverged = Some((fork_lsn, TimelineId(1)));
         assert_eq!(
@@ -125,7 +126,7 @@ fn a_whole_failover() {
         assert_eq!(on_a.probe(LIMIT).await.unwrap().timeline, four);
         assert_eq!(count(&a.client().await, "t").await, 1);
 
-        // Slots of the past go, others stay.
+        // Stale member slots are dropped; other slots stay.
         let users_own = "SELECT pg_create_physical_replication_slot('users_own')";
         execute(&b.client().await, users_own).await;
         let dropped = on_b.drop_slots_except(&BTreeSet::new(), LIMIT).await;
@@ -136,8 +137,8 @@ fn a_whole_failover() {
     });
 }
 
-/// M23: a reader holds what replay needs. The receiver is cut all the same, and the promotion
-/// ends the reader.
+/// M23: a reader holds a lock that replay needs. The receiver still stops, and the promotion
+/// terminates the reader.
 #[test]
 fn a_conflicting_reader_stops_neither_cut_nor_promotion() {
     common::run(async {
@@ -162,7 +163,7 @@ fn a_conflicting_reader_stops_neither_cut_nor_promotion() {
         let started = Instant::now();
         b.cut_receiver(&on_b).await;
         println!("cut behind a reader took {:?}", started.elapsed());
-        // The reload alone leaves it alive here, and it would go on receiving.
+        // A reload alone would leave the receiver running here.
         assert!(on_b.probe(LIMIT).await.unwrap().receiver.is_none());
         let received = on_b.end_of_wal(LIMIT).await.unwrap();
         let has_all = matches!(received, EndOfWal::Known(at) if at >= end);
@@ -193,7 +194,7 @@ fn an_archive_command_that_hangs_does_not_stop_a_promotion() {
         execute(&client, "SELECT pg_switch_wal()").await;
         let mark = b.layout.data_dir.join("hangs");
         until(&b, &mut on_b, "the archiver", |_| mark.exists()).await;
-        // From version 15 on its replay waits for all processes.
+        // Since version 15, replaying DROP DATABASE waits for all processes.
         execute(&client, "DROP DATABASE gone").await;
         let end = on_a.flush_lsn(LIMIT).await.unwrap();
         until(&b, &mut on_b, "the WAL", |probe| probe.receive >= Some(end)).await;
@@ -206,7 +207,8 @@ fn an_archive_command_that_hangs_does_not_stop_a_promotion() {
     });
 }
 
-/// The same by rows: vacuum removed what the reader still sees. Nobody tells who is in the way.
+/// Vacuum removed rows that the reader still sees. PostgreSQL does not show which session blocks
+/// replay.
 #[test]
 fn a_reader_of_removed_rows_does_not_stop_a_promotion() {
     common::run(async {
@@ -240,8 +242,8 @@ fn a_reader_of_removed_rows_does_not_stop_a_promotion() {
     });
 }
 
-/// M21: after a restart nothing was received; the end of WAL is where replay has read it all. That
-/// may be less than was received, by a record that came in part, but never less than a commit.
+/// M21: nothing has been received since the restart, so the WAL ends where replay stops. That may
+/// be short of the received position by a partial record, but never by a commit.
 #[test]
 fn the_end_of_wal_survives_a_restart() {
     common::run(async {
@@ -288,7 +290,7 @@ fn a_promotion_that_did_not_happen_is_taken_back() {
         let data_dir = b.layout.data_dir.clone();
         timeline::block_timelines(&data_dir, TimelineId(1), TimelineId(4)).unwrap();
 
-        // Pinned to its own timeline it starts, files or not.
+        // When pinned to its own timeline, it starts despite the files.
         b.settings.pinned = Some(TimelineId(1));
         drop(b.follow(&a, &on_a).await);
         b.stop(Signal::SIGINT).await;
@@ -300,8 +302,8 @@ fn a_promotion_that_did_not_happen_is_taken_back() {
     });
 }
 
-/// M15: two standbys promoted from the same point. PostgreSQL gives them the same number and the
-/// same history; the fork rows tell them apart.
+/// M15: two standbys are promoted from the same point. PostgreSQL gives them the same timeline
+/// number and history; the fork rows distinguish them.
 #[test]
 fn twins_are_told_apart() {
     common::run(async {
@@ -310,7 +312,7 @@ fn twins_are_told_apart() {
         let (mut c, mut on_c) = Node::standby("c", &a).await;
         caught_up(&on_a, &b, &mut on_b).await;
         caught_up(&on_a, &c, &mut on_c).await;
-        // A clean end sends everything to both: what it writes by itself must not reach one of them only.
+        // A clean shutdown sends all WAL to both: background writes must not reach only one.
         a.stop(Signal::SIGINT).await;
         b.cut_receiver(&on_b).await;
         c.cut_receiver(&on_c).await;
@@ -335,12 +337,12 @@ fn twins_are_told_apart() {
         assert_eq!(rows_b, [(two, ForkId::from("of-b"))]);
         assert_ne!(rows_b, rows_c);
 
-        // pg_rewind sees nothing to do: its answer alone must not be believed.
+        // pg_rewind finds nothing to do, so its result alone cannot be trusted.
         on_c.checkpoint(LIMIT).await.unwrap();
         drop(on_b);
         b.stop(Signal::SIGINT).await;
         assert_eq!(b.rewind(&c).await.unwrap(), JobOutcome::RewindNotNeeded);
-        // A clone does help; the twin is kept aside.
+        // A clone does help; the forked data is moved aside.
         let JobOutcome::Cloned { aside: Some(aside) } = b.copy(&c).await.unwrap() else {
             panic!()
         };
@@ -350,7 +352,7 @@ fn twins_are_told_apart() {
         assert_eq!(on_b.fork_rows(LIMIT).await.unwrap(), rows_c);
         drop(on_b);
         b.stop(Signal::SIGINT).await;
-        // The next one takes its place.
+        // The next clone replaces the directory that was moved aside.
         let JobOutcome::Cloned { aside: Some(newer) } = b.copy(&c).await.unwrap() else {
             panic!()
         };

@@ -1,4 +1,5 @@
-//! A data directory: made whole or not at all, told from what is somebody else's, and known by its files.
+//! A data directory is created atomically, distinguished from foreign directories, and readable
+//! offline.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -11,7 +12,7 @@ use pgha_postgres::{Fill, InitdbOptions, JobError, initdb};
 
 use crate::common::{self, Node, PASSWORD, execute, initdb_options, installation, parameters};
 
-/// Why a cluster is not made.
+/// Runs an `initdb` that must fail, and returns its error.
 async fn make(node: &Node, options: &InitdbOptions) -> JobError {
     let made = initdb(&installation(), &node.layout, options).await;
     made.unwrap_err()

@@ -1,4 +1,4 @@
-//! Clones and rewinds that do not come to their end.
+//! Clones and rewinds that fail or are interrupted.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::common::{self, LIMIT, Node, execute, installation};
 
-/// A primary with enough in it that a copy takes a while, and takes it slowly.
+/// A primary with enough data that a clone takes a while.
 async fn big_primary() -> (Node, pgha_postgres::Session) {
     let (node, session) = Node::primary("a").await;
     let fill =
@@ -124,7 +124,7 @@ fn a_copy_has_its_tablespaces_beside_those_that_are_there() {
         discard_asides(&b.layout.data_dir, 0);
         b.follow(&a, &on_a).await;
         assert_eq!(common::count(&b.client().await, "t").await, 1);
-        // That of the primary, and one copy.
+        // The primary's tablespace, and one clone's.
         assert_eq!(std::fs::read_dir(&disk).unwrap().count(), 2);
     });
 }
@@ -135,7 +135,7 @@ fn a_source_that_is_away_is_named_so() {
         let (mut a, on_a) = Node::primary("a").await;
         let b = Node::new("b");
         drop(on_a);
-        // Prepared for a rewind: a stopped cluster, and nobody to rewind to.
+        // Set up for a rewind: a stopped cluster and no running source.
         a.stop(Signal::SIGINT).await;
         let is_source =
             |error: &JobError, of| matches!(error, JobError::Source { kind, .. } if *kind == of);
@@ -182,7 +182,7 @@ fn a_clone_that_stands_still_is_ended() {
     });
 }
 
-/// A sidecar that was killed leaves the job running; the next one ends it before it begins anew.
+/// A killed sidecar leaves its job running; the next sidecar kills it before starting over.
 #[test]
 fn a_new_sidecar_ends_the_job_of_a_dead_one() {
     common::run(async {
@@ -205,7 +205,7 @@ fn a_new_sidecar_ends_the_job_of_a_dead_one() {
     });
 }
 
-/// After an interrupted rewind the directory is no cluster any more, whatever it looks like.
+/// After an interrupted rewind the directory is unusable, however intact it seems.
 #[test]
 fn an_interrupted_rewind_needs_a_clone() {
     common::run(async {
@@ -222,8 +222,8 @@ fn an_interrupted_rewind_needs_a_clone() {
     });
 }
 
-/// Between a decision and its rewind the primary may have become a standby, of a line that nobody has
-/// compared with ours.
+/// Between the decision and the rewind, the primary may have become a standby on a timeline history
+/// that was never compared with ours.
 #[test]
 fn a_standby_is_no_source_of_a_rewind() {
     common::run(async {
@@ -250,7 +250,7 @@ fn a_full_disk_is_named_so() {
         let error = b.copy(&a).await.unwrap_err();
         assert!(matches!(error, JobError::DiskFull { .. }), "{error}");
         assert!(!Marker::stands(&b.layout.run_dir).unwrap());
-        // What was copied is given back.
+        // The partial clone is deleted.
         assert_eq!(std::fs::read_dir(&disk).unwrap().count(), 0);
     });
 }

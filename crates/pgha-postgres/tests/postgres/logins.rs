@@ -1,4 +1,4 @@
-//! Who may log in, and who is logged in, told apart from who is on the way.
+//! Who may log in, and how completed logins are distinguished from those in progress.
 
 use std::collections::HashSet;
 
@@ -38,7 +38,7 @@ fn logins_need_a_password_over_tcp() {
         let refused = tcp(&node, "postgres", "wrong", "postgres").await;
         assert!(refused.unwrap_err().contains("authentication"));
         assert_eq!(tcp(&node, REPLICATION, PASSWORD, "postgres").await, Ok(()));
-        // People may drop any database, and pg_rewind needs one.
+        // Operators may drop any database, and pg_rewind needs one.
         execute(&client, "CREATE DATABASE app").await;
         assert_eq!(tcp(&node, REPLICATION, PASSWORD, "app").await, Ok(()));
 

@@ -6,7 +6,7 @@ use pgha_data::{Installation, PROGRAMS, newer};
 
 use crate::common::{self, installation};
 
-/// Tries the real programs under the number 99. One of them has its output changed by `sed`.
+/// Runs the real binaries disguised as version 99, with the output of one altered by `sed`.
 fn try_out(changed: &str, by: &str) -> Result<(), String> {
     let (real, directory) = (installation(), tempfile::tempdir().unwrap());
     for name in PROGRAMS {
@@ -19,7 +19,8 @@ fn try_out(changed: &str, by: &str) -> Result<(), String> {
             _ => format!("exec {program} \"$@\""),
         };
         let path = directory.path().join(name);
-        // Another test's child may inherit a file that this process is writing, and Linux runs no such file.
+        // Another test's child may inherit a file that this process has open for writing, and Linux
+        // refuses to execute such a file.
         let draft = directory.path().join("draft");
         fs::write(&draft, format!("#!/bin/bash\nset -o pipefail\n{script}\n")).unwrap();
         let mut install = std::process::Command::new("install");

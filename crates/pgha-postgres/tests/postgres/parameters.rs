@@ -1,4 +1,5 @@
-//! When PostgreSQL may be started, and with which parameters: what is accepted arrives, what needs a restart or is refused is told.
+//! When PostgreSQL may start, and with which parameters: accepted values take effect, and those
+//! that are rejected or need a restart are reported.
 
 use pgha_core::Epoch;
 use pgha_data::config::{
@@ -87,7 +88,7 @@ fn reports_what_needs_a_restart_and_what_is_refused() {
             assert!(error.contains(word), "{error}");
         }
 
-        // What belongs to pgha is out of reach of ALTER SYSTEM.
+        // ALTER SYSTEM cannot override the settings that pgha manages.
         node.settings.parameters = parameters(&[]);
         let altered = [
             ("synchronous_standby_names", "x", ""),
@@ -125,7 +126,8 @@ fn a_standing_marker_keeps_it_down() {
     });
 }
 
-/// What keeps PostgreSQL from starting is found without touching the data, beside the one that runs or in its place.
+/// A trial start finds startup errors without touching the data, either next to the running server
+/// or in its place.
 #[test]
 fn a_start_is_tried_without_data() {
     common::run(async {
@@ -149,7 +151,7 @@ fn a_start_is_tried_without_data() {
             other => panic!("{other:?}"),
         };
         let beside = Trial::Beside { memory: true };
-        // The running server gets new settings at this moment.
+        // The running server's settings are being rewritten concurrently.
         let unfinished = layout.data_dir.join("pgha.conf.new");
         std::fs::write(&unfinished, "its own").unwrap();
         tried(&[("work_mem", "8MB")], beside).await.unwrap();

@@ -1,4 +1,4 @@
-//! What people change for their applications, or by a rule for all roles, leaves pgha at work.
+//! pgha keeps working whatever operators change for their applications or for all roles.
 
 use nix::sys::signal::Signal;
 use pgha_core::{ForkId, Secret, TimelineId};
@@ -8,7 +8,7 @@ use tokio_postgres::Client;
 
 use crate::common::{self, LIMIT, Node, PASSWORD, REPLICATION, caught_up, execute, value};
 
-/// Every setting that a session can change, with a value at the far end of what it takes.
+/// Every session-level setting, with an extreme value.
 const UNUSUAL: &str = "\
 SELECT name, vartype, CASE
  WHEN name = 'DateStyle' THEN 'SQL, DMY' WHEN name = 'TimeZone' THEN 'Asia/Kolkata'
@@ -21,7 +21,8 @@ SELECT name, vartype, CASE
 FROM pg_settings
 WHERE context IN ('user', 'superuser') OR name LIKE '%_preload_libraries' AND context <> 'postmaster'";
 
-/// Gives all roles the unusual values of one type, or all of them; how many PostgreSQL took.
+/// Sets the unusual values of one type, or of all types, for every role. Returns how many
+/// PostgreSQL accepted.
 async fn set_for_everybody(client: &Client, vartype: Option<&str>) -> usize {
     let rows = client.query(UNUSUAL, &[]).await.unwrap();
     let mut taken = 0;
@@ -37,7 +38,7 @@ async fn set_for_everybody(client: &Client, vartype: Option<&str>) -> usize {
     taken
 }
 
-/// What the sidecar of a primary does all the time.
+/// Runs the routine operations of a primary's sidecar.
 async fn works_as_primary(node: &Node) {
     let mut session = node.session().await;
     assert!(!session.probe(LIMIT).await.unwrap().in_recovery);
@@ -58,7 +59,7 @@ async fn makes_roles(session: &Session) {
     made.await.unwrap();
 }
 
-/// A copy is made and promoted, and the former primary is rewound to it.
+/// Clones and promotes a standby, then rewinds the former primary to it.
 async fn takes_over(former: &mut Node, on_former: Session) {
     let (mut next, mut session) = Node::standby("next", former).await;
     caught_up(&on_former, &next, &mut session).await;
@@ -73,7 +74,7 @@ async fn takes_over(former: &mut Node, on_former: Session) {
     former.rewind(&next).await.unwrap();
 }
 
-/// A hot standby refuses every query of a session that is to be serializable.
+/// A hot standby rejects every query in a serializable session.
 #[test]
 fn no_default_reaches_the_sessions() {
     common::run(async {
@@ -100,7 +101,8 @@ fn no_default_reaches_the_sessions() {
     });
 }
 
-/// People drop, rename and close the database that all tools expect; and CREATE DATABASE copies the other one.
+/// Operators drop, rename and close the `postgres` database, and CREATE DATABASE needs `template1`
+/// to be unused.
 #[test]
 fn the_database_postgres_may_go() {
     common::run(async {
@@ -117,7 +119,7 @@ fn the_database_postgres_may_go() {
     });
 }
 
-/// A rule against old passwords, and one against idle superusers.
+/// Simulates policies that expire passwords or disable unused superusers.
 #[test]
 fn a_changed_role_shows_and_the_session_opens() {
     common::run(async {
@@ -149,7 +151,7 @@ fn a_changed_role_shows_and_the_session_opens() {
     });
 }
 
-/// The prober asks for its rights only after such a probe.
+/// The prober checks its privileges only after such a probe.
 #[test]
 fn a_probe_shows_that_its_role_lost_its_rights() {
     common::run(async {
@@ -170,7 +172,7 @@ fn a_probe_shows_that_its_role_lost_its_rights() {
     });
 }
 
-/// Each release of a library may sort in another way.
+/// Each library release may change a collation.
 #[test]
 fn text_that_another_system_has_sorted_is_named() {
     common::run(async {
@@ -179,7 +181,7 @@ fn text_that_another_system_has_sorted_is_named() {
         let client = node.client().await;
         let icu = "SELECT collname FROM pg_collation WHERE collname = 'en-x-icu'";
         if client.query(icu, &[]).await.unwrap().is_empty() {
-            // Built without the library that has versions in every container.
+            // Built without ICU, the only library that has versions in every container.
             return;
         }
         execute(&client, "CREATE DATABASE \"my shop\"").await;

@@ -1,4 +1,4 @@
-//! Quoting, as PostgreSQL and libpq take it apart again.
+//! Quoted strings round-trip through the parsers of PostgreSQL and libpq.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -19,14 +19,14 @@ const TEXTS: usize = 200;
 /// `NAMEDATALEN` without the last byte: PostgreSQL cuts longer names off.
 const NAME_BYTES_MAX: usize = 63;
 
-/// Other ones at each run; what fails shows which.
+/// Random strings that differ on each run; a failure prints them.
 fn texts(parts: &'static str) -> Vec<String> {
     let mut runner = TestRunner::default();
     let mut draw = || parts.new_tree(&mut runner).unwrap().current();
     (0..TEXTS).map(|_| draw()).collect()
 }
 
-/// Full of what means something to one of the readers.
+/// Strings full of characters that are special to one of the parsers.
 fn nasty() -> Vec<String> {
     texts(concat!(
         r#"(['"\\$;#,:/*+@=%&!{}() \t-]|''|""|\\[bfnrtxu0'"\\]|\\[0-7]{3}|--|/\*|\*/|\$\$|"#,
@@ -43,7 +43,7 @@ fn nasty_names() -> BTreeSet<String> {
     nasty().into_iter().filter(is_name).collect()
 }
 
-/// As the elements of a list.
+/// Quotes the strings as a list of literals.
 fn literals(texts: &[String]) -> String {
     let quoted = texts.iter().map(|text| quote_literal(text).unwrap());
     quoted.collect::<Vec<_>>().join(", ")
@@ -149,14 +149,14 @@ fn names_come_back_from_the_authentication_files() {
     });
 }
 
-/// The walreceiver, `pg_basebackup` and `pg_rewind` read both by libpq, as `psql` does.
+/// The WAL receiver, `pg_basebackup` and `pg_rewind` parse both with libpq, as `psql` does.
 #[test]
 fn libpq_logs_in_by_connection_string_and_password_file() {
     const LOGINS: usize = 20;
     common::run(async {
         let (node, session) = Node::primary("n1").await;
         let path = node.layout.conf_dir.join("nasty.pgpass");
-        // Letters only of the others: passwords are normalised, and so shown as something else.
+        // Beyond ASCII, use only letters: password normalisation would change other characters.
         let passwords = texts(r#"(['"\\$;#,:/*+@=%&!{}() \t-]|\\[:\\*]|[a-zé雪]){1,12}"#);
         let names = nasty_names().into_iter().take(LOGINS - 1);
         for (user, password) in names.chain(["*".to_owned()]).zip(passwords) {

@@ -1,4 +1,5 @@
-//! Marks beside a data directory that released versions left: the present code finds them standing.
+//! The current code recognises the marker files that released versions left next to a data
+//! directory.
 
 use std::fs;
 use std::path::Path;
@@ -13,8 +14,8 @@ use compare::{RELEASES, difference, fixtures};
 #[path = "../../../../fixtures/compare.rs"]
 mod compare;
 
-/// PostgreSQL is not started while it stands, and a broken directory is cloned: an upgrade in the
-/// middle of a job must not make the directory look whole.
+/// A marker keeps PostgreSQL from starting and gets a broken directory re-cloned. A rollout in the
+/// middle of a job must not make the directory seem intact.
 #[test]
 fn a_released_job_marker_stands_and_says_the_same() {
     let paths = RELEASES.map(|release| fixtures(release).join("marks/job-markers.jsonl"));

@@ -1,4 +1,5 @@
-//! pgha's own sessions: what they tell, that nobody's settings reach them, and that full or slow is told from dead.
+//! pgha's own sessions: what they report, that user settings do not affect them, and that a full or
+//! slow server is not mistaken for a dead one.
 
 mod collations;
 
@@ -41,7 +42,7 @@ fn a_primary_tells_what_it_is() {
     });
 }
 
-/// An ALTER ROLE must not reach pgha's own sessions, nor a function in a user's schema.
+/// Neither ALTER ROLE nor a function in a user's schema may affect pgha's own sessions.
 #[test]
 fn sessions_are_pinned() {
     common::run(async {
@@ -53,7 +54,7 @@ fn sessions_are_pinned() {
              CREATE SCHEMA evil;
              CREATE FUNCTION evil.pg_is_in_recovery() RETURNS bool LANGUAGE sql AS 'SELECT true'";
         execute(&client, unusual).await;
-        // Version 13 knows no limit for idle sessions.
+        // Version 13 has no idle session timeout.
         let limits_idle = installation().version.major >= 14;
         if limits_idle {
             let sql = "ALTER ROLE postgres SET idle_session_timeout = '100ms'";
@@ -61,7 +62,7 @@ fn sessions_are_pinned() {
         }
         drop(session);
         let mut session = node.session().await;
-        // An ordinary session of the role is ended for being idle, and sees it: pgha's is not.
+        // An ordinary session of the role is terminated for being idle; pgha's is not.
         let victim = node.client().await;
         let deadline = tokio::time::Instant::now() + LIMIT;
         while limits_idle && !victim.is_closed() {
@@ -75,8 +76,8 @@ fn sessions_are_pinned() {
     });
 }
 
-/// M11: with every connection taken the kept session still answers, and the error of a new one
-/// says that PostgreSQL lives.
+/// M11: with all connections in use, the persistent session still responds, and the error for a new
+/// one shows that PostgreSQL is alive.
 #[test]
 fn a_full_connection_table_is_not_a_hang() {
     common::run(async {
@@ -114,8 +115,8 @@ fn a_full_connection_table_is_not_a_hang() {
     });
 }
 
-/// A lock on a catalog that the monitoring views join does not stop a probe; a frozen PostgreSQL
-/// is silent, and the session works again once it goes on.
+/// A lock on a catalog that the monitoring views join does not block a probe. A frozen PostgreSQL
+/// times out, and the session works again once it resumes.
 #[test]
 fn slow_is_told_from_dead() {
     common::run(async {

@@ -50,10 +50,10 @@ fn statistics_tell_what_happens() {
         node.settings.parameters = parameters(&[library]);
         node.start(None);
         drop(node.session().await);
-        // The name would end a statement, a line and a label.
+        // Unescaped, this name would terminate a statement, a line and a label.
         let name = match common::installation().version.major {
             ..19 => "a\"b'<c>\n;d",
-            // It refuses a name with two lines.
+            // Version 19 rejects a name with a newline.
             _ => "a\"b'<c>\\;d",
         };
         let client = node.client().await;
@@ -65,7 +65,7 @@ fn statistics_tell_what_happens() {
              CREATE TABLE t AS SELECT generate_series(1, 1000) AS i;
              DELETE FROM t WHERE i > 100";
         execute(&client, fill).await;
-        // A session tells what it did when it ends, if not before.
+        // A session flushes its statistics on exit at the latest.
         drop(client);
         let client = node.client_in(name).await;
         let holds = "BEGIN; LOCK TABLE t IN ACCESS EXCLUSIVE MODE; SELECT pg_sleep(0.01)";
@@ -109,7 +109,7 @@ fn statistics_tell_what_happens() {
             let all = found.lines.iter().flat_map(|line| &line.values);
             assert!(all.flatten().all(|value| *value >= 0.0), "{found:?}");
         }
-        // A standby answers the same questions.
+        // The same queries work on a standby.
         node.stop(Signal::SIGINT).await;
         drop(node.start_standby().await);
         let statistics = read(&node).await;
@@ -117,7 +117,7 @@ fn statistics_tell_what_happens() {
     });
 }
 
-/// How many sessions read statistics, and the process of one.
+/// The number of sessions that read statistics, and the pid of one.
 async fn readers(client: &Client) -> (i64, Option<i32>) {
     let sql =
         "SELECT count(*), max(pid) FROM pg_stat_activity WHERE application_name = 'pgha metrics'";
@@ -130,7 +130,7 @@ fn statistics_wait_for_no_lock_and_take_one_connection() {
     common::run(async {
         let (node, _) = Node::primary("n1").await;
         let client = node.client().await;
-        // Without its library the extension has no answer, and that is no failure.
+        // An extension whose library is not loaded is skipped without a failure.
         let extension = "CREATE EXTENSION pg_stat_statements";
         execute(&client, extension).await;
         let mut reader = StatisticsReader::new(node.session_options());

@@ -1,5 +1,5 @@
-//! What WAL tells: where it ends, also that of a primary whose data directory is removed under it, how many commits a change of
-//! primary costs, when each was, and what it locked.
+//! Reading WAL files: where the WAL ends (even if a primary's data directory is removed), how many
+//! commits a failover loses, their times, and their locks.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -24,7 +24,7 @@ fn the_end_of_removed_wal_is_read() {
         let mut tail = WalTail::new(&node.layout);
         let known = session.flush_lsn(LIMIT).await.unwrap();
         tail.hold(TimelineId(1), known);
-        // Over the border of a segment, which the next look finds.
+        // Cross a segment boundary; the next poll picks up the new segment.
         execute(&client, "CREATE TABLE t (id int); SELECT pg_switch_wal()").await;
         execute(&client, "INSERT INTO t VALUES (1)").await;
         let known = session.flush_lsn(LIMIT).await.unwrap();
@@ -50,7 +50,7 @@ fn the_end_of_removed_wal_is_read() {
     });
 }
 
-/// Voters are told how far a primary came also while it does not answer its sidecar (P3).
+/// Voters learn a primary's WAL position even while it does not respond to its sidecar (P3).
 #[test]
 fn how_far_a_primary_writes_is_read_without_asking_it() {
     common::run(async {
@@ -101,8 +101,8 @@ fn the_end_of_a_promoted_timeline_is_read_from_its_fork_on() {
     });
 }
 
-/// pg_waldump waits five seconds for a segment that was not begun, and the choice of the next primary does
-/// not wait for whoever has not answered by then.
+/// pg_waldump waits five seconds for a segment that does not exist yet, and the election does not
+/// wait that long for a member's report.
 #[test]
 fn wal_that_ends_with_a_full_segment_is_read_at_once() {
     common::run(async {
@@ -122,8 +122,8 @@ fn wal_that_ends_with_a_full_segment_is_read_at_once() {
     });
 }
 
-/// Whole pages are flushed, so that a record may be there in part when everything is killed. The record
-/// before it was acknowledged: its end is told, not some position inside of it.
+/// WAL is flushed in whole pages, so a crash may leave a partial record. The record before it was
+/// acknowledged: its end must be reported, not a position inside it.
 #[test]
 fn the_last_whole_record_ends_where_the_next_one_is_torn() {
     common::run(async {
@@ -143,7 +143,7 @@ fn the_last_whole_record_ends_where_the_next_one_is_torn() {
             let page = Lsn(page * WAL_PAGE_BYTES);
             let (last, next) = around(&begins, page);
             if let Some(next) = next {
-                // What was flushed ended with the page, and the record in whose middle that was is whole.
+                // The known flush position is a page boundary in the middle of a complete record.
                 zero_from(data_dir, next);
                 assert_eq!(read(page), next, "from {page}");
                 told_inside += 1;
@@ -158,8 +158,8 @@ fn the_last_whole_record_ends_where_the_next_one_is_torn() {
     });
 }
 
-/// The last record that begins before that page, and the first that begins in it where the last one
-/// ends there: not behind its header alone, as where the page is the end of a record.
+/// Returns the last record that starts before `page` and, if that record spills into the page and
+/// ends there, the first record that starts in it.
 fn around(begins: &[Lsn], page: Lsn) -> (Lsn, Option<Lsn>) {
     let last = begins.iter().rfind(|lsn| **lsn < page).unwrap();
     let next = begins.iter().find(|lsn| **lsn > page).copied();
@@ -167,7 +167,7 @@ fn around(begins: &[Lsn], page: Lsn) -> (Lsn, Option<Lsn>) {
     (*last, next)
 }
 
-/// As `pg_waldump` lists them.
+/// The start LSN of each record, according to `pg_waldump`.
 fn record_starts(data_dir: &Path, from: Lsn) -> Vec<Lsn> {
     let listed = Command::new(installation().program("pg_waldump"))
         .arg("--path")
@@ -180,7 +180,7 @@ fn record_starts(data_dir: &Path, from: Lsn) -> Vec<Lsn> {
     text.lines().filter_map(lsn).collect()
 }
 
-/// In the first segment.
+/// Zeroes the first segment from `position` on.
 fn zero_from(data_dir: &Path, position: Lsn) {
     let segment = data_dir.join("pg_wal/000000010000000000000001");
     let file = OpenOptions::new().write(true).open(segment).unwrap();
@@ -196,7 +196,7 @@ fn commits_of_a_range_are_counted() {
     common::run(async {
         let (mut node, session) = Node::primary("a").await;
         let client = node.client().await;
-        // Its workers commit, too.
+        // Autovacuum workers commit too.
         execute(&client, "ALTER SYSTEM SET autovacuum = off").await;
         execute(&client, "SELECT pg_reload_conf(); CREATE TABLE t (id int)").await;
         let from = session.flush_lsn(LIMIT).await.unwrap();
@@ -221,7 +221,7 @@ fn commits_of_a_range_are_counted() {
         empty.clone().for_each(|path| fs::write(path, "").unwrap());
         assert_eq!(count(from, to).await, Some(4));
         empty.for_each(|path| fs::remove_file(path).unwrap());
-        // A tail is told in whole pages, and ends inside the last one.
+        // A WAL tail is reported in whole pages, and ends inside the last one.
         assert_eq!(count(from, Lsn(to.0.next_multiple_of(8192))).await, Some(4));
         assert_eq!(count(to, to).await, Some(0));
         let gone = Lsn(1 << 40);
@@ -256,14 +256,14 @@ fn ends(data_dir: &Path) -> Vec<(Lsn, i64)> {
     ends.map(|record| (record.at, record.micros)).collect()
 }
 
-/// Where, from a line of `pg_waldump`.
+/// Parses the LSN of a commit or abort from a line of `pg_waldump`.
 fn ended(line: &str) -> Option<Lsn> {
     let is_end = line.contains("desc: COMMIT") || line.contains("desc: ABORT");
     let at = line.split_once("lsn: ")?.1.split(',').next()?;
     is_end.then(|| at.parse().unwrap())
 }
 
-/// What `pg_waldump` says of one kind of records, up to the end of the second file.
+/// The `pg_waldump` output for one resource manager, up to the end of the second segment.
 fn dumped(data_dir: &Path, from: Lsn, kind: &str) -> String {
     let listed = Command::new(installation().program("pg_waldump"))
         .env("TZ", "UTC")

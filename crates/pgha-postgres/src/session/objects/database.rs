@@ -1,4 +1,4 @@
-//! How a database, and what is in it, differs from what a file says.
+//! Compares a database and its contents with the declared state.
 
 use pgha_data::config::{quote_identifier, quote_literal};
 
@@ -7,7 +7,7 @@ use super::wanted::{Database, Extension, Schema};
 use crate::session::answer::Rows;
 use crate::{Session, SessionError};
 
-/// The row of a catalog with this name. No session stands for a database that is yet to be made.
+/// Finds a catalog row by name. A `None` session stands for a database that does not exist yet.
 pub(super) async fn find(
     session: Option<&Session>,
     (columns, catalog, column): (&str, &str, &str),
@@ -26,7 +26,7 @@ pub(super) async fn row_of(session: &Session, name: &str) -> Result<Rows, Sessio
     find(Some(session), (columns, "pg_database", "datname"), name).await
 }
 
-/// What the database has for good, and the file says otherwise.
+/// Reports a declared encoding or locale that differs from the database's, which cannot be changed.
 pub(super) fn lasting_difference(found: &Rows, wanted: &Database) -> Option<String> {
     let plain = |text: &str| text.to_lowercase().replace(['-', '_'], "");
     let all = [("encoding", &wanted.encoding), ("locale", &wanted.locale)];
@@ -38,7 +38,7 @@ pub(super) fn lasting_difference(found: &Rows, wanted: &Database) -> Option<Stri
     })
 }
 
-/// What makes or drops the database, or sets its attributes.
+/// The changes that create or drop the database, or set its attributes.
 pub(super) async fn attributes(session: &Session, name: &str, wanted: &Database) -> Steps {
     let (found, target) = (
         row_of(session, name).await?,
@@ -61,7 +61,7 @@ pub(super) async fn attributes(session: &Session, name: &str, wanted: &Database)
                 options = format!("{options} {key} {}", quote_literal(value)?);
             }
         }
-        // The other template may hold text that does not fit them.
+        // `template1` may hold text that is invalid in this encoding or locale.
         let template = if options.is_empty() {
             "template1"
         } else {
@@ -97,7 +97,8 @@ fn owner(
     Ok(Some(step(format!("owner {owner}"), sql)))
 }
 
-/// A new schema belongs to `of_database`, unless the file names another owner.
+/// The changes for one schema. A new schema belongs to the database's owner, unless the file names
+/// another.
 pub(super) async fn schema(
     there: Option<&Session>,
     (name, wanted): (&str, &Schema),

@@ -1,6 +1,7 @@
 //! Compares a role's memberships with `member_of` and `inherit`.
 //!
-//! Since PostgreSQL 16 a membership exists once per grantor, with its own INHERIT and SET options (manual, "GRANT").
+//! Since PostgreSQL 16 a membership exists once per grantor, with its own INHERIT and SET options
+//! (manual, "GRANT").
 
 use pgha_data::config::{quote_identifier, quote_literal};
 
@@ -10,8 +11,9 @@ use crate::Session;
 
 const OPTIONS_SINCE: u32 = 16;
 
-/// `is_creator`: a role with CREATEROLE gets ADMIN from the bootstrap superuser on each role that it creates.
-/// `regrants`: statements that let other roles keep the memberships which this role has granted them.
+/// `is_creator`: a role with CREATEROLE gets ADMIN from the bootstrap superuser on each role that
+/// it creates. `regrants`: statements that let other roles keep the memberships which this role has
+/// granted them.
 const OPTIONS: &str = "inherit_option, set_option, rolcreaterole AND admin_option AND grantor = 10 AS is_creator,
     ' GRANTED BY ' || grantor::regrole AS granted_by, (
         SELECT string_agg(statement, '') FROM (

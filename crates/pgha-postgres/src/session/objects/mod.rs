@@ -1,4 +1,5 @@
-//! Makes roles and databases as a file says: docs/reference/apply.md. It asks the catalogs for each difference, so it can be repeated.
+//! Reconciles roles and databases with a declarative file: docs/reference/apply.md. Every
+//! difference is read from the catalogs, so it is idempotent.
 
 mod database;
 mod memberships;
@@ -17,23 +18,24 @@ use wanted::{Database, Level};
 
 pub use wanted::Objects;
 
-/// A new database is a copy of its template, and an extension may fill tables.
+/// Generous, because creating a database copies its template, and an extension may fill tables.
 const STEP_MAX: Duration = Duration::from_secs(600);
-/// Unlike pgha's own writes these count as those of a user, and must not hold a queue for a lock.
+/// Unlike pgha's own writes, these behave like a user's, and must not cause a long lock queue.
 const AS_A_USER: &str =
     "SET synchronous_commit = on; SET session_replication_role = origin; SET lock_timeout = '10s'";
 
-/// One pass through a file.
+/// One reconciliation run over a file.
 pub struct Run {
     is_dry: bool,
-    /// What it has changed so far, or would change, for people.
+    /// Descriptions of the changes made so far, or that a dry run would make.
     pub changes: Vec<String>,
-    /// Effective privileges beyond the file that no change removes. Only a dry run without changes lists them.
+    /// Effective privileges beyond the file that no change removes. Only a dry run without changes
+    /// lists them.
     pub differences: Vec<String>,
 }
 
 impl Run {
-    /// With `is_dry` it changes nothing.
+    /// Creates a reconciler. A dry run changes nothing.
     pub const fn new(is_dry: bool) -> Self {
         Self {
             is_dry,
@@ -42,7 +44,7 @@ impl Run {
         }
     }
 
-    /// Stops at the first statement that fails, and says which.
+    /// Applies the file. Stops at the first statement that fails, and names it in the error.
     pub async fn apply(&mut self, session: &Session, wanted: &Objects) -> Result<(), String> {
         check(session, wanted).await?;
         as_superuser(session)
@@ -92,7 +94,8 @@ impl Run {
         Ok(())
     }
 
-    /// An extension may lie in a schema, so schemas come before it, and go after it.
+    /// Reconciles a database's schemas, extensions and grants. An extension may live in a schema,
+    /// so schemas are created before extensions and dropped after them.
     async fn fill(
         &mut self,
         there: Option<&Session>,
@@ -159,13 +162,14 @@ impl Run {
     }
 }
 
-/// PostgreSQL drops no role that has privileges.
+/// Revokes a role's privileges in all databases: PostgreSQL cannot drop a role that has any.
 async fn revoke_everywhere(session: &Session, name: &str) -> Result<(), SessionError> {
     for database in role::databases_with_privileges(session, name).await? {
         let Some(there) = visit(session, &database).await? else {
             continue;
         };
-        // `DROP OWNED` alone misses other grantors, and takes from other roles what this one has granted them.
+        // `DROP OWNED` alone misses other grantors, and takes from other roles what this one has
+        // granted them.
         let steps = privileges::grants(Some(&there), name, Level::None).await?;
         let mut statements: Vec<_> = steps.into_iter().map(|step| step.sql).collect();
         statements.push(role::revoke_all(name)?);
@@ -174,7 +178,7 @@ async fn revoke_everywhere(session: &Session, name: &str) -> Result<(), SessionE
     Ok(())
 }
 
-/// Refuses what is known to fail halfway.
+/// Rejects a file that is known to fail halfway.
 async fn check(session: &Session, wanted: &Objects) -> Result<(), String> {
     let said = |error: SessionError| error.to_string();
     let is_there = async |catalog, name| {
@@ -211,7 +215,7 @@ async fn check(session: &Session, wanted: &Objects) -> Result<(), String> {
     Ok(())
 }
 
-/// None in a dry run, where the database is yet to be made.
+/// Connects to a database. Returns `None` if it does not exist yet, as in a dry run.
 async fn visit(session: &Session, name: &str) -> Result<Option<Session>, SessionError> {
     if database::row_of(session, name).await?.first().is_none() {
         return Ok(None);
@@ -221,7 +225,8 @@ async fn visit(session: &Session, name: &str) -> Result<Option<Session>, Session
     Ok(Some(there))
 }
 
-/// pgha's own role must own nothing: it is dropped when a server leaves pgha.
+/// Switches to the oldest superuser. pgha's own role must own nothing: it is dropped when a server
+/// leaves pgha.
 async fn as_superuser(session: &Session) -> Result<(), SessionError> {
     let first = "SELECT rolname FROM pg_authid WHERE rolsuper ORDER BY oid LIMIT 1";
     let first = session.value(first, LOOK_MAX).await?.unwrap_or_default();

@@ -9,7 +9,8 @@ use super::wanted::Level;
 use crate::session::answer::Rows;
 use crate::{Session, SessionError};
 
-/// Grants what the level includes, and revokes the role's other direct privileges. `there` is None if the database does not exist yet.
+/// Grants what the level includes, and revokes the role's other direct privileges. The session is
+/// `None` if the database does not exist yet.
 pub(super) async fn grants(there: Option<&Session>, role: &str, level: Level) -> Steps {
     let mut text = format!("{level:?}").to_lowercase();
     let has_access = !matches!(level, Level::None);

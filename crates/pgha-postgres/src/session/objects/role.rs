@@ -1,4 +1,4 @@
-//! How a role differs from what a file says.
+//! Compares a role with the declared state.
 
 use pgha_data::config::{quote_identifier, quote_literal};
 
@@ -8,7 +8,7 @@ use super::wanted::Role;
 use crate::session::scram::{is_verifier_of, verifier};
 use crate::{Session, SessionError};
 
-/// What makes the role, or sets its attributes.
+/// The changes that create the role or set its attributes.
 pub(super) async fn attributes(session: &Session, name: &str, wanted: &Role) -> Steps {
     let role = quote_identifier(name)?;
     let sql = format!(
@@ -53,7 +53,7 @@ pub(super) async fn attributes(session: &Session, name: &str, wanted: &Role) -> 
     Ok(change.into_iter().collect())
 }
 
-/// What sets its groups and parameters.
+/// The changes that set the role's memberships and parameters.
 pub(super) async fn relations(session: &Session, name: &str, wanted: &Role) -> Steps {
     let role = quote_identifier(name)?;
     let oid = format!(
@@ -88,7 +88,8 @@ pub(super) async fn databases_with_privileges(
     Ok(session.rows(&sql, LOOK_MAX).await?.first_column())
 }
 
-/// Revokes all of the role's privileges in one database. Fails if `DROP OWNED` would remove anything else, in any database.
+/// Revokes all of the role's privileges in one database. Fails if `DROP OWNED` would remove
+/// anything else, in any database.
 pub(super) fn revoke_all(name: &str) -> Result<String, SessionError> {
     let guard = format!(
         "DECLARE obstacles text := (SELECT string_agg(DISTINCT CASE

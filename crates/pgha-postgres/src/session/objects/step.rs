@@ -7,9 +7,9 @@ use pgha_data::config::{quote_identifier, quote_literal};
 use super::wanted::Parameters;
 use crate::{Session, SessionError};
 
-/// For a look at the catalogs.
+/// Timeout for catalog queries.
 pub(super) const LOOK_MAX: Duration = Duration::from_secs(60);
-/// PostgreSQL takes each part of these as a name of its own (manual, "SET").
+/// Parameters whose value is a list of separately quoted names (manual, "SET").
 const LISTS: [&str; 4] = [
     "local_preload_libraries",
     "search_path",
@@ -22,7 +22,7 @@ pub(super) type Steps = Result<Vec<Step>, SessionError>;
 pub(super) struct Step {
     pub(super) text: String,
     pub(super) sql: String,
-    /// It has the verifier of a password, and has to stay out of logs.
+    /// Whether the SQL contains a password verifier and must stay out of logs.
     pub(super) is_secret: bool,
 }
 
@@ -34,7 +34,8 @@ pub(super) fn step(text: impl Into<String>, sql: String) -> Step {
     }
 }
 
-/// What sets the parameters of `target`, such as `ROLE "app"`. `is_its` finds its row of `pg_db_role_setting`.
+/// The changes that set the parameters of `target`, such as `ROLE "app"`. The filter selects its
+/// row of `pg_db_role_setting`.
 pub(super) async fn parameters(
     session: &Session,
     (target, is_its): (&str, &str),

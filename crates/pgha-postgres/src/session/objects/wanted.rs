@@ -1,4 +1,4 @@
-//! What a file says of roles and databases. A value that is absent stays as it is.
+//! The declared state of roles and databases. An omitted value is left unchanged.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use crate::session::OWN_ROLE;
 
 /// PostgreSQL truncates a longer name, so the file and the catalog would always differ.
 const NAME_BYTES_MAX: usize = 63;
-/// pgha and `CREATE DATABASE` need them.
+/// Databases that must not be dropped, because pgha and `CREATE DATABASE` need them.
 const KEPT: [&str; 3] = ["postgres", "template0", "template1"];
 
-/// By name. No value takes a parameter out.
+/// Parameter values by name. `None` resets the parameter.
 pub(super) type Parameters = BTreeMap<String, Option<String>>;
 
-/// The whole of it.
+/// All declared roles and databases.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Objects {
@@ -115,7 +115,7 @@ impl Objects {
         self.roles.keys().chain(self.needed_roles())
     }
 
-    /// The roles that have to be there for other objects.
+    /// The roles that other declared objects depend on.
     pub(super) fn needed_roles(&self) -> impl Iterator<Item = &String> {
         let groups = self.roles.values().filter(|it| !it.absent);
         let groups = groups.flat_map(|it| it.member_of.iter().flatten());

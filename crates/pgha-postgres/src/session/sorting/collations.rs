@@ -8,7 +8,8 @@ use tokio_postgres::error::SqlState;
 
 use crate::session::{Session, SessionError};
 
-/// A collation in a database, both by their numbers. A standby can sort only by a collation that a database has.
+/// A collation in a database, both by OID. A standby can only sort by a collation that exists in
+/// some database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Place {
     pub(super) database: u32,
@@ -20,8 +21,9 @@ const DEFAULT: u32 = 100;
 /// The result where this host lacks the locale or the library.
 pub(super) const MISSING: &str = "missing";
 
-/// The databases, each with a name for its default collation, or NULL if PostgreSQL sorts that without a library. The
-/// columns differ by version, so they are read through JSON. A session in a template would keep it from being copied.
+/// Lists the databases with a name for each one's default collation, or NULL if that needs no
+/// library. The columns differ by version, so they are read through JSON. Templates are skipped, as
+/// a session would block copying them.
 pub const OF_DATABASES: &str = "SELECT oid, datname, CASE
         WHEN j->>'datlocprovider' = 'i'
             THEN concat_ws(' ', 'ICU', j->>'daticulocale', j->>'datlocale', hashtext(j->>'daticurules'))
@@ -29,7 +31,7 @@ pub const OF_DATABASES: &str = "SELECT oid, datname, CASE
     END || ' ' || pg_encoding_to_char(encoding) AS name
     FROM pg_database AS d, to_jsonb(d) AS j WHERE datallowconn AND datconnlimit <> -2 AND NOT datistemplate";
 
-/// The same of the other collations of this database.
+/// Lists this database's library-provided collations, with a name for each.
 const OF_COLLATIONS: &str = "SELECT oid, CASE collprovider
         WHEN 'i' THEN concat_ws(' ', 'ICU', collcollate, j->>'colliculocale', j->>'colllocale', hashtext(j->>'collicurules'))
         ELSE 'libc ' || collcollate
@@ -40,9 +42,10 @@ const OF_COLLATIONS: &str = "SELECT oid, CASE collprovider
 /// A query with the columns `indexrelid` and `collid`.
 pub(super) const INDEX_COLLATIONS: &str = include_str!("index_collations.sql");
 
-/// About 950 words: Latin letters, digits and punctuation alone and between others, samples of the large scripts, and the
-/// pairs that languages sort as one letter. Only characters that Unicode has long had: each release of a library sorts its
-/// newest ones anew, and that must not cost a failover. **A change here needs a new name for the note.**
+/// About 950 words: Latin letters, digits and punctuation, alone and embedded, samples of the major
+/// scripts, and digraphs that some languages sort as one letter. Only long-established Unicode
+/// characters are used: each library release reorders its newest ones, which must not cost a
+/// failover. **Changing this list requires a new key for the collation record.**
 const WORDS: &str = "WITH letters AS (
         SELECT c, chr(c) AS letter FROM (VALUES (32, 126, 1), (160, 383, 1), (913, 929, 2), (945, 969, 2), (1025, 1119, 2),
             (1488, 1514, 3), (1569, 1594, 3), (2309, 2361, 5), (3585, 3630, 4), (8208, 8230, 2), (8364, 8364, 1),
@@ -58,7 +61,8 @@ const WORDS: &str = "WITH letters AS (
     )";
 
 impl Session {
-    /// By name, each with its places, of which there is one at least. A default collation counts before an index uses it.
+    /// Returns the collations in use by name, each with at least one reference. A default collation
+    /// counts even if no index uses it.
     pub(super) async fn collations_in_use(
         &self,
         limit: Duration,
@@ -70,7 +74,7 @@ impl Session {
         for row in databases.iter() {
             let database = row.required("oid")?;
             let mut add = |name: &str, collation| {
-                // The note is read in databases of any encoding.
+                // The record is read in databases of any encoding.
                 let name = name.replace(|c: char| !c.is_ascii_graphic() && c != ' ', "?");
                 found.entry(name).or_default().push(Place {
                     database,
@@ -95,7 +99,8 @@ impl Session {
         Ok(found)
     }
 
-    /// A hash of the words in this host's order. None if the place is gone.
+    /// Hashes the word list as this host sorts it. Returns `None` if the database or collation was
+    /// dropped.
     pub(super) async fn order_at(
         &self,
         place: Place,
@@ -143,7 +148,7 @@ impl Session {
     }
 }
 
-/// PostgreSQL refuses a database without its locale by no code of its own.
+/// Whether the error means a missing locale, which has no SQLSTATE of its own.
 fn is_missing(error: &SessionError) -> bool {
     let is_about_locale = error.to_string().to_lowercase().contains("locale");
     (error.is_code(&SqlState::INTERNAL_ERROR) && is_about_locale)

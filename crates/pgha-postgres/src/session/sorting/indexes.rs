@@ -9,9 +9,10 @@ use tokio_postgres::error::SqlState;
 use super::collations::{INDEX_COLLATIONS, Place};
 use crate::session::{Session, SessionError};
 
-/// amcheck's time for one index and for all, while clients wait.
+/// amcheck's time budget per index and in total, while clients wait.
 const AMCHECK_BLOCKING: [Duration; 2] = [Duration::from_millis(300), Duration::from_secs(5)];
-/// The same in the background. amcheck descends from the root, so another order shows within the first pages.
+/// amcheck's time budget in the background. It descends from the root, so a collation mismatch
+/// shows within the first pages.
 const AMCHECK_BACKGROUND: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(60)];
 /// amcheck's function, without the extension: nothing stays in the users' database.
 const AMCHECK: &str = "CREATE FUNCTION pg_temp.pgha_check(regclass) RETURNS void AS '$libdir/amcheck', 'bt_index_check' LANGUAGE C STRICT";
@@ -38,7 +39,8 @@ impl Indexes {
 pub(super) struct Budget {
     per_index: Duration,
     until: Instant,
-    /// Running out of time leaves the result unknown, so that the check is repeated in the background.
+    /// Running out of time leaves the result unknown, so that the check is repeated in the
+    /// background.
     clients_wait: bool,
 }
 
@@ -57,7 +59,8 @@ impl Budget {
     }
 }
 
-/// Partitioned indexes have no files, and temporary ones end with their session.
+/// The `FROM` clause for the indexes that use a collation. Skips partitioned indexes, which have no
+/// files, and temporary ones.
 fn of(collation: u32) -> String {
     format!(
         "FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid
@@ -67,7 +70,8 @@ fn of(collation: u32) -> String {
 }
 
 impl Session {
-    /// Without those whose files got their numbers in the range `rebuilt`. The numbers wrap around.
+    /// Lists the indexes that use these collations, except those with a relfilenode in the range
+    /// `rebuilt`, which may wrap around.
     pub(super) async fn indexes_at(
         &self,
         places: &[Place],
@@ -97,7 +101,8 @@ impl Session {
         Ok(found)
     }
 
-    /// Returns true if amcheck finds an index that is not in this host's order, largest first. An error means unknown.
+    /// Returns true if amcheck finds an index that does not match this host's collation. Checks the
+    /// largest first. An error means unknown.
     pub(super) async fn is_misordered(
         &self,
         places: &[Place],

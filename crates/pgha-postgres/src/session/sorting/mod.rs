@@ -1,7 +1,9 @@
-//! Whether this host sorts text as the indexes have it. If not, they miss rows, and unique ones take duplicates.
+//! Detects a collation mismatch between this host and the indexes. With a mismatch, index scans
+//! miss rows and unique indexes accept duplicates.
 //!
-//! The primary sorts a fixed list under each collation in use, and notes the results in the data. So they reach every replica,
-//! backup and copy of the disk, and each host compares its own results with them (decision 0043).
+//! The primary sorts a fixed word list under each collation in use and records the results in the
+//! data. They reach every replica, backup and disk snapshot, and each host compares its own results
+//! with them (decision 0043).
 
 mod collations;
 mod indexes;
@@ -19,12 +21,15 @@ use collations::{MISSING, Place};
 use indexes::Budget;
 pub use indexes::Indexes;
 
-/// The note is the comment on the tablespace `pg_global`: every database sees it, and no dump has it.
+/// The collation record is the comment on the tablespace `pg_global`: it is visible in every
+/// database, and is not dumped.
 pub const NOTE: &str = "shobj_description(1664, 'pg_tablespace')";
-/// The order of indexes that were built on a host without pgha, and differ from this one's.
+/// The recorded sort order of indexes that were built without pgha and do not match this host's
+/// collation.
 const UNKNOWN: &str = "unknown";
 
-/// The name has the version of the list of words: another list would give other results.
+/// The stored collation record. Its JSON key includes the version of the word list, since another
+/// list would give other results.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Note {
     #[serde(rename = "pgha_sorting_1")]
@@ -36,7 +41,7 @@ struct Noted {
     place: Place,
     /// A hash of the sorted list.
     order: String,
-    /// Indexes from before are to be rebuilt.
+    /// Set while older indexes still have to be rebuilt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     rebuild: Option<Rebuild>,
     /// The indexes were built without pgha, and amcheck has no result for them yet.
@@ -46,9 +51,9 @@ struct Noted {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Rebuild {
-    /// The order that they are to get.
+    /// The sort order that the rebuilt indexes will have.
     order: String,
-    /// An index that was built since has a file with a later number.
+    /// An index with a later relfilenode than this has been rebuilt.
     after: u32,
 }
 
@@ -59,7 +64,7 @@ impl Note {
     }
 }
 
-/// This host's order beside the note.
+/// The result of comparing this host's collations with the record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Compared {
     note: Option<String>,
@@ -78,21 +83,22 @@ pub struct IndexStatus {
     pub amcheck_error: Option<SessionError>,
 }
 
-/// When a primary renews the note.
+/// The primary's situation when it updates the collation record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Occasion {
-    /// The data has just moved in, and no client was let in yet. Its indexes are the only evidence of collations without a note.
+    /// The data was just adopted, and no client has connected yet. For unrecorded collations, the
+    /// indexes are the only evidence.
     MovesIn,
-    /// Clients are kept out. The noted order stays until the indexes are rebuilt.
+    /// Clients are blocked. The recorded sort order stays until the indexes are rebuilt.
     Waits,
-    /// Clients write in this host's order, so that is the data's order from now on.
+    /// Clients write using this host's collations, which are therefore the data's from now on.
     Serves,
     /// Like `Serves`, but a switchover is waiting, so amcheck is left to the next primary.
     HandsOver,
 }
 
 impl Session {
-    /// Compares, unless the note is still that of `last`.
+    /// Compares this host's collations with the record. Reuses `last` if the record is unchanged.
     pub async fn compare_sorting(
         &self,
         last: Option<Compared>,
@@ -129,7 +135,7 @@ impl Session {
         Ok(indexes)
     }
 
-    /// Renews the note, as the primary.
+    /// Updates the collation record. Runs on the primary.
     pub async fn note_sorting(
         &self,
         occasion: Occasion,
@@ -140,7 +146,7 @@ impl Session {
         let (mut note, mut status) = (Note::default(), IndexStatus::default());
         let in_use = self.collations_in_use(limit).await?;
         let budget = Budget::new(occasion == Occasion::MovesIn);
-        // Without a note, the check at adoption has failed or never ran.
+        // Without a record, the check at adoption failed or never ran.
         let is_adopted = occasion == Occasion::MovesIn || text.is_none();
         for (name, places) in in_use {
             let Some(own) = self.order_at(places[0], limit).await? else {
@@ -195,7 +201,7 @@ impl Session {
         Ok(status)
     }
 
-    /// No function returns it, but a large object gets it.
+    /// Returns the next OID. No function exposes it, so this creates and removes a large object.
     async fn next_oid(&self, limit: Duration) -> Result<u32, SessionError> {
         let sql = "SELECT number, lo_unlink(number) FROM lo_create(0) AS number";
         self.rows(sql, limit).await?.one()?.required("number")

@@ -1,5 +1,5 @@
-//! Databases for which PostgreSQL has noted another version of a library than this host has. The order may be the same all the
-//! same (manual, "ALTER COLLATION", "ALTER DATABASE").
+//! Finds databases whose recorded collation version differs from this host's library. The sort
+//! order may still be the same (manual, "ALTER COLLATION", "ALTER DATABASE").
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,11 +8,12 @@ use super::collations::INDEX_COLLATIONS;
 use crate::session::{Session, SessionError};
 use pgha_data::config::quote_identifier;
 
-/// From this version on PostgreSQL notes for each database by which version of the library it sorts.
+/// The first PostgreSQL version that records a collation version for each database.
 const NOTED_SINCE: u32 = 15;
 
-/// Where the library has versions and none was noted, another one has sorted: musl, that of Alpine, has none. PostgreSQL
-/// refuses to go from no version to one, and warns of one that it does not know.
+/// If this library has versions but none was recorded, another library sorted the data: Alpine's
+/// musl has none. PostgreSQL refuses to refresh from no version, but only warns about an unknown
+/// one.
 const NOTE_DATABASES: &str = "UPDATE pg_database SET datcollversion = 'unknown'
     WHERE datallowconn AND datconnlimit <> -2 AND NOT datistemplate AND datcollversion IS NULL
     AND pg_database_collation_actual_version(oid) IS NOT NULL";
@@ -23,12 +24,13 @@ const NOTE_COLLATIONS: &str = "UPDATE pg_collation SET collversion = 'unknown'
 const DATABASES: &str = "SELECT datname FROM pg_database
     WHERE datallowconn AND datconnlimit <> -2 AND datcollversion <> pg_database_collation_actual_version(oid)";
 
-/// PostgreSQL copies no template while a session is in it, and takes no session in a database that is half dropped (-2).
+/// Skips templates, which cannot be copied while a session is connected, and half-dropped databases
+/// (-2), which reject connections.
 const TO_VISIT: &str = "SELECT datname FROM pg_database
     WHERE datallowconn AND datconnlimit <> -2 AND NOT datistemplate";
 
-/// Before version 15 the collation with the name of the database's locale tells by which version the database sorts. On a
-/// system that lists no locales, such as Alpine, there was none.
+/// Before version 15, a database's collation version is taken from the collation named after its
+/// locale. A system that lists no locales, such as Alpine, has no such collation.
 const BY_LOCALE: &str = "WITH own AS (
         SELECT lower(replace(datcollate, '-', '')) AS locale FROM pg_database
         WHERE datname = current_database() AND datcollate !~ '^(C|POSIX)($|[.])'
@@ -41,8 +43,9 @@ const BY_LOCALE: &str = "WITH own AS (
     UNION ALL SELECT 'SELECT pg_import_system_collations(''pg_catalog'')' FROM own WHERE NOT EXISTS (SELECT FROM named)";
 
 impl Session {
-    /// These databases, each with the statements to run in it. Only those of `among` are looked at, if given. Where the server
-    /// `writes`, a missing version is noted as unknown first.
+    /// Returns the databases with stale collation versions, each with the statements to run in it.
+    /// Checks only those in `among`, if given. On a writable server, missing versions are first
+    /// marked as unknown.
     pub async fn stale_collation_versions(
         &self,
         writes: bool,
@@ -76,7 +79,7 @@ impl Session {
         Ok(found)
     }
 
-    /// What notes the present versions of collations in a database, once its indexes are made anew.
+    /// The statements that refresh a database's collation versions once its indexes are rebuilt.
     async fn refreshed_in(
         &self,
         database: &str,

@@ -70,7 +70,8 @@ const AGE: Family = Family {
     ],
 };
 
-/// States and modes without a session count 0, so that a graph has no gaps. Databases beyond the limit share the empty name.
+/// The activity queries. States and lock modes without a session report 0, so that graphs have no
+/// gaps. Databases beyond the limit share the empty name.
 pub(super) fn questions(major: u32) -> Vec<Question> {
     let used = used_databases();
     let mut all = vec![

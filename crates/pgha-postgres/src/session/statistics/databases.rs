@@ -1,4 +1,5 @@
-//! What only a session in a database sees: its tables, and an extension that was made there.
+//! Statistics that need a session in the database: its tables, and `pg_stat_statements` if it is
+//! installed there.
 
 use pgha_data::config::quote_identifier;
 
@@ -8,7 +9,7 @@ use super::{
 };
 use crate::session::{Session, SessionError, SessionOptions, within};
 
-/// Databases whose tables are looked at.
+/// Maximum number of databases whose tables are inspected.
 const VISITS_MAX: u32 = 10;
 const TABLES_MAX: usize = 20;
 const STATEMENTS_MAX: u32 = 20;
@@ -41,12 +42,14 @@ pub(super) const STATEMENTS: Family = Family {
     ],
 };
 
-/// Its setting is there once its library is loaded. Without that, and before version 1.8, it would answer with an error.
+/// Finds the schema of `pg_stat_statements`. Querying it would fail before version 1.8, or if its
+/// library is not loaded, which its setting reveals.
 const EXTENSION: &str = "SELECT n.nspname FROM pg_extension AS e JOIN pg_namespace AS n ON n.oid = e.extnamespace \
      WHERE e.extname = 'pg_stat_statements' AND string_to_array(e.extversion, '.')::int[] >= '{1,8}' \
      AND current_setting('pg_stat_statements.max', true) IS NOT NULL";
 
-/// PostgreSQL copies no template while a session is in it.
+/// Selects the databases to inspect. Skips templates, which cannot be copied while a session is
+/// connected.
 pub(super) fn to_visit() -> String {
     format!(
         "WITH {} SELECT d.datname FROM used JOIN pg_database AS d USING (oid)
@@ -74,7 +77,8 @@ fn tables() -> Question {
     }
 }
 
-/// Without the texts, which are in a file. The columns about blocks have other names since version 1.11 of the extension.
+/// The top statements, without their texts, which are in a file. Version 1.11 of the extension
+/// renamed the block timing columns.
 fn statements(schema: &str) -> Question {
     Question {
         family: STATEMENTS,
@@ -94,7 +98,8 @@ fn statements(schema: &str) -> Question {
     }
 }
 
-/// Looks into one database after the other. The extension shows the statements of all of them wherever it was made.
+/// Collects from one database at a time. `pg_stat_statements` covers all databases, wherever it is
+/// installed.
 pub(super) async fn visit(
     options: &SessionOptions,
     role: &str,

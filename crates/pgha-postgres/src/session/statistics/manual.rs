@@ -1,4 +1,4 @@
-//! The list of statistics in the manual is that of the program.
+//! Checks that the manual's list of statistics matches the code.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -25,7 +25,7 @@ fn families() -> Vec<Family> {
     all
 }
 
-/// Compares; `PGHA_UPDATE_GOLDEN=1` writes the table anew, to be reviewed as a diff.
+/// `PGHA_UPDATE_GOLDEN=1` regenerates the table, to be reviewed as a diff.
 #[test]
 fn the_manual_has_all_statistics() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/http.md");
@@ -44,7 +44,8 @@ fn the_manual_has_all_statistics() {
     );
 }
 
-/// A name that two questions answer would be a second value to Prometheus, which then drops the whole answer.
+/// If two queries returned the same name, Prometheus would see a duplicate and drop the whole
+/// scrape.
 #[test]
 fn each_version_has_each_name_once() {
     for major in 13..=19 {

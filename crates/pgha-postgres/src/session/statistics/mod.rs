@@ -1,7 +1,8 @@
 //! PostgreSQL's own statistics, with the names and labels that `postgres_exporter` gives them.
 //!
-//! They are read over one connection of their own. Every statement has a limit, reads catalogs and counters alone, and is
-//! absent from PostgreSQL's log. What costs more than a look into shared memory is read every two minutes.
+//! They are read over one dedicated connection. Every statement has a timeout, reads only catalogs
+//! and counters, and stays out of PostgreSQL's log. Anything costlier than reading shared memory is
+//! collected every two minutes.
 
 mod activity;
 mod databases;
@@ -15,37 +16,39 @@ use std::time::{Duration, Instant};
 use crate::session::answer::Row;
 use crate::session::{Session, SessionError, SessionOptions};
 
-/// For a statement, and for a login. PostgreSQL's own limits end what a sidecar that has died left running.
+/// Timeout for a statement or a login. Server-side timeouts stop whatever a dead sidecar left
+/// running.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 const LIMITS: &str = "SET application_name = 'pgha metrics'; SET statement_timeout = '2s'; SET lock_timeout = '500ms'; \
      SET log_min_messages = fatal; SET pg_stat_statements.track = 'none'";
-/// How old sizes, tables and statements may be.
+/// How often sizes, table statistics and statement statistics are refreshed.
 const SLOW_EVERY: Duration = Duration::from_secs(120);
-/// After so many unanswered questions the others are left out: a PostgreSQL that hangs answers none.
+/// After this many failed queries the rest are skipped: a hung PostgreSQL answers none.
 const FAILURES_MAX: u32 = 3;
 /// Databases with metrics of their own: those with the most transactions.
 const DATABASES_MAX: u32 = 20;
 
-/// What was found.
+/// The collected statistics.
 #[derive(Debug, Default)]
 pub struct Statistics {
-    /// All that PostgreSQL answered.
+    /// The results of the successful queries.
     pub found: Vec<Found>,
-    /// How many questions it did not answer.
+    /// The number of failed queries.
     pub failures: u32,
 }
 
-/// Reads the statistics, each time anew.
+/// Reads the statistics on demand.
 pub struct StatisticsReader {
     options: SessionOptions,
     session: Option<Session>,
     slow: Option<Slow>,
 }
 
-/// What is read every two minutes.
+/// The cached results of the slow queries.
 struct Slow {
     at: Instant,
-    /// When that PostgreSQL was started: a former primary, which comes back as a replica, has no dead rows any more.
+    /// PostgreSQL's start time. A restart invalidates the cache: a former primary that rejoins as a
+    /// replica no longer reports dead rows.
     run: Option<f64>,
     found: Statistics,
 }
@@ -60,13 +63,14 @@ impl StatisticsReader {
         }
     }
 
-    /// The error says why PostgreSQL answers nothing.
+    /// Reads all statistics. Fails only if PostgreSQL does not respond at all.
     pub async fn read(&mut self) -> Result<Statistics, SessionError> {
         let session = match self.session.take().filter(|session| !session.is_closed()) {
             Some(session) => session,
             None => self.connect().await?,
         };
-        // A session that does not answer is kept: a new one at each read would fill the table of connections.
+        // Keep an unresponsive session: reconnecting at each read would exhaust the connection
+        // slots.
         let session = self.session.insert(session);
         let major = session.version.major;
         let mut all = Statistics::default();
@@ -98,8 +102,9 @@ impl StatisticsReader {
         Ok(session)
     }
 
-    /// Only a session in a database sees its tables. Each ends at once, as a session keeps its database from being dropped
-    /// or copied; the kept one ends before, so that there is one at a time.
+    /// Runs the slow queries. Table statistics need a session in each database, which is closed at
+    /// once because it blocks dropping or copying that database. The persistent session is closed
+    /// first, so only one is open at a time.
     async fn read_slow(&mut self) -> Statistics {
         let mut slow = Statistics::default();
         let Some(session) = self.session.take() else {
@@ -133,7 +138,7 @@ impl Statistics {
     }
 }
 
-/// What is read each time.
+/// The queries that run on every read.
 fn quick(major: u32) -> Vec<Question> {
     let mut all = activity::questions(major);
     all.extend(replication::questions());
@@ -150,12 +155,12 @@ fn used_databases() -> String {
     )
 }
 
-/// Metrics that have the same labels, and names that begin alike.
+/// Metrics that share labels and a name prefix.
 #[derive(Clone, Copy, Debug)]
 pub struct Family {
-    /// The begin of each name.
+    /// The prefix of each name.
     pub prefix: &'static str,
-    /// What they are.
+    /// The help text.
     pub help: &'static str,
     /// Names of the labels.
     pub labels: &'static [&'static str],
@@ -166,13 +171,13 @@ pub struct Family {
 /// One metric.
 #[derive(Clone, Copy, Debug)]
 pub struct Metric {
-    /// The rest of its name.
+    /// The name without the family's prefix.
     pub name: &'static str,
     /// Whether it only grows.
     pub is_counter: bool,
 }
 
-/// The answer to a question.
+/// The result of one query.
 #[derive(Clone, Debug)]
 pub struct Found {
     /// The metrics.
@@ -186,11 +191,11 @@ pub struct Found {
 pub struct Line {
     /// Values of the labels, in their order.
     pub labels: Vec<String>,
-    /// Of each metric; none where PostgreSQL has none.
+    /// One value per metric; `None` for NULL.
     pub values: Vec<Option<f64>>,
 }
 
-/// The columns of the statement have the names of the labels and metrics.
+/// The query for one family. Its columns are named after the labels and metrics.
 struct Question {
     family: Family,
     sql: String,
@@ -222,7 +227,8 @@ async fn ask(session: &Session, question: &Question) -> Result<Found, SessionErr
 
 fn line(family: &Family, row: &Row) -> Result<Line, SessionError> {
     let labels = family.labels.iter();
-    // No metric goes below zero, but a difference may for a moment: positions and clocks are not read at once.
+    // No metric is negative, but a difference can briefly be: positions and clocks are not read
+    // atomically.
     let value = |metric: &Metric| -> Result<Option<f64>, SessionError> {
         let value: Option<f64> = row.optional(metric.name)?;
         Ok(value.map(|value| value.max(0.0)))

@@ -2,7 +2,7 @@
 
 use super::{Family, Question, counter, gauge};
 
-/// More slots and receivers are left out.
+/// Maximum number of slots and of receivers reported.
 const MAX: u32 = 50;
 
 const ROLE: Family = Family {

@@ -75,7 +75,7 @@ const WAL: Family = Family {
     metrics: &[gauge("segments"), gauge("size_bytes")],
 };
 
-/// The first question: a PostgreSQL that does not answer it answers none.
+/// The first query. If it fails, the others would too.
 pub(super) fn start() -> Question {
     Question {
         family: START,
@@ -125,7 +125,7 @@ pub(super) fn questions(major: u32) -> Vec<Question> {
     all
 }
 
-/// What PostgreSQL looks up in its directories.
+/// The queries that make PostgreSQL scan its directories.
 pub(super) fn slow() -> [Question; 2] {
     [
         Question {
@@ -188,7 +188,7 @@ const LIST: [Metric; 34] = [
     gauge("work_mem_bytes"),
 ];
 
-/// pgha's session has values of its own, and `reset_val` those of the server.
+/// Reads the server's settings from `reset_val`, because pgha's session overrides their values.
 pub(super) fn settings() -> Question {
     let columns = LIST.iter().map(|Metric { name, .. }| {
         let setting = name.trim_end_matches("_bytes");

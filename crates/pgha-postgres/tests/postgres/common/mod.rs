@@ -25,7 +25,7 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(20);
 pub(crate) const REPLICATION: &str = "pgha_replication";
 pub(crate) const PASSWORD: &str = "se:cr\\et '\"";
 
-/// That in `PGHA_PG_BIN_DIR`, or the newest.
+/// The installation in `PGHA_PG_BIN_DIR`, or the newest one.
 pub(crate) fn installation() -> Installation {
     let chosen = std::env::var_os("PGHA_PG_BIN_DIR").map(PathBuf::from);
     Installation::find(chosen.as_deref()).unwrap()
@@ -56,7 +56,7 @@ pub(crate) async fn execute(client: &Client, sql: &str) {
     done.unwrap_or_else(|error| panic!("{sql}: {error}"));
 }
 
-/// The one value that an ordinary client gets.
+/// Runs a query as an ordinary client and returns its single value.
 pub(crate) async fn value<T: FromSqlOwned>(client: &Client, sql: &str) -> T {
     let row = client.query_one(sql, &[]).await;
     row.unwrap_or_else(|error| panic!("{sql}: {error}")).get(0)
@@ -66,10 +66,10 @@ pub(crate) async fn count(client: &Client, table: &str) -> i64 {
     value(client, &format!("SELECT count(*) FROM {table}")).await
 }
 
-/// Where the temporary directories of `run_on_small_disk` may lie.
+/// The variable that holds the mount point of `run_on_small_disk`.
 pub(crate) const SMALL_DISK: &str = "PGHA_TEST_SMALL_DISK";
 
-/// Runs a test, as the user `postgres` where the caller is root: PostgreSQL refuses root.
+/// Runs a test. If the caller is root, which PostgreSQL refuses, runs it as the user `postgres`.
 pub(crate) fn run<Body: Future<Output = ()>>(body: Body) {
     if Uid::effective().is_root() {
         let user = ["--reuid", "postgres", "--regid", "postgres"];
@@ -115,14 +115,14 @@ fn test_of<Body>() -> &'static str {
     within.trim_end_matches("::{{closure}}")
 }
 
-/// Runs this one test again, by a command that takes the rest of its line for a command of its own.
+/// Re-runs this one test under a wrapper command.
 fn run_alone(mut by: Command, test: &str, how: &str) {
     let program = std::env::current_exe().unwrap();
     let listed = Command::new(&program)
         .args(["--exact", test, "--list"])
         .output()
         .unwrap();
-    // Of a name that nobody has no test runs, and that passes.
+    // An unknown name would run no test, and pass.
     assert!(listed.stdout.starts_with(test.as_bytes()), "no test {test}");
     let status = by
         .arg(program)

@@ -28,9 +28,9 @@ use tokio_postgres::{Client, NoTls};
 
 use super::{LIMIT, PASSWORD, REPLICATION, caught_up, initdb_options, installation};
 
-/// A port on which nothing listens, and which neither another test nor an outgoing connection takes before PostgreSQL has
-/// it: connections have ports from 32768 on. Each test is a process of its own, so the claim is a name in the kernel, held
-/// as long as the listener lives.
+/// Claims a free port that neither another test nor an outgoing connection (ports from 32768) takes
+/// before PostgreSQL binds it. Each test is a separate process, so the claim is an abstract socket
+/// name, held as long as the listener lives.
 fn free_port() -> (u16, UnixListener) {
     const FIRST: u32 = 9_000;
     const COUNT: u32 = 3_000;
@@ -109,12 +109,12 @@ impl Node {
         made.unwrap()
     }
 
-    /// What is in the place of the data directory.
+    /// Inspects the data directory.
     pub(crate) fn inspect(&self) -> DataDirectory {
         DataDirectory::inspect(&installation(), &self.layout.data_dir).unwrap()
     }
 
-    /// The cluster that is there.
+    /// The cluster in the data directory.
     pub(crate) fn cluster(&self) -> Cluster {
         match self.inspect() {
             DataDirectory::Cluster(cluster) => *cluster,
@@ -136,7 +136,7 @@ impl Node {
         (node, session)
     }
 
-    /// A copy of `source` that follows it.
+    /// A clone of `source` that follows it.
     pub(crate) async fn standby(name: &str, source: &Self) -> (Self, Session) {
         let mut node = Self::new(name);
         node.copy(source).await.unwrap();
@@ -153,14 +153,14 @@ impl Node {
         session
     }
 
-    /// Replaces the data by a copy of that of `source`.
+    /// Replaces the data with a clone of `source`.
     pub(crate) async fn copy(&self, source: &Self) -> Result<JobOutcome, JobError> {
         let options = self.clone_options(source.port);
         let mut job = job::clone(installation(), self.layout.clone(), options);
         job.wait().await
     }
 
-    /// Brings the data back onto the line of `source`.
+    /// Rewinds the data onto the timeline history of `source`.
     pub(crate) async fn rewind(&self, source: &Self) -> Result<JobOutcome, JobError> {
         let options = self.rewind_options(source.port);
         let mut job = job::rewind(installation(), self.layout.clone(), options);
@@ -246,7 +246,7 @@ impl Node {
         }
     }
 
-    /// As a standby, if it has the lowest limits of one.
+    /// Starts PostgreSQL. A standby passes its minimum limits.
     pub(crate) fn start(&mut self, floor: Option<StandbyFloor>) {
         self.settings.write(&self.layout.data_dir).unwrap();
         let options = StartOptions {
@@ -310,7 +310,7 @@ impl Node {
         self.client_in("postgres").await
     }
 
-    /// The same in another database.
+    /// An ordinary client in `database`, over the socket.
     pub(crate) async fn client_in(&self, database: &str) -> Client {
         let (client, connection) = tokio_postgres::Config::new()
             .host_path(&self.layout.socket_dir)
@@ -329,7 +329,7 @@ impl Node {
         kill(Pid::from_raw(i32::try_from(pid).unwrap()), signal).unwrap();
     }
 
-    /// Ends PostgreSQL: `SIGINT` fast, `SIGQUIT` immediate.
+    /// Stops PostgreSQL: `SIGINT` for fast shutdown, `SIGQUIT` for immediate.
     pub(crate) async fn stop(&mut self, signal: Signal) {
         self.signal(signal);
         let mut process = self.process.take().unwrap();

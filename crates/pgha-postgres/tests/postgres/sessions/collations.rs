@@ -4,7 +4,8 @@ use pgha_postgres::session::sorting::Occasion;
 
 use crate::common::{self, LIMIT, Node, execute};
 
-/// Index names begin with `d` for the default collation, `o` for the other one, and `n` for neither.
+/// Index names begin with `d` for the default collation, `o` for the other one, and `n` for
+/// neither.
 const SCHEMA: &str = r#"CREATE EXTENSION hstore; CREATE COLLATION other (locale = 'C.utf8');
     CREATE TYPE pair AS (n int, t text); CREATE TYPE numbers AS (n int, t text COLLATE "C");
     CREATE TYPE inner_pair AS (t text COLLATE other); CREATE DOMAIN pairs AS inner_pair[]; CREATE TYPE nested AS (p pairs);
