@@ -15,7 +15,8 @@ const FILES: [&str; 9] = [
     "pgha/v1/objects.proto",
 ];
 
-/// Messages that programs read as they are, as JSON. There too the names and the order of the fields are a contract.
+/// Messages that are serialized directly as JSON output, so the names and order of their fields are
+/// a contract.
 const JSON: [&str; 23] = [
     "ChangedSetting",
     "Finding",
@@ -85,8 +86,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     for (field, form) in JSON_FIELDS {
         code = code.field_attribute(field, format!("#[serde({form})]"));
     }
-    // Raft orders log ids by term, then leader, then index (Raft paper, 5.4.1; the leader breaks ties between several leaders
-    // of one term, which openraft's default mode allows).
+    // Raft orders log ids by term, then leader, then index (Raft paper, 5.4.1; the leader breaks
+    // ties between several leaders of one term, which openraft's default mode allows).
     let code = code.type_attribute("LogId", "#[derive(PartialOrd, Ord)]");
     code.compile_fds(descriptors)?;
     Ok(())

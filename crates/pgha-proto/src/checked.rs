@@ -1,5 +1,5 @@
-//! From the wire to the core's types. A message of an old, broken or hostile peer may lack a field
-//! or hold nonsense in it: what leaves here is known good.
+//! Validates messages and converts them to the core's types. An old, broken or hostile peer may
+//! omit a field or send nonsense.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,7 @@ impl TryFrom<&v1::Addresses> for Addresses {
     }
 }
 
-/// A `host:port`; an IPv6 host stands in brackets.
+/// Validates a `host:port`. An IPv6 host must be in brackets.
 pub fn address(field: &'static str, value: &str) -> Result<String, FieldError> {
     let refused = || FieldError {
         field,
@@ -58,7 +58,7 @@ pub fn address(field: &'static str, value: &str) -> Result<String, FieldError> {
     }
 }
 
-/// A field of a message that cannot be what it says it is.
+/// A message field with an invalid value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("field `{field}` is {value}, expected {expected}")]
 pub struct FieldError {
@@ -70,7 +70,7 @@ pub struct FieldError {
     pub expected: &'static str,
 }
 
-/// A field that has to be there is not.
+/// Returns the error for a missing required field.
 pub fn missing(field: &'static str) -> FieldError {
     FieldError {
         field,
@@ -112,7 +112,7 @@ fn text(field: &'static str, value: &str) -> Result<String, FieldError> {
     })
 }
 
-/// Checks a member as a list names it; its Raft id is given by whoever admits it.
+/// Validates a listed member, except for its Raft id, which is assigned on admission.
 pub fn check_member(listed: &v1::FormMember) -> Result<(), FieldError> {
     text("member.name", &listed.name)?;
     store_id("member.store_id", &listed.store_id)?;
@@ -123,7 +123,7 @@ pub fn check_member(listed: &v1::FormMember) -> Result<(), FieldError> {
     Ok(())
 }
 
-/// Checks what a new cluster is to consist of, before it is written down as this member's own.
+/// Validates a new cluster's id and members, before this member stores them.
 pub fn check_form(request: &v1::FormRequest) -> Result<(), FieldError> {
     text("cluster_id", &request.cluster_id)?;
     let mut ids = BTreeSet::new();
@@ -141,20 +141,20 @@ pub fn check_form(request: &v1::FormRequest) -> Result<(), FieldError> {
     Ok(())
 }
 
-/// A checked [`v1::Identity`]: who speaks to whom.
+/// A validated [`v1::Identity`]: the sender and the intended receiver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Parties {
     /// Cluster that the sender is bound to.
     pub cluster_id: ClusterId,
-    /// Generation that the sender lives in.
+    /// The sender's generation.
     pub generation: Generation,
     /// The sender.
     pub from: RaftId,
     /// The sender's store.
     pub from_store: StoreId,
-    /// Whom the sender means to reach.
+    /// The intended receiver.
     pub to: RaftId,
-    /// The store of that member, where the sender knows it.
+    /// The receiver's store, if the sender knows it.
     pub to_store: Option<StoreId>,
     /// The feature level of the cluster, as the sender has applied it.
     pub level: Level,
@@ -201,7 +201,7 @@ impl TryFrom<Option<&v1::Identity>> for Parties {
     }
 }
 
-/// Term, leader and index in one word, for messages to people.
+/// Formats term, leader and index compactly, for messages.
 pub fn log_id_text(log_id: Option<&v1::LogId>) -> String {
     log_id.map_or_else(
         || "none".to_owned(),

@@ -1,5 +1,5 @@
-//! The wire between members, and between `pgha-ctl` and a member: generated code, and the checked
-//! way from what came over the network to the types of the core.
+//! The wire protocol between members, and between `pgha-ctl` and a member: generated code, and
+//! validated conversion to the core's types.
 
 mod checked;
 pub mod json;

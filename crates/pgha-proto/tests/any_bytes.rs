@@ -1,11 +1,11 @@
-//! What comes over the network: any bytes, and messages of an old, broken or hostile peer.
+//! Property tests of decoding: arbitrary bytes, and messages from an old, broken or hostile peer.
 
 use pgha_core::{Addresses, Generation, Level, RaftId};
 use pgha_proto::{Parties, address, check_form, check_member, v1};
 use proptest::prelude::*;
 use prost::Message;
 
-/// Decodes as `M`; what was understood is encoded and understood alike.
+/// Decodes as `M`, and asserts that a decoded message round-trips.
 fn decode<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8]) -> Option<M> {
     let message = M::decode(bytes).ok()?;
     assert_eq!(M::decode(&*message.encode_to_vec()).as_ref(), Ok(&message));
@@ -18,7 +18,7 @@ macro_rules! decode_as_each {
     };
 }
 
-/// Every message that anybody sends, and the checks on the way to the core.
+/// Decodes the bytes as every message type, and runs the conversions to the core's types.
 fn decode_as_everything(bytes: &[u8]) {
     decode_as_each!(
         bytes,
@@ -33,7 +33,7 @@ fn decode_as_everything(bytes: &[u8]) {
     if let Some(identity) = decode::<v1::Identity>(bytes)
         && let Ok(parties) = Parties::try_from(&identity)
     {
-        // A program of the first level sends none.
+        // A binary of the first feature level sends no level.
         let sent = v1::Identity {
             feature_level: identity.feature_level.max(Level::FIRST.0),
             ..identity
@@ -122,7 +122,7 @@ prop_compose! {
 
 type Edit = (prop::sample::Index, u8, u8);
 
-/// Each edit: a byte is changed, goes or comes, or what follows it goes.
+/// Applies edits, each of which changes, removes or inserts a byte, or truncates the message.
 fn damage(bytes: &mut Vec<u8>, edits: Vec<Edit>) {
     for (at, kind, byte) in edits {
         let at = at.index(bytes.len() + 1);

@@ -1,4 +1,4 @@
-//! Messages of released versions: the present code reads the same in them.
+//! Checks that the current code decodes the messages of released versions unchanged.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -18,7 +18,7 @@ fn in_repository(path: &str) -> PathBuf {
         .join(path)
 }
 
-/// One message as the released code wrote it: its bytes, and what it had in them.
+/// One message as a release wrote it: its bytes and its debug output.
 struct Block<'a> {
     name: &'a str,
     bytes: Vec<u8>,
@@ -52,7 +52,8 @@ fn paths(shown: &str) -> BTreeSet<String> {
     paths.collect()
 }
 
-/// Every field must have its released value. Later versions may add fields, and declare them in another order.
+/// Every field must have its released value. Later versions may add fields, and declare them in
+/// another order.
 fn check<M: Message + Default + Debug>(block: &Block<'_>) {
     let name = block.name;
     let message = M::decode(&block.bytes[..]).unwrap_or_else(|error| panic!("{name}: {error}"));

@@ -1,5 +1,5 @@
-//! What programs read, as JSON: of `pgha-ctl --output json`, and of the sidecar. Names and order of the fields are the
-//! contract; what is not known or does not apply is null.
+//! The JSON output of `pgha-ctl --output json` and of the sidecar. Field names and their order are
+//! a contract. Unknown or inapplicable values are null.
 
 pub mod outcome;
 pub mod patroni;
@@ -28,7 +28,7 @@ fn lsn<S: Serializer>(position: &Option<Lsn>, serializer: S) -> Result<S::Ok, S:
     position.map(|lsn| lsn.to_string()).serialize(serializer)
 }
 
-/// The same of a message, which has the bare number.
+/// Writes a message's numeric LSN as PostgreSQL prints it.
 pub(crate) fn wire_lsn<S: Serializer>(
     position: &Option<u64>,
     serializer: S,

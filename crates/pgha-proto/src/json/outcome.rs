@@ -1,4 +1,4 @@
-//! What became of an order, and what else `pgha-ctl` answers by itself.
+//! The results of operations, and other JSON output that `pgha-ctl` builds itself.
 
 use serde::Serialize;
 
@@ -9,22 +9,22 @@ use crate::v1;
 pub struct Change {
     /// `done`, or `submitted` where the outcome is not waited for.
     pub outcome: &'static str,
-    /// The same as a sentence.
+    /// The outcome as a sentence.
     pub text: String,
     /// The change of primary, once it is done.
     pub entry: Option<v1::HistoryEntry>,
-    /// What has to be run next, and on which host `text` says.
+    /// The command to run next; `text` names the host.
     pub command: Option<String>,
 }
 
-/// An order that was not carried out.
+/// An operation that did not complete.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Refusal {
-    /// `refused` where nothing was changed, `failed`, or `unknown` where it may still be carried out.
+    /// `refused` if nothing was changed, `failed`, or `unknown` if it may still take effect.
     pub outcome: &'static str,
-    /// Why: one word.
+    /// The reason code.
     pub reason: String,
-    /// The same as a sentence.
+    /// The reason as a sentence.
     pub text: String,
 }
 
@@ -33,9 +33,9 @@ pub struct Refusal {
 pub struct Recovery {
     /// `done`, or `submitted` where the outcome is not waited for.
     pub outcome: &'static str,
-    /// The same as a sentence.
+    /// The outcome as a sentence.
     pub text: String,
-    /// The member that goes on alone.
+    /// The surviving member.
     pub primary: String,
     /// The generation that begins.
     pub generation: u64,
@@ -48,7 +48,7 @@ pub struct Recovery {
 pub struct SettingsChange {
     /// `submitted`.
     pub outcome: &'static str,
-    /// The same as a sentence.
+    /// The outcome as a sentence.
     pub text: &'static str,
 }
 
@@ -57,15 +57,16 @@ pub struct SettingsChange {
 pub struct Event {
     /// When, RFC 3339.
     pub at: String,
-    /// Who ordered it.
+    /// Who requested the operation.
     pub by: String,
-    /// What became so.
+    /// A description of the change.
     pub text: String,
-    /// Its place in the cluster's log: later orders have a higher one. Work on one member's PostgreSQL has that of the entry before.
+    /// The index in the cluster's log, higher for later operations. Maintenance on one member has
+    /// the index of the preceding entry.
     pub index: u64,
-    /// What was ordered: one word. Null where the member that answers is of an earlier version.
+    /// The kind of operation. Null if the answering member runs an earlier version.
     pub kind: Option<String>,
-    /// The member that it is about, where it is about one.
+    /// The affected member, if any.
     pub member: Option<String>,
     /// The settings that it changed.
     pub changes: Vec<v1::ChangedSetting>,
@@ -97,7 +98,7 @@ impl From<v1::Event> for Event {
 /// One line of `pgha-ctl settings history --output json`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct SettingsEntry {
-    /// The version that the settings have since.
+    /// The settings version after the change.
     pub version: u64,
     /// When, RFC 3339.
     pub at: String,
@@ -108,7 +109,7 @@ pub struct SettingsEntry {
 }
 
 impl SettingsEntry {
-    /// `None` for an order that changed no settings.
+    /// Returns `None` for an event that changed no settings.
     pub fn from_event(event: v1::Event) -> Option<Self> {
         let settings = event.settings?;
         Some(Self {
@@ -127,7 +128,7 @@ pub struct Trial {
     pub outcome: &'static str,
     /// What would change.
     pub changes: Vec<v1::ChangedSetting>,
-    /// The parameters of PostgreSQL among them that take effect when it starts the next time.
+    /// The changed PostgreSQL parameters that need a restart.
     pub restarts: Vec<String>,
 }
 
@@ -138,7 +139,7 @@ pub struct Explanation {
     pub entry: Option<v1::HistoryEntry>,
     /// What the Raft leader saw and committed, oldest first: a sentence each.
     pub lines: Vec<String>,
-    /// What is not as it should be now: a sentence each.
+    /// The current problems, one sentence each.
     pub wrong: Vec<String>,
 }
 
@@ -156,21 +157,21 @@ pub struct Dsn {
 pub struct Rollout {
     /// The newest version that is known: of `pgha-ctl`, or of a member.
     pub target: String,
-    /// What the program of every member understands.
+    /// The feature level that every member's binary supports.
     pub feature_level: u32,
     /// Whether every member runs the target.
     pub done: bool,
-    /// What has to be mended before the next member is replaced.
+    /// What must be fixed before the next member is upgraded.
     pub obstacles: Vec<String>,
     /// The member whose turn it is; null where there are obstacles, or nothing is left to do.
     pub next: Option<String>,
-    /// Whether the next member is the primary, which hands over before its sidecar ends.
+    /// Whether the next member is the primary, which hands over before its sidecar exits.
     pub next_is_primary: bool,
     /// All members, by name.
     pub members: Vec<Runs>,
 }
 
-/// What a member runs.
+/// The pgha version that a member runs.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Runs {
     /// Its name.

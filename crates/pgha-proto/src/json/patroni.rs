@@ -1,5 +1,5 @@
-//! Answers of the sidecar in the formats of Patroni's REST API, for dashboards and checks that read them. As there, what
-//! does not apply is left out, and the position of a replica that tells none is `unknown`.
+//! Responses in the formats of Patroni's REST API, for existing dashboards and checks. As in
+//! Patroni, inapplicable fields are omitted, and a replica that reports no position has `unknown`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,15 +7,15 @@ use std::fmt;
 use pgha_core::Lsn;
 use serde::{Serialize, Serializer};
 
-/// The version of Patroni whose formats these are. Programs tell by it what they find in an answer.
+/// The emulated Patroni version. Clients use it to decide which fields to expect.
 pub const VERSION: &str = "4.1.0";
 
 /// `GET /cluster`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Cluster {
-    /// The members with a PostgreSQL that answer, by name.
+    /// The reachable data members, sorted by name.
     pub members: Vec<Member>,
-    /// Whether automatic changes of primary are off.
+    /// Whether automatic failover is paused.
     #[serde(skip_serializing_if = "is_false")]
     pub pause: bool,
     /// The name of the cluster.
@@ -30,25 +30,25 @@ pub struct Cluster {
 pub struct Planned {
     /// When.
     pub at: String,
-    /// The primary of now.
+    /// The current primary.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// The next one; absent where the best member is taken.
+    /// The next primary; absent if the best member is to be chosen.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
 }
 
-/// `GET /config`: what holds for the whole cluster, as far as Patroni has a name for it.
+/// `GET /config`: the cluster-wide settings that have a Patroni equivalent.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Configuration {
     /// The lease, in whole seconds.
     pub ttl: u64,
-    /// How much WAL a replica may lack and still take over without an order.
+    /// How much WAL a replica may lack and still be promoted automatically.
     pub maximum_lag_on_failover: u64,
-    /// Whether automatic changes of primary are off.
+    /// Whether automatic failover is paused.
     #[serde(skip_serializing_if = "is_false")]
     pub pause: bool,
-    /// What belongs to PostgreSQL.
+    /// The PostgreSQL settings.
     pub postgresql: Postgresql,
 }
 
@@ -70,7 +70,7 @@ pub type Tags = BTreeMap<String, Tag>;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub enum Tag {
-    /// It holds.
+    /// A boolean.
     Flag(bool),
     /// A number.
     Number(u64),
@@ -116,7 +116,7 @@ pub struct Member {
     pub name: String,
     /// `leader`, `standby_leader`, `sync_standby`, `quorum_standby` or `replica`.
     pub role: &'static str,
-    /// What its PostgreSQL does; `streaming` of a replica that follows the leader.
+    /// The state of its PostgreSQL; `streaming` for a replica that follows the leader.
     pub state: &'static str,
     /// Where it answers `GET /patroni`.
     pub api_url: String,
@@ -133,12 +133,12 @@ pub struct Member {
     /// Its tags.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: Tags,
-    /// Absent of the leader.
+    /// The replica's lag; absent for the leader.
     #[serde(flatten)]
     pub behind: Option<Behind>,
 }
 
-/// How far a replica is, and by how many bytes that is behind the leader.
+/// A replica's WAL positions, and its lag behind the leader in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Behind {
     /// WAL on its disk.
@@ -153,24 +153,24 @@ pub struct Behind {
     /// WAL that it has not replayed.
     #[serde(serialize_with = "bytes")]
     pub replay_lag: Option<u64>,
-    /// The further one of the two positions.
+    /// The greater of the received and replayed positions.
     #[serde(serialize_with = "position")]
     pub lsn: Option<Lsn>,
-    /// How far that one is behind: what would be lost if the replica took over now.
+    /// The lag of the greater position: what would be lost if the replica were promoted now.
     #[serde(serialize_with = "bytes")]
     pub lag: Option<u64>,
 }
 
-/// One element of `GET /history`: a timeline that was left. Written as an array.
+/// One element of `GET /history`: a timeline switch. Serialized as an array.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LeftTimeline {
-    /// Its number.
+    /// The old timeline.
     pub timeline: u32,
-    /// Where it was left.
+    /// The switch point.
     pub lsn: Lsn,
     /// Why.
     pub reason: String,
-    /// When, and the leader from then on; absent where that is not known any more.
+    /// The time and the new leader; absent if no longer known.
     pub next: Option<(String, String)>,
 }
 
@@ -187,7 +187,7 @@ impl Serialize for LeftTimeline {
 /// `GET /patroni`: the member that answers.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Node {
-    /// What its PostgreSQL does.
+    /// The state of its PostgreSQL.
     pub state: &'static str,
     /// `primary`, `standby_leader`, `replica`, or `uninitialized` where there is no data.
     pub role: &'static str,
@@ -197,16 +197,16 @@ pub struct Node {
     /// The timeline of its data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeline: Option<u32>,
-    /// `streaming` of a replica that follows the leader.
+    /// `streaming` for a replica that follows the leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replication_state: Option<&'static str>,
     /// Whether commits wait for this replica.
     #[serde(skip_serializing_if = "is_false")]
     pub sync_standby: bool,
-    /// Whether they wait for some of several replicas, of which this is one.
+    /// Whether this replica is one of the standbys for quorum commit.
     #[serde(skip_serializing_if = "is_false")]
     pub quorum_standby: bool,
-    /// Whether automatic changes of primary are off.
+    /// Whether automatic failover is paused.
     #[serde(skip_serializing_if = "is_false")]
     pub pause: bool,
     /// Whether no member serves writes.
@@ -214,7 +214,7 @@ pub struct Node {
     pub cluster_unlocked: bool,
     /// When the member last saw a quorum, in seconds since 1970; 0 if it never did.
     pub dcs_last_seen: u64,
-    /// Text: it has 64 bits.
+    /// A string, because the identifier has 64 bits.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub database_system_identifier: Option<String>,
     /// Whether a parameter waits for a restart of PostgreSQL.
@@ -223,7 +223,7 @@ pub struct Node {
     /// Its tags.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: Tags,
-    /// The program and its names.
+    /// The version, cluster name and member name.
     pub patroni: Program,
 }
 
@@ -231,12 +231,12 @@ pub struct Node {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(untagged)]
 pub enum Xlog {
-    /// Of a primary.
+    /// A primary's position.
     Primary {
         /// The end of its WAL.
         location: Lsn,
     },
-    /// Of a replica.
+    /// A replica's positions.
     Replica {
         /// WAL on its disk.
         received_location: Lsn,
@@ -245,7 +245,7 @@ pub enum Xlog {
     },
 }
 
-/// What answers.
+/// The `patroni` object, which identifies the answering member.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Program {
     /// [`VERSION`].

@@ -1,5 +1,5 @@
-//! The cluster and its members, the health checks of one, and what one has for the operator who decides whether to go on with
-//! it alone.
+//! JSON for the cluster status, the health checks, and the data that an operator needs for quorum
+//! recovery.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use serde::Serialize;
 use super::{lsn, time};
 use crate::v1;
 
-/// The start of the `detail` of `no_quorum` when a majority of the voters answers. It replaces the reason's usual hint.
+/// The start of the `detail` of `no_quorum` when a majority of the voters answers. It replaces the
+/// reason's usual hint.
 pub const SLOW_DISKS: &str = "the members answer, but Raft waits for their disks";
 
 /// `pgha-ctl status --output json`.
@@ -20,21 +21,21 @@ pub struct Status {
     pub cluster: String,
     /// Null before the cluster is formed.
     pub cluster_id: Option<String>,
-    /// Raised when an operator goes on after the loss of most members.
+    /// Incremented by each quorum recovery.
     pub generation: u64,
     /// Whether the member that answers sees a quorum.
     pub quorum: bool,
     /// The age of its view.
     pub stale_ms: u64,
-    /// Text: it has 64 bits, and many readers of JSON keep only 53 of a number.
+    /// A string, because it has 64 bits and many JSON parsers keep only 53.
     pub system_identifier: Option<String>,
     /// The newest epoch.
     pub epoch: Option<u64>,
-    /// The timeline of the cluster's line.
+    /// The cluster's current timeline.
     pub timeline: Option<u32>,
     /// The member that serves writes now.
     pub primary: Option<String>,
-    /// Whether automatic changes of primary are off.
+    /// Whether automatic failover is paused.
     pub paused: bool,
     /// The Raft group.
     pub raft: v1::RaftStatus,
@@ -42,29 +43,30 @@ pub struct Status {
     pub sync: v1::SyncStatus,
     /// All members, by name.
     pub members: Vec<Member>,
-    /// Why there is no primary or no cluster: a word.
+    /// The reason code for having no primary or no cluster.
     pub reason: Option<String>,
-    /// The same with names and numbers: a sentence.
+    /// The reason as a sentence, with names and numbers.
     pub detail: Option<String>,
     /// The member that answers.
     pub answered_by: String,
-    /// What the program of every member understands. Null where the member that answers is of release 0.1.0.
+    /// The feature level that every member's binary supports. Null if the answering member runs
+    /// release 0.1.0.
     pub feature_level: Option<u32>,
-    /// When the pause ends by itself, in seconds since 1970.
+    /// When the pause expires, in seconds since 1970.
     pub pause_ends: Option<u64>,
-    /// The same, RFC 3339.
+    /// When the pause expires, RFC 3339.
     pub pause_until: Option<String>,
     /// When a switchover is planned, in seconds since 1970.
     pub switchover_at: Option<u64>,
-    /// The same, RFC 3339.
+    /// When a switchover is planned, RFC 3339.
     pub switchover_planned: Option<String>,
-    /// The member that it is to make primary; null for the best one.
+    /// The target of the planned switchover; null for the best replica.
     pub switchover_to: Option<String>,
     /// Names under which a new member may join.
     pub admitted: Vec<String>,
-    /// What an operator should know although the cluster serves: sentences.
+    /// Messages for operators about a cluster that is otherwise serving.
     pub notices: Vec<String>,
-    /// Whether the member that answers lets in callers that prove nothing.
+    /// Whether the answering member accepts unauthenticated callers.
     pub open: bool,
 }
 
@@ -84,9 +86,9 @@ pub struct Member {
     pub kind: String,
     /// `primary`, `replica`, `witness` or `none`.
     pub role: String,
-    /// What it does: one word.
+    /// Its state, such as `running` or `streaming`.
     pub state: String,
-    /// Why: one word.
+    /// The reason code for its state.
     pub reason: Option<String>,
     /// The timeline of its data.
     pub timeline: Option<u32>,
@@ -108,27 +110,29 @@ pub struct Member {
     pub proxy_rw: Option<String>,
     /// Address of its read-only port.
     pub proxy_ro: Option<String>,
-    /// What operators chose for the member, where that is not the default.
+    /// The tags that differ from their defaults.
     pub tags: BTreeMap<String, String>,
     /// The progress of a job, or the last error: a sentence.
     pub detail: Option<String>,
-    /// The version of its program. Null where it does not answer, and of release 0.1.0.
+    /// Its pgha version. Null if it does not answer, or runs release 0.1.0.
     pub version: Option<String>,
     /// Whether the member, as a voter, supports the primary.
     pub supports_primary: Option<bool>,
     /// PostgreSQL parameters that wait for a restart there.
     pub restart_pending: Vec<String>,
-    /// The same with their values. Empty where the member is of release 0.1.0.
+    /// The running and configured values of parameters that wait for a restart. Empty for release
+    /// 0.1.0.
     pub restart_values: BTreeMap<String, v1::WaitingValue>,
-    /// PostgreSQL parameters from its own configuration, which go before those of the cluster. Commands are redacted.
+    /// PostgreSQL parameters from its own configuration, which override the cluster's. Commands are
+    /// redacted.
     pub own_parameters: BTreeMap<String, String>,
-    /// Marks of the cluster's secrets that it accepts, its own first.
+    /// Fingerprints of the cluster secrets that it accepts, its own first.
     pub secrets: Vec<String>,
     /// Its connection poolers.
     pub pools: Vec<v1::Pool>,
-    /// What does not work there and needs people.
+    /// Findings that need an operator.
     pub troubles: Vec<v1::Trouble>,
-    /// What it says of itself.
+    /// The facts that it reports about itself.
     #[serde(flatten)]
     pub facts: Facts,
 }
@@ -193,13 +197,13 @@ impl From<v1::MemberStatus> for Member {
             troubles: member.troubles,
             restart_values: member.restart_values,
             own_parameters: member.own_parameters,
-            // A member of an earlier release says nothing.
+            // A member of an earlier release sends no facts.
             facts: serde_json::from_str(&member.facts).unwrap_or_default(),
         }
     }
 }
 
-/// The wire says "none" with an empty text: a witness has no PostgreSQL.
+/// Converts an empty address to `None`, for example a witness's PostgreSQL address.
 fn address(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
@@ -207,7 +211,8 @@ fn address(text: String) -> Option<String> {
 /// The body of `GET /primary` and the other health checks, whose HTTP status is the answer.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Check {
-    /// The epoch for which the gate is open, else the newest that the member knows. Null before the cluster is formed.
+    /// The epoch for which the gate is open, else the newest that the member knows. Null before the
+    /// cluster is formed.
     pub epoch: Option<u64>,
     /// Whether the member serves writes.
     pub gate_open: bool,
@@ -217,11 +222,11 @@ pub struct Check {
     pub name: String,
     /// `primary`, `replica`, `witness` or `none`.
     pub role: String,
-    /// What the member does: one word.
+    /// The member's state, such as `running` or `streaming`.
     pub state: String,
 }
 
-/// The age that a member reports if it has heard no Raft leader since it started.
+/// The age that a member reports if it has had no contact with a Raft leader since it started.
 const NEVER_MS: u64 = u64::MAX / 2;
 
 /// `pgha-ctl quorum show --output json`.
@@ -229,13 +234,13 @@ const NEVER_MS: u64 = u64::MAX / 2;
 pub struct Quorum {
     /// The name of the cluster.
     pub cluster: String,
-    /// Its id, which the operator repeats.
+    /// The cluster id, which the operator repeats to confirm a recovery.
     pub cluster_id: String,
     /// The generation that would end.
     pub generation: u64,
     /// The member that is asked.
     pub name: String,
-    /// What it does: one word.
+    /// Its state.
     pub state: String,
     /// Whether it sees a quorum.
     pub quorum: bool,
@@ -255,20 +260,20 @@ pub struct Quorum {
     /// How far that primary had written, as it last reported to this member.
     #[serde(serialize_with = "lsn")]
     pub primary_flush_lsn: Option<Lsn>,
-    /// Where the member's data left the cluster's line, if it did.
+    /// Where the member's data diverged from the cluster's timeline history, if it did.
     #[serde(serialize_with = "lsn")]
     pub left_line_at: Option<Lsn>,
-    /// What the member is known to lack. Null if it was never told how far the primary had written.
+    /// The WAL that the member is known to lack. Null if it never received the primary's position.
     pub known_loss_bytes: Option<u64>,
-    /// Null if the member has heard no Raft leader since it started.
+    /// The age of its view. Null if it has had no contact with a Raft leader since it started.
     pub stale_ms: Option<u64>,
     /// The newest entry of its log, by Raft index.
     pub last_index: u64,
-    /// The newest entry that it knows to be committed. The later ones will count.
+    /// The newest entry that it knows to be committed. Recovery keeps the later ones too.
     pub committed_index: u64,
     /// All members.
     pub members: Vec<v1::QuorumMember>,
-    /// Why the member cannot go on alone; null if it can.
+    /// Why the quorum cannot be recovered from this member; null if it can.
     pub obstacle: Option<String>,
 }
 
