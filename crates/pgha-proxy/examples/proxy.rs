@@ -1,4 +1,5 @@
-//! A read-write port before one PostgreSQL, renewed the way a lease thread does: for benchmarks.
+//! For benchmarks: a read-write port in front of one PostgreSQL, with its gate renewed as a lease
+//! thread would.
 //!
 //! `proxy LISTEN POSTGRES [WORKERS]`
 

@@ -15,9 +15,10 @@ use crate::stats::count;
 
 /// Pause after a failure for lack of descriptors or memory: a retry at once would only burn a core.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(50);
-/// How often to check for room, even without a notice that a connection has ended.
+/// How often to check the connection limit, even without a notification that a connection has
+/// closed.
 const ROOM_CHECK: Duration = Duration::from_millis(100);
-/// How often at most to log that there is no room.
+/// The minimum interval between warnings about the connection limit.
 const TOLD_EVERY: Duration = Duration::from_secs(60);
 
 /// Accepts until its task is dropped. Runs on the first of `workers`.

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use crate::gate::{BootClock, Cell, Pass};
 
-/// An order for an epoch below that of the last order.
+/// The request's epoch is lower than that of the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("read admission was set for epoch {current}: an order of epoch {asked} comes too late")]
 pub struct AdmissionRefused {
@@ -18,10 +18,10 @@ pub struct AdmissionRefused {
     pub current: Epoch,
 }
 
-/// The switch for read-only sessions of the local replica: switching them off cuts them at once. Unlike
-/// the gate it has no deadline, because an old read breaks no promise.
+/// Admission of read-only sessions to the local replica. Withdrawing it disconnects them at once.
+/// Unlike the gate it has no deadline, because a stale read violates no invariant.
 pub struct ReadOnlyAdmission {
-    /// A file that the replica has as long as it is one.
+    /// A file that exists only while PostgreSQL is a standby.
     replica: Option<Arc<Path>>,
     state: RwLock<State>,
     changed: Notify,
@@ -41,13 +41,14 @@ impl Default for ReadOnlyAdmission {
 }
 
 impl ReadOnlyAdmission {
-    /// A switch that admits no session until [`Self::set`] allows it.
+    /// Creates an admission that refuses all sessions until [`Self::set`] allows them.
     pub fn new() -> Self {
         Self::with(None)
     }
 
-    /// Such a switch for a replica that has this file as long as it is one. PostgreSQL removes `standby.signal` before a
-    /// promoted server takes its first write, so no reader ever receives what a promotion by hand let in.
+    /// Creates an admission that also requires `file` to exist. PostgreSQL removes `standby.signal`
+    /// before a promoted server takes its first write, so no reader sees writes made after a manual
+    /// promotion.
     pub fn while_there_is(file: &Path) -> Self {
         Self::with(Some(file.into()))
     }
@@ -66,14 +67,14 @@ impl ReadOnlyAdmission {
         }
     }
 
-    /// Sets until when load balancers may lead readers here.
+    /// Sets until when load balancers may send reads here.
     pub fn welcome_until(&self, until: Mono) {
         self.welcomes_until
             .store(until.as_nanos(), Ordering::Release);
     }
 
-    /// Whether load balancers may lead readers here now. That ends by itself where [`Self::welcome_until`] is not called
-    /// again: the answer does not outlive what it was made from.
+    /// Whether load balancers may send reads here now. This expires unless [`Self::welcome_until`]
+    /// is called again, so it never rests on stale state.
     pub fn is_welcoming(&self, now: Mono) -> bool {
         now.as_nanos() < self.welcomes_until.load(Ordering::Acquire)
     }
@@ -91,7 +92,8 @@ impl ReadOnlyAdmission {
         state.epoch = epoch;
         match (allowed, state.cell.is_over()) {
             (true, true) => {
-                // Without it the replica is one that an operator took the file from: that changes nothing before a restart.
+                // If the file is already missing, an operator removed it from a running standby,
+                // which has no effect before a restart.
                 let file = self.replica.clone().filter(|file| file.exists());
                 let cell = Cell::unlimited(epoch, Arc::new(BootClock));
                 state.cell = Arc::new(cell.while_there_is(file));

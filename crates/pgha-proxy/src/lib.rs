@@ -1,8 +1,9 @@
-//! The ports for applications: read-write and read-only TCP, the gate, the hold queue.
+//! The TCP proxy for applications: the read-write and read-only ports, the gate, and the hold
+//! queue.
 //!
 //! Every read-write byte passes the [`Gate`] of the primary's own sidecar, which reads the clock
-//! immediately before each write in either direction (promise P1). Other members forward to that
-//! sidecar's port, never to its PostgreSQL, and introduce themselves with a [`Preamble`].
+//! immediately before each write in either direction (invariant P1). Other members forward to that
+//! sidecar's port, never to its PostgreSQL, and send a [`Preamble`] first.
 //!
 //! The crate decides nothing: [`Routes`], the [`Gate`] and [`ReadOnlyAdmission`] control it.
 

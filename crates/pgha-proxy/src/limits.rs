@@ -25,17 +25,17 @@ pub struct Limits {
     pub held_max: usize,
     /// Connections of both ports at a time; beyond it the kernel's backlog holds them.
     pub connections_max: usize,
-    /// For a TCP connection to PostgreSQL or to another sidecar.
+    /// The timeout for connecting to PostgreSQL or to another sidecar.
     pub connect_timeout: Duration,
-    /// For the first byte of the server's answer.
+    /// The timeout for the first byte of the server's response.
     pub answer_timeout: Duration,
-    /// For the resolution of a host name.
+    /// The timeout for resolving a host name.
     pub resolve_timeout: Duration,
     /// How long sessions may take to end when the ports are shut down.
     pub shutdown_grace: Duration,
     /// Threads that move bytes.
     pub workers: usize,
-    /// Load balancers that may tell where their clients are.
+    /// Load balancers that are trusted to report client addresses in a PROXY header.
     pub trusted_proxies: Vec<IpNet>,
 }
 
@@ -59,9 +59,8 @@ impl Default for Limits {
     }
 }
 
-/// Raises this process's limit of open files to the hard limit. The usual limit of 1024 is there for
-/// programs that use select(2), which PostgreSQL and pgha do not (getrlimit(2)); it would let no more
-/// than 384 clients in.
+/// Raises the open file limit to the hard limit. The usual 1024 exists for users of select(2),
+/// which PostgreSQL and pgha are not (getrlimit(2)); it would allow only 384 clients.
 pub fn raise_file_limit() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
@@ -70,7 +69,8 @@ pub fn raise_file_limit() {
     }
 }
 
-/// As many connections as the limit of open files allows, after a reserve for the rest of the process.
+/// As many connections as the limit of open files allows, after a reserve for the rest of the
+/// process.
 fn connections_max() -> usize {
     let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft);
     let reserved = DESCRIPTORS_RESERVED_MAX.min(files / 2);
@@ -80,8 +80,8 @@ fn connections_max() -> usize {
         .clamp(1, 1_000_000)
 }
 
-/// Counts silent connections by address, so that one address cannot take all the room with
-/// connections that cost it nothing.
+/// Limits silent connections per address, so that one address cannot cheaply use up the connection
+/// limit.
 pub(crate) struct StartupLimit {
     max: usize,
     silent: Mutex<HashMap<IpAddr, usize>>,
@@ -103,7 +103,7 @@ pub(crate) struct StartupSlot {
 }
 
 impl StartupSlot {
-    /// `None` if the address has as many as it may.
+    /// Takes a slot, or returns `None` if the address is at its limit.
     pub(crate) fn take(limit: &Arc<StartupLimit>, address: IpAddr) -> Option<Self> {
         let mut silent = limit.silent.lock();
         let count = silent.entry(address).or_insert(0);

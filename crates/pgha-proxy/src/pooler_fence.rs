@@ -1,6 +1,7 @@
 //! Keeps a pooler from reaching a new primary until its clients may continue there.
 //!
-//! A pooler replaces lost server connections without telling idle clients, which would hide lost commits from them.
+//! A pooler replaces lost server connections without notifying idle clients, which would hide lost
+//! commits from them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,8 +11,8 @@ use tokio::sync::Notify;
 use crate::preamble::PortKind;
 use crate::routes::Routes;
 
-/// For each port, the newest epoch whose primary the local pooler may reach. Initially none, which also stops a pooler
-/// that a previous sidecar left running.
+/// For each port, the newest epoch whose primary the local pooler may reach. Initially none, which
+/// also stops a pooler that a previous sidecar left running.
 #[derive(Default)]
 pub struct PoolerFence {
     epochs: [AtomicU64; 2],

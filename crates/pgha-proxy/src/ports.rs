@@ -25,7 +25,7 @@ const STOP_CHECK: Duration = Duration::from_millis(10);
 /// A port that cannot be listened on, with its address and the setting that changes it.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    /// Another process has it.
+    /// Another process is using the port.
     #[error("the {0} port {1} is taken by another process: stop that one or change {2}")]
     Taken(PortKind, SocketAddr, &'static str),
     /// Any other reason.
@@ -33,7 +33,7 @@ pub enum BindError {
     Refused(PortKind, SocketAddr, &'static str, io::Error),
 }
 
-/// Why the ports could not go on.
+/// A fatal error of the running ports.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// The threads could not be started.
@@ -51,7 +51,7 @@ pub type Listen = (SocketAddr, &'static str);
 pub struct Ports {
     read_write: Option<TcpListener>,
     read_only: Option<TcpListener>,
-    /// For the poolers of this host, where the ports do not listen on all of its addresses.
+    /// Extra listeners for local poolers, needed if the ports do not listen on all addresses.
     for_poolers: Vec<(PortKind, TcpListener)>,
     pooler_fence: Arc<PoolerFence>,
     limits: Limits,
@@ -71,7 +71,7 @@ impl Ports {
         Self::bind_some(Some(read_write), Some(read_only), limits)
     }
 
-    /// Binds those that are given.
+    /// Binds the ports for which an address is given.
     pub fn bind_some(
         read_write: Option<Listen>,
         read_only: Option<Listen>,
@@ -122,7 +122,7 @@ impl Ports {
         Arc::clone(&self.pooler_fence)
     }
 
-    /// Notes there which client each session with the local PostgreSQL belongs to.
+    /// Sets the map that records the client of each session with the local PostgreSQL.
     pub fn note_in(&mut self, visits: Arc<Visits>) -> Arc<Visits> {
         Arc::clone(self.visits.insert(visits))
     }
@@ -132,9 +132,9 @@ impl Ports {
         Arc::clone(&self.stats)
     }
 
-    /// Serves until `shutdown`, on threads of its own. Then accepts no more connections, refuses those
-    /// that wait, gives the sessions [`shutdown_grace`](Limits::shutdown_grace) to reach their next
-    /// idle point, and resets the rest.
+    /// Serves until `shutdown`, on threads of its own. Then accepts no more connections, refuses
+    /// those that wait, gives the sessions [`shutdown_grace`](Limits::shutdown_grace) to reach
+    /// their next idle point, and resets the rest.
     pub async fn run(self, wiring: Wiring, shutdown: CancellationToken) -> Result<(), RunError> {
         let runtime = ProxyRuntime::start(&self.stats, self.limits.workers);
         let runtime = runtime.map_err(RunError::Threads)?;
@@ -190,8 +190,7 @@ async fn stop(shared: &Shared, runtime: &ProxyRuntime) {
     while shared.connections() > 0 && Instant::now() < deadline {
         tokio::time::sleep(STOP_CHECK).await;
     }
-    // Cut the sessions that are left. A moment lets the workers send the resets before they are
-    // stopped.
+    // Cut the remaining sessions, and give the workers time to send the resets before they stop.
     cells.iter().for_each(|cell| cell.kill());
     runtime.wake_sessions();
     let deadline = Instant::now() + shared.limits.shutdown_grace;
@@ -200,7 +199,7 @@ async fn stop(shared: &Shared, runtime: &ProxyRuntime) {
     }
 }
 
-/// The setting of a member that has the address of this port.
+/// The name of the setting that configures this port's address.
 const fn setting(port: PortKind) -> &'static str {
     match port {
         PortKind::ReadWrite => "proxy.read_write",

@@ -1,8 +1,8 @@
 //! The first packet of a sidecar that forwards a connection.
 //!
-//! It has the form of a startup packet (PostgreSQL manual, 55.7 "StartupMessage") with a request code
-//! of pgha's own. So the receiver reads it like any first packet, and a PostgreSQL that gets it by
-//! mistake refuses it.
+//! It has the form of a startup packet (PostgreSQL manual, 55.7 "StartupMessage") with a request
+//! code of pgha's own. So the receiver reads it like any first packet, and a PostgreSQL that gets
+//! it by mistake refuses it.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -17,7 +17,8 @@ use sha2::{Digest, Sha256};
 pub(crate) const REQUEST_CODE: u32 = u32::from_be_bytes(*b"PGHA");
 /// int32 length, int32 code, u64 epoch, u8 kind, u8 version, u16 zero, 16 bytes cluster tag.
 pub(crate) const PREAMBLE_BYTES: usize = 36;
-/// Version 2 adds 16 bytes address of the client, as IPv6, u16 port, u16 zero, and the seal of all that.
+/// Version 2 adds the client's address (16 bytes, as IPv6), u16 port, u16 zero, and a MAC of the
+/// whole packet.
 const WITH_CLIENT_BYTES: usize = PREAMBLE_BYTES + 20 + SEAL_BYTES;
 const SEAL_BYTES: usize = 32;
 
@@ -38,9 +39,9 @@ impl ClusterTag {
 /// Which of the two ports a connection came to, or is meant for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PortKind {
-    /// Leads to the primary, through its gate.
+    /// Routes to the primary, through its gate.
     ReadWrite,
-    /// Leads to a replica. A connection that was forwarded gets the receiver's own.
+    /// Routes to a replica; for a forwarded connection, to the receiving member's own.
     ReadOnly,
 }
 
@@ -53,7 +54,7 @@ impl fmt::Display for PortKind {
     }
 }
 
-/// The introduction of a forwarded connection.
+/// The header of a forwarded connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Preamble {
     /// The epoch whose primary the sender believes the receiver to be.
@@ -65,7 +66,7 @@ pub struct Preamble {
 }
 
 impl Preamble {
-    /// The same with the place of the client.
+    /// Encodes the preamble with the client's address, signed with `key`.
     pub(crate) fn encode_with(&self, client: SocketAddr, key: &OriginKey) -> Vec<u8> {
         let mut bytes = self.encode().to_vec();
         bytes[0..4].copy_from_slice(&(WITH_CLIENT_BYTES as u32).to_be_bytes());
@@ -97,7 +98,8 @@ impl Preamble {
         bytes
     }
 
-    /// Reads a packet whose length and request code have been seen. The error names what is not understood.
+    /// Reads a packet whose length and request code have been seen. The error names what is not
+    /// understood.
     pub(crate) fn decode(packet: &[u8]) -> Result<Self, &'static str> {
         match (packet.len(), packet.get(17)) {
             (PREAMBLE_BYTES, Some(1)) | (WITH_CLIENT_BYTES, Some(2)) => {}
@@ -120,7 +122,8 @@ impl Preamble {
         })
     }
 
-    /// Where the client is, by a packet that was decoded. None: it does not say so. The error: no member has sent it.
+    /// Extracts the client's address from a decoded packet; `None` if it has none. Fails if the MAC
+    /// is invalid.
     pub(crate) fn client(
         packet: &[u8],
         key: &OriginKey,
@@ -138,26 +141,27 @@ impl Preamble {
     }
 }
 
-/// The sender does not know what members know.
+/// The preamble was not signed with the members' key.
 pub(crate) struct NotOfMember;
 
-/// How clients are told apart behind the ports.
+/// How client addresses are preserved behind the proxy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Origins {
-    /// Where connections to the local PostgreSQL come from. None: from an address that says nothing.
+    /// The alias addresses from which to connect to the local PostgreSQL. With `None`, the source
+    /// address does not identify the client.
     pub stand_ins: Option<Arc<StandIns>>,
-    /// Members that have it tell each other where clients are.
+    /// The key with which members sign the client addresses that they forward.
     pub key: Option<OriginKey>,
-    /// Ports that belong to no member tell it by the PROXY protocol.
+    /// Whether a standalone proxy sends client addresses in a PROXY header.
     pub introduces: bool,
 }
 
-/// By this key a member believes another one where a client is.
+/// The key that authenticates client addresses forwarded between members.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct OriginKey([u8; 32]);
 
 impl OriginKey {
-    /// From what only members know.
+    /// Derives the key from a secret that only members have.
     pub fn of(secret: &Secret) -> Self {
         let digest = Sha256::new()
             .chain_update(b"pgha origin of clients\0")
@@ -165,7 +169,7 @@ impl OriginKey {
         Self(digest.finalize().into())
     }
 
-    /// Proves a message.
+    /// Computes the MAC of a message.
     pub(crate) fn seal(&self, message: &[u8]) -> hmac::Tag {
         hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), message)
     }

@@ -1,5 +1,5 @@
-//! The part of PostgreSQL's protocol that is needed to hold, refuse and forward a connection (manual,
-//! 55.2.1 "Start-up", 55.7 "Message Formats").
+//! The part of PostgreSQL's protocol that is needed to hold, refuse and forward a connection
+//! (manual, 55.2.1 "Start-up", 55.7 "Message Formats").
 
 use crate::preamble::{self, Preamble};
 
@@ -15,7 +15,7 @@ const TLS_HEADER_BYTES: usize = 5;
 const TLS_HANDSHAKE: u8 = 22;
 /// Longest plaintext record.
 const TLS_RECORD_BYTES_MAX: usize = 1 << 14;
-/// The longest first packet of all: what is kept of a client's bytes never exceeds it.
+/// The maximum size of any first packet, and so of the bytes buffered for a client.
 pub(crate) const FIRST_BYTES_MAX: usize = TLS_HEADER_BYTES + TLS_RECORD_BYTES_MAX;
 /// SQLSTATE `cannot_connect_now`.
 pub(crate) const CANNOT_CONNECT_NOW: &str = "57P03";
@@ -35,13 +35,13 @@ pub enum FirstPacket {
     Cancel,
     /// A TLS ClientHello without SSLRequest before it (`sslnegotiation=direct`).
     DirectTls,
-    /// Another sidecar introduces a connection that it forwards.
+    /// The preamble of a connection forwarded by another sidecar.
     Forward(Preamble),
     /// GSSENCRequest.
     GssEncryption,
     /// SSLRequest.
     Ssl,
-    /// StartupMessage, of whatever protocol version: the server judges the version.
+    /// StartupMessage of any protocol version; the server checks the version.
     Startup,
 }
 
@@ -56,8 +56,8 @@ pub enum ProtocolError {
     Preamble(&'static str),
 }
 
-/// Reads the first packet of `bytes`; `None` while it is incomplete. Returns the packet and its length.
-/// A bad length is reported as soon as it is seen.
+/// Reads the first packet of `bytes`; `None` while it is incomplete. Returns the packet and its
+/// length. A bad length is reported as soon as it is seen.
 pub fn parse_first_packet(bytes: &[u8]) -> Result<Option<(FirstPacket, usize)>, ProtocolError> {
     if bytes.first() == Some(&TLS_HANDSHAKE) {
         return parse_tls(bytes);
@@ -126,9 +126,8 @@ pub fn error_response(sqlstate: &str, message: &str) -> Vec<u8> {
     message
 }
 
-/// Whether the server's first answer says that it serves no client at the moment, because it is
-/// starting up, shutting down or in recovery. Holding the client is then better than passing the error
-/// on.
+/// Whether the server's first response reports that it is starting up, shutting down or in
+/// recovery. Holding the client is then better than forwarding the error.
 pub(crate) fn is_cannot_connect_now(answer: &[u8]) -> bool {
     if answer.first() != Some(&b'E') {
         return false;

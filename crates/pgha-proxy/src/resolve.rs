@@ -1,4 +1,4 @@
-//! Resolves the host names of other members, and finds those of clients, with a bounded wait and a memory.
+//! Cached DNS lookups with timeouts: forward for members, reverse for clients.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-/// How long an answer is used without asking again.
+/// How long a lookup result is cached.
 const FRESH_FOR: Duration = Duration::from_secs(5);
-/// More names than any cluster has members; beyond it the memory starts anew.
+/// The cache is cleared at this size, which exceeds any cluster's member count.
 const NAMES_MAX: usize = 64;
 
 type Answer = Result<Vec<IpAddr>, String>;
@@ -19,8 +19,7 @@ type Answer = Result<Vec<IpAddr>, String>;
 #[derive(Default)]
 struct Memory {
     known: HashMap<String, Known>,
-    /// Questions that are not answered yet. A slow name service is asked once, however many connections
-    /// wait.
+    /// Lookups in progress. A slow name service gets one query, however many connections wait.
     asked: HashMap<String, watch::Receiver<Option<Answer>>>,
 }
 
@@ -29,9 +28,9 @@ struct Known {
     addresses: Vec<IpAddr>,
 }
 
-/// Resolves `host:port`. If the name service fails, the last good answer is used: an outage of the name
-/// service must not add to the outage of a primary. Answers are remembered by host, as the next
-/// primary's port may never have been used before.
+/// Resolves `host:port`. If the name service fails, the last good answer is used: an outage of the
+/// name service must not add to the outage of a primary. Answers are remembered by host, as the
+/// next primary's port may never have been used before.
 #[derive(Default)]
 pub(crate) struct Resolver(Arc<Mutex<Memory>>);
 
@@ -66,15 +65,15 @@ impl Resolver {
             Ok(Err(_)) => "no answer".to_owned(),
             Err(_) => format!("no answer in {limit:?}"),
         };
-        // Treat the old answer as fresh: otherwise every connection would wait for a name service that
-        // is silent.
+        // Treat the stale result as fresh, or every connection would wait for the unresponsive name
+        // service.
         let stale = self.remembered(host, None);
         let stale = stale.ok_or_else(|| format!("cannot resolve {host}: {error}"))?;
         self.0.lock().remember(host, stale.clone());
         Ok(stale)
     }
 
-    /// Asks the name service. The answer is remembered even if no connection waits for it any more.
+    /// Starts a lookup. The result is cached even if no connection waits for it any more.
     fn ask(&self, host: &str) -> watch::Receiver<Option<Answer>> {
         let mut memory = self.0.lock();
         if let Some(asked) = memory.asked.get(host) {
@@ -115,18 +114,18 @@ impl Memory {
     }
 }
 
-/// Beyond it the memory starts anew.
+/// The reverse lookup cache is cleared at this size.
 const ADDRESSES_MAX: usize = 4096;
 /// `NI_NAMEREQD` of `netdb.h`: an address without a name is an error.
 const NAME_REQUIRED: i32 = 8;
 
-/// Names of clients' hosts, for rules that mean hosts by their names. PostgreSQL asks in the same way (manual, "The
-/// `pg_hba.conf` File"): the name that belongs to the address counts if that address belongs to the name.
+/// Client host names, for rules that match by name. As in PostgreSQL (manual, "The `pg_hba.conf`
+/// File"), a reverse lookup counts only if the name resolves back to the address.
 #[derive(Default)]
 pub(crate) struct HostNames(Mutex<HashMap<IpAddr, (Instant, Option<String>)>>);
 
 impl HostNames {
-    /// The proved name of a host. None: it has none, or the name service does not answer.
+    /// The forward-confirmed name of a host; `None` if it has none or the lookup times out.
     pub(crate) async fn of(&self, address: IpAddr, limit: Duration) -> Option<String> {
         if let Some((at, known)) = self.known(address)
             && at.elapsed() < FRESH_FOR
@@ -171,7 +170,7 @@ mod tests {
         let found = resolver.resolve("localhost:1", limit).await;
         let found = found.expect("known everywhere");
         assert!(found.iter().all(|address| address.port() == 1), "{found:?}");
-        // The name service never answers for this name, so only the memory can.
+        // This name never resolves, so only the cache can answer.
         let gone = "no-such-host.invalid";
         assert!(resolver.resolve(&format!("{gone}:1"), limit).await.is_err());
         let ip = IpAddr::from([10, 0, 0, 3]);

@@ -12,20 +12,21 @@ use crate::preamble::Origins;
 pub struct Routes {
     /// The highest epoch this member knows.
     pub epoch: Epoch,
-    /// Forwarded sessions of earlier epochs than this one end. It is below `epoch` while the same primary may go on.
+    /// Forwarded sessions of earlier epochs are terminated. Lower than `epoch` while the same
+    /// primary may be reinstated.
     pub session_epoch: Epoch,
-    /// Where the read-write port leads.
+    /// The route of the read-write port.
     pub read_write: Route,
     /// The replicas that may serve the read-only port: healthy, and within the lag limit.
     pub read_only: Vec<ReadOnlyTarget>,
-    /// The other replicas. They get no new reads, but may still run one that began before, so cancel
-    /// requests go to them as well.
+    /// The other replicas. They get no new reads, but may still run one that began before, so
+    /// cancel requests go to them as well.
     pub unfit_to_read: Vec<ReadOnlyTarget>,
     /// How long a new connection is held while no server can serve it (`proxy.hold_ms`).
     pub hold_timeout: Duration,
     /// Whether reads go to the primary when no replica serves them (`read.fallback_to_primary`).
     pub fallback_to_primary: bool,
-    /// How clients are told apart.
+    /// How client addresses are preserved.
     pub origins: Origins,
 }
 
@@ -54,7 +55,7 @@ impl Routes {
     }
 }
 
-/// Where the read-write port leads.
+/// The route of the read-write port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route {
     /// No member is known to be primary.
@@ -72,17 +73,17 @@ pub enum Route {
         /// `host:port` of its sidecar's read-write port.
         address: String,
         epoch: Epoch,
-        /// This member has heard nothing of the primary for long. A session then ends if the primary's
-        /// host does not acknowledge what was sent. No new epoch would end it where only this member
-        /// does not reach the primary, or where no quorum is left.
+        /// The primary has been silent for long. A session is then terminated if the primary's host
+        /// does not acknowledge sent data, because no new epoch would terminate it if only this
+        /// member is cut off or no quorum is left.
         silent: bool,
     },
-    /// These ports belong to no member: connections go to members as those of any application do. Each
-    /// member leads them on to the primary, whose gate checks them.
+    /// A standalone proxy connects to members as any application does. Each member forwards to the
+    /// primary, whose gate checks the traffic.
     Members {
         /// Read-write ports of members, in the order in which to try them.
         ports: Vec<SocketAddr>,
-        /// That of the routes. A higher one ends the sessions that are left.
+        /// The epoch of the routes. A higher one terminates the remaining sessions.
         epoch: Epoch,
     },
 }
@@ -103,6 +104,6 @@ pub enum ReadOnlyAddress {
     Local { postgres: SocketAddr },
     /// `host:port` of another sidecar's read-only port.
     Remote { address: String },
-    /// The read-only port of a member, for ports that belong to none.
+    /// A member's read-only port, as used by a standalone proxy.
     Member { port: SocketAddr },
 }

@@ -56,7 +56,7 @@ impl ProxyRuntime {
         &self.workers
     }
 
-    /// Makes every session check its pass, which was closed or is to be drained.
+    /// Wakes every session to check whether its permit was closed or is draining.
     pub(crate) fn wake_sessions(&self) {
         self.workers
             .iter()

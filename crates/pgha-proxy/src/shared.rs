@@ -1,7 +1,8 @@
-//! What all connections of both ports share, and the one task that wakes them at a change.
+//! State shared by all connections of both ports, and the supervisor task that wakes them on
+//! changes.
 //!
-//! That task is a convenience, not the safeguard: the check before each write keeps bytes from passing. The task makes silent
-//! sessions end at once as well.
+//! Safety does not depend on the supervisor: the check before each write stops the bytes. The
+//! supervisor only makes idle sessions terminate promptly too.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -25,7 +26,7 @@ use crate::stats::Stats;
 use crate::unreachable::Unreachable;
 use crate::visits::Visits;
 
-/// How often at most [`Seldom`] is due.
+/// The minimum interval between messages throttled by [`Seldom`].
 const SAID_EVERY: Duration = Duration::from_secs(60);
 
 /// What controls the ports.
@@ -36,13 +37,13 @@ pub struct Wiring {
     pub admission: Arc<ReadOnlyAdmission>,
     /// Where connections go.
     pub routes: watch::Receiver<Arc<Routes>>,
-    /// The cluster that forwarded connections must come from. A member that forms or joins a cluster
-    /// learns it while the ports run. Until then the member neither forwards a connection nor takes one
-    /// from another member.
+    /// The cluster that forwarded connections must come from. A member that forms or joins a
+    /// cluster learns it while the ports run. Until then the member neither forwards a connection
+    /// nor takes one from another member.
     pub cluster: Arc<OnceLock<ClusterTag>>,
 }
 
-/// One for each pair of ports.
+/// The shared state of one pair of ports.
 pub(crate) struct Shared {
     pub(crate) gate: Arc<Gate>,
     pub(crate) admission: Arc<ReadOnlyAdmission>,
@@ -59,9 +60,9 @@ pub(crate) struct Shared {
     /// Limits the warnings about unexpected and missing PROXY headers.
     pub(crate) introduced: Seldom,
     pub(crate) visits: Option<Arc<Visits>>,
-    /// Waiting connections wait for this. The supervisor raises it after every change of gate, routes
-    /// or admission. Each of these has only one listener, so that the lease thread does not wake
-    /// thousands of tasks itself.
+    /// Wakes held connections. The supervisor increments it after every change of gate, routes or
+    /// admission, and is their only listener, so the lease thread never wakes thousands of tasks
+    /// itself.
     pub(crate) ticks: watch::Sender<u64>,
     /// Notified when a connection ends while the ports are full.
     pub(crate) freed: Notify,
@@ -109,19 +110,19 @@ impl Shared {
         Arc::clone(&self.routes.borrow())
     }
 
-    /// A pass for a session forwarded to the primary of `epoch`.
+    /// A permit for a session forwarded to the primary of `epoch`.
     pub(crate) fn enter_remote(&self, epoch: Epoch) -> Option<Pass> {
         let cell = self.remote_cell();
         (cell.epoch() == epoch && !cell.is_over()).then(|| Pass::new(cell))
     }
 
-    /// A pass for a session with another member's replica, whose own sidecar ends it.
+    /// A permit for a session with another member's replica, whose own sidecar terminates it.
     pub(crate) fn enter_unbound(&self) -> Pass {
         Pass::new(Arc::clone(&self.unbound))
     }
 
-    /// Ends forwarded sessions whose primary is no longer that of the routes. If the new route only
-    /// holds connections, they go on: the primary's own gate decides about them.
+    /// Terminates forwarded sessions whose primary was replaced. If the new route only holds
+    /// connections, they continue, subject to the primary's own gate.
     pub(crate) fn follow_routes(&self, routes: &Routes) {
         let mut remote = self.remote.lock();
         if remote.epoch() < routes.session_epoch && !remote.is_over() {
@@ -173,7 +174,7 @@ impl Shared {
     }
 }
 
-/// For what may happen with every connection, and is to be said once in a while.
+/// Rate-limits a log message that could occur for every connection.
 #[derive(Default)]
 pub(crate) struct Seldom(Mutex<Option<Instant>>);
 
@@ -188,7 +189,7 @@ impl Seldom {
     }
 }
 
-/// Counts an accepted connection among those that the ports have room for.
+/// Counts an accepted connection against the connection limit.
 pub(crate) struct Room {
     shared: Arc<Shared>,
 }
@@ -209,13 +210,13 @@ impl Drop for Room {
         let stats = &self.shared.stats;
         stats.connections_now.fetch_sub(1, Ordering::Relaxed);
         if before >= self.shared.limits.connections_max as u64 {
-            // Two acceptors may wait for room.
+            // Both accept loops may be waiting for capacity.
             self.shared.freed.notify_waiters();
         }
     }
 }
 
-/// Runs until `shutdown`.
+/// Propagates changes of gate, routes and admission to connections until `shutdown`.
 pub(crate) async fn supervise(
     shared: &Arc<Shared>,
     runtime: &ProxyRuntime,
@@ -245,7 +246,8 @@ pub(crate) async fn supervise(
     }
 }
 
-/// Everything that an established session obeys: epoch, resumptions, over, draining, silent.
+/// The state that controls established sessions: epoch, resumptions, and the closed, draining and
+/// silent flags.
 fn orders(shared: &Shared) -> [(Epoch, u64, [bool; 3]); 4] {
     shared.cells().map(|cell| {
         let orders = [cell.is_over(), cell.is_draining(), cell.is_silent()];

@@ -18,8 +18,9 @@ const BACKLOG: i32 = 4096;
 const CLIENT_IDLE: Duration = Duration::from_secs(60);
 const CLIENT_INTERVAL: Duration = Duration::from_secs(10);
 const CLIENT_PROBES: u32 = 6;
-/// Another member that vanished is noticed after about 40 seconds, idle or not. Sessions have to outlast an outage of 20
-/// seconds, after which TCP may need almost as long again for its next retransmission.
+/// Another member that vanished is noticed after about 40 seconds, idle or not. Sessions have to
+/// outlast an outage of 20 seconds, after which TCP may need almost as long again for its next
+/// retransmission.
 const MEMBER_IDLE: Duration = Duration::from_secs(10);
 const MEMBER_INTERVAL: Duration = Duration::from_secs(2);
 const MEMBER_PROBES: u32 = 15;
@@ -51,7 +52,7 @@ pub(crate) async fn connect_local(
     let address = from.map_or(address, |_| stand_in::reach(address));
     let socket = socket_for(address)?;
     if let Some(from) = from {
-        // Else a port would be taken for all of its connections, and these are many.
+        // Otherwise bind would reserve a port exclusively for each of these many connections.
         if let Err(error) = setsockopt(&socket, sockopt::IpBindAddressNoPort, &true) {
             // Emulators such as qemu-user lack it.
             tracing::debug!(%error, "cannot set IP_BIND_ADDRESS_NO_PORT");
@@ -61,7 +62,7 @@ pub(crate) async fn connect_local(
     connect(socket, address, limit).await
 }
 
-/// Connects to another member, whose silence has to be noticed soon.
+/// Connects to another member, with keepalives that detect its failure quickly.
 pub(crate) async fn connect_member(
     address: SocketAddr,
     kind: PortKind,
@@ -71,17 +72,17 @@ pub(crate) async fn connect_member(
     let socket = SockRef::from(&stream);
     socket.set_tcp_keepalive(&keepalive(MEMBER_IDLE, MEMBER_INTERVAL, MEMBER_PROBES))?;
     if kind == PortKind::ReadOnly {
-        // This limit also ends a connection to a member that lives and does not read: it would cut a
-        // load that waits for a lock in PostgreSQL. So sessions that write do not get it here. They end
-        // with the epoch of their primary, or by `bound_silence`.
+        // This timeout also closes a connection to a live member that does not read, and would
+        // abort a bulk load waiting for a lock. Read-write sessions therefore end with their
+        // primary's epoch, or through `bound_silence`.
         socket.set_tcp_user_timeout(Some(MEMBER_UNACKNOWLEDGED_MAX))?;
     }
     Ok(stream)
 }
 
-/// Ends `stream` once the other host has acknowledged nothing for a while. Without `bounded` it waits
-/// again for as long as the kernel does, a quarter of an hour: while bytes are on their way, the kernel
-/// sends no keepalive probes (tcp(7)).
+/// If `bounded`, makes `stream` fail when sent data stays unacknowledged. Otherwise restores the
+/// kernel's default of about 15 minutes; no keepalive probes are sent while data is in flight
+/// (tcp(7)).
 pub(crate) fn bound_silence(stream: &TcpStream, bounded: bool) {
     let limit = bounded.then_some(MEMBER_UNACKNOWLEDGED_MAX);
     if let Err(error) = SockRef::from(stream).set_tcp_user_timeout(limit) {
@@ -109,8 +110,8 @@ async fn connect(socket: TcpSocket, address: SocketAddr, limit: Duration) -> io:
     }
 }
 
-/// Makes the coming close a reset, which discards what the kernel has not sent yet: replies that were
-/// not delivered when the gate shut must not be delivered afterwards.
+/// Makes the coming close a reset, which discards what the kernel has not sent yet: replies that
+/// were not delivered when the gate shut must not be delivered afterwards.
 pub(crate) fn reset_on_close(stream: &TcpStream) {
     if let Err(error) = SockRef::from(stream).set_linger(Some(Duration::ZERO)) {
         tracing::warn!(%error, "cannot set SO_LINGER: the session is closed without a reset");
@@ -128,8 +129,8 @@ fn keepalive(idle: Duration, interval: Duration, probes: u32) -> TcpKeepalive {
 mod tests {
     use super::*;
 
-    /// `COPY` behind a lock sends more than the buffers hold, and PostgreSQL reads nothing until the
-    /// lock is free.
+    /// `COPY` behind a lock sends more than the buffers hold, and PostgreSQL reads nothing until
+    /// the lock is free.
     #[tokio::test]
     async fn a_load_that_nobody_reads_for_a_while_is_not_cut() {
         let member = tokio::net::TcpListener::bind("127.0.0.1:0").await;

@@ -32,9 +32,9 @@ counters! {
     read_write_accepted_total,
     /// Connections accepted on the read-only port, forwarded ones included.
     read_only_accepted_total,
-    /// Connections open at the moment, held ones included.
+    /// Currently open connections, including held ones.
     connections_now,
-    /// Sessions between a client and a server at the moment.
+    /// Currently established sessions.
     sessions_now,
     /// Sessions that were established.
     sessions_total,
@@ -42,7 +42,7 @@ counters! {
     held_now,
     /// Connections that had to wait.
     held_total,
-    /// Connections refused with an error after waiting in vain, or because too many wait.
+    /// Connections refused with an error after the hold timeout, or because too many are held.
     refused_total,
     /// Connections closed before they were served: garbage, too slow, too many of one address.
     rejected_total,
@@ -60,7 +60,7 @@ counters! {
     forwarded_out_total,
     /// Attempts to reach a server that failed before its first answer and were repeated.
     attempts_failed_total,
-    /// Cancel requests passed on.
+    /// Cancel requests forwarded.
     cancels_total,
     /// Failures to accept: no descriptors or no memory.
     accept_failures_total,

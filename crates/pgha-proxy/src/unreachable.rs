@@ -1,7 +1,7 @@
-//! Sidecars that cannot be reached: one held client tries for all.
+//! Backoff for unreachable sidecars: one held client retries on behalf of all.
 //!
-//! Thousands of clients wait while the primary's host is away. If each of them tried to connect by itself, these
-//! tries would take the processors and the descriptors of the host that is to become the next primary.
+//! Thousands of clients may wait while the primary's host is down. If each retried on its own, they
+//! would use up the CPU and descriptors of the host that is about to become primary.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use pgha_core::Epoch;
 use tokio::time::Instant;
 
-/// Pause after a failed try while nothing has changed: doubles up to the maximum.
+/// The initial delay after a failed attempt; doubles up to the maximum while nothing changes.
 pub(crate) const RETRY_FIRST: Duration = Duration::from_millis(20);
 pub(crate) const RETRY_MAX: Duration = Duration::from_millis(500);
 
@@ -24,12 +24,12 @@ struct Failure {
     /// When the next client may try.
     again: Instant,
     pause: Duration,
-    /// A client tries now.
+    /// Whether a client is currently retrying.
     is_tried: bool,
 }
 
 impl Unreachable {
-    /// Whether a client may try now, which takes it `within` at most; if not, why the last try failed.
+    /// Lets a client start an attempt of at most `within`, or returns why the last attempt failed.
     pub(crate) fn turn(
         &self,
         address: &str,
@@ -61,14 +61,15 @@ impl Unreachable {
                 is_tried: true,
             });
         why.clone_into(&mut failure.why);
-        // Clients that began before the first failure fail after it, and are no reason to wait longer.
+        // Clients that began before the first failure fail after it, and are no reason to wait
+        // longer.
         if std::mem::take(&mut failure.is_tried) {
             failure.pause = (failure.pause * 2).min(RETRY_MAX);
             failure.again = now + failure.pause;
         }
     }
 
-    /// Whether the address could not be reached before.
+    /// Clears the failure of an address. Returns whether it had one.
     pub(crate) fn reached(&self, address: &str, epoch: Epoch) -> bool {
         let mut failures = self.0.lock();
         !failures.is_empty() && failures.remove(&(address.to_owned(), epoch)).is_some()

@@ -1,7 +1,7 @@
-//! Which client each session with the local PostgreSQL belongs to.
+//! Maps each session with the local PostgreSQL to its real client address.
 //!
-//! PostgreSQL sees a session by the address that stands in for its client. People find the client in a file that has a line
-//! for each session, which a function in PostgreSQL reads for them.
+//! PostgreSQL sees only the client's alias address. A file with one line per session holds the real
+//! one, and operators read it through a function in PostgreSQL.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -16,13 +16,14 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-/// Every line has this length, so that one is written without a look at the others. Two IPv6 addresses with ports fit in.
+/// Lines have a fixed length, so each can be written independently. Fits two IPv6 addresses with
+/// ports.
 const LINE_BYTES: usize = 100;
 
-/// What PostgreSQL sees, and who is there.
+/// The alias address that PostgreSQL sees, and the client's real address.
 pub(crate) type Introduction = (SocketAddr, SocketAddr);
 
-/// The file, and those who want to hear of each new session.
+/// The client map file, and an optional listener for new sessions.
 pub struct Visits {
     file: File,
     lines: Mutex<Lines>,
@@ -33,7 +34,7 @@ pub struct Visits {
 struct Lines {
     free: Vec<u64>,
     next: u64,
-    /// By the address of their client.
+    /// The number of sessions per client address.
     sessions: HashMap<IpAddr, u64>,
 }
 
@@ -45,7 +46,7 @@ pub(crate) struct Visit {
 }
 
 impl Visits {
-    /// Begins the file anew. Its directory is the user's own.
+    /// Creates or truncates the file. Its directory belongs to the user.
     pub fn open(path: &Path) -> io::Result<Self> {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
@@ -56,7 +57,8 @@ impl Visits {
         })
     }
 
-    /// Tells of each new session from now on. What the receiver has no room for is left out.
+    /// Sets the channel that is notified of each new session. Notifications are dropped while it is
+    /// full.
     pub fn tell(&self, to: Option<mpsc::Sender<(SocketAddr, SocketAddr)>>) {
         *self.told.lock() = to;
     }

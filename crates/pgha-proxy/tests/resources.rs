@@ -30,7 +30,7 @@ fn resident_bytes() -> usize {
     kilobytes * 1024
 }
 
-/// Logs in whoever comes, `count` times; owns nothing but sockets.
+/// Accepts and logs in `count` clients, keeping only their sockets.
 fn log_in(listener: &TcpListener, count: usize) -> Vec<TcpStream> {
     let mut hello = message(b'R', &[0; 4]);
     hello.extend(message(b'Z', b"I"));

@@ -1,6 +1,6 @@
-//! Which replica each client address reads from. Connections of one client may belong together: they
-//! share a snapshot, as those of `pg_dump -j` do, or one of them cancels the query of another, which
-//! the proxy cannot see if it is encrypted.
+//! Sticky sessions: the replica that each client address reads from. A client's connections may
+//! share a snapshot, as with `pg_dump -j`, or one may cancel another's query, which the proxy
+//! cannot see if it is encrypted.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -44,8 +44,8 @@ impl Homes {
         (has_room && !home.is_over(now)).then(|| home.target.clone())
     }
 
-    /// Notes that a session of `client` begins at `target`. Returns the count that the session belongs
-    /// to, if any.
+    /// Notes that a session of `client` begins at `target`. Returns the count that the session
+    /// belongs to, if any.
     pub(super) fn begins(
         &self,
         client: IpAddr,
@@ -57,8 +57,8 @@ impl Homes {
             homes.retain(|_, home| !home.is_over(now));
         }
         let home = homes.entry(client).or_insert_with(|| Home::at(target, now));
-        // The session went elsewhere because the client's replica has no room left, or does not serve
-        // any more.
+        // The session went elsewhere because the sticky limit was reached or the client's replica
+        // no longer serves.
         let crowded = home.sessions.load(Ordering::Relaxed) >= TOGETHER_MAX;
         if home.target != target && !crowded {
             *home = Home::at(target, now);

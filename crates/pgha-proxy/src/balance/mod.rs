@@ -1,4 +1,4 @@
-//! Spreads read-only sessions over the replicas.
+//! Load balancing of read-only sessions across the replicas.
 
 mod home;
 
@@ -25,9 +25,8 @@ struct Load {
     avoid_until: Option<Instant>,
 }
 
-/// Orders the replicas for each new session: first the one that the client's address reads from
-/// already, then the one with the fewest sessions for its weight, as counted by this sidecar. Ties go
-/// round.
+/// Ranks the replicas for each new session: first the one that the client's address already uses,
+/// then by fewest sessions per weight, as counted by this sidecar. Ties are broken round-robin.
 #[derive(Default)]
 pub(crate) struct Balancer {
     loads: Mutex<HashMap<String, Load>>,
@@ -71,8 +70,8 @@ impl Balancer {
         order.into_iter().map(|(_, entry)| entry).collect()
     }
 
-    /// Notes that a session of `client` begins at the target with this key. Returns the client's own
-    /// count there, if the session belongs to it.
+    /// Notes that a session of `client` begins at the target with this key. Returns the client's
+    /// own count there, if the session belongs to it.
     pub(crate) fn begins(&self, client: IpAddr, key: &str) -> Option<Arc<AtomicUsize>> {
         self.homes.begins(client, key, Instant::now())
     }
@@ -154,7 +153,8 @@ mod tests {
         drop(kept);
     }
 
-    /// `pg_dump -j 8` finds the snapshot that it shares, and an application does not leave replicas idle.
+    /// `pg_dump -j 8` finds the snapshot that it shares, and an application does not leave replicas
+    /// idle.
     #[tokio::test]
     async fn sessions_of_one_address_begin_together_and_are_spread_then() {
         let balancer = Balancer::default();

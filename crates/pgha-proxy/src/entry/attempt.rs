@@ -1,4 +1,4 @@
-//! One try to get an answer from one server.
+//! A single attempt to connect to a server and get its first response.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -20,10 +20,10 @@ use crate::shared::Shared;
 use crate::socket::{connect_local, connect_member};
 use crate::stats::count;
 
-/// Enough for an authentication request or a whole error; the relay passes on the rest.
+/// Enough for an authentication request or a whole error; the relay forwards the rest.
 const ANSWER_BYTES: usize = 1024;
 
-/// Why no answer came: on which side a try failed.
+/// The side on which an attempt failed.
 pub(super) enum Failed {
     /// The client left.
     Client,
@@ -31,9 +31,8 @@ pub(super) enum Failed {
     Server(String),
 }
 
-/// Connects, sends what the client has sent, and waits for the first bytes of the answer. Until these
-/// arrive nothing has been passed to the client, so a failed try can be repeated without the client's
-/// notice.
+/// Connects, sends the client's buffered bytes, and waits for the first bytes of the response. The
+/// client has received nothing until then, so a failed attempt can be retried transparently.
 pub(super) async fn attempt(
     client: &mut Client,
     candidate: Candidate,
@@ -84,13 +83,13 @@ async fn try_candidate(
     let connecting = connect(&address, Some((client, &origins)), shared);
     let server = tokio::select! {
         server = connecting => server.map_err(|error| failed(&error))?,
-        // A host that is gone does not even refuse the connection: stop waiting for it when its epoch
-        // ends.
+        // A host that is gone does not even refuse the connection: stop waiting for it when its
+        // epoch ends.
         () = is_over(&pass, shared) => return Err(failed(&"its epoch ended before it was reached")),
     };
     let (mut greeting, login) = match &address {
-        // Counts the login before the first look at the gate: if this attempt does not see a handover, the handover sees the
-        // login.
+        // Count the login before the first check of the gate: either this attempt sees a handover,
+        // or the handover sees the login.
         Address::Postgres(_) => {
             let from = server.local_addr().ok();
             (Vec::new(), from.map(|from| pass.begin_login(from)))
@@ -125,7 +124,8 @@ async fn try_candidate(
     })
 }
 
-/// Older members do not understand where the client is. None has the key while there is one in the cluster.
+/// Encodes the preamble, with the client's address if the key is set. No member has the key while
+/// an older one, which cannot parse the address, is in the cluster.
 fn preamble_of(preamble: &Preamble, client: &Client, origins: &Origins) -> Vec<u8> {
     match (client.origin, origins.key) {
         (Some(client), Some(key)) => preamble.encode_with(client, &key),
@@ -133,7 +133,7 @@ fn preamble_of(preamble: &Preamble, client: &Client, origins: &Origins) -> Vec<u
     }
 }
 
-/// The address by which PostgreSQL knows the client.
+/// The alias address under which PostgreSQL sees the client.
 async fn stand_in(client: &Client, stand_ins: &StandIns, shared: &Shared) -> Ipv4Addr {
     let address = client.origin.map(|origin| origin.ip());
     let name = match address.filter(|_| stand_ins.need_names()) {
@@ -158,7 +158,8 @@ async fn is_over(pass: &Pass, shared: &Shared) {
     }
 }
 
-/// Connects to `address` within the limits. A request to cancel is not judged by where its client is.
+/// Connects to `address` within the timeouts. Cancel requests pass no client, since address rules
+/// do not apply to them.
 pub(super) async fn connect(
     address: &Address,
     client: Option<(&Client, &Origins)>,
@@ -189,7 +190,7 @@ pub(super) async fn connect(
             match connect_sidecar(address, preamble.kind, shared).await {
                 Ok(stream) => {
                     if unreachable.reached(address, epoch) {
-                        // Those that wait for this try's result.
+                        // Wake the clients that wait for this attempt's result.
                         shared.tick();
                     }
                     Ok(stream)
@@ -211,8 +212,9 @@ async fn connect_sidecar(
     let limit = shared.limits.resolve_timeout;
     let resolved = shared.resolver.resolve(address, limit).await?;
     let mut last = format!("{address} resolves to no address");
-    // All addresses share one limit, so that a name with many of them does not hold the client for long. Each gets
-    // only its share, so that a first address that drops packets leaves time to the others.
+    // All addresses share one limit, so that a name with many of them does not hold the client for
+    // long. Each gets only its share, so that a first address that drops packets leaves time to the
+    // others.
     let deadline = Instant::now() + shared.limits.connect_timeout;
     let shares = (1..=u32::try_from(resolved.len()).unwrap_or(u32::MAX)).rev();
     for (candidate, shares) in resolved.into_iter().zip(shares) {
@@ -225,7 +227,7 @@ async fn connect_sidecar(
     Err(last)
 }
 
-/// Sends `greeting` and waits for the answer. Passes on what the client sends meanwhile.
+/// Sends `greeting` and waits for the response. Forwards what the client sends meanwhile.
 pub(super) async fn exchange(
     client: &mut Client,
     server: &TcpStream,

@@ -1,7 +1,8 @@
 //! Cancel requests (PostgreSQL manual, 55.2.8 "Canceling Requests in Progress").
 //!
 //! A cancel request does not name a server. So every server that may run the query gets it, and a
-//! server that does not know its key ignores it. The server does not answer, but closes the connection.
+//! server that does not know its key ignores it. The server does not answer, but closes the
+//! connection.
 
 use std::sync::Arc;
 
@@ -15,14 +16,15 @@ use crate::preamble::PortKind;
 use crate::shared::Shared;
 use crate::stats::count;
 
-/// Servers that get one request; more than any cluster has.
+/// The maximum number of servers that receive one request; more than any cluster has.
 const SERVERS_MAX: usize = 16;
 
-/// Sends `request` to every server that may run the query. The request is never held: without a server
-/// there is no query.
+/// Sends `request` to every server that may run the query. The request is never held: without a
+/// server there is no query.
 pub(super) async fn pass_on(request: &[u8], port: PortKind, shared: &Arc<Shared>) {
     let mut candidates = plan_cancel(shared, port);
-    // A member passes the request on to every server that may run the query, so one member is enough.
+    // A member forwards the request to every server that may run the query, so one member is
+    // enough.
     while let Some(Address::Member(..)) = candidates.first().map(|first| &first.address) {
         if send(request, candidates.remove(0), shared).await {
             return;
@@ -32,8 +34,8 @@ pub(super) async fn pass_on(request: &[u8], port: PortKind, shared: &Arc<Shared>
     join_all(candidates.map(|candidate| send(request, candidate, shared))).await;
 }
 
-/// Sends `request` to one server and waits until the server closes the connection, after it has acted.
-/// Returns whether it did.
+/// Sends `request` to one server and waits until the server closes the connection, after it has
+/// acted. Returns whether it did.
 pub(super) async fn send(request: &[u8], candidate: Candidate, shared: &Shared) -> bool {
     let name = candidate.name.clone();
     let limit = shared.limits.answer_timeout;

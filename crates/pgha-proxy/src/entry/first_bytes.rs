@@ -1,5 +1,5 @@
-//! A client that has no server yet. Its first bytes are kept, so that they can be sent again to another
-//! server.
+//! A client that has no server yet. Its first bytes are buffered, so that they can be resent to
+//! another server.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -41,7 +41,7 @@ pub(super) enum Unread {
 }
 
 pub(super) struct Client {
-    /// Where it is, as far as that is known.
+    /// The client's real address, if known.
     pub(super) origin: Option<SocketAddr>,
     peer: SocketAddr,
     /// The connection comes from a local pooler.
@@ -72,12 +72,13 @@ impl Client {
         }
     }
 
-    /// By which connections that belong together are known.
+    /// The address that identifies connections of the same client.
     pub(super) fn address(&self) -> IpAddr {
         self.origin.unwrap_or(self.peer).ip()
     }
 
-    /// Takes over what a load balancer tells of its client. True while the rest of that has to come.
+    /// Consumes a PROXY header, if any, and takes the client's address from it. Returns true while
+    /// the header is incomplete.
     fn awaits_introduction(&mut self) -> Result<bool, Unread> {
         if !introduced::is_header(&self.kept) {
             return Ok(false);
@@ -138,9 +139,8 @@ impl Client {
         }
     }
 
-    /// Waits for more bytes and keeps them, even if the caller gives up the wait; never keeps more than
-    /// the longest first packet. The end of the stream is an error: no client closes its half before it
-    /// is served.
+    /// Reads more bytes into the buffer, up to the size of the longest first packet. Cancel safe.
+    /// End of stream is an error, since no client half-closes before it is served.
     pub(super) async fn read_more(&mut self) -> io::Result<usize> {
         let room = FIRST_BYTES_MAX
             .saturating_sub(self.kept.len())
@@ -164,7 +164,7 @@ impl Client {
         }
     }
 
-    /// Passes on a server's answer before there is a session.
+    /// Forwards a server's response before the session is established.
     pub(super) async fn answer(
         &self,
         bytes: &[u8],

@@ -1,15 +1,17 @@
-//! The PROXY protocol, by which load balancers tell where their clients are (`proxy-protocol.txt` of HAProxy).
+//! The PROXY protocol, by which load balancers report client addresses (HAProxy's
+//! `proxy-protocol.txt`).
 
 use std::net::SocketAddr;
 
 use ppp::{HeaderResult, PartialResult as _, v1, v2};
 
-/// The first bytes of a load balancer's connection. No packet of PostgreSQL is long enough to begin like them.
+/// Whether the bytes start a PROXY header. No PostgreSQL packet is long enough to begin this way.
 pub(super) fn is_header(bytes: &[u8]) -> bool {
     matches!(bytes.first(), Some(b'P' | b'\r'))
 }
 
-/// Where the client is, which a health check does not tell, and the length of the header. None: more bytes have to come.
+/// Parses a header into the client's address (absent for health checks) and the header's length.
+/// Returns `None` if it is incomplete.
 pub(super) fn read(bytes: &[u8]) -> Result<Option<(Option<SocketAddr>, usize)>, &'static str> {
     let found = HeaderResult::parse(bytes);
     if found.is_incomplete() {

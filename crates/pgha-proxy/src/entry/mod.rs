@@ -1,5 +1,5 @@
-//! From an accepted connection to a session: read the client's first bytes, find a server that answers
-//! them, and hold the connection while there is none.
+//! From an accepted connection to a session: read the client's first bytes, find a server that
+//! answers them, and hold the connection while there is none.
 
 mod attempt;
 mod cancel;
@@ -26,19 +26,20 @@ use crate::stats::count;
 use attempt::Failed;
 use first_bytes::{Client, Unread};
 
-/// Clients send their first packet as soon as they are connected; a client that takes longer counts as
-/// silent.
+/// Clients send their first packet as soon as they are connected; a client that takes longer counts
+/// as silent.
 const PROMPT: Duration = Duration::from_millis(250);
 
 /// Why a connection did not become a session.
 enum End {
-    /// A cancel request was passed on, or there was no server for it.
+    /// A cancel request was forwarded, or there was no server for it.
     Cancelled,
     /// The client left.
     Gone,
     /// A connection from another sidecar that this one may not serve: closed before any byte.
     NotForwarded,
-    /// The client waited in vain, or would. `packet` decides how it can be told `why`.
+    /// No server became available, or none will. `packet` determines how `why` can be sent to the
+    /// client.
     Refused {
         packet: FirstPacket,
         sqlstate: &'static str,
@@ -131,7 +132,8 @@ impl Entry {
             cancel::pass_on(self.client.kept(), self.port, &self.shared).await;
             return Err(End::Cancelled);
         }
-        // Checked last: members may be inside a trusted network, and no address rule applies to cancel requests.
+        // Checked last: members may be inside a trusted network, and no address rule applies to
+        // cancel requests.
         if lacks_header {
             let why = format!(
                 "{} is in proxy.trusted_proxies but sent no PROXY header: enable the PROXY protocol there (HAProxy: \
@@ -150,8 +152,8 @@ impl Entry {
         self.negotiate(packet, size).await
     }
 
-    /// Reaches a server. Goes round once more for each offer of encryption that the server declines, so
-    /// that the startup message that follows can still be held and repeated.
+    /// Connects to a server. Repeats for each encryption request that the server declines, so that
+    /// the following startup message can still be held and resent.
     async fn negotiate(
         &mut self,
         mut packet: FirstPacket,
@@ -186,8 +188,8 @@ impl Entry {
         Err(End::Rejected(Unread::TooManyOffers))
     }
 
-    /// Where another member says that the client is. One of an older version, or that has not heard of the key yet, does not
-    /// tell.
+    /// The client address that the forwarding member reported. Older members, and those without the
+    /// key yet, report none.
     fn origin_told(
         &self,
         size: usize,
@@ -211,7 +213,8 @@ impl Entry {
         preamble: Preamble,
         peer: SocketAddr,
     ) -> Result<(Reached, Visibility), End> {
-        // A member sends everything at once. A sender that does not is treated like any silent client.
+        // A member sends everything at once. A sender that does not is treated like any silent
+        // client.
         let (mut packet, mut size) = self.first_of_all(peer).await?;
         let target = plan::forwarded(&self.shared, self.port, &preamble, packet);
         let candidate = target.ok_or(End::NotForwarded)?;
@@ -240,9 +243,8 @@ impl Entry {
         Ok((reached, visibility))
     }
 
-    /// Reads the very first packet. A client that does not send it along with the connection takes one
-    /// of the places of its address. Clients that reconnect after a failover are not silent, and need
-    /// none.
+    /// Reads the very first packet. A client that does not send it promptly takes one of its
+    /// address's startup slots. Clients that reconnect after a failover are prompt and need none.
     async fn first_of_all(&mut self, peer: SocketAddr) -> Result<(FirstPacket, usize), End> {
         if let Ok(prompt) = timeout(PROMPT, self.first_packet()).await {
             return prompt;

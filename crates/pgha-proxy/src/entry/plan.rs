@@ -19,11 +19,11 @@ pub(super) enum Address {
     Postgres(SocketAddr),
     /// Another sidecar, which gets the preamble first.
     Sidecar(String, Preamble),
-    /// A port for applications, which gets what the client said and nothing else.
+    /// A member's application port, which gets the client's bytes without a preamble.
     Member(SocketAddr, PortKind),
 }
 
-/// A server that may serve the connection, and the pass under which its bytes go.
+/// A server that may serve the connection, and the permit for its traffic.
 pub(super) struct Candidate {
     pub(super) name: String,
     pub(super) address: Address,
@@ -43,7 +43,7 @@ impl Candidate {
     }
 }
 
-/// What the proxy can do at this moment.
+/// What to do with a connection now.
 pub(super) enum Plan {
     /// Hold the connection, for this reason.
     Hold(String),
@@ -78,8 +78,9 @@ pub(super) fn plan_cancel(shared: &Shared, port: PortKind) -> Vec<Candidate> {
     candidates
 }
 
-/// The server for a connection that another sidecar forwards, if it may be served here. That is only
-/// this member's own PostgreSQL and, as primary, only in the very epoch that the other sidecar names.
+/// The server for a connection that another sidecar forwards, if it may be served here. That is
+/// only this member's own PostgreSQL and, as primary, only in the very epoch that the other sidecar
+/// names.
 pub(super) fn forwarded(
     shared: &Shared,
     port: PortKind,
@@ -108,7 +109,7 @@ pub(super) fn forwarded(
             (routes.epoch == said.epoch && pass.epoch() == said.epoch)
                 .then(|| local_primary(postgres, pass))
         }
-        // A read breaks no promise, whatever epoch its sender knows: only admission decides.
+        // A read violates no invariant, whatever epoch its sender knows: only admission decides.
         PortKind::ReadOnly => {
             let replicas = match packet {
                 FirstPacket::Cancel => all_replicas(shared, &routes),
@@ -154,7 +155,7 @@ fn replicas(shared: &Shared, routes: &Routes, client: Option<IpAddr>) -> Vec<Can
         .collect()
 }
 
-/// The replicas that may run a read, whenever it began.
+/// All replicas, including those that only run earlier sessions.
 fn all_replicas(shared: &Shared, routes: &Routes) -> Vec<Candidate> {
     let targets = routes.read_only.iter().chain(&routes.unfit_to_read);
     targets

@@ -14,8 +14,8 @@ use crate::relay::Reached;
 use crate::stats::{Gauge, count};
 use crate::unreachable::{RETRY_FIRST, RETRY_MAX};
 
-/// Finds a server that answers `packet`. Tries `declined` first, which has declined to encrypt. Waits
-/// for changes of gate and routes until the hold time is over.
+/// Finds a server that answers `packet`. Tries `declined` first, which has declined to encrypt.
+/// Waits for changes of gate and routes until the hold time is over.
 pub(super) async fn reach(
     entry: &mut Entry,
     packet: FirstPacket,
@@ -27,7 +27,8 @@ pub(super) async fn reach(
     let mut retry = RETRY_FIRST;
     let mut held = None;
     loop {
-        // Mark the state as seen before reading it: a change in between ends the wait below at once.
+        // Mark the state as seen before reading it: a change in between ends the wait below at
+        // once.
         ticks.borrow_and_update();
         let routes = shared.routes();
         let deadline = started + routes.hold_timeout;
@@ -98,8 +99,8 @@ async fn try_each(entry: &mut Entry, candidates: Vec<Candidate>) -> Result<Reach
 /// nothing takes longer.
 const SAY_LIMIT: Duration = Duration::from_secs(1);
 
-/// Tells a client why it is refused, if the protocol allows it. Encryption is declined first; if the
-/// client insists on it, the connection is closed without a word.
+/// Sends the client the reason for its refusal, if the protocol allows. Encryption is declined
+/// first; if the client insists on it, the connection is closed without a message.
 pub(super) async fn refuse(
     client: &mut Client,
     packet: FirstPacket,

@@ -13,13 +13,14 @@ use pgha_core::{Epoch, Mono};
 
 use super::Clock;
 
-/// Stands in place of a deadline once this epoch is over. Final.
+/// Replaces the deadline once the cell is permanently closed.
 const OVER: u64 = Mono::ZERO.as_nanos();
 
 /// A deadline that has passed, and may be extended.
 pub(super) const PASSED: Mono = Mono::from_nanos(1);
 
-/// How long a server that ended in time may take for its last words. Few next primaries serve so early.
+/// How long the final messages of a server that exited in time may still be delivered. A new
+/// primary rarely serves that soon.
 const LAST_WORDS_MAX: Duration = Duration::from_millis(100);
 
 /// What all sessions of one run check before each write.
@@ -62,8 +63,8 @@ impl Cell {
         }
     }
 
-    /// A cell that stays open until it is killed, and never reads the clock. For sessions that pass the
-    /// gate of another sidecar, and for reads from a replica.
+    /// A cell that stays open until it is killed, and never reads the clock. For sessions that pass
+    /// the gate of another sidecar, and for reads from a replica.
     pub(crate) fn unlimited(epoch: Epoch, clock: Arc<dyn Clock>) -> Self {
         Self::new(epoch, Mono::NEVER, Mono::NEVER, clock)
     }
@@ -82,8 +83,8 @@ impl Cell {
         self.epoch.store(epoch.0, Ordering::Release);
     }
 
-    /// Whether a byte may pass now. The deadline is loaded first: the rule reads the clock last. After a refusal, the
-    /// next extension wakes the caller.
+    /// Whether a byte may pass now. The deadline is loaded first: the rule reads the clock last.
+    /// After a refusal, the next extension wakes the caller.
     #[inline]
     pub(crate) fn may_pass(&self) -> bool {
         let hold_at = Mono::from_nanos(self.hold_at.load(Ordering::Acquire));
@@ -94,7 +95,7 @@ impl Cell {
         passes
     }
 
-    /// Whether the lease lasts, even if traffic is held for the moment.
+    /// Whether the lease is valid, even if traffic is currently held.
     pub(crate) fn is_open(&self) -> bool {
         self.setting().is_open(self.clock.now())
     }
@@ -104,7 +105,8 @@ impl Cell {
         !self.is_over() && self.file.is_none()
     }
 
-    /// Whether an answer of the server may reach its client now. What a client sends need not ask for the file.
+    /// Whether a server response may reach its client now. Only this direction checks the signal
+    /// file.
     pub(crate) fn may_answer(&self) -> bool {
         self.may_pass() && self.file.as_ref().is_none_or(|file| file.exists())
     }
@@ -178,16 +180,16 @@ impl Cell {
         self.draining.load(Ordering::Acquire)
     }
 
-    /// Notes that the server has ended in time: for a moment its clients may still receive its last
-    /// words, even after this epoch is over.
+    /// Records that the server exited in time, so that clients may briefly receive its final
+    /// messages even after the epoch is over.
     pub(crate) fn let_finish(&self) {
         let close_at = Mono::from_nanos(self.close_at.load(Ordering::Acquire));
         let until = close_at.min(self.clock.now() + LAST_WORDS_MAX);
         self.finish_until.store(until.as_nanos(), Ordering::Release);
     }
 
-    /// Whether the last words of a server that has ended may reach its client now. Checked before each
-    /// write as well: this process may have stood still, and the next primary may serve by now.
+    /// Whether an exited server's final messages may reach its client now. Also checked before each
+    /// write: this process may have been frozen, and the next primary may be serving.
     pub(crate) fn may_finish(&self) -> bool {
         let until = Mono::from_nanos(self.finish_until.load(Ordering::Acquire));
         gate::may_pass(until, || self.clock.now())
@@ -197,7 +199,7 @@ impl Cell {
         self.silent.store(silent, Ordering::Release);
     }
 
-    /// Whether the member that the sessions lead to is silent.
+    /// Whether the member to which the sessions are forwarded is silent.
     #[inline]
     pub(crate) fn is_silent(&self) -> bool {
         self.silent.load(Ordering::Acquire)
@@ -243,8 +245,8 @@ impl Drop for Pass {
     }
 }
 
-/// The logins that are under way. Each has a number of its own, as an address may be used again before its last login is
-/// forgotten.
+/// The logins in progress. Each has its own id, as an address may be reused before its previous
+/// login is removed.
 #[derive(Default)]
 pub(super) struct Logins(Mutex<Numbered>);
 
@@ -272,7 +274,8 @@ impl Logins {
     }
 }
 
-/// A login: from the connection to PostgreSQL until its session is ready, or may be. Over when dropped.
+/// A login in progress, from connecting to PostgreSQL until the session is, or may be, ready.
+/// Dropping it ends the login.
 pub(crate) struct Login {
     logins: Arc<Logins>,
     number: u64,

@@ -1,7 +1,9 @@
-//! The gate: the check that decides whether a read-write byte may pass.
+//! The gate, which fences client traffic against split brain: it decides whether a read-write byte
+//! may pass.
 //!
-//! Each run of a primary has a cell of its own with its own deadlines, and a session is bound to one cell at its entry.
-//! So a session never sees the deadline of another run. A deadline that passes holds the sessions; only an order ends them.
+//! Each run of a primary has its own cell with its own deadlines, and a session is bound to one
+//! cell on entry, so it never sees another run's deadline. An expired deadline only holds sessions;
+//! terminating them takes an explicit command.
 
 mod cell;
 
@@ -16,7 +18,7 @@ use tokio::sync::Notify;
 
 pub(crate) use cell::{Cell, Login, Pass};
 
-/// Why an order to the gate had no effect.
+/// Why a command to the gate had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GateRefused {
     /// The gate has seen a higher epoch, or was never set to this one.
@@ -80,7 +82,8 @@ impl Gate {
         self.install(setting)
     }
 
-    /// Like [`set`](Self::set) for a primary that was reinstated: the sessions that it has go on under the new epoch.
+    /// Like [`set`](Self::set) for a primary that was reinstated: the sessions that it has go on
+    /// under the new epoch.
     pub fn reinstate(&self, setting: GateSetting) -> Result<(), GateRefused> {
         let cell = self.cell();
         if cell.epoch() < setting.epoch && !cell.is_over() {
@@ -89,8 +92,8 @@ impl Gate {
         self.set(setting)
     }
 
-    /// Moves the deadlines of `epoch`, and lets held traffic go on. Refused once the gate was closed for that epoch: a
-    /// session that was cut must stay cut.
+    /// Moves the deadlines of `epoch`, and lets held traffic go on. Refused once the gate was
+    /// closed for that epoch: a session that was cut must stay cut.
     #[must_use = "a refused extension means that the epoch is over"]
     pub fn extend(&self, epoch: Epoch, hold_at: Mono, close_at: Mono) -> Result<(), GateRefused> {
         let cell = self.cell();
@@ -117,34 +120,34 @@ impl Gate {
         }
     }
 
-    /// Shuts the gate now and for good for its present epoch.
+    /// Closes the gate permanently for its current epoch.
     pub fn close(&self) {
         self.cell().kill();
         self.changed.notify_one();
     }
 
-    /// Holds new connections of `epoch` from now on while established sessions go on: the first step of
-    /// a handover. Returns whether `epoch` is the open one.
+    /// Holds new connections of `epoch` from now on while established sessions go on: the first
+    /// step of a handover. Returns whether `epoch` is the open one.
     pub fn hold_new(&self, epoch: Epoch) -> bool {
         self.order(epoch, Cell::hold)
     }
 
-    /// Closes each session of `epoch` at its next point outside a transaction, and lets no new one in.
-    /// A client that PostgreSQL has not answered yet waits for the next primary. The proxy cannot see
-    /// into encrypted sessions: they end when PostgreSQL stops.
+    /// Closes each session of `epoch` at its next point outside a transaction, and lets no new one
+    /// in. A client that PostgreSQL has not answered yet waits for the next primary. The proxy
+    /// cannot see into encrypted sessions: they end when PostgreSQL stops.
     pub fn drain_idle(&self, epoch: Epoch) -> bool {
         self.order(epoch, Cell::drain)
     }
 
-    /// Undoes [`hold_new`](Self::hold_new) and [`drain_idle`](Self::drain_idle), because the handover
-    /// was aborted.
+    /// Undoes [`hold_new`](Self::hold_new) and [`drain_idle`](Self::drain_idle), because the
+    /// handover was aborted.
     pub fn resume(&self, epoch: Epoch) -> bool {
         self.order(epoch, Cell::resume)
     }
 
-    /// Notes that PostgreSQL has ended. If the gate is still open for `epoch`, PostgreSQL sent its last
-    /// words in time, and its clients may receive them for a moment although the gate closes now.
-    /// Returns whether that is so.
+    /// Records that PostgreSQL has exited. If the gate is still open for `epoch`, its final
+    /// messages were sent in time and may reach clients briefly after the gate closes. Returns
+    /// whether the gate was open.
     pub fn server_ended(&self, epoch: Epoch) -> bool {
         self.order(epoch, Cell::let_finish)
     }
@@ -154,9 +157,8 @@ impl Gate {
         self.of(epoch).map_or(0, |cell| cell.sessions())
     }
 
-    /// The addresses from which PostgreSQL is reached by those sessions of `epoch` that are not known
-    /// to be logged in. Encrypted sessions stay among them, as the proxy cannot see into them:
-    /// PostgreSQL knows.
+    /// The source addresses, as PostgreSQL sees them, of the sessions of `epoch` that are not known
+    /// to be logged in. Always includes encrypted sessions, whose state only PostgreSQL knows.
     pub fn logins(&self, epoch: Epoch) -> Vec<SocketAddr> {
         self.of(epoch).map_or_else(Vec::new, |cell| cell.logins())
     }
@@ -165,25 +167,25 @@ impl Gate {
         Some(self.cell()).filter(|cell| cell.epoch() == epoch)
     }
 
-    /// Whether the lease lasts at this moment. This is what `/primary` answers.
+    /// Whether the lease is currently valid. This is what `/primary` reports.
     pub fn is_open(&self) -> bool {
         self.cell().is_open()
     }
 
-    /// The epoch for which the gate is open at this moment, if it is. One reading gives both, so that the
-    /// answer "open" always belongs to the epoch that it names.
+    /// The epoch for which the gate is currently open, if any. Both facts come from one read, so
+    /// they are consistent.
     pub fn open_epoch(&self) -> Option<Epoch> {
         let cell = self.cell();
         let setting = cell.setting();
         setting.is_open(self.clock.now()).then_some(setting.epoch)
     }
 
-    /// Whether a new connection would be let in at this moment.
+    /// Whether a new connection would be admitted now.
     pub fn may_enter(&self) -> bool {
         self.cell().may_enter()
     }
 
-    /// The setting at this moment; [`GateSetting::CLOSED`] once closed.
+    /// The current setting; [`GateSetting::CLOSED`] once closed.
     pub fn setting(&self) -> GateSetting {
         self.cell().setting()
     }
@@ -199,7 +201,7 @@ impl Gate {
         cell.may_enter().then(|| Pass::new(cell))
     }
 
-    /// A pass for a cancel request, which is let through while new sessions are held.
+    /// A permit for a cancel request, which is admitted even while new sessions are held.
     pub(crate) fn enter_to_cancel(&self) -> Option<Pass> {
         let cell = self.cell();
         cell.may_pass().then(|| Pass::new(cell))
@@ -209,7 +211,8 @@ impl Gate {
         Arc::clone(&self.current.read())
     }
 
-    /// Waits for the next change that is not a mere renewal. Only one task may listen, the supervisor.
+    /// Waits for the next change that is not a mere renewal. Only one task may listen, the
+    /// supervisor.
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;
     }
@@ -247,7 +250,7 @@ impl Gate {
     }
 }
 
-/// Where the gate reads the time: an argument, so that tests can jump it.
+/// The gate's time source, which tests can replace.
 pub trait Clock: Send + Sync + 'static {
     /// A fresh reading of `CLOCK_BOOTTIME`.
     fn now(&self) -> Mono;

@@ -3,7 +3,7 @@ use std::thread;
 
 use super::*;
 
-/// A clock that stands until it is moved.
+/// A clock that advances only when it is set.
 #[derive(Default)]
 struct Hand(AtomicU64);
 
@@ -38,7 +38,7 @@ fn extend(gate: &Gate, epoch: u64, hold_at: u64, close_at: u64) -> Result<(), Ga
     gate.extend(Epoch(epoch), hold_at, close_at)
 }
 
-/// Open for epoch 1, at a time that does not move.
+/// A gate that is open for epoch 1, with a stopped clock.
 fn open() -> Gate {
     let gate = Gate::with_clock(Hand::at(100));
     gate.set(setting(1, 200, 300)).unwrap();
@@ -174,7 +174,7 @@ fn no_epoch_passes_with_the_deadline_of_another() {
             thread::spawn(move || {
                 let mut passed = 0_u64;
                 loop {
-                    // Read first: the look after the last epoch was set must find it open.
+                    // Read first: the check after the last epoch was set must find it open.
                     let last_look = stop.load(Ordering::SeqCst);
                     let cell = gate.cell();
                     if cell.may_pass() {

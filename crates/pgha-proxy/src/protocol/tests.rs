@@ -109,7 +109,7 @@ proptest! {
     }
 }
 
-/// Protocols 3.0, 3.2 and 2.0, a version that is none, and one of each other request.
+/// Protocols 3.0, 3.2 and 2.0, an invalid version, and every other request code.
 const CODES: [u32; 8] = [
     196_608,
     196_610,
@@ -121,7 +121,7 @@ const CODES: [u32; 8] = [
     REQUEST_CODE,
 ];
 
-/// As long as its length says. Lengths and contents are what PostgreSQL accepts, or nearly.
+/// A packet that matches its length field, with valid or nearly valid length and content.
 fn any_packet() -> impl Strategy<Value = Vec<u8>> {
     let length = prop_oneof![
         4 => 8_u32..300,
@@ -154,7 +154,7 @@ fn any_preamble() -> impl Strategy<Value = Vec<u8>> {
     })
 }
 
-/// Where a TLS ClientHello begins, or something that looks like one.
+/// The start of a valid or nearly valid TLS ClientHello.
 fn any_hello() -> impl Strategy<Value = Vec<u8>> {
     let major = prop_oneof![9 => Just(3_u8), 1 => any::<u8>()];
     let length = prop_oneof![6 => 0_u16..600, 1 => 16_380_u16..16_390, 1 => any::<u16>()];
@@ -166,7 +166,7 @@ fn any_hello() -> impl Strategy<Value = Vec<u8>> {
     })
 }
 
-/// What the manual says of these bytes, written down once more.
+/// An independent reference parser that follows the manual.
 fn expected(bytes: &[u8]) -> Option<FirstPacket> {
     let length = u32::from_be_bytes(bytes[..4].try_into().unwrap()) as usize;
     if bytes[0] == 22 {
@@ -200,8 +200,8 @@ fn expected(bytes: &[u8]) -> Option<FirstPacket> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1024))]
 
-    /// However it is cut into pieces, nothing is found before its last byte, and then it and nothing of
-    /// what follows. What is refused may be so earlier, and stays refused.
+    /// However it is split, a packet is recognized exactly at its last byte, without the bytes that
+    /// follow. An invalid one may be rejected earlier, and stays rejected.
     #[test]
     fn each_first_packet_is_found_at_its_last_byte(
         bytes in prop_oneof![3 => any_packet(), 1 => any_preamble(), 1 => any_hello()],

@@ -17,8 +17,8 @@ use crate::stats::count;
 
 /// How long a client may take to close after its server has closed.
 pub(super) const LINGER: Duration = Duration::from_secs(2);
-/// How long to wait for a server's last words. Those that it sent before it ended have arrived already.
-/// A dead server sends none, and its clients have to go on to the next primary.
+/// How long to wait for a server's final messages. Those sent before it exited have already
+/// arrived. A dead server sends none, and its clients must move on to the next primary.
 const LAST_WORDS_WAIT: Duration = Duration::from_millis(20);
 
 /// How a session ended.
@@ -36,8 +36,9 @@ pub(super) enum End {
 }
 
 impl Relay {
-    /// Ends the session because the epoch is over. If the server ended in time, its client still
-    /// receives the reason: the order to end can overtake it if this thread got no processor.
+    /// Terminates the session because the epoch is over. If the server exited in time, the client
+    /// still gets its final error, which the gate's closing can overtake if this thread was not
+    /// scheduled.
     pub(super) fn finish(&mut self, cx: &mut Context<'_>, scratch: &mut [u8]) -> Poll<End> {
         if !self.pass.may_finish() {
             return Poll::Ready(End::Cut);
@@ -57,7 +58,7 @@ impl Relay {
         }
     }
 
-    /// At a handover: sends a farewell between two transactions.
+    /// During a handover, closes the session with an error between two transactions.
     pub(super) fn drain(&mut self, cx: &mut Context<'_>) -> Poll<End> {
         let idle = self.pass.is_draining()
             && self.visibility.is_idle()
@@ -77,7 +78,8 @@ impl Relay {
         }
     }
 
-    /// Tells the client that the outcome of its commit is unknown, if `whole` messages were passed on so far.
+    /// Reports to the client that the outcome of its commit is unknown, if only `whole` messages
+    /// were forwarded so far.
     pub(super) fn doubt(&mut self, cx: &mut Context<'_>, whole: bool) -> End {
         let message = "the wait for the replicas was cancelled: the commit is on this member, and a failover may take it back";
         let farewell = error_response(TRANSACTION_RESOLUTION_UNKNOWN, message);

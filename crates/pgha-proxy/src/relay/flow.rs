@@ -7,21 +7,21 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// How far a direction has come.
+/// The status of one direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// A socket failed.
     Broken,
-    /// The source has closed, and all its bytes were passed on.
+    /// The source has closed, and all its bytes were forwarded.
     Finished,
     /// The gate shut before a write.
     Shut,
-    /// What follows must not be passed on. All before it was, if `whole`.
+    /// The remaining bytes must not be forwarded. If `whole`, all earlier ones were.
     Stopped {
         /// The destination has every byte up to there.
         whole: bool,
     },
-    /// Nothing to read, or no room to write; the task is woken when that changes.
+    /// A read or write would block; the task is woken when that changes.
     Waiting,
 }
 
@@ -47,12 +47,13 @@ impl Flow {
         self.pending.is_empty()
     }
 
-    /// Moves bytes until there is nothing to read or no room to write. Calls `may_pass` immediately
-    /// before each write. `seen` may say after how many bytes of a chunk to stop for good.
+    /// Moves bytes until a read or write would block. Calls `may_pass` immediately before each
+    /// write. The callback that inspects each chunk may return an offset at which to stop
+    /// permanently.
     ///
-    /// After a read that does not fill the buffer, the runtime takes the socket for empty, so the next
-    /// read costs no system call. The runtime's budget ends the loop of a session that always has more
-    /// to read.
+    /// After a read that does not fill the buffer, the runtime takes the socket for empty, so the
+    /// next read costs no system call. The runtime's budget ends the loop of a session that always
+    /// has more to read.
     pub(super) fn pump(
         &mut self,
         cx: &mut Context<'_>,
@@ -89,7 +90,8 @@ impl Flow {
                 Written::All => {}
                 Written::Only(count) => self.pending = chunk[count..].to_vec(),
                 Written::Not(step) => {
-                    // Keep them: the gate may be extended, and a server's last words may pass after all.
+                    // Keep the bytes: the gate may be extended, or they may still pass as the
+                    // server's final messages.
                     self.pending = chunk.to_vec();
                     return step;
                 }
@@ -97,8 +99,7 @@ impl Flow {
         }
     }
 
-    /// Writes `words` after everything else and closes this direction, as far as that goes without
-    /// waiting.
+    /// Writes a final message and closes this direction, as far as possible without waiting.
     pub(super) fn finish_with(
         &mut self,
         cx: &mut Context<'_>,
@@ -148,7 +149,8 @@ impl Flow {
 
 enum Written {
     All,
-    /// Only so many bytes. The task is woken when there is room for more, if it tries again.
+    /// Only this many bytes were written. After a retry, the task is woken once the socket is
+    /// writable.
     Only(usize),
     Not(Step),
 }

@@ -1,8 +1,9 @@
-//! An established session: bytes both ways, each write behind the gate.
+//! Relays an established session in both directions, checking the gate before each write.
 //!
 //! One future serves both directions, and is polled when either socket is ready. It owns no buffer
-//! while it can write at once everything that it reads: all sessions of a worker share one. Only what a
-//! slow reader leaves over is kept, and until that is written, nothing more is read for that direction.
+//! while it can write at once everything that it reads: all sessions of a worker share one. Only
+//! what a slow reader leaves over is kept, and until that is written, nothing more is read for that
+//! direction.
 
 mod end;
 mod flow;
@@ -37,16 +38,16 @@ thread_local! {
     static SCRATCH: RefCell<Box<[u8]>> = RefCell::new(vec![0; SCRATCH_BYTES].into_boxed_slice());
 }
 
-/// A server that has answered.
+/// A connection to a server that has responded.
 pub(crate) struct Reached {
     pub(crate) server: TcpStream,
-    /// The first bytes of its answer, not yet passed on.
+    /// The first bytes of the response, not yet forwarded.
     pub(crate) answer: Vec<u8>,
     pub(crate) pass: Pass,
     /// Set if the server is the local PostgreSQL.
     pub(crate) login: Option<Login>,
     pub(crate) load: Option<LoadTicket>,
-    /// For PostgreSQL's people: whose session it is.
+    /// The session's entry in the client map, for operators.
     pub(crate) visit: Option<Visit>,
 }
 
@@ -130,8 +131,8 @@ impl Relay {
             }
             (_, Step::Stopped { whole }) => Poll::Ready(self.doubt(cx, whole)),
             (_, Step::Finished) => {
-                // PostgreSQL never closes one direction only. Its last words may still be on their way,
-                // and a reset caused by what the client sends now would destroy them.
+                // PostgreSQL never half-closes. Its final messages may still be in flight, and a
+                // reset caused by further client data would destroy them.
                 self.linger = Some(Box::pin(sleep(LINGER)));
                 self.login = None;
                 self.linger(cx, scratch)
@@ -176,7 +177,7 @@ impl Future for Relay {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
-        // Register before the pass is checked: an order that comes in between wakes this task again.
+        // Register before checking the permit, so that a change in between wakes this task again.
         this.registration.waker.register(cx.waker());
         let silent = this.pass.is_silent();
         if std::mem::replace(&mut this.bounded, silent) != silent {

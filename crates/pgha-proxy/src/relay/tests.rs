@@ -90,7 +90,7 @@ fn what_is_not_the_protocol_is_hidden_for_good() {
     assert!(!session.is_idle());
 }
 
-/// As PostgreSQL 15 sends it to a session in German.
+/// The warning about a cancelled wait, as PostgreSQL 15 sends it in German.
 const CANCELLED: &[u8] =
     b"SWARNUNG\0VWARNING\0C01000\0Mstorniere Warten\0Fsyncrep.c\0L293\0RSyncRepWaitForLSN\0\0";
 

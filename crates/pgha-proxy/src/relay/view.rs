@@ -1,6 +1,6 @@
 //! What the relay can see of a session: whether it is between transactions.
 
-/// Of ReadyForQuery: not in a transaction block.
+/// The ReadyForQuery status for "not in a transaction block".
 const IDLE: u8 = b'I';
 
 /// Whether the relay can see into a session.
@@ -17,8 +17,8 @@ pub(crate) struct View {
     from_server: Frames,
     /// Messages that ReadyForQuery has still to answer. The startup message is the first.
     ///
-    /// The count may stay too high (after a Sync that PostgreSQL ignores during COPY), never too low.
-    /// If it is too high, the session counts as busy, and ends when PostgreSQL stops.
+    /// The count may stay too high (after a Sync that PostgreSQL ignores during COPY), never too
+    /// low. If it is too high, the session counts as busy, and ends when PostgreSQL stops.
     unanswered: u32,
     /// Whether the first ReadyForQuery was seen.
     ready: bool,
@@ -26,7 +26,7 @@ pub(crate) struct View {
 }
 
 impl Visibility {
-    /// A plain session whose startup message was followed by `said`.
+    /// An unencrypted session, given the bytes that followed its startup message.
     pub(crate) fn plain(said: &[u8]) -> Self {
         let mut plain = Self::Plain(View {
             from_client: Frames::default(),
@@ -62,8 +62,8 @@ impl Visibility {
         }
     }
 
-    /// Returns how much of `chunk` the client may receive, where that is not all: after it PostgreSQL reports a commit as a
-    /// success that no standby has confirmed.
+    /// Scans bytes from the server. If PostgreSQL is about to report success for a commit that no
+    /// standby confirmed, returns how much of `chunk` the client may receive.
     pub(super) fn server_said(&mut self, chunk: &[u8]) -> Option<usize> {
         let Self::Plain(View {
             from_server,
@@ -122,15 +122,16 @@ pub(super) const READY_FOR_QUERY: u8 = b'Z';
 
 /// NoticeResponse, of which PostgreSQL sends few.
 const NOTICE: u8 = b'N';
-/// A notice that is longer is not looked at further: its fields about the source come last, but the one that counts here is
-/// short.
+/// Only this much of a notice is inspected. The source location fields come last, but the relevant
+/// notice is short.
 const NOTICE_BYTES_MAX: usize = 8 * 1024;
-/// PostgreSQL's function that waits for standbys, in the field `R` (manual, 55.8). It says so when a wait was cancelled, and
-/// reports the commit as a success all the same. The text would be translated.
+/// The `R` field (manual, 55.8) of the warning that a wait for standbys was cancelled, after which
+/// PostgreSQL still reports the commit as successful. Matches the routine's name because the text
+/// may be translated.
 const CANCELLED_WAIT: &[u8] = b"\0RSyncRepWaitForLSN\0";
 
-/// Finds the messages in a stream of PostgreSQL's protocol without keeping them (manual, 55.1.1): follows their borders through
-/// chunks of any size.
+/// Tracks message boundaries in a PostgreSQL protocol stream (manual, 55.1.1) across chunks of any
+/// size, without buffering the messages.
 #[derive(Debug, Default)]
 pub(super) struct Frames {
     /// The content of the present message, if that is a notice.
@@ -148,7 +149,8 @@ pub(super) struct NotFramed;
 
 impl Frames {
     /// Calls `found` with type and first content byte (zero but for ReadyForQuery) of each message
-    /// that begins in `chunk`. Stops after a notice that a wait for standbys was cancelled, and returns what follows it.
+    /// that begins in `chunk`. Stops after a notice that a wait for standbys was cancelled, and
+    /// returns what follows it.
     pub(super) fn scan<'a>(
         &mut self,
         mut chunk: &'a [u8],
@@ -193,7 +195,7 @@ impl Frames {
         }
     }
 
-    /// Keeps the next part of a notice, and judges the notice once it is complete.
+    /// Buffers the next part of a notice, and checks the notice once it is complete.
     fn was_wait_cancelled(&mut self, content: &[u8]) -> bool {
         let is_complete = self.skip == 0;
         let Some(notice) = &mut self.notice else {
@@ -209,7 +211,7 @@ impl Frames {
         windows.any(|window| window == CANCELLED_WAIT)
     }
 
-    /// Whether no message is under way.
+    /// Whether the stream is between two messages.
     pub(super) fn at_border(&self) -> bool {
         self.skip == 0 && self.partial_bytes == 0
     }

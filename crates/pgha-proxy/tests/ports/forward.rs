@@ -1,4 +1,4 @@
-//! Connections that one sidecar takes to another.
+//! Connections that one sidecar forwards to another.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ fn preamble(epoch: u64) -> Preamble {
     }
 }
 
-/// Introduces itself as a sidecar and says the startup message.
+/// Connects and sends a sidecar's preamble and the startup message.
 async fn introduced(rig: &Rig, preamble: Preamble) -> Client {
     let mut client = Client::connect(rig.read_write).await;
     let mut said = preamble.encode().to_vec();
@@ -68,7 +68,7 @@ async fn only_the_very_epoch_and_cluster_is_served() {
     rig.stop().await;
 }
 
-/// Which cluster it belongs to is learned while the ports run.
+/// A member learns its cluster while its ports are already running.
 #[tokio::test]
 async fn nothing_is_forwarded_before_there_is_a_cluster() {
     let (early, cluster) = Rig::start_early();
@@ -111,7 +111,7 @@ async fn a_primary_that_knows_a_higher_epoch_refuses_its_own() {
 async fn a_forwarded_connection_is_never_forwarded_nor_held() {
     let (primary, middle, server) = Rig::pair().await;
     introduced(&middle, preamble(1)).await.closed().await;
-    // Nor is one that introduces itself twice.
+    // A connection with two preambles is refused too.
     let mut twice = Client::connect(primary.read_write).await;
     let said = [preamble(1).encode(), preamble(1).encode()].concat();
     twice.send(&[said, startup()].concat()).await;
@@ -146,7 +146,7 @@ async fn a_refused_forward_waits_for_the_next_primary() {
 async fn a_new_epoch_resets_sessions_with_the_primary_of_the_old_one() {
     let (primary, other, _server) = Rig::pair().await;
     let mut client = Client::login(other.read_write).await;
-    // That nobody is known for the moment cuts nobody: the primary's own gate decides.
+    // A temporarily unknown primary terminates no session: the primary's own gate decides.
     other.route(|routes| {
         routes.read_write = pgha_proxy::Route::Hold {
             why: "no quorum".to_owned(),
@@ -163,7 +163,7 @@ async fn a_new_epoch_resets_sessions_with_the_primary_of_the_old_one() {
 #[tokio::test]
 async fn cancel_requests_find_the_primary() {
     let (primary, other, server) = Rig::pair().await;
-    // Held new connections are no reason to keep a query from being cancelled.
+    // Cancel requests pass even while new connections are held.
     assert!(primary.gate.hold_new(Epoch(1)));
     for port in [primary.read_write, other.read_write] {
         let mut client = Client::connect(port).await;

@@ -1,4 +1,4 @@
-//! A planned change of primary, as clients see it.
+//! A switchover, as clients see it.
 
 use crate::common::{Client, Manners, Rig, SSL, Server, message, until};
 use pgha_core::Epoch;

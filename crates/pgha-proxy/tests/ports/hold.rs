@@ -110,11 +110,11 @@ async fn a_silent_server_is_left_for_the_next_primary() {
     rig.stop().await;
 }
 
-/// As with a host that is gone: no answer to the connection, not even a refusal. A full backlog makes
-/// the kernel drop what comes.
+/// Simulates a host that is down and does not even refuse connections: with a full backlog, the
+/// kernel drops them.
 #[tokio::test]
 async fn an_unreachable_member_is_left_for_the_next_primary() {
-    // The end of the attempt by itself is not waited for: only its being left serves the client.
+    // The attempt never times out here, so the client is served only if it is abandoned.
     let rig = Rig::with_limits(|limits| limits.connect_timeout = 10 * PATIENCE);
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -172,7 +172,7 @@ async fn garbage_and_silence_are_closed() {
     for bytes in garbage {
         let mut client = Client::connect(rig.read_write).await;
         client.send(bytes).await;
-        // What is left unread makes the kernel reset: either end is fine, an answer is not.
+        // Unread data makes the kernel reset. A close or a reset is fine; a response is not.
         assert_eq!(client.rest().await.0, b"");
     }
     let mut slow = Client::connect(rig.read_write).await;
@@ -228,7 +228,7 @@ async fn one_address_cannot_take_all_room_by_silence() {
         Client::connect(rig.read_write).await,
         Client::connect(rig.read_write).await,
     ];
-    // Which of them is too many is not said: their tasks run on different threads.
+    // Any of them may be rejected, as their tasks run on different threads.
     rig.counts("one too many", 1, |stats| &stats.rejected_total)
         .await;
     rig.counts("both", 2, |stats| &stats.connections_now).await;

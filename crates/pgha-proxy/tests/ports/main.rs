@@ -1,4 +1,4 @@
-//! The ports as clients see them. One test program, as each is linked anew.
+//! The ports as clients see them. A single test binary, to save link time.
 
 mod common;
 mod forward;

@@ -1,4 +1,4 @@
-//! Ports that belong to no member, and lead to those of members as any application connects.
+//! A standalone proxy, which connects to members' ports as any application does.
 
 use std::net::SocketAddr;
 
@@ -35,7 +35,7 @@ async fn a_member_gets_what_the_client_said_and_nothing_else() {
     let mut client = Client::login(rig.read_write).await;
     assert_eq!(client.query("hello").await, "hello");
     assert_eq!(former.packets(), [startup()[4..].to_vec()]);
-    // Another order of the same epoch is for new sessions only.
+    // Reordering the ports within an epoch affects only new sessions.
     lead(&rig, 1, &[next.address, former.address]);
     let mut other = Client::login(rig.read_write).await;
     assert_eq!(next.connections(), 1);

@@ -1,4 +1,4 @@
-//! The read-write port before a real PostgreSQL, with the real clients.
+//! The read-write port in front of a real PostgreSQL, with real clients.
 
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
@@ -13,14 +13,14 @@ use tempfile::TempDir;
 use tokio_postgres::NoTls;
 use tokio_postgres::error::SqlState;
 
-/// A PostgreSQL of its own, ended with the test.
+/// A private PostgreSQL instance, stopped when dropped.
 struct Postgres {
     address: SocketAddr,
     process: Child,
     _directory: TempDir,
 }
 
-/// `PGHA_PG_BIN_DIR`, or where Debian and `PATH` have it.
+/// Finds a binary in `PGHA_PG_BIN_DIR`, Debian's directory, or `PATH`.
 fn program(name: &str) -> PathBuf {
     if let Some(directory) = std::env::var_os("PGHA_PG_BIN_DIR") {
         return Path::new(&directory).join(name);

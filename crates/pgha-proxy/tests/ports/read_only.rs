@@ -58,7 +58,7 @@ async fn clients_are_spread_over_local_and_remote_replicas() {
     there.stop().await;
 }
 
-/// As those of a parallel dump, which share a snapshot.
+/// The sessions of a parallel dump, for example, share a snapshot.
 #[tokio::test]
 async fn sessions_of_one_address_stay_together() {
     let (here, here_server) = replica().await;
@@ -95,7 +95,7 @@ async fn withdrawn_admission_resets_sessions_and_holds_new_ones() {
     let (rig, server) = replica().await;
     let mut client = Client::login(rig.read_only).await;
     rig.admission.set(Epoch(2), true).unwrap();
-    // An epoch alone cuts nobody.
+    // A new epoch alone terminates no session.
     assert_eq!(client.query("read").await, "read");
     assert!(
         rig.admission.set(Epoch(1), false).is_err(),
@@ -144,7 +144,7 @@ async fn without_fallback_the_client_is_told_that_there_is_no_replica() {
 async fn a_forwarded_read_stays_on_the_receivers_replica() {
     let (here, _here_server) = replica().await;
     let (there, there_server) = replica().await;
-    // `there` would pass reads on to `here`, were they not forwarded already.
+    // `there` would forward reads to `here` if they were not already forwarded.
     there.route(|routes| routes.read_only.push(remote("here", here.read_only)));
     here.route(|routes| routes.read_only = vec![remote("there", there.read_only)]);
     for _ in 0..4 {
@@ -159,7 +159,7 @@ async fn a_forwarded_read_stays_on_the_receivers_replica() {
 async fn cancel_requests_go_to_every_replica() {
     let (here, here_server) = replica().await;
     let (there, there_server) = replica().await;
-    // Whoever fell behind has not ended its sessions.
+    // A replica that fell behind still has its sessions.
     for rig in [&here, &there] {
         rig.route(|routes| routes.unfit_to_read = std::mem::take(&mut routes.read_only));
     }

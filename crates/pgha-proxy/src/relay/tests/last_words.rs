@@ -1,4 +1,4 @@
-//! The order to end a session, seen before what PostgreSQL said last.
+//! Races between the closing of the gate and PostgreSQL's final messages.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -33,7 +33,8 @@ async fn connection() -> (TcpStream, TcpStream) {
     (near.unwrap(), far.unwrap().0)
 }
 
-/// What a client hears whose session gets no processor from before the server's end until after `end`.
+/// What a client receives if its relay is not polled from before the server's exit until after
+/// `end`.
 async fn hears(pass: Pass, end: impl FnOnce()) -> std::io::Result<Vec<u8>> {
     let (mut client, client_side) = connection().await;
     let (server_side, mut server) = connection().await;
@@ -82,7 +83,7 @@ async fn are_told_where_the_server_ended_before_its_epoch() {
     assert_eq!(heard.await.unwrap(), LAST_WORDS);
 }
 
-/// They may be the answer to a commit that no other member has (P1).
+/// The final messages may acknowledge a commit that no other member has (P1).
 #[tokio::test]
 async fn are_not_told_where_the_epoch_ended_first() {
     let gate = open_gate();

@@ -1,4 +1,4 @@
-//! A client that speaks in bytes.
+//! A minimal client of the wire protocol.
 
 use std::io;
 use std::net::SocketAddr;
@@ -42,7 +42,7 @@ impl Client {
         }
     }
 
-    /// Connects and says its startup message.
+    /// Connects and sends the startup message.
     pub(crate) async fn starting(address: SocketAddr) -> Self {
         let mut client = Self::connect(address).await;
         client.send(&startup()).await;
@@ -115,27 +115,27 @@ impl Client {
         String::from_utf8(content).unwrap()
     }
 
-    /// Reads an ErrorResponse that has all these words.
+    /// Asserts that the next message is an ErrorResponse containing all the given strings.
     pub(crate) async fn told(&mut self, words: &[&str]) {
         let error = self.error().await;
         assert!(words.iter().all(|word| error.contains(word)), "{error}");
     }
 
-    /// All that still comes, and how it ends: `Ok` for a proper close.
+    /// Reads the remaining bytes. The result is `Ok` for a clean close.
     pub(crate) async fn rest(&mut self) -> (Vec<u8>, io::Result<()>) {
         let mut bytes = Vec::new();
         let end = soon(self.stream.read_to_end(&mut bytes)).await;
         (bytes, end.map(|_| ()))
     }
 
-    /// The other side closed, properly and without a word.
+    /// Asserts that the peer closes cleanly without sending anything.
     pub(crate) async fn closed(&mut self) {
         let (bytes, end) = self.rest().await;
         assert_eq!(bytes, b"");
         assert!(end.is_ok(), "{end:?}");
     }
 
-    /// The other side reset the connection, without a word.
+    /// Asserts that the peer resets the connection without sending anything.
     pub(crate) async fn reset(&mut self) {
         let (bytes, end) = self.rest().await;
         assert_eq!(String::from_utf8_lossy(&bytes), "");

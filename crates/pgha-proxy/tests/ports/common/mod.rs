@@ -29,7 +29,7 @@ pub(crate) use server::{Manners, Server};
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 pub(crate) const CLUSTER: &str = "test";
 
-/// Waits for `future`, but not for ever.
+/// Awaits `future`, panicking after a timeout.
 pub(crate) async fn soon<F: Future>(future: F) -> F::Output {
     tokio::time::timeout(PATIENCE, future)
         .await
@@ -45,14 +45,14 @@ pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-/// Nothing listens there.
+/// An address on which nothing listens.
 pub(crate) fn nobody() -> SocketAddr {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.local_addr().unwrap()
 }
 
-/// Whether somebody on this host has asked for a connection to `address` and was not answered yet:
-/// `SYN_SENT` in proc(5).
+/// Whether a local socket has an unanswered connection attempt to `address` (`SYN_SENT` in
+/// proc(5)).
 pub(crate) fn is_being_connected_to(address: SocketAddr) -> bool {
     const SYN_SENT: &str = "02";
     let port = format!(":{:04X}", address.port());
@@ -64,7 +64,7 @@ pub(crate) fn is_being_connected_to(address: SocketAddr) -> bool {
     })
 }
 
-/// Stands at one second until it is moved.
+/// A clock that stays at one second until it is set.
 pub(crate) struct TestClock(AtomicU64);
 
 impl TestClock {
@@ -110,14 +110,14 @@ impl Rig {
         Self::with_limits(|_| {})
     }
 
-    /// Those of the primary of epoch 1, and its PostgreSQL.
+    /// Starts the ports of the primary of epoch 1, and its mock server.
     pub(crate) async fn primary(manners: Manners) -> (Self, Server) {
         let (rig, server) = (Self::start(), Server::start(manners).await);
         rig.serve(1, server.address);
         (rig, server)
     }
 
-    /// The same, and another member that leads to it.
+    /// Starts a primary, another member that forwards to it, and the mock server.
     pub(crate) async fn pair() -> (Self, Self, Server) {
         let (primary, server) = Self::primary(Manners::Normal).await;
         let other = Self::start();
@@ -125,7 +125,7 @@ impl Rig {
         (primary, other, server)
     }
 
-    /// Of a member that belongs to no cluster yet.
+    /// Starts the ports of a member that belongs to no cluster yet.
     pub(crate) fn start_early() -> (Self, Arc<OnceLock<ClusterTag>>) {
         let cluster = Arc::default();
         (Self::start_in(Arc::clone(&cluster), |_| {}), cluster)
@@ -175,7 +175,7 @@ impl Rig {
             .send_modify(|routes| change(Arc::make_mut(routes)));
     }
 
-    /// This member is the primary of `epoch`, its gate open.
+    /// Makes this member the primary of `epoch` and opens its gate.
     pub(crate) fn serve(&self, epoch: u64, postgres: SocketAddr) {
         self.gate.set(open(epoch)).unwrap();
         self.route(|routes| {
@@ -185,7 +185,7 @@ impl Rig {
         });
     }
 
-    /// `address` is the read-write port of the primary of `epoch`.
+    /// Forwards to `address`, the read-write port of the primary of `epoch`.
     pub(crate) fn forward(&self, epoch: u64, address: SocketAddr) {
         self.route(|routes| {
             routes.epoch = Epoch(epoch);
@@ -223,7 +223,7 @@ impl Rig {
         until(what, || self.count(&counter) == number).await;
     }
 
-    /// Waits until so many connections are held.
+    /// Waits until `number` connections are held.
     pub(crate) async fn held(&self, number: u64) {
         self.counts("held connections", number, |stats| &stats.held_now)
             .await;

@@ -1,4 +1,4 @@
-//! A server that logs everybody in and answers each query with its own text.
+//! A mock server that logs in any client and echoes each query.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,12 +13,12 @@ use tokio::task::JoinHandle;
 
 use super::message;
 
-/// How it treats new connections.
+/// How the server treats new connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Manners {
-    /// Accepts encryption and closes at the next word.
+    /// Accepts encryption and closes at the next byte.
     AcceptsEncryption,
-    /// Demands a password, and logs in whoever sends one.
+    /// Requests a password and accepts any.
     Challenges,
     /// Logs in.
     Normal,
@@ -28,9 +28,9 @@ pub(crate) enum Manners {
     DeclinesThenCloses,
     /// Closes after the first packet without an answer.
     Closes,
-    /// Says that it is shutting down.
+    /// Reports that it is shutting down.
     ShutsDown,
-    /// Accepts and says nothing.
+    /// Accepts and never responds.
     Silent,
 }
 
