@@ -1,4 +1,5 @@
-//! The one clock for all decisions, and Raft's timeouts on a fast network and disk. `pace` extends them.
+//! The clock used for all decisions, and Raft's base timeouts for a fast network and disk. `pace`
+//! extends them.
 
 use std::future::Future;
 use std::ops::Range;
@@ -16,15 +17,16 @@ pub(crate) fn now() -> Mono {
     Mono::from_nanos(part(time.tv_sec()) * 1_000_000_000 + part(time.tv_nsec()))
 }
 
-/// The time until the next multiple of `period`. An idle sidecar wakes once for all work that is timed this way.
+/// The time until the next multiple of `period`. An idle sidecar wakes once for all work that is
+/// timed this way.
 pub(crate) fn until_next(period: Duration) -> Duration {
     let nanos = u64::try_from(period.as_nanos()).unwrap_or(u64::MAX).max(1);
     Duration::from_nanos(nanos - now().as_nanos() % nanos)
 }
 
-/// How long an answer to an append may take. openraft would allow one heartbeat interval, in
-/// which the receiver also has to fsync: on a host that runs PostgreSQL too, an fsync often takes
-/// longer. Half a lease, so that a second try still fits in.
+/// The timeout of an append. openraft would allow one heartbeat interval, but the receiver has to
+/// fsync, which often takes longer on a host that also runs PostgreSQL. Half a lease, so that one
+/// retry fits.
 pub(crate) const ANSWER_DEADLINE: Duration = Duration::from_millis(300);
 
 /// Replaces openraft's timeouts. Appends have their own, and a late vote is still useful.
@@ -95,22 +97,23 @@ impl AsyncRuntime for PatientRuntime {
 
 /// Interval of a leader's heartbeats.
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(150);
-/// A member does not stand for election against a leader that it heard within this time (Raft thesis, 6.4.1), and a leader
-/// takes no commands if no quorum answered it within this time.
+/// The Raft leader lease. A member does not start an election within this time after a message from
+/// the leader (Raft thesis, 6.4.1), and a leader rejects commands if no quorum has answered within
+/// it.
 pub(crate) const LEASE: Duration = Duration::from_millis(600);
-/// After a lease of silence a member waits a random time between these two, so that not all members stand for election at
-/// once (Raft paper, 5.2).
+/// A random extra delay after the leader lease expires, so that members do not all start an
+/// election at once (Raft paper, 5.2).
 pub(crate) const EXTRA_PATIENCE: Range<Duration> =
     Duration::from_millis(50)..Duration::from_millis(350);
 
 /// Entries between two snapshots.
 const SNAPSHOT_EVERY: u64 = 500;
-/// Entries that stay behind a snapshot, so that a member that was away for a moment needs no snapshot.
+/// Entries retained after a snapshot, so that a briefly absent member can catch up from the log.
 const ENTRIES_KEPT: u64 = 200;
 /// Entries in one append: with the largest commands still well below gRPC's limit of 4 MiB.
 const ENTRIES_PER_APPEND: u64 = 64;
 
-// Other times would make a healthy leader look silent.
+// Outside these bounds a healthy leader would appear unresponsive.
 const _: () = {
     let (heartbeat, lease) = (HEARTBEAT.as_millis(), LEASE.as_millis());
     assert!(20 <= heartbeat && heartbeat <= 5000);
@@ -135,8 +138,9 @@ pub(crate) fn config(cluster: &str) -> Config {
     Config {
         cluster_name: cluster.to_owned(),
         heartbeat_interval: INTERVAL_MS,
-        // pgha runs elections itself. From this setting openraft still takes a lease of its own, in which it refuses votes.
-        // Keep it as short as possible: pgha checks the real lease before openraft sees a vote request.
+        // pgha runs elections itself, but openraft still derives a lease from this setting, during
+        // which it refuses votes. Keep it minimal: pgha checks the real lease before openraft sees
+        // a vote request.
         election_timeout_min: INTERVAL_MS + 1,
         election_timeout_max: INTERVAL_MS + 2,
         enable_elect: false,

@@ -1,8 +1,8 @@
 //! The replicated state as bytes: in snapshots, on disk and between members.
 //!
-//! At the first feature level the state is the JSON object that release 0.1.0 writes and reads. Higher
-//! levels put their number before it, `[2,{...}]`. Release 0.1.0 refuses such an array with one line;
-//! it would accept a bare object, and drop every field that it does not know.
+//! At the first feature level the state is the JSON object of release 0.1.0. Higher levels prefix
+//! their number: `[2,{...}]`. Release 0.1.0 rejects such an array with a one-line error, whereas it
+//! would accept a bare object and drop unknown fields.
 
 use pgha_core::{ClusterState, Level};
 use serde::Deserialize;
@@ -11,7 +11,7 @@ use serde::de::IgnoredAny;
 /// Why a state cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
-    /// A newer program wrote it.
+    /// A newer version of pgha wrote the state.
     #[error(transparent)]
     Outdated(#[from] Outdated),
     /// Not a state, or the state of a version that does not write its level.
@@ -19,7 +19,7 @@ pub enum StateError {
     Content(#[from] serde_json::Error),
 }
 
-/// The cluster has features that this program does not know.
+/// The cluster's feature level is higher than this binary supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the cluster is at feature level {level}, and this program (pgha {}) knows level {} at the most: install the \
@@ -33,7 +33,7 @@ pub struct Outdated {
 }
 
 impl Outdated {
-    /// Refuses a level that this program does not know.
+    /// Fails if this binary does not support the level.
     pub(crate) fn check(level: Level) -> Result<(), Self> {
         if level > Level::KNOWN {
             return Err(Self { level });

@@ -1,10 +1,10 @@
-//! The Raft group of the sidecars: log and state on disk, messages over gRPC, elections, membership.
-//! The only crate that knows openraft and sled.
+//! The Raft group of the sidecars: log and state on disk, messages over gRPC, elections,
+//! membership. The only crate that knows openraft and sled.
 //!
-//! openraft keeps the log and counts votes. Around it: [`Store`] makes durable what must not be lost,
-//! `network` checks the sender of each message, `election` decides when this member stands for
-//! election, and [`RaftNode`] refuses commands that openraft would accept without a quorum. Timeouts (`pace`) follow the fsync
-//! times of the store and the round trips that `ping` measures.
+//! openraft keeps the log and counts votes. Around it: [`Store`] makes durable what must not be
+//! lost, `network` checks the sender of each message, `election` decides when this member stands
+//! for election, and [`RaftNode`] refuses commands that openraft would accept without a quorum.
+//! Timeouts (`pace`) follow the fsync times of the store and the round trips that `ping` measures.
 
 mod clock;
 mod core;

@@ -1,5 +1,5 @@
-//! The replicated state in memory: rebuilt from the snapshot file and the log behind it at each
-//! start, published after every change.
+//! The Raft state machine. It is held in memory, rebuilt at each start from the snapshot and the
+//! log after it, and published after every change.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,9 +26,10 @@ pub struct StateView {
     pub applied: Option<v1::LogId>,
     /// The membership entry that was applied last, which is committed.
     pub membership: Option<v1::LogId>,
-    /// Its voters: one set, or two while a change is joint.
+    /// The voters of that membership: one set, or two during joint consensus.
     pub voters: Vec<BTreeSet<RaftId>>,
-    /// The newest epoch before that entry, or that of the snapshot which holds the entry.
+    /// The latest epoch before the membership entry, or the epoch of the snapshot that contains the
+    /// entry.
     pub epoch_before_membership: Epoch,
 }
 
@@ -39,8 +40,8 @@ impl StateView {
     }
 }
 
-/// openraft's state machine. A clone of it builds a snapshot (Raft paper, section 7) of the state as it was then, whatever
-/// is applied meanwhile.
+/// openraft's state machine. Snapshots (Raft paper, section 7) are built from a clone, so entries
+/// applied meanwhile do not affect them.
 #[derive(Clone)]
 pub(crate) struct Machine {
     store: Store,
@@ -52,7 +53,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Reads the state from the snapshot file; openraft then applies the log behind it.
+    /// Restores the state from the snapshot file; openraft then applies the remaining log.
     pub(crate) fn restore(
         store: Store,
     ) -> Result<(Self, watch::Receiver<Arc<StateView>>), StateError> {
@@ -139,8 +140,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
     ) -> Result<(), StorageError> {
         let broken =
             |error: AnyError| StorageIOError::write_snapshot(Some(meta.signature()), error);
-        // Decode the snapshot before it replaces the present one: the snapshot of a newer program is
-        // refused.
+        // Decode the snapshot before it replaces the current one, to reject snapshots from a newer
+        // version.
         encoding::decode(&snapshot).map_err(|error| broken(AnyError::new(&error)))?;
         let file = self
             .store
@@ -182,7 +183,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Machine {
     }
 }
 
-/// A snapshot file as openraft passes it around.
+/// Converts a snapshot file to openraft's type.
 fn snapshot_of(file: &SnapshotFile) -> Snapshot {
     Snapshot {
         meta: file.meta.clone(),

@@ -1,5 +1,5 @@
-//! Raft's timeouts as functions of measured network and disk times. With a fast network and disk they are the constants of
-//! [`crate::clock`]. No timeout here affects safety.
+//! Raft's timeouts as functions of measured network and disk times. With a fast network and disk
+//! they are the constants of [`crate::clock`]. No timeout here affects safety.
 
 use std::time::Duration;
 
@@ -9,9 +9,11 @@ use crate::clock::{ANSWER_DEADLINE, HEARTBEAT, LEASE};
 const FSYNCS_PER_WRITE: u32 = 2;
 /// A write that has lasted this long counts as hung, not as slow.
 pub(crate) const WRITE_MAX: Duration = Duration::from_secs(10);
-/// A member that has been writing for longer than this takes no part in a new election until the write ends.
+/// A member that has been writing for longer than this takes no part in a new election until the
+/// write ends.
 pub(crate) const WRITE_BUSY: Duration = Duration::from_millis(100);
-/// A follower waits for the leader's write for this many of its own fsyncs: two queued writes on a disk twice as slow.
+/// A follower waits for the leader's write for this many of its own fsyncs: two queued writes on a
+/// disk twice as slow.
 const FSYNCS_TOLERATED: u32 = 8;
 /// The longest lease that packet loss causes. It covers three retransmissions in a row.
 const LOSSY_LEASE_MAX: Duration = Duration::from_millis(2400);
@@ -19,17 +21,17 @@ const LOSSY_LEASE_MAX: Duration = Duration::from_millis(2400);
 /// The measurements that timeouts follow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Pace {
-    /// To one member, or to the farthest voter.
+    /// The round-trip time to one member, or to the farthest voter.
     pub round_trip: Duration,
     /// This member's latest fsync, or the running one if that has lasted longer.
     pub fsync: Duration,
-    /// A gap between heartbeats that has recurred lately, as packet loss causes them.
+    /// A recently recurring gap between heartbeats, typical of packet loss.
     pub gap: Duration,
 }
 
 impl Pace {
-    /// How long a leader counts as present after its last message, and a quorum after its last acknowledgement. Disks play no
-    /// part: pings bridge slow writes.
+    /// How long a leader counts as present after its last message, and a quorum after its last
+    /// acknowledgement. Disks play no part: pings bridge slow writes.
     pub(crate) fn lease(self) -> Duration {
         let lossy = (self.gap * 4).min(LOSSY_LEASE_MAX);
         lossy.max(LEASE) + self.round_trip * 3
@@ -40,7 +42,8 @@ impl Pace {
         base + self.round_trip * 2
     }
 
-    /// Extends a timeout for a request that the receiver has to store. Assumes that its disk is as fast as this member's.
+    /// Extends a timeout for a request that the receiver has to store. Assumes that its disk is as
+    /// fast as this member's.
     pub(crate) fn stored(self, base: Duration) -> Duration {
         self.exchange(base) + self.write() * 2
     }
@@ -60,8 +63,9 @@ impl Pace {
         self.exchange(HEARTBEAT * 5 / 3)
     }
 
-    /// Whether to keep following a leader that has been blocked in a write for `writing`. If this member's disk is much faster,
-    /// the leader's is hung and an election helps. If it is not, an election would only add more slow writes.
+    /// Whether to keep following a leader that has been blocked in a write for `writing`. If this
+    /// member's disk is much faster, the leader's is hung and an election helps. If it is not, an
+    /// election would only add more slow writes.
     pub(crate) fn tolerates(self, writing: Duration) -> bool {
         writing <= self.fsync * FSYNCS_TOLERATED
     }

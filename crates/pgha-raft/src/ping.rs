@@ -1,8 +1,10 @@
-//! Pings each other member: every few seconds, and whenever a heartbeat is late. A ping touches neither openraft nor a disk, so it
+//! Pings each other member: every few seconds, and whenever a heartbeat is late. A ping touches
+//! neither openraft nor a disk, so it
 //!
 //! - measures the round-trip time,
-//! - tells a dead connection from a slow disk, and replaces the connection instead of waiting for TCP's retransmission,
-//! - stands in for heartbeats while openraft is blocked in a write at either end.
+//! - distinguishes a dead connection from a slow disk, and replaces the connection instead of
+//!   waiting for TCP's retransmission,
+//! - substitutes for heartbeats while openraft is blocked in a write at either end.
 //!
 //! On the wire a ping is a PreVote for term 0, which every release answers at once.
 
@@ -32,10 +34,10 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A second connection is tried when a ping has had no answer for this long.
 const HEDGE_AFTER: Duration = Duration::from_millis(100);
-/// Timeout of one such try, without its round trips.
+/// Timeout of a ping on a new connection, excluding round trips.
 const HEDGE_DEADLINE: Duration = Duration::from_millis(600);
 
-/// Pings exactly the other members of the effective membership, until openraft ends.
+/// Pings exactly the other members of the effective membership, until openraft stops.
 pub(crate) async fn run(core: Arc<Core>) {
     let mut roles = core.raft.server_metrics();
     let mut tasks = JoinSet::new();
@@ -96,8 +98,9 @@ async fn watch_member(core: Arc<Core>, id: u64, peer: Peer) {
     }
 }
 
-/// Pings on the present connection, and soon on new ones too. Keeps the connection that answers first. Returns `None` without an
-/// answer, and a round-trip time only from the present connection.
+/// Pings on the current connection and, after a short delay, on new ones. Keeps the connection that
+/// answers first. Returns `None` without an answer, and a round-trip time only for the current
+/// connection.
 async fn check(
     core: &Core,
     id: u64,
@@ -125,7 +128,8 @@ async fn check(
         new = timeout(CONNECT_DEADLINE, hedge) => {
             let answered = new.ok().flatten();
             let result = answered.is_some().then_some(None);
-            // Without any answer the present connection is replaced too: only that one is given time for a longer round trip.
+            // Replace the connection even without an answer: only the current connection is allowed
+            // a longer round trip.
             connection.send_replace(answered.or_else(|| channels::open(&address).ok())?);
             result
         }
@@ -150,7 +154,7 @@ async fn ping(core: &Core, id: u64, peer: &Peer, channel: Channel) -> Option<Dur
     match RaftClient::new(channel).pre_vote(request).await {
         Ok(reply) if reply.get_ref().follows => core.links.acks.record(&server.vote, id, sent),
         Ok(_) => None,
-        // An error with a source is the transport's.
+        // A status with a source is a transport error.
         Err(status) if status.source().is_some() => return None,
         Err(status) => {
             core.links.hear_refusal(&status);
@@ -160,8 +164,8 @@ async fn ping(core: &Core, id: u64, peer: &Peer, channel: Channel) -> Option<Dur
     Some(clock::now().since(sent))
 }
 
-/// Takes a leader's ping as a heartbeat if there is a good reason why heartbeats are missing. Returns true if the leader may count
-/// it as acknowledged.
+/// Takes a leader's ping as a heartbeat if there is a good reason why heartbeats are missing.
+/// Returns true if the leader may count it as acknowledged.
 pub(crate) fn keep_following(core: &Core, keepalive: &v1::Keepalive) -> bool {
     let Ok(vote) = codec::vote_in("vote", keepalive.vote.as_ref()) else {
         return false;

@@ -1,4 +1,4 @@
-//! This member's role in the Raft group, published when it changes, and why Raft ended.
+//! Publishes changes of this member's Raft role, and the reason when Raft stops.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,15 +17,15 @@ use crate::encoding::Outdated;
 use crate::store::StoreFailure;
 use crate::types::{Peer, log_id_out, members, voter_sets};
 
-/// This member's role in the Raft group. No field moves with each heartbeat, so a change always means
+/// This member's role in the Raft group. No field changes with each heartbeat, so every change is
 /// an event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoleView {
     /// The Raft leader, if known.
     pub leader: Option<Leader>,
-    /// The newest term that this member voted in or heard of.
+    /// The latest term that this member has voted in or seen.
     pub term: u64,
-    /// This member leads.
+    /// Whether this member is the Raft leader.
     pub is_leader: bool,
     /// All members of the effective membership.
     pub members: BTreeMap<RaftId, Peer>,
@@ -36,27 +36,28 @@ pub struct RoleView {
     /// The entry of the effective membership: the newest in the log, committed or not (Raft paper,
     /// section 6).
     pub effective_membership: Option<v1::LogId>,
-    /// The voter sets of the effective membership: one, or two while a change is joint.
+    /// The voter sets of the effective membership: one, or two during joint consensus.
     pub effective_voters: Vec<BTreeSet<RaftId>>,
     /// The voter sets of the membership entry that was applied last.
     pub committed_voters: Vec<BTreeSet<RaftId>>,
-    /// The highest commit index that a leader reported for an entry of its own term; on a leader, its
-    /// own. Until this member has applied that entry, its state is behind the cluster.
+    /// The highest commit index that a leader reported for an entry of its own term; on a leader,
+    /// its own. Until this member has applied that entry, its state is behind the cluster.
     pub leader_commit: Option<u64>,
     /// Index of the entry applied last.
     pub applied: u64,
-    /// On the leader: a quorum answered within the lease. On others: they heard the leader within it.
+    /// On the leader: a quorum answered within the leader lease. On other members: a message from
+    /// the leader arrived within it.
     pub quorum_fresh: bool,
 }
 
 impl RoleView {
-    /// The sets of voters that count: of the membership that was applied last, and of the newest one.
+    /// The voter sets of the last applied membership and of the effective one.
     pub fn voter_sets(&self) -> impl Iterator<Item = &BTreeSet<RaftId>> {
         self.committed_voters.iter().chain(&self.effective_voters)
     }
 
-    /// Whether this member has applied all that was committed when a leader last reported its commit
-    /// index.
+    /// Whether this member has applied all that was committed when a leader last reported its
+    /// commit index.
     pub fn is_caught_up(&self) -> bool {
         self.leader_commit
             .is_some_and(|commit| self.applied >= commit)
@@ -94,14 +95,14 @@ pub(crate) fn view(core: &Core, now: Mono) -> RoleView {
     }
 }
 
-/// Why Raft ended on this member. The process has to exit as well; the next process checks the store on
+/// Why Raft stopped on this member. The process must exit too; the next one verifies the store on
 /// disk.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Fatal {
     /// A write failed.
     #[error("the Raft store failed: {0}")]
     Store(StoreFailure),
-    /// The cluster has features that this program does not know.
+    /// The cluster's feature level is higher than this binary supports.
     #[error(transparent)]
     Outdated(Outdated),
     /// openraft stopped, for the reason it gives.
@@ -109,7 +110,7 @@ pub enum Fatal {
     Raft(String),
 }
 
-/// Publishes this member's role, and why Raft ended.
+/// Publishes this member's role, and why Raft stopped.
 pub(crate) struct Publisher {
     pub core: Arc<Core>,
     pub roles: watch::Sender<RoleView>,
@@ -117,7 +118,7 @@ pub(crate) struct Publisher {
 }
 
 impl Publisher {
-    /// Publishes each change of the role. When Raft has ended, publishes the reason and returns.
+    /// Publishes each role change. When Raft stops, publishes the reason and returns.
     pub(crate) async fn run(self) {
         let mut server = self.core.raft.server_metrics();
         let mut state = self.core.state.clone();
@@ -155,8 +156,8 @@ impl Publisher {
         self.report_end();
     }
 
-    /// Whether the cluster has features that this program does not know, according to the applied state
-    /// or to a message of another member.
+    /// Returns an error if the applied state or another member's message has a feature level that
+    /// this binary does not support.
     fn outdated(&self) -> Option<Outdated> {
         let applied = Outdated::check(self.core.state.borrow().state.level).err();
         applied.or_else(|| *self.core.links.outdated.borrow())
@@ -181,8 +182,8 @@ fn recheck(core: &Core, now: Mono) -> Duration {
     const MARGIN: Duration = Duration::from_millis(2);
     match core.presence(now) {
         Presence::Fresh(rest) => rest + MARGIN,
-        // Presence begins again with a message (on a follower) or an answer (on the leader), and
-        // neither wakes the publisher.
+        // Poll: the message (on a follower) or reply (on the leader) that restores contact does not
+        // wake the publisher.
         Presence::Silent | Presence::Gone => HEARTBEAT,
     }
 }

@@ -1,4 +1,4 @@
-//! What this member answers to the others.
+//! The server side of Raft's gRPC service.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,15 +21,15 @@ use crate::{clock, ping};
 /// How long this member may take to catch up with the log of a leader that hands over.
 const CATCH_UP_DEADLINE: Duration = Duration::from_millis(300);
 
-/// The gRPC service. It exists before the member takes part in Raft, and answers "unavailable" until
-/// [`RaftNode::start`](crate::RaftNode::start) puts a running member behind it.
+/// The Raft gRPC service. It exists before the member takes part in Raft, and answers "unavailable"
+/// until [`RaftNode::start`](crate::RaftNode::start) attaches a running member.
 #[derive(Clone, Default)]
 pub struct RaftService {
     core: Arc<RwLock<Option<Arc<Core>>>>,
 }
 
 impl RaftService {
-    /// A service with nothing behind it yet.
+    /// Creates a service with no member attached.
     pub fn new() -> Self {
         Self::default()
     }
@@ -70,8 +70,8 @@ impl RaftService {
         let rpc = codec::append_in(&request).map_err(invalid)?;
         let (vote, committed) = (rpc.vote, rpc.leader_commit);
         hear(&core, &vote);
-        // While the disk stands still, the leader sends its entries again and again. Without a limit
-        // they would fill the memory.
+        // While the disk is stalled, the leader keeps resending entries. Without a limit they would
+        // exhaust memory.
         let _one = core.appends.try_acquire().map_err(|_| {
             Status::unavailable("earlier entries are still being written: the disk stands still")
         })?;
@@ -173,7 +173,7 @@ impl Raft for RaftService {
     }
 }
 
-/// Notes that a leader spoke, before any wait for a disk. A deposed leader does not count.
+/// Records a message from the leader, before any wait for the disk. Ignores deposed leaders.
 fn hear(core: &Core, vote: &Vote) {
     if vote.is_committed() && *vote >= core.server().vote {
         let (before, now) = (core.leader_contact.heard(), clock::now());

@@ -14,21 +14,21 @@ use crate::core::{Core, ProposeError, check_lead};
 use crate::node::RaftNode;
 use crate::types::{LogId, Peer, log_id_out};
 
-/// For one request to take the lead, in which the target may catch up and hold its election. Commands
-/// wait meanwhile, such as the one that revokes a dead primary's lease.
+/// Timeout of one transfer attempt, in which the target catches up and holds its election. Commands
+/// wait meanwhile, including the one that revokes a dead primary's lease.
 const TRY_DEADLINE: Duration = Duration::from_millis(400);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Why the lead did not move.
+/// Why a leadership transfer failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// This member does not lead, or no quorum confirms that it does.
+    /// This member is not the leader, or no quorum confirms that it is.
     #[error(transparent)]
     NotLeading(#[from] ProposeError),
     /// The target has no vote.
     #[error("Raft id {0} has no vote, only a voter can lead")]
     NotVoter(RaftId),
-    /// The target did not take the lead in time. It may still do so.
+    /// The target did not become leader in time. It may still do so.
     #[error("Raft id {to} did not take the lead within {waited:?}: {reason}")]
     TimedOut {
         /// The target.
@@ -41,7 +41,7 @@ pub enum TransferError {
 }
 
 impl RaftNode {
-    /// Transfers the lead to `to`.
+    /// Transfers Raft leadership to `to`.
     pub async fn transfer_leadership(
         &self,
         to: RaftId,
@@ -105,7 +105,7 @@ async fn try_until(core: &Core, to: RaftId, peer: &Peer, end: Mono) -> Result<()
         }
         match core.server().current_leader {
             Some(leader) if leader == to.0 => return Ok(()),
-            // Another member won the election, and only that one could transfer the lead now.
+            // Another member won the election, and only it could transfer leadership now.
             Some(leader) if leader != core.my_id() => {
                 return Err(format!("Raft id {leader} took the lead instead"));
             }
@@ -114,14 +114,14 @@ async fn try_until(core: &Core, to: RaftId, peer: &Peer, end: Mono) -> Result<()
     }
 }
 
-/// Makes one request, and returns what became of it.
+/// Makes one transfer attempt.
 async fn try_once(core: &Core, to: RaftId, peer: &Peer, rest: Duration) -> Result<(), String> {
     let end = clock::now() + rest;
-    // Wait for the target once before commands have to wait: a target that is away would hold them up
-    // for nothing.
+    // Let the target catch up before blocking commands, so that an unreachable target does not
+    // delay them.
     caught_up(core, to.0, rest).await?;
-    // Thesis, 3.10: if the target lacks an entry when it stands, it loses the votes of the members that
-    // have the entry, and this leader steps down before it sees that.
+    // Block new entries (thesis, 3.10). A target that lacks an entry loses the votes of the members
+    // that have it, and this leader would step down before noticing.
     let alone = timeout(end.since(clock::now()), core.proposals.write()).await;
     let _alone = alone.map_err(|_| "a command before it has no outcome yet".to_owned())?;
     let last = caught_up(core, to.0, end.since(clock::now())).await?;
@@ -130,8 +130,7 @@ async fn try_once(core: &Core, to: RaftId, peer: &Peer, rest: Duration) -> Resul
         .links
         .to(to.0, peer)
         .map_err(|error| error.to_string())?;
-    // Send no heartbeats from here on: the other voters' openraft refuses votes for a moment after each
-    // one.
+    // Stop heartbeats: openraft on the other voters briefly refuses votes after each one.
     let _silence = Silence::begin(core);
     let mut request = Request::new(v1::ElectRequest {
         identity: Some(identity),
@@ -152,15 +151,15 @@ async fn try_once(core: &Core, to: RaftId, peer: &Peer, rest: Duration) -> Resul
     let mut roles = core.raft.server_metrics();
     let decided = roles
         .wait_for(|server| server.state != ServerState::Leader && server.current_leader.is_some());
-    // The new leader's vote or its first append shows who leads. If neither arrives, the next try finds
-    // out.
+    // The new leader's vote or first append reveals the winner. If neither arrives, the next
+    // attempt finds out.
     let first_append = core.pace(clock::now()).stored(LEASE / 2);
     let _ = timeout(rest.min(first_append), decided).await;
     Ok(())
 }
 
-/// Waits until the target has everything that is in this leader's log now. Later entries do not count:
-/// under a steady flow of commands no target would ever have them all.
+/// Waits until the target has everything that is in this leader's log now. Later entries do not
+/// count: under a steady flow of commands no target would ever have them all.
 async fn caught_up(core: &Core, to: u64, rest: Duration) -> Result<Option<LogId>, String> {
     let last = core.store.ends().1;
     let mut progress = core.raft.data_metrics();

@@ -30,28 +30,28 @@ pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, Peer>;
 pub(crate) type Snapshot = openraft::Snapshot<TypeConfig>;
 pub(crate) type StorageError = openraft::StorageError<u64>;
 
-/// A member of the Raft group as its membership entries name it.
+/// A member of the Raft group, as recorded in membership entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     /// Its name.
     pub name: MemberName,
-    /// The store that holds its vote. An address does not identify it: it may belong to another member
-    /// by now.
+    /// The store that holds the member's vote. The address is no identity, because another member
+    /// may have it by now.
     pub store_id: StoreId,
-    /// `host:port` of its gRPC.
+    /// The gRPC address, as `host:port`.
     pub address: String,
 }
 
-/// One member as the formation of a cluster listed it.
+/// A member as listed when the cluster was formed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormedMember {
     /// Its name.
     pub name: MemberName,
-    /// Its place in the Raft group.
+    /// Its Raft id.
     pub raft_id: RaftId,
     /// Its store.
     pub store_id: StoreId,
-    /// `host:port` of its gRPC.
+    /// The gRPC address, as `host:port`.
     pub address: String,
     /// Whether it is a witness: it votes and has no PostgreSQL.
     pub witness: bool,
@@ -67,7 +67,7 @@ impl From<&FormedMember> for Peer {
     }
 }
 
-/// The cluster that a store belongs to, and the member's place in it. Stored on disk before the member
+/// The cluster that a store belongs to, and the member's Raft id in it. Persisted before the member
 /// answers under that identity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Binding {
@@ -75,15 +75,15 @@ pub struct Binding {
     pub cluster: String,
     /// Its identity.
     pub cluster_id: ClusterId,
-    /// Raised by a recovery from the loss of the quorum.
+    /// Incremented by each quorum recovery.
     pub generation: Generation,
-    /// This member's place in the Raft group.
+    /// This member's Raft id.
     pub raft_id: RaftId,
-    /// The list that the formation, or the invitation to join, named.
+    /// The member list from cluster formation, or from the invitation to join.
     pub members: Vec<FormedMember>,
 }
 
-/// The wire's form of a log id, which is also the public one.
+/// Converts a log id to its wire type, which is also the public one.
 pub(crate) fn log_id_out(id: &LogId) -> v1::LogId {
     v1::LogId {
         term: id.leader_id.term,
@@ -92,7 +92,7 @@ pub(crate) fn log_id_out(id: &LogId) -> v1::LogId {
     }
 }
 
-/// The sets of voters: one, or two while a change is joint.
+/// The voter sets: one, or two during joint consensus.
 pub(crate) fn voter_sets(membership: &Membership) -> Vec<BTreeSet<RaftId>> {
     let ids = |set: &BTreeSet<u64>| set.iter().copied().map(RaftId).collect();
     membership.get_joint_config().iter().map(ids).collect()

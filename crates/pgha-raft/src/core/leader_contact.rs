@@ -1,5 +1,5 @@
-//! What this member has heard from the Raft leader, noted where the messages arrive: a disk that stalls
-//! behind that point must not make a live leader look silent. And whether it may vote by what its store says.
+//! Tracks messages from the Raft leader on arrival, so that a stalled disk cannot make a live
+//! leader appear silent. Also withholds this member's vote while its store may be stale.
 
 use std::time::Duration;
 
@@ -14,17 +14,17 @@ use crate::types::{LogId, Vote};
 /// What this member knows about the leader from its messages.
 pub(crate) struct LeaderContact(watch::Sender<Heard>);
 
-/// A copy of that knowledge.
+/// A snapshot of the contact with the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Heard {
-    /// The leader of the newest message.
+    /// The leader that sent the latest message.
     pub leader: Option<u64>,
     /// When its newest message arrived.
     pub at: Option<Mono>,
-    /// A silence begins here at the earliest: at the start of the process, or at the end of a pause in
-    /// which it could not hear anything.
+    /// Silence is counted from this time at the earliest: the start of the process, or the end of a
+    /// pause in which it could not receive.
     pub deaf_until: Mono,
-    /// When the process of `leader` was found to have ended.
+    /// When the process of `leader` was found to have exited.
     pub gone: Option<Mono>,
     /// The highest commit index that a leader reported for an entry of its own term.
     pub commit: Option<u64>,
@@ -33,11 +33,11 @@ pub(crate) struct Heard {
 /// Whether there is a leader to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Presence {
-    /// The lease since the last message, or since the start, still runs for this long.
+    /// The leader lease, counted from the last message or from startup, has this much time left.
     Fresh(Duration),
-    /// Silent for a lease.
+    /// No message has arrived for a whole lease.
     Silent,
-    /// The leader's process has ended.
+    /// The leader's process has exited.
     Gone,
 }
 
@@ -67,8 +67,8 @@ impl Presence {
 }
 
 impl LeaderContact {
-    /// `leader` is the one that the store knows; `deaf_until` is zero if this member took no part in
-    /// Raft before.
+    /// `leader` is the leader recorded in the store; `deaf_until` is zero if this member is new to
+    /// Raft.
     pub(crate) fn new(leader: Option<u64>, deaf_until: Mono) -> Self {
         Self(watch::Sender::new(Heard {
             leader,
@@ -83,13 +83,13 @@ impl LeaderContact {
         *self.0.borrow()
     }
 
-    /// Notifies of a new leader, of the end of its process and of a higher commit index, but not of
-    /// each heartbeat.
+    /// Notifies of a new leader, of its exit and of a higher commit index, but not of each
+    /// heartbeat.
     pub(crate) fn changes(&self) -> watch::Receiver<Heard> {
         self.0.subscribe()
     }
 
-    /// Notes a message of a leader whose vote is not below this member's own.
+    /// Records a message from a leader whose vote is not below this member's own.
     pub(crate) fn hear(&self, vote: &Vote, now: Mono) {
         let leader = Some(vote.leader_id.node_id);
         self.update(|heard| {
@@ -99,9 +99,9 @@ impl LeaderContact {
         });
     }
 
-    /// Notes the commit index that a leader reported when its log matched this member's. An index of an
-    /// earlier term does not count: a new leader's own index may be behind what is committed (Raft
-    /// paper, 5.4.2).
+    /// Notes the commit index that a leader reported when its log matched this member's. An index
+    /// of an earlier term does not count: a new leader's own index may be behind what is committed
+    /// (Raft paper, 5.4.2).
     pub(crate) fn hear_commit(&self, vote: &Vote, committed: Option<&LogId>) {
         if let Some(committed) = committed.filter(|id| id.leader_id == vote.leader_id) {
             self.update(|heard| {
@@ -110,8 +110,8 @@ impl LeaderContact {
         }
     }
 
-    /// Notes that the process of `leader` has ended. Ignored if another member leads by now: the leader
-    /// heard last or, if none was heard yet, `known` from openraft's vote.
+    /// Records that the process of `leader` has exited. Ignored if there is another leader by now:
+    /// the sender of the last message or, without any message, `known` from openraft's vote.
     pub(crate) fn mark_gone(&self, leader: u64, known: Option<u64>, now: Mono) {
         self.update(|heard| {
             if heard.at.is_none() && known.is_some() {
@@ -123,7 +123,8 @@ impl LeaderContact {
         });
     }
 
-    /// Notes that this process did not run for a while: the silence in that time proves nothing.
+    /// Restarts the silence timer after this process was paused, because silence during the pause
+    /// proves nothing.
     pub(crate) fn resumed(&self, now: Mono) {
         self.update(|heard| heard.deaf_until = heard.deaf_until.max(now));
     }
@@ -137,15 +138,15 @@ impl LeaderContact {
         });
     }
 
-    /// Makes the subscribers of [`Self::changes`] look again.
+    /// Wakes the subscribers of [`Self::changes`].
     pub(crate) fn wake(&self) {
         self.0.send_modify(|_| ());
     }
 }
 
-/// Withholds the vote of a member whose store may be an old copy of itself, until a member that would
-/// know has answered. The store may have forgotten a vote in this term, or an acknowledged entry that
-/// the candidate lacks (Raft paper, 5.2 and 5.4).
+/// Withholds the vote of a member whose store may be a stale copy, until a member that could detect
+/// this has answered. A stale store may lack a vote in this term, or an acknowledged entry that the
+/// candidate lacks too (Raft paper, 5.2 and 5.4).
 pub(crate) struct Doubt(Mutex<State>);
 
 #[derive(Clone, Copy)]
@@ -182,9 +183,9 @@ impl Doubt {
 }
 
 impl Core {
-    /// For how long this member at least still gives no vote and does not stand for election. Once
-    /// another member has reached it, the wait has an end: the others may remember nothing, or be
-    /// unable to say it.
+    /// Returns the minimum time for which this member will still neither vote nor campaign. Once
+    /// another member has reached it the wait is bounded, because the others may not remember its
+    /// store, or be unable to report it.
     pub(crate) fn withholds_votes(&self, now: Mono) -> Option<Duration> {
         let state = *self.doubt.lock();
         if matches!(state, State::None) {
@@ -192,7 +193,7 @@ impl Core {
         }
         let server = self.server();
         let mut voters = server.membership_config.membership().voter_ids();
-        // Without another voter there is no member that would know.
+        // Without another voter, no member could confirm the store.
         if voters.all(|id| id == self.my_id()) {
             return None;
         }
@@ -205,7 +206,7 @@ impl Core {
         (!rest.is_zero()).then_some(rest)
     }
 
-    /// Notes that a member that would know a later state of this store knows of none.
+    /// Records that another member has confirmed that the store is not stale.
     pub(crate) fn vouched_for(&self) {
         let before = std::mem::replace(&mut *self.doubt.lock(), State::None);
         if !matches!(before, State::None) {

@@ -1,4 +1,4 @@
-//! What all parts of a running member share.
+//! The state shared by all tasks of a running Raft node.
 
 pub(crate) mod leader_contact;
 
@@ -32,16 +32,15 @@ pub(crate) struct Core {
     pub leader_contact: LeaderContact,
     pub doubt: Doubt,
     pub state: watch::Receiver<Arc<StateView>>,
-    /// A command or a change of the membership holds this lock shared while it is proposed. A transfer
-    /// of the lead holds it alone, so that no entry comes behind those that the target is known to
-    /// have.
+    /// Held shared while a command or membership change is proposed. A leadership transfer holds it
+    /// exclusively, so that nothing is appended after the target has caught up.
     pub proposals: RwLock<()>,
-    /// Appends that may wait for the disk at the same time.
+    /// Limits the appends that wait for the disk concurrently.
     pub appends: Semaphore,
     pub pings: Pings,
 }
 
-/// Requests for a ping to a member ahead of its schedule.
+/// Triggers for an immediate ping, one per member.
 #[derive(Default)]
 pub(crate) struct Pings(Mutex<BTreeMap<u64, Arc<Notify>>>);
 
@@ -63,20 +62,20 @@ impl Pings {
     }
 }
 
-/// The leader, as far as it is known.
+/// The known Raft leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// Its place in the Raft group.
+    /// Its Raft id.
     pub raft_id: RaftId,
     /// Its name.
     pub name: MemberName,
-    /// `host:port` of its gRPC.
+    /// The gRPC address, as `host:port`.
     pub address: String,
 }
 
 impl Core {
-    /// A copy of openraft's view of roles. Do not borrow it: a borrow that is held over an await would
-    /// stop openraft (openraft#1238).
+    /// Clones openraft's server metrics. A borrow held across an await would block openraft
+    /// (openraft#1238).
     pub(crate) fn server(&self) -> RaftServerMetrics<u64, Peer> {
         self.raft.server_metrics().borrow().clone()
     }
@@ -100,7 +99,7 @@ impl Core {
         })
     }
 
-    /// The pace for messages to all voters.
+    /// The measured latencies for messages to all voters.
     pub(crate) fn pace(&self, now: Mono) -> Pace {
         let config = self.server().membership_config;
         self.links.pace(config.voter_ids(), now)
@@ -118,7 +117,7 @@ impl Core {
         self.links.disk.writing(now) > Some(WRITE_BUSY)
     }
 
-    /// When a quorum last acknowledged this member as leader; `None` if it does not lead.
+    /// When a quorum last acknowledged this member as leader; `None` if it is not the leader.
     pub(crate) fn quorum_ack(&self, now: Mono) -> Option<Mono> {
         let server = self.server();
         if server.state != ServerState::Leader {
@@ -130,14 +129,14 @@ impl Core {
         acks.quorum(&server.vote, self.my_id(), now, voters)
     }
 
-    /// Whether a quorum answered this leader within the lease. openraft goes on leading without one.
+    /// Returns true if a quorum answered this leader within the lease. openraft does not step down
+    /// without a quorum.
     pub(crate) fn quorum_is_fresh(&self, now: Mono) -> bool {
         self.quorum_ack(now)
             .is_some_and(|acked| now.since(acked) <= self.pace(now).lease())
     }
 
-    /// The presence of a leader that this member should not help to depose; that may be this member
-    /// itself.
+    /// Whether there is a live leader, possibly this member, that it should not help to depose.
     pub(crate) fn presence(&self, now: Mono) -> Presence {
         let lease = self.pace(now).lease();
         if !self.leads() {
@@ -165,7 +164,8 @@ impl Core {
         Ok(parties)
     }
 
-    /// The same, and refuses a sender whose certificate is another member's.
+    /// Checks the identity of a message, and rejects a sender whose certificate belongs to another
+    /// member.
     pub(crate) fn check_sender(
         &self,
         names: &ProvenNames,
@@ -187,7 +187,7 @@ impl Core {
         Some(peer.store_id.clone()).filter(|store_id| !store_id.0.is_empty())
     }
 
-    /// Notes that the process of `leader` has ended.
+    /// Records that the process of `leader` has exited.
     pub(crate) fn mark_gone(&self, leader: u64) {
         let known = self.server().current_leader;
         self.leader_contact.mark_gone(leader, known, clock::now());
@@ -223,8 +223,8 @@ pub(crate) fn term(vote: &Vote) -> u64 {
     vote.leader_id.term
 }
 
-/// Largest command. A record of the store may be four times as large, so that a command that one
-/// version accepts fits the records of another version.
+/// The maximum size of a command. Store records may be four times as large, so that a command
+/// accepted by one version fits the records of another.
 pub const COMMAND_BYTES_MAX: usize = 16 * 1024;
 
 /// Why a command was refused, or why its outcome is unknown.
@@ -246,10 +246,11 @@ pub enum ProposeError {
     /// The command may have been written and may still be committed.
     #[error("no outcome after {0:?}; the command may still be committed")]
     TimedOut(Duration),
-    /// The command was written, then this member lost the lead. The command may still be committed.
+    /// The command was written, then this member lost leadership. The command may still be
+    /// committed.
     #[error("this member lost the lead before the outcome was known, {}", known(.leader.as_ref()))]
     LostLead {
-        /// The present Raft leader, if known.
+        /// The current Raft leader, if known.
         leader: Option<Leader>,
     },
     /// Nothing was written.
@@ -258,7 +259,7 @@ pub enum ProposeError {
         /// Its size.
         bytes: usize,
     },
-    /// Raft has ended on this member, and the process has to exit.
+    /// Raft has stopped on this member, and the process has to exit.
     #[error("Raft has ended on this member: {0}")]
     Fatal(String),
 }
@@ -287,7 +288,7 @@ fn since(silent: &Option<Duration>) -> String {
     )
 }
 
-/// Refuses unless this member leads and a quorum confirmed it within the lease.
+/// Fails unless this member is the leader and a quorum confirmed that within the lease.
 pub(crate) fn check_lead(core: &Core) -> Result<(), ProposeError> {
     if !core.leads() {
         return Err(ProposeError::NotLeader {

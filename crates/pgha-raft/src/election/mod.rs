@@ -1,6 +1,6 @@
-//! Decides when to elect. openraft 0.9 has no PreVote and draws its random timeout only once, so that a
-//! follower that had been frozen took the lead whenever it thawed. So openraft's own elections are off,
-//! and one task on each member decides when it stands for election.
+//! Decides when to start a Raft election. openraft 0.9 has no PreVote and picks its random timeout
+//! only once, so a frozen follower became leader whenever it resumed. Its election timer is
+//! therefore disabled, and one task on each member decides when to campaign.
 
 pub(crate) mod patience;
 mod pulse;
@@ -27,15 +27,15 @@ pub(crate) mod prevote;
 
 /// How long an election may take to show its result, counted from this member's last write.
 const ELECTION_DEADLINE: Duration = Duration::from_millis(400);
-/// How long a member sleeps that has nothing to wait for; a change wakes it earlier.
+/// How long the task sleeps when nothing is due; a change wakes it earlier.
 const IDLE: Duration = Duration::from_secs(3600);
 
 pub(crate) struct Supervisor {
     core: Arc<Core>,
     patience: Patience,
-    /// The highest term in a refusal: openraft learns of it only from a vote.
+    /// The highest term in a rejected PreVote. openraft only learns terms from real votes.
     term_seen: u64,
-    /// Whether this member was a voter that did not lead at the last step.
+    /// Whether this member was a voter but not the leader at the last step.
     waits: bool,
     /// The vote at the last step.
     vote: Vote,
@@ -55,7 +55,7 @@ impl Supervisor {
         }
     }
 
-    /// Runs until it is dropped or openraft has ended.
+    /// Runs until it is dropped or openraft stops.
     pub(crate) async fn run(mut self) {
         let mut roles = self.core.raft.server_metrics();
         let mut leader_contact = self.core.leader_contact.changes();
@@ -77,8 +77,8 @@ impl Supervisor {
         }
     }
 
-    /// Begins the wait for the leader anew if this process was paused: messages that came meanwhile may
-    /// still be in its sockets.
+    /// Restarts the election timer if this process was paused, because the leader's messages may
+    /// still be queued in its sockets.
     fn notice_pause(&mut self, planned: Mono) {
         let now = clock::now();
         if now.since(planned) > LEASE / 2 {
@@ -96,7 +96,8 @@ impl Supervisor {
         let is_voter = membership.voter_ids().any(|id| id == me);
         if server.state == ServerState::Leader {
             if std::mem::take(&mut self.waits) {
-                // openraft's own lease begins with the election too, and would refuse the vote of a transfer.
+                // openraft's own lease begins with the election too, and would refuse the vote of a
+                // transfer.
                 self.core.leader_contact.resumed(now);
             }
             return self.pulse.lead(&self.core, now);
@@ -107,8 +108,8 @@ impl Supervisor {
             return now + IDLE;
         }
         if !self.waits {
-            // This member did not wait for a leader until now. The founder of a cluster already stands
-            // for election, and a deposed leader has just heard of its successor.
+            // This member has just become a follower, so delay its campaign. A cluster's founder is
+            // already a candidate, and a deposed leader has just learned of its successor.
             self.waits = true;
             self.patience.not_before = now + draw();
         }
@@ -120,7 +121,8 @@ impl Supervisor {
         let heard = self.core.leader_contact.heard();
         match self.patience.next(now, &heard, alone) {
             Next::Wait(until) => until,
-            // openraft would start the election whenever the disk is back, and depose the leader of that time.
+            // openraft would start the election once the disk recovers, and depose whichever member
+            // is leader then.
             Next::Stand if self.core.is_writing(now) => now + HEARTBEAT,
             Next::Look(leader) => {
                 self.core.pings.request_all();
@@ -140,7 +142,8 @@ impl Supervisor {
         }
     }
 
-    /// Adapts the wait to the measured times, to an outage of the network and to another member's candidacy.
+    /// Adjusts the election timer for measured latencies, network outages and another member's
+    /// candidacy.
     fn adapt(&mut self, vote: Vote, now: Mono) {
         let pace = self.core.pace(now);
         self.patience.pace = pace;
@@ -167,7 +170,7 @@ impl Supervisor {
                 return;
             }
         }
-        // A leader may have spoken while the others answered.
+        // A leader's message may have arrived during the PreVote.
         let present = matches!(self.core.presence(clock::now()), Presence::Fresh(_));
         if (present && !alone) || self.core.server().vote != before.vote {
             return;
@@ -181,8 +184,8 @@ impl Supervisor {
     }
 }
 
-/// Makes openraft stand for election. Returns when this member leads or follows another one, or when no
-/// candidate won in time.
+/// Starts an election in openraft. Returns when this member is leader or follows another, or when
+/// no candidate has won in time.
 pub(crate) async fn elect(core: &Core) {
     let mut roles = core.raft.server_metrics();
     let before = core.server().vote;
@@ -208,8 +211,7 @@ fn draw() -> Duration {
     rand::rng().random_range(EXTRA_PATIENCE)
 }
 
-/// Takes the lead at the leader's own request. There is no PreVote, since the leader itself wants to
-/// hand over.
+/// Takes over leadership at the leader's request, which needs no PreVote.
 pub(crate) async fn take_over(
     core: &Core,
     at_least: Option<&v1::LogId>,

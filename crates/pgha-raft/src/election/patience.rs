@@ -1,4 +1,4 @@
-//! The next step of a member that does not lead. Pure: time and random numbers are arguments.
+//! The election timer of a follower. Pure: time and random numbers are arguments.
 
 use std::time::Duration;
 
@@ -8,24 +8,26 @@ use crate::clock::HEARTBEAT;
 use crate::core::leader_contact::Heard;
 use crate::pace::Pace;
 
-/// After this many heartbeats without a message, the member checks whether the leader's port is open.
+/// After this many heartbeats without a message, the member checks whether the leader's port is
+/// open.
 const SILENT_HEARTBEATS: u32 = 2;
-/// Heartbeats between two such checks.
+/// Heartbeat intervals between two probes of the leader's port.
 const LOOK_HEARTBEATS: u32 = 2;
-/// If the leader is known to be gone, the random time is divided by this. What remains is enough that
-/// two members that learned it together rarely stand together.
+/// If the leader is known to have exited, the jitter is divided by this. The rest is enough that
+/// two members that learn of it together rarely campaign together.
 const GONE_SHARE: u32 = 4;
 
-/// How long a voter that does not lead still waits.
+/// Determines when a follower probes the leader or starts an election.
 #[derive(Clone, Debug)]
 pub(crate) struct Patience {
-    /// Random extra time, drawn anew for each candidacy.
+    /// A random extra delay, chosen again for each candidacy.
     pub extra: Duration,
-    /// When the leader's port was last looked at.
+    /// When the leader's port was last probed.
     pub looked: Option<Mono>,
-    /// Do not stand before this time: the last candidacy failed, or another one is under way.
+    /// Do not campaign before this time: the last candidacy failed, or another one is in progress.
     pub not_before: Mono,
-    /// Since when a quorum is reachable. Silence during an outage says nothing about the leader.
+    /// Since when a quorum has been reachable. Silence during an outage proves nothing about the
+    /// leader.
     pub reached: Mono,
     pub pace: Pace,
 }
@@ -52,12 +54,12 @@ impl Patience {
         }
     }
 
-    /// Stands no sooner than the random time after `until`.
+    /// Postpones the next campaign to at least `until` plus the jitter.
     pub(crate) fn hold(&mut self, until: Mono) {
         self.not_before = self.not_before.max(until + self.extra);
     }
 
-    /// The next step. `alone`: there is no other voter that could object.
+    /// Returns the next action. A sole voter campaigns immediately.
     pub(crate) fn next(&self, now: Mono, heard: &Heard, alone: bool) -> Next {
         let stand_at = self.stand_at(heard, alone);
         if stand_at <= now {
@@ -124,7 +126,7 @@ mod tests {
         patience.looked = Some(at(1655));
         assert_eq!(next(&patience, 1660, &quiet), Next::Wait(at(1700)));
         assert_eq!(next(&patience, 1700, &quiet), Next::Stand);
-        // A message in between begins the wait anew.
+        // A new message restarts the timer.
         assert_eq!(next(&patience, 1700, &heard(1690)), Next::Wait(at(2065)));
     }
 

@@ -1,5 +1,5 @@
-//! PreVote (Raft thesis, 9.6): a candidate asks the others before it raises the term, so that a member
-//! that was frozen or cut off does not depose a healthy leader when it comes back.
+//! PreVote (Raft thesis, 9.6): a candidate asks the others before it raises the term, so that a
+//! member that was frozen or cut off does not depose a healthy leader when it comes back.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -74,8 +74,7 @@ async fn refusal(core: &Core, request: &v1::PreVoteRequest) -> Option<String> {
     }
 }
 
-/// The candidate reports that the leader is gone. This member does not rely on the report, and checks
-/// the leader's port itself.
+/// Verifies a candidate's report that the leader has exited, by probing the leader's port.
 async fn look_for_gone(core: &Core, leader: u64) {
     let heard = core.leader_contact.heard();
     let known = match heard.at {
@@ -87,7 +86,8 @@ async fn look_for_gone(core: &Core, leader: u64) {
     }
 }
 
-/// Connects to the leader's port. If the host refuses the connection, the leader's process has ended.
+/// Connects to the leader's port. If the host refuses the connection, the leader's process has
+/// exited.
 pub(crate) async fn look(core: &Core, leader: u64) {
     let server = core.server();
     let Some(peer) = server.membership_config.membership().get_node(&leader) else {
@@ -99,8 +99,8 @@ pub(crate) async fn look(core: &Core, leader: u64) {
     }
 }
 
-/// Asks all voters whether they would vote for this member in `term`; returns as soon as the result is
-/// certain.
+/// Asks all voters whether they would vote for this member in `term`; returns as soon as the result
+/// is certain.
 pub(crate) async fn ask(core: &Core, term: u64, gone_leader: Option<u64>) -> Tally {
     let server = core.server();
     let membership = server.membership_config.membership();

@@ -6,18 +6,18 @@ use crate::clock::HEARTBEAT;
 use crate::core::Core;
 use crate::core::leader_contact::Presence;
 
-/// For how many leases a leader without a quorum is silent: longer than any voter's patience, which the irregular
-/// heartbeats of such a leader extend like packet loss.
+/// For how many leases a leader without a quorum pauses its heartbeats. This exceeds every voter's
+/// election timeout, even though irregular heartbeats extend that as packet loss does.
 const SILENT_LEASES: u32 = 6;
-/// For how many leases it sends heartbeats in between.
+/// For how many leases the leader sends heartbeats between two pauses.
 const HEARD_LEASES: u32 = 2;
 
-/// The heartbeats of a leader that no quorum answers.
+/// Controls the heartbeats of a leader that no quorum answers.
 ///
-/// If the leader's messages arrive but no answer comes back, its heartbeats keep the other voters from
-/// electing a leader that could lead. So it falls silent now and then, for long enough that they may
-/// elect one. It does not stay silent for good, as it may be the only member whose log is new enough to
-/// lead.
+/// If the leader's messages arrive but the replies are lost, its heartbeats prevent the other
+/// voters from electing a working leader. So it pauses them periodically, long enough for an
+/// election. It does not stop permanently, because it may be the only member whose log is recent
+/// enough to be elected.
 #[derive(Default)]
 pub(crate) struct Pulse {
     phase: Option<Phase>,
@@ -31,7 +31,7 @@ struct Phase {
 }
 
 impl Pulse {
-    /// Does what is due for a leader, and returns when to look again.
+    /// Runs the leader's periodic work, and returns when it is next due.
     pub(crate) fn lead(&mut self, core: &Core, now: Mono) -> Mono {
         let next_ping = ping_overdue(core, now);
         let is_fresh = matches!(core.presence(now), Presence::Fresh(_));
@@ -49,7 +49,7 @@ impl Pulse {
         phase.until.min(next_ping)
     }
 
-    /// Sends heartbeats again, because a quorum answers or this member does not lead any more.
+    /// Resumes heartbeats, because a quorum answers or this member is no longer the leader.
     pub(crate) fn rest(&mut self, core: &Core) {
         if self.phase.take().is_some_and(|phase| phase.silent) {
             core.raft.runtime_config().heartbeat(true);
@@ -57,7 +57,8 @@ impl Pulse {
     }
 }
 
-/// Pings each member whose acknowledgement is overdue. Returns when the next one may be.
+/// Pings each member whose acknowledgement is overdue. Returns when the next one can become
+/// overdue.
 fn ping_overdue(core: &Core, now: Mono) -> Mono {
     let server = core.server();
     let members = server.membership_config.nodes().map(|(id, _)| *id);

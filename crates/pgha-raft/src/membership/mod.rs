@@ -1,5 +1,5 @@
-//! Membership of the Raft group. One task makes all changes: two at a time can interleave and leave the
-//! group in a joint configuration.
+//! Membership of the Raft group. One task makes all changes: two at a time can interleave and leave
+//! the group in a joint configuration.
 
 mod voters;
 
@@ -17,7 +17,7 @@ use crate::core::{Core, ProposeError};
 use crate::membership::voters::{execute, flatten};
 use crate::types::Peer;
 
-/// Done, or why not.
+/// The result of a membership change.
 type Outcome = Result<(), MembershipError>;
 
 /// One change of the membership.
@@ -25,10 +25,10 @@ type Outcome = Result<(), MembershipError>;
 pub enum MembershipChange {
     /// A new member that follows without a vote.
     AddLearner(RaftId, Peer),
-    /// A learner gets a vote, once it has the log.
+    /// Promotes a learner to voter, once it has caught up.
     Promote(RaftId),
-    /// `new`, which is unknown or a learner, replaces `old` once it has the log. A member that lost its
-    /// store comes back this way.
+    /// `new`, which is unknown or a learner, replaces `old` once it has caught up. A member that
+    /// lost its store rejoins this way.
     Replace {
         /// The member that leaves; its id is never used again.
         old: RaftId,
@@ -37,14 +37,14 @@ pub enum MembershipChange {
         /// Name, store and address of the new member.
         peer: Peer,
     },
-    /// A learner gets the vote of a voter, which goes on as a learner.
+    /// Promotes a learner and demotes a voter in one change.
     Swap {
         /// The voter.
         out: RaftId,
-        /// The learner, once it has the log.
+        /// The learner, which must catch up first.
         into: RaftId,
     },
-    /// A voter goes on as a learner.
+    /// Demotes a voter to learner.
     Demote(RaftId),
     /// A voter or a learner leaves.
     Remove(RaftId),
@@ -53,7 +53,7 @@ pub enum MembershipChange {
 /// Why a change was refused, or why its outcome is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// This member does not lead, has no quorum, or does not know the outcome.
+    /// This member is not the leader, has no quorum, or does not know the outcome.
     #[error(transparent)]
     Propose(#[from] ProposeError),
     /// No such member.
@@ -62,10 +62,10 @@ pub enum MembershipError {
     /// Another store has this id already: ids are never used again.
     #[error("Raft id {0} belongs to another store already")]
     IdTaken(RaftId),
-    /// A leader that leaves would take its own majority with it.
+    /// The leader cannot leave, because it is part of its own majority.
     #[error("Raft id {0} leads: move the lead to another voter first")]
     IsLeader(RaftId),
-    /// The group has as many voters as it may have.
+    /// The group already has the maximum number of voters.
     #[error("there are {VOTERS_MAX} voters already, remove one first")]
     TooManyVoters,
     /// Too few of the remaining voters are alive.
@@ -76,7 +76,7 @@ pub enum MembershipError {
         /// Those of them that answered within the lease.
         alive: BTreeSet<RaftId>,
     },
-    /// The new voter is still behind. It stays a learner and goes on catching up.
+    /// The new voter has not caught up. It remains a learner and continues to replicate.
     #[error("Raft id {id} did not get the log within {waited:?}; it goes on as a learner")]
     Behind {
         /// The new voter.
@@ -90,7 +90,7 @@ pub enum MembershipError {
 }
 
 const INBOX_MAX: usize = 8;
-/// How often to look for a joint configuration that a dead leader left behind.
+/// How often to check for a joint configuration that a dead leader left behind.
 const JOINT_CHECK: Duration = Duration::from_secs(1);
 const FLATTEN_DEADLINE: Duration = Duration::from_secs(2);
 

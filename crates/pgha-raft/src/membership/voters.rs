@@ -1,4 +1,4 @@
-//! Carries out one change, without losing the majority on the way.
+//! Executes one membership change without losing the quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,20 +14,21 @@ use crate::core::{Core, ProposeError, check_lead, is_quorum};
 use crate::membership::{MembershipChange, MembershipError, Outcome};
 use crate::types::{Membership, Peer};
 
-/// By how many entries a newcomer may still be behind: new entries keep coming.
+/// How many entries a new voter may lag, as new ones keep arriving.
 const BEHIND_MAX: u64 = 8;
 
 /// What becomes of voters that a change leaves out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LeftOut {
-    /// They are no members any more.
+    /// Remove them from the group.
     Leave,
-    /// They go on as learners.
+    /// Keep them as learners.
     Learn,
 }
 
-/// Makes `voters` the voters, by a joint configuration (Raft paper, section 6). The newcomer must have the log first: until then it counts for the size
-/// of a majority, and cannot help to reach one. The duration is the deadline of the order.
+/// Changes the voter set by joint consensus (Raft paper, section 6). The newcomer must catch up
+/// first: until then it would raise the quorum size without helping to reach it. The duration is
+/// the request's timeout.
 pub(super) async fn change_voters(
     core: &Core,
     voters: BTreeSet<u64>,
@@ -69,7 +70,7 @@ fn check_quorum(core: &Core, voters: &BTreeSet<u64>) -> Outcome {
 }
 
 async fn wait_for_log(core: &Core, id: RaftId, deadline: Duration) -> Outcome {
-    // Leave time for the change itself within the order's deadline.
+    // Leave time for the change itself within the request's timeout.
     let waited = deadline * 3 / 4;
     let mut progress = core.raft.data_metrics();
     let near = progress.wait_for(|metrics| {
@@ -90,9 +91,9 @@ pub(super) fn members(core: &Core) -> Membership {
 }
 
 pub(super) async fn submit(core: &Core, change: ChangeMembers<u64, Peer>, retain: bool) -> Outcome {
-    // A change of the membership is an entry of the log like any command. The lock keeps it from coming
-    // behind the entries that the target of a transfer is known to have. Callers must not hold the lock
-    // already.
+    // A membership change is a log entry like any command. The lock keeps it from being appended
+    // after the target of a leadership transfer has caught up. Callers must not already hold the
+    // lock.
     let _shared = core.proposals.read().await;
     match core.raft.change_membership(change, retain).await {
         Ok(_) => Ok(()),
@@ -111,8 +112,8 @@ pub(super) async fn submit(core: &Core, change: ChangeMembers<u64, Peer>, retain
 pub(super) async fn flatten(core: &Core) -> Outcome {
     let joint = members(core).get_joint_config().len() > 1;
     if joint && check_lead(core).is_ok() {
-        // Whatever the change, openraft makes the last set of a joint configuration the only one.
-        // Remove the voters that it leaves out: as learners they would receive every entry for ever.
+        // With any change, openraft keeps only the last set of a joint configuration. Remove the
+        // excluded voters: as learners they would receive entries forever.
         return submit(core, ChangeMembers::AddVoterIds(BTreeSet::new()), false).await;
     }
     Ok(())
@@ -172,7 +173,7 @@ async fn replace(
     let membership = members(core);
     let has_new = membership.get_node(&new.0).is_some();
     if membership.get_node(&old.0).is_none() {
-        // An earlier order did this already, and its answer was lost.
+        // An earlier request already did this, and its reply was lost.
         return if has_new {
             Ok(())
         } else {
@@ -191,7 +192,7 @@ async fn replace(
     remove_learner(core, old).await
 }
 
-/// Takes the vote of `out`, and gives it to a learner where one is named.
+/// Demotes `out`, and promotes the learner `into` if one is given.
 async fn move_vote(core: &Core, out: RaftId, into: Option<(RaftId, Duration)>) -> Outcome {
     if out.0 == core.my_id() {
         return Err(MembershipError::IsLeader(out));

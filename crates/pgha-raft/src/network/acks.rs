@@ -1,8 +1,8 @@
-//! What the other members acknowledged to this member as their leader: when they last did, and how much
-//! of the log they had stored.
+//! The leader's record of acknowledgements: when each member last sent one, and how much of the log
+//! it had stored.
 //!
-//! openraft keeps such a time too, but by a clock that stops while the host is suspended: after an hour
-//! of sleep a leader would still find its quorum fresh.
+//! openraft tracks this time too, but with a clock that stops while the host is suspended: after an
+//! hour of sleep a leader would still consider its quorum fresh.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use pgha_core::Mono;
 
 use crate::types::{LogId, Vote};
 
-/// What was acknowledged, for one leadership.
+/// The acknowledgements for one term of leadership.
 #[derive(Default)]
 pub(crate) struct Acks {
     inner: Mutex<Sends>,
@@ -22,7 +22,7 @@ pub(crate) struct Acks {
 struct Sends {
     /// Term and id of the leader that the acknowledgements belong to.
     leadership: (u64, u64),
-    /// When the newest message was sent that each member accepted.
+    /// For each member, the send time of the latest message that it accepted.
     newest: BTreeMap<u64, Mono>,
     /// The last entry that each member stored.
     stored: BTreeMap<u64, Option<LogId>>,
@@ -43,9 +43,9 @@ impl Sends {
 }
 
 impl Acks {
-    /// `from` accepted a message that was sent at `sent` under `vote`. Count from the send and not from
-    /// the answer: `from` supported no newer leader when it accepted, and that was at `sent` or later.
-    /// Returns the gap since the message that `from` accepted before.
+    /// Records that `from` accepted a message sent at `sent` under `vote`. The send time counts,
+    /// not the reply time: `from` supported no newer leader when it accepted, which was at `sent`
+    /// or later. Returns the gap since the previous accepted message.
     pub(crate) fn record(&self, vote: &Vote, from: u64, sent: Mono) -> Option<Duration> {
         let mut sends = self.lock();
         let newest = sends.under(vote)?.newest.entry(from).or_insert(sent);
@@ -54,12 +54,12 @@ impl Acks {
         Some(gap)
     }
 
-    /// When the newest message was sent that `from` accepted under `vote`.
+    /// The send time of the latest message that `from` accepted under `vote`.
     pub(crate) fn newest(&self, vote: &Vote, from: u64) -> Option<Mono> {
         self.lock().under(vote)?.newest.get(&from).copied()
     }
 
-    /// `from` has the log up to `last`.
+    /// Records that `from` has stored the log up to `last`.
     pub(crate) fn stored(&self, vote: &Vote, from: u64, last: Option<LogId>) {
         if let Some(sends) = self.lock().under(vote) {
             let stored = sends.stored.entry(from).or_default();
@@ -67,8 +67,8 @@ impl Acks {
         }
     }
 
-    /// Whether `from` had stored the entry that it now lacks. If so, an old copy of its store was put
-    /// back.
+    /// Returns true if `from` had stored the entry that it now lacks, which means that a stale copy
+    /// of its store was restored.
     pub(crate) fn had(&self, vote: &Vote, from: u64, entry: Option<LogId>) -> bool {
         let mut sends = self.lock();
         let stored = sends.under(vote).and_then(|sends| sends.stored.get(&from));
@@ -99,7 +99,7 @@ impl Acks {
             .map(|set| {
                 let mut times: Vec<_> = set.iter().map(last).collect();
                 times.sort_unstable();
-                // The majority-th newest.
+                // The latest time that a majority has reached.
                 times.into_iter().rev().nth(set.len() / 2).flatten()
             })
             .min()
@@ -154,7 +154,7 @@ mod tests {
         assert_eq!(quorum(&[&[1, 2, 3], &[2, 4, 5]]), Some(at(20)));
         assert_eq!(quorum(&[]), None);
 
-        // A late answer of an older leadership says nothing about this one, nor the reverse.
+        // Acknowledgements count only for their own leadership, whether older or newer.
         acks.record(&Vote::new_committed(2, 1), 5, at(90));
         assert_eq!(acks.alive(&vote, at(40)), BTreeSet::from([2, 3]));
         acks.record(&Vote::new_committed(4, 1), 2, at(95));

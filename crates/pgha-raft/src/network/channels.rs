@@ -18,7 +18,8 @@ use tonic::{Status, Streaming};
 
 use crate::types::Peer;
 
-/// Timeout for TCP and TLS together. It can be long, because the dialer repeats its connection attempts meanwhile.
+/// Timeout for TCP and TLS together. It can be long, because the dialer repeats its connection
+/// attempts meanwhile.
 pub(crate) const CONNECT_DEADLINE: Duration = Duration::from_secs(3);
 
 /// A connection that is made at its first use, and again after each failure.
@@ -32,13 +33,13 @@ pub(crate) fn open(address: &str) -> Result<Channel, Error> {
 #[derive(Default)]
 pub(crate) struct Channels {
     open: Mutex<HashMap<String, watch::Sender<Channel>>>,
-    /// Members that were found at other addresses than the membership has: the one there, and the other, which counts until
-    /// the membership has a new one.
+    /// Members found at a new address: the address in the membership, and the new one. An override
+    /// applies until the membership has a different address.
     moved: Mutex<HashMap<StoreId, (String, String)>>,
 }
 
 impl Channels {
-    /// Where the member is reached that the membership has at `address`.
+    /// The effective address of the member that the membership lists at `address`.
     pub(crate) fn address(&self, store: &StoreId, address: &str) -> String {
         let moved = self.moved.lock();
         let found = moved.get(store).filter(|(from, _)| from == address);
@@ -82,11 +83,11 @@ pub(super) async fn unless_replaced<T>(
     }
 }
 
-/// Answers in the order of the requests.
+/// A stream with one reply per request, in sequence.
 pub(crate) type Replies = ReceiverStream<Result<v1::AppendReply, Status>>;
 
-/// The leader's end of the stream that carries its entries and heartbeats to one member. A separate call for each
-/// would cost both ends more than the heartbeat does.
+/// The leader's end of the stream that carries its entries and heartbeats to one member. A separate
+/// call for each would cost both ends more than the heartbeat does.
 pub(super) struct Appends {
     connection: watch::Receiver<Channel>,
     requests: mpsc::Sender<v1::AppendRequest>,
@@ -112,13 +113,13 @@ impl Appends {
         appends.reply().await
     }
 
-    /// Takes the stream and gives it back with the answer. A caller that stops waiting loses the
-    /// stream, because a late answer would count as the answer to the next request.
+    /// Sends a request, and returns the stream with the reply. A cancelled call drops the stream,
+    /// because a late reply would be mistaken for that of the next request.
     pub(super) async fn ask(
         self,
         request: v1::AppendRequest,
     ) -> Result<(Self, v1::AppendReply), Status> {
-        // The send fails if the stream has ended; the answer then says why.
+        // The send fails if the stream has closed; the reply then carries the reason.
         let _ = self.requests.send(request).await;
         self.reply().await
     }
@@ -156,7 +157,7 @@ where
 pub(crate) enum Probe {
     /// The host refuses the connection, so no process listens: the member's process is gone.
     Gone,
-    /// A process listens; it may be frozen all the same.
+    /// A process listens, although it may be frozen.
     Listening,
     /// No answer: host, network or name resolution may be at fault.
     Unknown,

@@ -1,4 +1,4 @@
-//! What this member sends on behalf of openraft.
+//! The client side of Raft's gRPC service: openraft's network implementation.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -36,22 +36,23 @@ const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(30);
 /// Pause between tries at a member that cannot be reached.
 const BACKOFF: Duration = Duration::from_millis(100);
 
-/// What all senders of this member share.
+/// The network state shared by all senders of this member.
 pub(crate) struct Links {
     pub me: Me,
     pub channels: Channels,
     pub acks: Acks,
     pub reach: Mutex<Reach>,
     pub disk: Arc<DiskTimes>,
-    /// This leader sends no heartbeats because it transfers the lead.
+    /// Set while heartbeats are paused for a leadership transfer.
     pub transferring: AtomicBool,
-    /// The highest generation of this cluster that a member has named.
+    /// The highest generation of this cluster that any member has reported.
     pub generation_seen: watch::Sender<Generation>,
-    /// The term in which this member stands for election at the old leader's own request; 0 for none.
+    /// The term in which this member stands for election at the old leader's own request; 0 for
+    /// none.
     pub transfer_term: AtomicU64,
     /// The replicated state as applied here.
     pub state: watch::Receiver<Arc<StateView>>,
-    /// Set once a message of another member carried a feature level that this program does not know.
+    /// Set once another member's message carries a feature level that this binary does not support.
     pub outdated: watch::Sender<Option<Outdated>>,
 }
 
@@ -76,7 +77,7 @@ impl Links {
         self.reach.lock()
     }
 
-    /// The pace for messages to the farthest of these members.
+    /// The measured latencies for the farthest of these members.
     pub(crate) fn pace(&self, members: impl IntoIterator<Item = u64>, now: Mono) -> Pace {
         let reach = self.reach();
         let round_trips = members.into_iter().map(|id| reach.round_trip(id, now));
@@ -111,7 +112,7 @@ impl Links {
         });
     }
 
-    /// Notes the generation of a member that refused a message as one of another generation.
+    /// Records the generation of a member that rejected a message because of a generation mismatch.
     pub(crate) fn hear_refusal(&self, refusal: &Status) {
         if let Some(theirs) = identity::generation_of(refusal) {
             self.hear_generation(theirs);
@@ -159,8 +160,8 @@ impl Sender {
         request: v1::AppendRequest,
     ) -> Result<v1::AppendReply, Status> {
         let asked = match self.appends.take() {
-            // The stream may have ended with its connection or with the process that answered it, and there
-            // may be a new one by now.
+            // The stream may have died with its connection or the remote process; if so, open a new
+            // one.
             Some(appends) => appends.ask(request.clone()).await.ok(),
             None => None,
         };
@@ -195,8 +196,8 @@ impl RaftNetwork<TypeConfig> for Sender {
         let acks = &self.links.acks;
         match &response {
             AppendEntriesResponse::HigherVote(_) => return Ok(response),
-            // openraft holds such an answer for impossible, and a build with its checks would end this
-            // process. The member learns from the others that its store is old, and comes back under a
+            // openraft considers this reply impossible, and a build with its assertions would
+            // abort. The member learns from the others that its store is stale, and rejoins under a
             // new Raft id.
             AppendEntriesResponse::Conflict
                 if acks.had(&rpc.vote, self.target, rpc.prev_log_id) =>
@@ -284,8 +285,8 @@ impl RaftNetwork<TypeConfig> for Sender {
     }
 }
 
-/// Reports all failures as "unreachable", so that openraft pauses before the next try. It repeats after
-/// a "network error" at once, which used up all ports of a host in no time.
+/// Reports every failure as "unreachable", so that openraft backs off. It retries a "network error"
+/// immediately, which quickly exhausted a host's ports.
 fn failed(error: impl std::error::Error + 'static) -> RpcError {
     RPCError::Unreachable(Unreachable::new(&error))
 }

@@ -1,5 +1,5 @@
-//! Converts between openraft's types and the messages on the wire. The messages are not serialised
-//! structs, because members of two versions speak to each other during an upgrade.
+//! Converts between openraft's types and the wire messages. These are not serialised structs,
+//! because members of different versions communicate during a rollout.
 
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
@@ -164,8 +164,8 @@ pub(crate) fn append_in(request: &v1::AppendRequest) -> Result<AppendRequest, Fi
         before = next;
     }
     let vote = vote_in("vote", request.vote.as_ref())?;
-    // A deposed leader may already have its successor's entries in its log, and still send them. Under
-    // its own vote they would count as committed by it.
+    // A deposed leader may already have its successor's entries in its log, and still send them.
+    // Under its own vote they would count as committed by it.
     let mut newest = prev_log_id.map(|previous| previous.leader_id);
     for entry in &entries {
         let by = Some(entry.log_id.leader_id);
@@ -190,8 +190,8 @@ pub(crate) fn append_reply_out(response: &AppendResponse) -> v1::AppendReply {
     use v1::append_reply::{Conflict, Outcome, Success};
     let outcome = match response {
         AppendResponse::Success => Outcome::Success(Success {}),
-        // A sender makes a partial success of a request that it cut short; no receiver answers with
-        // one. "Nothing matched" means the same as a conflict.
+        // Only a sender that shortened its request produces a partial success; receivers never do.
+        // "Nothing matched" is equivalent to a conflict.
         AppendResponse::PartialSuccess(None) | AppendResponse::Conflict => {
             Outcome::Conflict(Conflict {})
         }
@@ -293,7 +293,8 @@ pub(crate) fn invalid(error: FieldError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// Reads the chunks after the first one. Calls `heard` for each, since a leader that sends is alive.
+/// Reads the chunks after the first one. Calls `on_chunk` for each, because every chunk shows that
+/// the leader is alive.
 pub(crate) async fn collect(
     first: &v1::SnapshotChunk,
     stream: &mut Streaming<v1::SnapshotChunk>,
@@ -325,8 +326,8 @@ pub(crate) async fn collect(
             head.size_bytes, head.crc32
         )));
     }
-    // Refuse it here: openraft would end the process of a member that cannot install a snapshot that it
-    // accepted, and the next process would receive the same one.
+    // Reject the snapshot here: openraft would stop a member that cannot install a snapshot it has
+    // accepted, and the restarted process would receive the same one.
     if let Err(error) = encoding::decode(&state) {
         return Err(Status::failed_precondition(format!(
             "the snapshot is of a newer version of pgha than this member's: {error}"

@@ -1,5 +1,5 @@
-//! Checks who sent a message, and to whom (P9). An address may belong to another member by now, and a
-//! message of another cluster, generation or store must not touch this member's Raft.
+//! Checks who sent a message, and to whom (P9). An address may belong to another member by now, and
+//! a message of another cluster, generation or store must not touch this member's Raft.
 
 use pgha_core::{ClusterId, Generation, Level, RaftId, StoreId};
 use pgha_proto::{FieldError, Parties, v1};
@@ -15,32 +15,32 @@ pub enum IdentityError {
     /// The identity is missing or malformed.
     #[error(transparent)]
     Field(#[from] FieldError),
-    /// A generation before or after a recovery from the loss of the quorum.
+    /// The generations differ because of a quorum recovery.
     #[error("this member lives in generation {mine}, the sender in {theirs}")]
     Generation {
-        /// This member's.
+        /// This member's generation.
         mine: Generation,
-        /// The sender's.
+        /// The sender's generation.
         theirs: Generation,
     },
-    /// It is of another cluster, for another member or store, or its sender has another store than the one that was admitted
-    /// under its Raft id.
+    /// The message is from another cluster or for another member or store, or the sender's store is
+    /// not the one admitted under its Raft id.
     #[error("{0}")]
     Stray(String),
-    /// The sender's id was ruled out when the quorum was recovered without it, and the sender is in the
-    /// same generation: it was recovered on its own, beside this cluster.
+    /// A quorum recovery excluded the sender, yet it is in the same generation. It was recovered
+    /// separately, so there are two clusters (split brain).
     #[error(
         "Raft id {0} was ruled out when the quorum was recovered without it, and speaks in the same \
          generation: it was recovered as well, there are two clusters now"
     )]
     RuledOut(RaftId),
-    /// The cluster has features that this program does not know.
+    /// The cluster's feature level is higher than this binary supports.
     #[error(transparent)]
     Outdated(#[from] Outdated),
 }
 
-/// Metadata of a refusal for another generation: the generation of the member that refuses. The
-/// sender's cluster id was found equal before.
+/// The metadata key for the rejecting member's generation in a generation mismatch. The cluster ids
+/// have already been found equal.
 const GENERATION_KEY: &str = "pgha-generation";
 
 impl From<IdentityError> for Status {
@@ -62,13 +62,13 @@ impl From<IdentityError> for Status {
     }
 }
 
-/// The generation of a member that refused a message as one of another generation.
+/// Extracts the other member's generation from a generation mismatch error.
 pub(crate) fn generation_of(refusal: &Status) -> Option<Generation> {
     let value = refusal.metadata().get(GENERATION_KEY)?;
     Some(Generation(value.to_str().ok()?.parse().ok()?))
 }
 
-/// This member, as it introduces itself.
+/// The identity that this member puts on its messages.
 #[derive(Clone, Debug)]
 pub(crate) struct Me {
     pub cluster_id: ClusterId,
@@ -100,8 +100,8 @@ impl Me {
         })
     }
 
-    /// Checks the identity of a message against this member and the admitted peers. An unknown sender
-    /// passes: the entry that it sends may be the one that admits it.
+    /// Checks the identity of a message against this member and the admitted peers. An unknown
+    /// sender passes: the entry that it sends may be the one that admits it.
     pub(crate) fn check(
         &self,
         identity: Option<&v1::Identity>,

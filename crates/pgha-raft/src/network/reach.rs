@@ -1,4 +1,5 @@
-//! What pings and heartbeats have shown about the network: round-trip times, outages and packet loss. Time is an argument.
+//! What pings and heartbeats have shown about the network: round-trip times, outages and packet
+//! loss. Time is an argument.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -13,7 +14,8 @@ const JITTER: Duration = Duration::from_millis(20);
 /// A longer gap between heartbeats is an outage, not packet loss.
 const GAP_MAX: Duration = Duration::from_secs(3);
 const GAPS_WINDOW: Duration = Duration::from_secs(15);
-/// So many gaps within the window indicate packet loss. A single blip must not slow the next election.
+/// This many gaps within the window indicate packet loss. A single blip must not slow the next
+/// election.
 const GAPS_MIN: usize = 3;
 
 /// The path to one member.
@@ -21,14 +23,14 @@ const GAPS_MIN: usize = 3;
 pub(crate) struct Path {
     /// The latest round trips, oldest first.
     samples: VecDeque<Duration>,
-    /// When the oldest unanswered ping is late.
+    /// When the oldest unanswered ping becomes overdue.
     due: Option<Mono>,
     /// When the member last answered after a ping was late.
     regained: Mono,
 }
 
 impl Path {
-    /// Notes a ping that is late at `due`.
+    /// Records a ping that becomes overdue at `due`.
     pub(crate) fn asked(&mut self, due: Mono) {
         self.due.get_or_insert(due);
     }
@@ -46,12 +48,14 @@ impl Path {
         was_late
     }
 
-    /// The shortest of the latest samples: handshakes, retransmissions and pauses only ever add time.
+    /// The shortest of the latest samples: handshakes, retransmissions and pauses only ever add
+    /// time.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         self.samples.iter().min().copied()
     }
 
-    /// Whether the last ping was answered and agrees with the estimate, so that the next one can wait.
+    /// Whether the last ping was answered and agrees with the estimate, so that the next one can
+    /// wait.
     pub(crate) fn is_settled(&self) -> bool {
         let latest = self.samples.back().zip(self.round_trip());
         let agrees = latest.is_some_and(|(latest, least)| *latest <= least * 2 + JITTER);
@@ -82,7 +86,8 @@ impl Reach {
         path.round_trip().filter(|_| is_known)
     }
 
-    /// Since when a majority of every voter set has been reachable without an outage; `now` if it is not.
+    /// Since when a majority of every voter set has been reachable without an outage; `now` if it
+    /// is not.
     pub(crate) fn quorum_since(&self, voters: &[BTreeSet<u64>], now: Mono) -> Mono {
         // This member has no path to itself, and counts as reachable.
         let since = |id| self.paths.get(id).map_or(Mono::ZERO, |it| it.since(now));
@@ -102,7 +107,7 @@ impl Reach {
         }
     }
 
-    /// The longest gap that recent gaps have reached repeatedly; zero on a sound network.
+    /// The longest gap length that has recurred recently; zero on a healthy network.
     pub(crate) fn recurring_gap(&self, now: Mono) -> Duration {
         let recent = self.gaps.iter();
         let recent = recent.filter(|(at, _)| now.since(*at) < GAPS_WINDOW);

@@ -31,7 +31,8 @@ const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(5);
 
 /// A member that takes part in Raft.
 ///
-/// Each `deadline` of its methods is meant for a fast network and disk, and is extended by the measured times.
+/// Each `deadline` of its methods is meant for a fast network and disk, and is extended by the
+/// measured times.
 pub struct RaftNode {
     pub(crate) core: Arc<Core>,
     service: RaftService,
@@ -42,9 +43,9 @@ pub struct RaftNode {
 }
 
 impl RaftNode {
-    /// Writes a command to the log, and returns its outcome once it is committed and applied on this
-    /// member. Refused at once if this member does not lead, or if no quorum answered it within the
-    /// lease.
+    /// Appends a command to the log, and returns its outcome once it is committed and applied on
+    /// this member. Fails immediately if this member is not the leader, or if no quorum answered it
+    /// within the lease.
     pub async fn propose(
         &self,
         command: Command,
@@ -68,8 +69,8 @@ impl RaftNode {
             Ok(Ok(response)) => Ok(response.data),
             Err(_) => Err(ProposeError::TimedOut(deadline)),
             Ok(Err(RaftError::Fatal(error))) => Err(ProposeError::Fatal(error.to_string())),
-            // openraft returns this error for a command that it refused, and also for one that a new
-            // leader's entries replaced in the log. Assume the second, which is the worse one.
+            // openraft returns this error for a command that it refused, and also for one that a
+            // new leader's entries replaced in the log. Assume the second, which is the worse one.
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
                 Err(ProposeError::LostLead {
                     leader: core.leader(),
@@ -81,7 +82,7 @@ impl RaftNode {
         }
     }
 
-    /// Notes where the member with this store was found, until the membership has its new address.
+    /// Uses a new address for the member with this store, until the membership is updated.
     pub fn found_at(&self, store: &StoreId, address: &str) {
         let server = self.core.server();
         let membership = server.membership_config.membership();
@@ -96,8 +97,8 @@ impl RaftNode {
         }
     }
 
-    /// A linearizable read (Raft paper, section 8): returns the state after everything that was
-    /// committed when this was called, once a quorum has confirmed that this member leads.
+    /// A linearizable read (Raft paper, section 8). Once a quorum has confirmed this member's
+    /// leadership, returns a state that includes everything committed before the call.
     pub async fn confirm_quorum(&self, deadline: Duration) -> Result<Arc<StateView>, ProposeError> {
         let read = self.core.raft.ensure_linearizable();
         match tokio::time::timeout(self.extended(deadline), read).await {
@@ -126,7 +127,8 @@ impl RaftNode {
         self.changes.order(change, deadline).await
     }
 
-    /// Adds to a timeout what the commit of one entry may take with the measured round-trip and fsync times.
+    /// Extends a timeout by the time to commit one entry, given the measured round-trip and fsync
+    /// times.
     fn extended(&self, deadline: Duration) -> Duration {
         self.core.pace(clock::now()).committed(deadline)
     }
@@ -155,13 +157,13 @@ impl RaftNode {
         self.roles.clone()
     }
 
-    /// Holds the reason once Raft has ended on this member; the process has to exit then.
+    /// Holds the reason once Raft has stopped on this member; the process must then exit.
     pub fn fatal(&self) -> watch::Receiver<Option<Fatal>> {
         self.fatal.clone()
     }
 
-    /// Time since a quorum last acknowledged this member as leader, counted from the send; `None` if it
-    /// does not lead or was never acknowledged.
+    /// Time since a quorum last acknowledged this member as leader, counted from the send; `None`
+    /// if it is not the leader or was never acknowledged.
     pub fn quorum_age(&self) -> Option<Duration> {
         let now = clock::now();
         self.core.quorum_ack(now).map(|acked| now.since(acked))
@@ -177,32 +179,32 @@ impl RaftNode {
         self.core.leader()
     }
 
-    /// Reports that the process of `leader` has ended: it sent a release, or its own port refused a
-    /// connection. This member then stops waiting for that leader at once. Ignored if another member
-    /// leads by now.
+    /// Reports that the process of `leader` has exited: it sent a release, or its port refused a
+    /// connection. This member immediately stops waiting for it. Ignored if there is another leader
+    /// by now.
     pub fn leader_gone(&self, leader: RaftId) {
         self.core.mark_gone(leader.0);
     }
 
-    /// How often this member's store was written ([`Store::sequence`]).
+    /// The number of writes to this member's store ([`Store::sequence`]).
     pub fn store_sequence(&self) -> u64 {
         self.core.store.sequence()
     }
 
-    /// A member that would know a newer state of this member's store knows of none, so the store is no
-    /// old copy. Ends the doubt of a store in doubt ([`Self::start`]).
+    /// Reports that another member has confirmed that this member's store is not a stale copy, so
+    /// it may vote again (see [`Self::start`]).
     pub fn vouched_for(&self) {
         self.core.vouched_for();
     }
 
-    /// The highest generation of this cluster that a member has named. If it is above this member's
-    /// own, the cluster was recovered without this member.
+    /// The highest generation of this cluster that any member has reported. If it is above this
+    /// member's own, the cluster was recovered without this member.
     pub fn generation_seen(&self) -> watch::Receiver<Generation> {
         self.core.links.generation_seen.subscribe()
     }
 
-    /// Notes the generation that another member names in a refusal. Refusals of Raft's own messages are
-    /// noted without this call.
+    /// Records the generation in another member's refusal. This happens automatically for Raft's
+    /// own messages.
     pub fn note_refusal(&self, refusal: &tonic::Status) {
         self.core.links.hear_refusal(refusal);
     }
@@ -234,7 +236,7 @@ impl RaftNode {
         &self.core.store
     }
 
-    /// Ends Raft on this member. The store stays open until its last clone is dropped.
+    /// Stops Raft on this member. The store stays open until its last clone is dropped.
     pub async fn shutdown(&self) {
         if let Err(why) = self.end().await {
             tracing::warn!("{why}");

@@ -1,4 +1,4 @@
-//! Recovers the cluster with one member after the quorum was lost for good.
+//! Quorum recovery: continues the cluster with one member after the quorum is permanently lost.
 
 use std::time::Duration;
 
@@ -26,32 +26,31 @@ pub enum RecoverError {
     /// The log does not allow it; nothing was changed.
     #[error(transparent)]
     Refused(#[from] pgha_core::Refusal),
-    /// Raft did not end. Nothing was changed; the process has to exit.
+    /// Raft did not stop. Nothing was changed; the process has to exit.
     #[error("nothing was changed: {0}")]
     StillRuns(String),
     /// The store reported a failed write. The next start shows whether the recovery was written.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The disk takes too long. The next start shows whether the recovery was written; the process has
-    /// to exit.
+    /// The disk takes too long. The next start shows whether the recovery was written; the process
+    /// has to exit.
     #[error("no outcome after {0:?}; whether it was done is known at the next start")]
     TimedOut(Duration),
 }
 
 impl RecoverError {
-    /// Whether nothing was changed and the member goes on as before.
+    /// Returns true if nothing was changed and the member keeps running.
     pub const fn is_refusal(&self) -> bool {
         matches!(self, Self::Refused(_))
     }
 }
 
 impl RaftNode {
-    /// Recovers the cluster with this member alone, after the quorum was lost for good: ends Raft here,
-    /// and makes this member the only voter of the cluster's next generation. The change is durable
-    /// when the call returns. If the call is refused, nothing has changed. After any other outcome the
-    /// process has to exit, and the next process starts in the generation that is on disk. `at` is the
-    /// wall clock, RFC 3339; `reported` is the flushed WAL position that the last primary reported to this
-    /// member.
+    /// Recovers from a permanent loss of the quorum: stops Raft here and durably makes this member
+    /// the only voter of the cluster's next generation. A refusal changes nothing. After any other
+    /// outcome the process must exit, and the next one starts in the generation that is on disk.
+    /// `at` is the wall-clock time in RFC 3339; `reported` is the flushed WAL position that the
+    /// last primary reported to this member.
     pub async fn recover(
         &self,
         at: String,
@@ -59,7 +58,7 @@ impl RaftNode {
     ) -> Result<Recover, RecoverError> {
         let me = myself(&self.core);
         let store = &self.core.store;
-        // Refuse now, before Raft ends, what would be refused afterwards.
+        // Do a dry run, so that a refusal comes before Raft is stopped.
         let state = after_whole_log(&self.core);
         let begin = |state: &ClusterState, adopted: Epoch| Recover {
             generation: state.generation.next(),
@@ -87,8 +86,9 @@ impl RaftNode {
     }
 }
 
-/// The state after the whole log. An entry that is not known to be committed may be: the members that
-/// would know are gone, and an epoch or a timeline that it assigned must not be assigned again.
+/// Returns the state after applying the whole log. An entry not known to be committed may still
+/// have been, and the members that would know are gone. An epoch or timeline that it assigned must
+/// not be reused.
 fn after_whole_log(core: &Core) -> ClusterState {
     let view = core.state.borrow().clone();
     let mut state = view.state.clone();
@@ -104,7 +104,7 @@ fn after_whole_log(core: &Core) -> ClusterState {
     state
 }
 
-/// This member as its own log names it.
+/// This member, as recorded in its own log.
 fn myself(core: &Core) -> Peer {
     let server = core.server();
     let known = server

@@ -1,4 +1,4 @@
-//! Starting a member, from its store to the tasks that run, and creating a cluster's log.
+//! Starts a Raft node from its store, and initialises the log of a new cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,8 +25,8 @@ use crate::service::RaftService;
 use crate::store::Store;
 use crate::types::{FormedMember, Peer, Raft};
 
-/// Appends that may wait for the disk at once. A leader has one append under way to each follower, and
-/// sends it again if the answer is late.
+/// Appends that may wait for the disk at once. A leader has one append under way to each follower,
+/// and sends it again if the answer is late.
 const APPENDS_MAX: usize = 8;
 
 /// Why a member does not start.
@@ -48,9 +48,9 @@ pub enum StartError {
 impl RaftNode {
     /// Starts Raft for the member that `store` is bound to, and attaches it to `service`.
     ///
-    /// `in_doubt`: the store may be an old copy of itself. The member then neither votes nor stands for election until
-    /// [`Self::vouched_for`] is called. The wait also ends once other members have been able to reach it for as long as a
-    /// voter grants no lease after a restart.
+    /// `may_be_stale` means that the store may be a stale copy. The member then neither votes nor
+    /// campaigns until [`Self::vouched_for`] is called, or until other members have been able to
+    /// reach it for as long as a restarted voter withholds lease grants.
     pub async fn start(
         store: Store,
         in_doubt: bool,
@@ -124,8 +124,8 @@ async fn build(store: Store, in_doubt: bool) -> Result<Core, StartError> {
     })
 }
 
-/// After a restart, a member that took part in Raft before waits a full lease for the leader that it
-/// may have had. Otherwise its vote could complete the majority of a candidate that was frozen
+/// After a restart, a member that took part in Raft before waits a full lease for the leader that
+/// it may have had. Otherwise its vote could complete the majority of a candidate that was frozen
 /// meanwhile.
 fn listen(store: &Store, me: u64) -> LeaderContact {
     let elected = store.vote().filter(|vote| vote.committed);
@@ -144,10 +144,10 @@ pub enum InitializeError {
     /// This member has a Raft log already.
     #[error("this member has a Raft log already ({0}), a cluster is created once")]
     NotPristine(String),
-    /// The list leaves this member out.
+    /// This member is not in the list.
     #[error("Raft id {0}, this member, is not in the list of members")]
     NotListed(RaftId),
-    /// The process has to end.
+    /// Raft has stopped, and the process has to exit.
     #[error("Raft has ended on this member: {0}")]
     Fatal(String),
 }

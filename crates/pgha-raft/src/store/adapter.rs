@@ -43,9 +43,9 @@ impl RaftLogStorage<TypeConfig> for Store {
             .map_err(|error| StorageIOError::write_vote(AnyError::new(&error)).into())
     }
 
-    /// openraft makes a member leader at once if its stored vote says that it led last. If the store is
-    /// an older copy of itself, such a leader writes new entries under log ids that the other members
-    /// already have. So return the vote as not committed: this member has to be elected anew.
+    /// openraft resumes leadership immediately if the stored vote shows that this member was the
+    /// last leader. With a stale store it would then write new entries under log ids that other
+    /// members already have. So return the vote as uncommitted, which forces a new election.
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
         let me = self.binding().map(|binding| binding.raft_id.0);
         Ok(self.vote().map(|vote| Vote {

@@ -1,5 +1,5 @@
-//! What the store needs from a database, little enough that another one can replace sled, and from a file system: that names,
-//! and not only contents, survive a loss of power.
+//! The store's database interface, kept minimal so that sled can be replaced, and helpers that make
+//! directory entries durable.
 
 use std::fs::{self, File};
 use std::io;
@@ -8,9 +8,9 @@ use std::path::Path;
 /// A change of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// The key has this value from now on.
+    /// Sets the key to this value.
     Put(Vec<u8>, Vec<u8>),
-    /// The key is gone.
+    /// Deletes the key.
     Remove(Vec<u8>),
 }
 
@@ -19,31 +19,31 @@ pub(crate) type Record = (Vec<u8>, Vec<u8>);
 
 /// An open database.
 pub(crate) trait Disk: Send {
-    /// Reads all keys in order, with their values. The first error ends the read: a reader that skips
-    /// what it cannot read would take a damaged log for a short one.
+    /// Reads all records, sorted by key. Stops at the first error: skipping unreadable records
+    /// would make a corrupt log appear merely short.
     fn read_all(&mut self) -> Result<Vec<Record>, DiskError>;
 
-    /// Applies the changes together. When it returns, they survive a loss of power.
+    /// Applies the changes atomically and durably.
     fn commit(&mut self, changes: Vec<Change>) -> io::Result<()>;
 
     /// Size on disk in bytes.
     fn size_bytes(&self) -> io::Result<u64>;
 }
 
-/// Why a database does not open or does not read.
+/// Why a database cannot be opened or read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DiskError {
-    /// The host refuses (permission, memory, descriptors, space). This says nothing about the content.
+    /// A host problem (permission, memory, descriptors, space) that does not imply corruption.
     #[error("{0}")]
     Host(#[source] io::Error),
-    /// The content is not what was written, or may not be.
+    /// The content is corrupt, or may be.
     #[error("{0}")]
     Damage(String),
 }
 
 impl DiskError {
-    /// Sorts an error of the operating system. Only an error that surely says nothing about the content
-    /// counts as the host's; any other puts the content in doubt.
+    /// Classifies an OS error. Only errors that are certainly unrelated to the content count as
+    /// host problems; all others count as corruption.
     pub(crate) fn from_io(error: io::Error) -> Self {
         use io::ErrorKind::{
             OutOfMemory, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, ResourceBusy,
@@ -91,13 +91,13 @@ pub(crate) fn sync_tree(dir: &Path) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// Makes the name of `path` durable, and that of each directory above it: their creator may not have
-/// done so.
+/// Makes the name of `path` durable, and that of each directory above it: their creator may not
+/// have done so.
 pub(crate) fn sync_names_up(path: &Path) -> io::Result<()> {
     for (above, dir) in path.canonicalize()?.ancestors().skip(1).enumerate() {
         match sync_dir(dir) {
-            // A directory that this user may not read was not made by it. Only the parent of `path` has
-            // to be readable.
+            // This user cannot have created a directory that it cannot read. Only the parent of
+            // `path` has to be readable.
             Err(error) if above > 0 && error.kind() == io::ErrorKind::PermissionDenied => {}
             other => other?,
         }
@@ -111,7 +111,7 @@ pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     sync_parent(to)
 }
 
-/// Takes it well that what was to be removed is not there.
+/// Treats the removal of a missing file as success.
 pub(crate) fn unless_absent(removed: io::Result<()>) -> io::Result<()> {
     match removed {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

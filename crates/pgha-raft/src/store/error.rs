@@ -1,4 +1,4 @@
-//! Errors of the store, sorted by what the caller does next.
+//! Store errors, classified by how the caller reacts.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ pub enum StoreError {
     Locked {
         /// The store.
         dir: PathBuf,
-        /// That process, as far as the lock file names it.
+        /// The process, if the lock file identifies it.
         holder: String,
     },
     /// The host refuses access; the content was not checked.
@@ -30,7 +30,7 @@ pub enum StoreError {
         /// The error of the operating system.
         reason: String,
     },
-    /// The store is intact, and holds what only a newer version writes. Nothing was changed.
+    /// The store is intact but was written by a newer version. Nothing was changed.
     #[error(
         "the Raft store {dir} was written by a newer version of pgha: {found}. Nothing was changed; the way out: \
          start the version that wrote it again"
@@ -41,8 +41,7 @@ pub enum StoreError {
         /// What is not understood.
         found: String,
     },
-    /// Something in the store is not what was written. The whole store was moved aside; nothing was
-    /// deleted.
+    /// The store is corrupt. It was moved aside; nothing was deleted.
     #[error(
         "the Raft store {dir} is damaged: {found}. It was moved to {moved_to} and will not be used \
          again, as a forgotten vote could elect two leaders. The way out: start this member again, \
@@ -67,7 +66,7 @@ pub enum StoreError {
     RuledOut {
         /// The store.
         dir: PathBuf,
-        /// The generation that ruled it out.
+        /// The generation whose quorum recovery excluded the store.
         generation: Generation,
         /// Where it is now.
         moved_to: PathBuf,
@@ -75,7 +74,7 @@ pub enum StoreError {
     /// The store belongs to no cluster, so there is nothing to recover.
     #[error("this store belongs to no cluster: there is nothing to recover")]
     Unbound,
-    /// The store is damaged, and could not even be moved aside.
+    /// The store is corrupt, and could not be moved aside.
     #[error(
         "the Raft store {dir} is damaged: {found}. It could not be moved to {target} ({reason}): \
          move it away by hand, do not delete it, and start this member again"
@@ -85,16 +84,16 @@ pub enum StoreError {
         dir: PathBuf,
         /// What was found.
         found: String,
-        /// Where it should have gone.
+        /// The intended destination.
         target: PathBuf,
-        /// Why it did not.
+        /// Why the move failed.
         reason: String,
     },
-    /// A write failed earlier. The content of the disk is unknown since then, and the process has to
-    /// exit.
+    /// A write failed earlier. The content of the disk is unknown since then, and the process has
+    /// to exit.
     #[error("the Raft store takes no more writes: {0}")]
     Failed(StoreFailure),
-    /// The store belongs to the first cluster already, and was to be bound to the second.
+    /// The store is already bound to the first cluster, so it cannot be bound to the second.
     #[error("this store belongs to cluster {0}, it cannot be bound to {1}")]
     BoundElsewhere(ClusterId, ClusterId),
     /// The store holds committed entries.
@@ -118,8 +117,8 @@ impl StoreError {
     }
 }
 
-/// The write that failed. The failure is final: a failed fsync may have dropped the data, and reports
-/// the error only once.
+/// The write that failed. The failure is final: a failed fsync may have dropped the data, and
+/// reports the error only once.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{action} failed: {reason}; this process has to end, the next one checks what is on disk")]
 pub struct StoreFailure {

@@ -1,10 +1,10 @@
-//! The flushed WAL position that the holder of the lease last reported for its primary, stored beside
-//! the log.
+//! The flushed WAL position that the holder of the lease last reported for its primary, stored
+//! beside the log.
 //!
-//! A loss is measured against this position (P3), so it has to survive the process that received it.
-//! Every renewal carries one, and no renewal may wait for a disk. So a thread of its own writes the
-//! newest position, and then the newest of those that came meanwhile. A crash loses only the position
-//! that was being written.
+//! Data loss is measured against this position (P3), so it must outlive the process that received
+//! it. Every lease renewal carries one, and renewals must not wait for a disk. So a dedicated
+//! thread always writes the latest position. A crash loses only the position that was being
+//! written.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,14 +28,14 @@ type Reported = (Epoch, Lsn);
 
 /// The open file.
 pub(super) struct FlushPositionsFile {
-    /// Number of the write, epoch, position.
+    /// The write sequence number, the epoch and the position.
     slots: Slots<3>,
     number: u64,
     found: Option<Reported>,
 }
 
 impl FlushPositionsFile {
-    /// Opens the file. If it is missing or damaged, creates it, as if no position had been reported
+    /// Opens the file. If it is missing or corrupt, creates it as if no position had been reported
     /// yet.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         if let Ok((slots, Some([number, epoch, lsn]))) = Slots::open(path, MAGIC) {
@@ -61,10 +61,11 @@ impl FlushPositionsFile {
     }
 }
 
-/// Passes each position on to a thread of its own, which writes the newest.
+/// Forwards positions to a dedicated thread, which writes the latest.
 pub(super) struct Keeper {
     found: Option<Reported>,
-    /// The newest that the thread has got. An idle primary repeats it with each renewal, which is no reason to wake the thread.
+    /// The latest position sent to the thread. An idle primary repeats it with each renewal, which
+    /// need not wake the thread.
     passed_on: Mutex<Option<Reported>>,
     /// `None` once the store closes. A message without a position is a probe.
     reports: Option<Sender<Option<Reported>>>,
@@ -96,7 +97,7 @@ impl Keeper {
     }
 }
 
-/// Runs until the keeper is closed and everything is written.
+/// Runs until the channel is closed and everything is written.
 fn write_newest(
     mut file: FlushPositionsFile,
     inbox: &Receiver<Option<Reported>>,
@@ -140,8 +141,8 @@ impl Store {
         }
     }
 
-    /// Stores the flushed WAL position that the holder of `epoch` reported. Does not wait for the disk.
-    /// A position older than the newest one changes nothing.
+    /// Stores the flushed WAL position that the holder of `epoch` reported. Does not wait for the
+    /// disk. A position older than the newest one changes nothing.
     pub fn keep_told(&self, epoch: Epoch, lsn: Lsn) {
         let keeper = &self.inner.reported;
         let mut passed_on = keeper.passed_on.lock();
@@ -151,7 +152,7 @@ impl Store {
             .filter(|_| *passed_on < Some((epoch, lsn)))
         {
             *passed_on = Some((epoch, lsn));
-            // The thread has ended only where a write failed.
+            // The thread exits early only after a failed write.
             let _ = reports.send(Some((epoch, lsn)));
         }
     }

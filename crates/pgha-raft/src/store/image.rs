@@ -1,5 +1,6 @@
-//! The content of the store in memory. It is small by design (a few entries a minute, cut by
-//! snapshots), so that reads touch no disk and cannot fail. It is built from the records of a database, unless they are in doubt.
+//! The in-memory image of the store. It is small by design (a few entries a minute, compacted by
+//! snapshots), so reads touch no disk and cannot fail. It is built from the database records after
+//! validating them.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
@@ -13,11 +14,11 @@ use crate::types::{Binding, Entry, LogId, Vote};
 
 pub(crate) const HEAD_KEY: &[u8] = b"head";
 
-/// Everything but the entries, in one record, so that vote, marks and binding are always of the same
-/// moment.
+/// Everything except the entries, in one record, so that the vote, marks and binding are always
+/// consistent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Head {
-    /// Number of the write that this record came with.
+    /// The sequence number of the write that stored this record.
     pub sequence: u64,
     pub store_id: StoreId,
     #[serde(default)]
@@ -58,7 +59,7 @@ impl Head {
     }
 }
 
-/// The head and the entries behind it.
+/// The head record and the log entries.
 #[derive(Clone, Debug)]
 pub(crate) struct Image {
     pub head: Head,
@@ -78,7 +79,7 @@ impl Image {
         head.vote.is_some() || head.last.is_some() || head.committed.is_some()
     }
 
-    /// Adds entries behind the last one.
+    /// Appends entries to the log.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) -> Result<Vec<Change>, RecordError> {
         let encoded = entries
             .iter()
@@ -94,8 +95,7 @@ impl Image {
         Ok(encoded)
     }
 
-    /// Removes the entry at `since` and all behind it, the newest first, so that a crash leaves no
-    /// hole.
+    /// Removes the entries from `since` onwards, newest first, so that a crash leaves no hole.
     pub(crate) fn truncate(&mut self, since: u64) -> Vec<Change> {
         let removed = self.entries.split_off(&since);
         self.head.last = self.newest();
@@ -145,12 +145,12 @@ impl Image {
     }
 }
 
-/// Why the records cannot be what was written.
+/// Why the records fail validation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Doubt {
     #[error(transparent)]
     Record(#[from] RecordError),
-    /// Each may be whole, but they do not fit together.
+    /// The records may each be intact, but contradict each other.
     #[error("{0}")]
     Together(String),
 }
@@ -159,8 +159,8 @@ fn doubt<T>(why: impl Into<String>) -> Result<T, Doubt> {
     Err(Doubt::Together(why.into()))
 }
 
-/// Checks all records against each other, the file `tip` and the snapshot. Entries outside of the range
-/// that the head names are leftovers of an unfinished write, which was never acknowledged.
+/// Checks all records against each other, the file `tip` and the snapshot. Entries outside of the
+/// range that the head names are leftovers of an unfinished write, which was never acknowledged.
 pub(crate) fn image(
     records: Vec<Record>,
     vouched: Option<u64>,
@@ -183,7 +183,7 @@ pub(crate) fn image(
 }
 
 fn indexes(head: &Head) -> Range<u64> {
-    // An absurd mark may hold the highest number there is, which has no successor.
+    // A corrupt mark may hold the maximum index, so saturate.
     let behind = |mark: Option<LogId>| mark.map_or(0, |mark| mark.index.saturating_add(1));
     behind(head.purged)..behind(head.last)
 }

@@ -1,4 +1,4 @@
-//! The log as openraft's adapter and the state machine use it, and the one thread that writes.
+//! Log operations for the openraft adapter and the state machine, and the writer thread.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -21,8 +21,7 @@ use crate::store::times::{DiskTimes, Lane};
 use crate::store::{Shared, Store};
 use crate::types::{Entry, LogId, Vote};
 
-/// How long a snapshot may take to be written. A slower disk ends Raft on this member, as any failed
-/// write does.
+/// Timeout for writing a snapshot. Exceeding it stops Raft on this member, like any failed write.
 const SNAPSHOT_MAX: Duration = Duration::from_secs(30);
 
 impl Store {
@@ -34,7 +33,7 @@ impl Store {
         self.shared().image.head.committed
     }
 
-    /// Purge mark and newest entry.
+    /// Returns the ids of the last purged entry and of the last entry.
     pub(crate) fn ends(&self) -> (Option<LogId>, Option<LogId>) {
         let head = &self.shared().image.head;
         (head.purged, head.last)
@@ -72,8 +71,8 @@ impl Store {
         .await
     }
 
-    /// Notes that the stored vote has won its election. Not awaited: the promise is on disk already, and a member that restarts
-    /// without the mark only learns its leader again.
+    /// Records that the stored vote has won its election. Not awaited: the vote itself is already
+    /// on disk, and a member that restarts without the mark merely rediscovers its leader.
     pub(crate) fn save_elected(&self, vote: Vote) {
         self.submit(
             |image| {
@@ -84,8 +83,8 @@ impl Store {
         );
     }
 
-    /// Not awaited: if the mark on disk is behind, a restarted member replays some entries, and nothing
-    /// else happens.
+    /// Saves the commit index. Not awaited: if the index on disk lags, a restarted member merely
+    /// replays some entries.
     pub(crate) fn save_committed(&self, committed: Option<LogId>) {
         self.submit(
             |image| {
@@ -100,8 +99,8 @@ impl Store {
         self.durably(|image| image.truncate(since)).await
     }
 
-    /// Waits for the snapshot that replaces the purged entries. Another task installs a snapshot that
-    /// comes from the leader, and a store with neither snapshot nor entries is damaged.
+    /// Purges entries once a snapshot covers them. The wait is needed because another task installs
+    /// the leader's snapshots, and a store with neither snapshot nor entries is corrupt.
     pub(crate) async fn purge(&self, upto: LogId) -> Result<(), StoreError> {
         let mut reach = self.inner.snapshot_reach.subscribe();
         let covers = |reach: &Option<LogId>| *reach >= Some(upto);
@@ -119,7 +118,8 @@ impl Store {
         self.shared().snapshot.clone()
     }
 
-    /// Stores the snapshot durably and returns it. If the store has a newer snapshot already, keeps and returns that one.
+    /// Stores the snapshot durably and returns it. If the store has a newer snapshot already, keeps
+    /// and returns that one.
     pub(crate) async fn save_snapshot(
         &self,
         snapshot: SnapshotFile,
@@ -202,8 +202,8 @@ impl Store {
 }
 
 impl Shared {
-    /// Hands the change to the writer. If the writer does not take it, returns the answer that the
-    /// caller has to give once it has released the lock.
+    /// Queues the change for the writer. On failure, returns the callback and its error, which the
+    /// caller must deliver after releasing the lock.
     fn queue(&self, changes: Vec<Change>, done: Option<Done>) -> Option<(Done, StoreFailure)> {
         let job = Job {
             changes,
@@ -246,9 +246,10 @@ pub(crate) struct Job {
     pub done: Option<Done>,
 }
 
-/// How many changes go out together at most.
+/// The maximum number of changes in one batch.
 const GROUP_MAX: usize = 256;
-/// With slower fsyncs, a change that is not awaited waits for one that is. Written alone, it would delay that one by a whole write.
+/// If fsync takes longer than this, an unawaited change is deferred until an awaited one arrives.
+/// Written alone, it would delay that one by a whole write.
 const SLOW_FSYNC: Duration = Duration::from_millis(20);
 const DEFER_MAX: Duration = Duration::from_secs(5);
 
@@ -259,8 +260,8 @@ pub(crate) struct Durable {
     pub size_bytes: AtomicU64,
 }
 
-/// The one thread that writes. Changes that queue up during a write go out together: one database
-/// commit, one fsync of it, one of the file `tip`, then all answers.
+/// The writer thread. It uses group commit for the changes that queue up during a write: one
+/// database commit and fsync, one fsync of the file `tip`, then all callbacks.
 pub(crate) struct Writer {
     pub disk: Box<dyn Disk>,
     pub tip: Slots<1>,
@@ -272,8 +273,8 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Runs until all senders are gone. After a failed write it writes nothing more and refuses every
-    /// change: what the disk holds is unknown from there on.
+    /// Runs until all senders are gone. After a failed write it writes nothing more and refuses
+    /// every change: what the disk holds is unknown from there on.
     pub(crate) fn run(mut self) {
         let mut failed = None;
         while let Ok(first) = self.jobs.recv() {

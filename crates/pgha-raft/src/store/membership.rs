@@ -1,5 +1,5 @@
-//! The membership according to the log, published before the entry that changes it can be acknowledged, and how the one surviving
-//! member becomes the only voter.
+//! The membership according to the log, published before its entry can be acknowledged, and the
+//! store's part of quorum recovery.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,30 +22,30 @@ use crate::types::{
 pub struct LogMembership {
     /// The entry that it comes from; `None` before the first one.
     pub log_id: Option<v1::LogId>,
-    /// Its voter sets: one, or two while a change is joint.
+    /// The voter sets: one, or two during joint consensus.
     pub voters: Vec<BTreeSet<RaftId>>,
-    /// The voter sets of the membership before it, as far as the log goes back. Raft makes one change
-    /// at a time, so the previous membership was committed before the newest entry was written. A
-    /// member that has not applied the previous one yet learns here that it is committed.
+    /// The voter sets of the previous membership, if the log still has it. Raft makes one change at
+    /// a time, so that membership was committed before the latest one was written, even if this
+    /// member has not applied it yet.
     pub previous_voters: Vec<BTreeSet<RaftId>>,
     /// All its members.
     pub members: BTreeMap<RaftId, Peer>,
 }
 
-/// Learns of each membership before anybody else.
+/// A callback that receives each membership before any subscriber.
 pub(super) type Watch = Box<dyn Fn(&LogMembership) + Send>;
 
 impl Store {
-    /// The effective membership. An entry that changes it, or that takes a change back, is published
-    /// here before it is queued for the disk, and acknowledged only when it is on disk. So no other
-    /// member can know that this member has a membership before the subscribers here do, however slow
-    /// the tasks of this process are.
+    /// Subscribes to the effective membership. A change or its rollback is published before it is
+    /// queued for the disk, and acknowledged only once durable. So subscribers can see a membership
+    /// before any other member knows that this one has it, however slow this process is.
     pub fn membership(&self) -> watch::Receiver<Arc<LogMembership>> {
         self.shared().membership.subscribe()
     }
 
-    /// Calls `watch` with the effective membership now, and with each later one before anybody else can know that this
-    /// member has it. The store waits for `watch`, which must not call it.
+    /// Calls `watch` with the effective membership now, and with each later one before any other
+    /// member can know that this one has it. `watch` runs under the store's lock and must not call
+    /// the store.
     pub fn watch_membership(&self, watch: impl Fn(&LogMembership) + Send + 'static) {
         let mut shared = self.shared();
         watch(&shared.membership.borrow());
@@ -54,7 +54,8 @@ impl Store {
 }
 
 impl Shared {
-    /// Call this with each change of log or snapshot, before the change is queued.
+    /// Publishes the effective membership. Call it for each change of the log or snapshot, before
+    /// queuing the change.
     pub(super) fn tell_membership(&self) {
         let new = of(&self.image, self.snapshot.as_deref());
         if let Some(watch) = &self.membership_watch {
@@ -101,11 +102,11 @@ impl Store {
     /// Makes this member the only voter of the cluster's next generation; durable when it returns.
     /// Nothing is taken out of the log: all of it counts as committed. Two entries of a new term
     /// follow: the membership of `me` alone, and the `recover` command for the state machine. Both
-    /// entries, the vote, the marks and the generation are one write, so that a crash leaves either the
-    /// old store or the new one.
+    /// entries, the vote, the marks and the generation are one write, so that a crash leaves either
+    /// the old store or the new one.
     ///
-    /// Whatever the outcome, the store accepts no more writes: the code that runs on it belongs to the
-    /// old generation, and must not promise anything that the new generation does not know of.
+    /// Whatever the outcome, the store accepts no more writes: the running process belongs to the
+    /// old generation, and must not acknowledge anything that the new one does not know of.
     pub(crate) async fn recover(
         &self,
         me: Peer,
@@ -153,7 +154,7 @@ impl Store {
                 // The caller may have gone away.
                 done: Some(Box::new(|outcome| drop(done.send(outcome)))),
             };
-            // A writer that has ended drops the job, and with it the answer.
+            // If the writer has exited, the job and its callback are dropped.
             let _ = jobs.send(job);
             order
         };

@@ -1,10 +1,9 @@
-//! What a member must not forget: its vote, its log, its adopted epoch, and the cluster that they
-//! belong to.
+//! The Raft store: a member's durable vote, log and adopted epoch, and the cluster that they belong
+//! to.
 //!
-//! Reads come from memory. One thread makes all writes, and acknowledges them when they survive a loss
-//! of power. A store that cannot vouch for all that it ever acknowledged is moved aside: a member that
-//! forgot a vote may elect a second leader (Raft paper, 5.2), and a member that forgot an entry may
-//! lose what was acknowledged.
+//! Reads come from memory. One thread makes all writes, and acknowledges them once they are
+//! durable. A store that may have lost an acknowledged write is quarantined: a lost vote could
+//! elect a second leader (Raft paper, 5.2), and a lost entry could lose acknowledged data.
 
 mod adapter;
 mod disk;
@@ -49,7 +48,7 @@ pub(crate) use disk::Disk;
 pub(crate) use snapshot_file::SnapshotFile;
 pub(crate) use times::DiskTimes;
 
-/// An open store. Clones share it; dropping the last one ends its thread and releases the lock.
+/// An open store. Clones share it; dropping the last one stops its thread and releases the lock.
 #[derive(Clone)]
 pub struct Store {
     inner: Arc<Inner>,
@@ -70,8 +69,8 @@ struct Inner {
     _lock: File,
 }
 
-/// The lock is held while the image changes and the change is queued, so that changes are written in
-/// the order in which readers saw them.
+/// The lock is held while the image changes and the change is queued, so that changes are written
+/// in the order in which readers saw them.
 struct Shared {
     image: Image,
     /// The queue stays short: openraft awaits each write before the next, and so does the code that
@@ -83,8 +82,8 @@ struct Shared {
 }
 
 impl Store {
-    /// Opens the store in `dir`, and creates one if there never was any. Waits up to two seconds for
-    /// another process to release it.
+    /// Opens the store in `dir`, and creates one if there never was any. Waits up to two seconds
+    /// for another process to release it.
     pub fn open(dir: &Path) -> Result<Self, StoreError> {
         Self::open_with(dir, |disk| disk)
     }
@@ -147,24 +146,24 @@ impl Store {
         })
     }
 
-    /// How often the store was written durably. If another member remembers a higher number, it has
-    /// seen a later state of this store: an old copy was put back.
+    /// The number of durable writes. If another member remembers a higher number, a stale copy of
+    /// this store was restored.
     pub fn sequence(&self) -> u64 {
         self.inner.durable.sequence.load(Ordering::SeqCst)
     }
 
-    /// How often the store had been written when it was opened. Earlier processes never reported a
-    /// higher number, unless an old copy was put back.
+    /// The write sequence number when the store was opened. Earlier processes never reported a
+    /// higher one, unless a stale copy was restored.
     pub fn opened_sequence(&self) -> u64 {
         self.inner.opened_sequence
     }
 
-    /// Drawn at random when the store was created.
+    /// The store's id, generated randomly at its creation.
     pub fn store_id(&self) -> StoreId {
         self.shared().image.head.store_id.clone()
     }
 
-    /// The cluster it belongs to.
+    /// The cluster that the store belongs to.
     pub fn binding(&self) -> Option<Binding> {
         self.shared().image.head.binding.clone()
     }
@@ -181,8 +180,8 @@ impl Store {
         shared.image.head.committed.is_some() || shared.snapshot.is_some()
     }
 
-    /// Holds the write that failed, if any. After it nothing is acknowledged, and the process has to
-    /// exit.
+    /// Holds the write that failed, if any. After it nothing is acknowledged, and the process has
+    /// to exit.
     pub fn failure(&self) -> watch::Receiver<Option<StoreFailure>> {
         self.inner.failure.clone()
     }
@@ -192,7 +191,8 @@ impl Store {
         self.inner.durable.size_bytes.load(Ordering::Relaxed)
     }
 
-    /// The typical duration of recent fsyncs, or that of a running one if it has lasted longer. [`Self::probe`] refreshes it.
+    /// The typical duration of recent fsyncs, or that of a running one if it has lasted longer.
+    /// [`Self::probe`] refreshes it.
     pub fn fsync_time(&self) -> Option<Duration> {
         self.inner.times.typical(clock::now())
     }
@@ -201,8 +201,8 @@ impl Store {
         &self.inner.times
     }
 
-    /// Binds the store to a cluster; durable when it returns. A bound store accepts only a binding to
-    /// the same cluster and Raft id, in the same generation or a later one.
+    /// Binds the store to a cluster; durable when it returns. A bound store accepts only a binding
+    /// to the same cluster and Raft id, in the same generation or a later one.
     pub async fn bind(&self, binding: Binding) -> Result<(), StoreError> {
         self.durably_if(|image| {
             if let Some(bound) = &image.head.binding {
@@ -214,15 +214,15 @@ impl Store {
                 }
             }
             image.head.binding = Some(binding);
-            // Refuse a head that is too large here: the writer relies on it that none is.
+            // Reject an oversized head record here: the writer assumes that it fits.
             image.head.encode()?;
             Ok(Vec::new())
         })
         .await
     }
 
-    /// Forgets a cluster that was never formed, with all its votes and entries. Refused once an entry
-    /// is committed.
+    /// Forgets a cluster that was never formed, with all its votes and entries. Refused once an
+    /// entry is committed.
     pub async fn unbind(&self) -> Result<(), StoreError> {
         let has_snapshot = self.shared().snapshot.is_some();
         self.durably_if(|image| match &image.head.binding {
@@ -266,8 +266,8 @@ impl Drop for Inner {
     fn drop(&mut self) {
         self.shared.get_mut().jobs = None;
         if let Some(writer) = self.writer.take() {
-            // The writer ends when the queue is empty, and has already reported a write that failed. Do
-            // not release the lock before that.
+            // Hold the lock until the writer has drained its queue and exited. It has already
+            // reported any failed write.
             let _ = writer.join();
         }
     }

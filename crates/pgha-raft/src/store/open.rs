@@ -1,4 +1,4 @@
-//! Creates and opens a store, and moves it aside if its content is in doubt.
+//! Creates and opens a store, and quarantines it if it may be corrupt.
 //!
 //! ```text
 //! <dir>/lock           held while the store is open; names the process
@@ -35,15 +35,16 @@ use crate::store::image::{self, Doubt, HEAD_KEY, Head, Image};
 
 const LOCK_WAIT: Duration = Duration::from_secs(2);
 const LOCK_RETRY: Duration = Duration::from_millis(50);
-/// A damaged file can make the database abort the process, so that it never returns an error: after
-/// this many deaths in a row the file counts as damaged.
+/// A corrupt file can make the database abort the process instead of returning an error. After this
+/// many consecutive crashes the store counts as corrupt.
 const OPENING_DEATHS_MAX: u32 = 3;
 
-/// The file `tip` vouches for how far the log was durable.
+/// The magic number of the file `tip`, which records how far the log was durable.
 ///
-/// If sled finds its newest pages broken, it takes them for a write that a crash cut short, and opens with older content. If
-/// a vote or an acknowledged entry is lost that way, Raft is no longer safe. So the number of the last durable write is also
-/// kept in a file of its own, and a store that opens with a lower number is damaged.
+/// sled treats corruption in its newest pages as a torn write, and opens with older content. Losing
+/// a vote or an acknowledged entry that way breaks Raft's safety. So the sequence number of the
+/// last durable write is also kept in a separate file, and a store that opens with a lower one is
+/// corrupt.
 const TIP_MAGIC: [u8; 8] = *b"pgha-tip";
 
 /// What an opened store consists of.
@@ -103,7 +104,7 @@ fn lock(dir: &Path) -> Result<File, StoreError> {
         match file.try_lock() {
             Ok(()) => break,
             Err(TryLockError::Error(error)) => return Err(host(error)),
-            // After a restart the old process may need a moment to end.
+            // After a restart the old process may not have exited yet.
             Err(TryLockError::WouldBlock) if clock::now() < deadline => thread::sleep(LOCK_RETRY),
             Err(TryLockError::WouldBlock) => {
                 return Err(StoreError::Locked {
@@ -153,18 +154,18 @@ fn open_locked(dir: &Path, lock: File) -> Result<Opened, Failure> {
         rename(&unfinished, &store_dir).map_err(at("putting a new store in place"))?;
     }
 
-    // A damaged file `told` does not put the store in doubt.
+    // Corruption of the file `told` does not affect the rest of the store.
     let reported =
         FlushPositionsFile::open(&store_dir.join("told")).map_err(at("opening the file `told`"))?;
     count_opening(&store_dir)?;
     let content = read_content(&store_dir);
     if !matches!(content, Err(Failure::Damage(_))) {
-        // If the host refuses, for example because its disk is full, that is no death: counted as one,
-        // it would cost a healthy store.
+        // A host error such as a full disk must not count as a crash, or a healthy store would be
+        // quarantined.
         fs::remove_file(store_dir.join("opening")).map_err(at("removing the file `opening`"))?;
     }
     let (disk, tip, image, snapshot) = content?;
-    // If a loss of power brought the file back, it would count a death that never happened.
+    // If the file reappeared after a power loss, it would count a crash that never happened.
     sync_dir(&store_dir).map_err(at("syncing the directory of the store"))?;
     Ok(Opened {
         lock,
@@ -195,8 +196,8 @@ fn read_content(
     let reach = snapshot.as_ref().and_then(|found| found.meta.last_log_id);
     let vouched = vouched.map(|[sequence]| sequence);
     let image = image::image(records, vouched, reach).map_err(|doubt| match &doubt {
-        // This happens after a step back to an older version. If one member after the other moved its
-        // store aside, the quorum would be gone.
+        // This happens after a downgrade. If each member in turn quarantined its store, the quorum
+        // would be lost.
         Doubt::Record(error) if error.is_newer() => Failure::Newer(doubt.to_string()),
         _ => Failure::Damage(doubt.to_string()),
     })?;
@@ -209,8 +210,8 @@ fn read_content(
     Ok((disk, tip, image, snapshot))
 }
 
-/// Refuses the store of a cluster that has features which this program does not know: the program would
-/// drop the fields that it cannot read.
+/// Rejects a store whose feature level this binary does not support, because unknown fields would
+/// be dropped.
 fn known(image: &Image, snapshot: Option<&SnapshotFile>) -> Result<(), Outdated> {
     if let Some(Err(StateError::Outdated(outdated))) =
         snapshot.map(|snapshot| encoding::decode(&snapshot.state))
@@ -224,8 +225,7 @@ fn known(image: &Image, snapshot: Option<&SnapshotFile>) -> Result<(), Outdated>
     levels.try_for_each(Outdated::check)
 }
 
-/// Builds a store under another name, so that a crash half way leaves nothing that looks like a damaged
-/// store.
+/// Builds a store under a temporary name, so that a crash cannot leave one that appears corrupt.
 fn create(path: &Path) -> Result<(), Failure> {
     let at = |action| move |error| Failure::Host(action, error);
     let log = path.join("log");
@@ -247,7 +247,7 @@ fn create(path: &Path) -> Result<(), Failure> {
 fn count_opening(store_dir: &Path) -> Result<(), Failure> {
     let path = store_dir.join("opening");
     let deaths = match fs::read_to_string(&path) {
-        // A number that cannot be read was cut short by the last death.
+        // An unparsable count was truncated by the last crash.
         Ok(text) => text.trim().parse().unwrap_or(1),
         Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
         Err(error) => return Err(Failure::Host("reading the file `opening`", error)),
@@ -263,7 +263,7 @@ fn count_opening(store_dir: &Path) -> Result<(), Failure> {
 
 fn open_disk(log: &Path) -> Result<SledDisk, Failure> {
     if !log.join("db").is_file() {
-        // sled would create an empty database, which must never pass for this store.
+        // sled would create an empty database, which must never be mistaken for this store.
         return Err(Failure::Damage(
             "the data file log/db is missing".to_owned(),
         ));

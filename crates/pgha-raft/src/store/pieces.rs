@@ -1,8 +1,8 @@
 //! Splits large values into pieces.
 //!
-//! sled keeps up to sixteen neighbouring keys in one page, writes whole pages, and moves a page above
-//! 128 KiB to a file of its own that it never syncs. So acknowledged entries of a few KiB that lay side
-//! by side were gone after a loss of power. Therefore no value is larger than a piece.
+//! sled keeps up to sixteen adjacent keys in one page, writes whole pages, and moves a page above
+//! 128 KiB to a separate file that it never syncs. Adjacent acknowledged entries of a few KiB were
+//! therefore lost on power failure, so no stored value may be larger than a piece.
 
 use std::collections::BTreeMap;
 
@@ -15,16 +15,16 @@ pub(crate) const PIECE_BYTES: usize = 4096;
 const PREFIX: u8 = b'p';
 const NUMBER_BYTES: usize = 2;
 
-/// Knows which keys have more than one piece.
+/// Tracks which keys have more than one piece.
 #[derive(Debug, Default)]
 pub(crate) struct Pieces {
-    /// One more than the highest piece there is.
+    /// The highest piece number of each key, plus one.
     counts: BTreeMap<Vec<u8>, u16>,
 }
 
 impl Pieces {
-    /// Splits a change into those that the database gets. They also remove the pieces of an older,
-    /// longer value, which would be read as the end of the new one.
+    /// Splits a change into database changes. These also remove surplus pieces of an older, longer
+    /// value, which would otherwise be appended to the new one.
     pub(crate) fn split(&mut self, change: Change) -> Vec<Change> {
         let (key, value) = match change {
             Change::Put(key, value) => (key, Some(value)),
@@ -51,9 +51,8 @@ impl Pieces {
         changes
     }
 
-    /// Joins the pieces to the records as they were before the split. A piece without a first one is
-    /// left over from an unfinished write, and is ignored. A missing piece shows in the checksum of the
-    /// whole record.
+    /// Reassembles the records. Pieces whose first piece is missing are left over from an
+    /// unfinished write, and are ignored. The record's checksum detects any other missing piece.
     pub(crate) fn join(&mut self, stored: Vec<Record>) -> Vec<Record> {
         self.counts.clear();
         let mut whole = BTreeMap::new();

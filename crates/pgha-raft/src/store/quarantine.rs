@@ -1,4 +1,4 @@
-//! Moves stores aside that must not be opened again, and finds those that were.
+//! Quarantines stores that must not be opened again, and lists quarantined stores.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -12,17 +12,18 @@ use super::error::StoreError;
 use crate::store::disk::{rename, sync_dir};
 
 const QUARANTINED: &str = ".quarantined-";
-/// A file in a store that was ruled out: it holds the generation that ruled the store out.
+/// Marks a store that a quorum recovery excluded, and holds the generation of that recovery.
 const MARK: &str = "ruled-out";
 const UNFINISHED: &str = "ruled-out.new";
 
 impl Store {
-    /// Marks the store in `dir` and moves it aside because a recovery of the quorum ruled it out: it is never opened again.
-    /// If the store is open, the process has to exit. Returns the new path; durable when it returns.
+    /// Durably marks and quarantines the store in `dir` because a quorum recovery excluded it, and
+    /// returns the new path. The store is never opened again; if it is open now, the process has to
+    /// exit.
     ///
-    /// The mark comes first, so that after a crash in between the next open finds the store ruled out. If there is no room
-    /// for the mark, the store is moved all the same: the move alone keeps it from being opened again, and only the
-    /// generation that ruled it out is lost.
+    /// The marker is written first, so that the next open still rejects the store after a crash. If
+    /// there is no space for the marker, the store is moved anyway: that alone keeps it from being
+    /// opened, and only the generation is lost.
     pub fn rule_out(dir: &Path, generation: Generation) -> io::Result<PathBuf> {
         if let Err(error) = put_mark(dir, generation) {
             tracing::warn!(%error, %generation, "the Raft store is moved aside without the file `{MARK}`");
@@ -30,8 +31,8 @@ impl Store {
         Self::set_aside(dir)
     }
 
-    /// Moves the store in `dir` aside, such as one that proved to be an old copy: it is never opened again. If the store is
-    /// open, the process has to exit. Returns the new path; durable when it returns.
+    /// Durably quarantines the store in `dir`, for example a stale copy, and returns the new path.
+    /// The store is never opened again; if it is open now, the process has to exit.
     ///
     /// # Errors
     ///
@@ -42,15 +43,15 @@ impl Store {
         Ok(target)
     }
 
-    /// Where stores of this member were moved to, oldest first. A member that has any is not new: it answers "damaged",
-    /// where a new member answers "nothing here".
+    /// The paths of this member's quarantined stores, oldest first. A member that has any is not
+    /// new: it reports its storage as corrupt rather than empty.
     pub fn quarantines(dir: &Path) -> Vec<PathBuf> {
         let numbers = numbers(dir).into_iter();
         numbers.map(|number| path(dir, number)).collect()
     }
 
-    /// The stores that were moved aside and are not needed: the newest one shows that the member is not new, and one with the
-    /// newest mark what ruled it out.
+    /// The quarantined stores that can be deleted. The newest is kept to show that the member is
+    /// not new, and so are those marked with the latest generation.
     pub fn spare_quarantines(dir: &Path) -> Vec<PathBuf> {
         let mut aside = Self::quarantines(dir);
         aside.pop();
@@ -75,7 +76,7 @@ fn put_mark(dir: &Path, generation: Generation) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// Moves a damaged store aside. Returns the error that says so.
+/// Quarantines a corrupt store, and returns the error to report.
 pub(crate) fn set_damaged_aside(dir: &Path, found: String) -> StoreError {
     let target = target(dir);
     match rename(dir, &target) {
@@ -93,7 +94,7 @@ pub(crate) fn set_damaged_aside(dir: &Path, found: String) -> StoreError {
     }
 }
 
-/// The generation that ruled out the store in `dir`, if one did. A mark that cannot be read counts too.
+/// The generation that ruled out the store in `dir`, if any. An unparsable marker counts too.
 pub(crate) fn mark(dir: &Path) -> io::Result<Option<Generation>> {
     match fs::read_to_string(dir.join(MARK)) {
         Ok(text) => Ok(Some(Generation(text.trim().parse().unwrap_or_default()))),
@@ -102,7 +103,7 @@ pub(crate) fn mark(dir: &Path) -> io::Result<Option<Generation>> {
     }
 }
 
-/// The numbers of the stores that are still there. An operator may have removed some of them.
+/// The numbers of the existing quarantined stores. An operator may have removed some.
 fn numbers(dir: &Path) -> BTreeSet<u32> {
     let Some(name) = dir.file_name().and_then(|name| name.to_str()) else {
         return BTreeSet::new();

@@ -1,5 +1,5 @@
-//! One record of the store, with a format version and a checksum over key and content, so that neither
-//! a flipped bit nor a record under another record's key passes for what was written.
+//! The store's record format. It has a version and a checksum over key and content, which detects
+//! both flipped bits and a record stored under the wrong key.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -10,7 +10,7 @@ const HEAD_BYTES: usize = 5;
 /// Far more than any command takes; a larger command is refused where it is proposed.
 pub(crate) const RECORD_BYTES_MAX: usize = 64 * 1024;
 
-/// Why a record cannot be stored, or cannot be what was written.
+/// Why a record cannot be encoded or decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("record `{key}` {fault}")]
 pub struct RecordError {
@@ -20,15 +20,15 @@ pub struct RecordError {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Fault {
-    /// Shorter than its own head.
+    /// Shorter than the header.
     #[error("has only {0} bytes")]
     Short(usize),
-    /// The record is intact, and a newer program wrote it.
+    /// The record is intact but was written by a newer version.
     #[error("has format {0}, this program knows format {FORMAT}")]
     Format(u8),
     #[error("has checksum {found:08x} where its content gives {computed:08x}")]
     Checksum { found: u32, computed: u32 },
-    /// The checksum is right and the content is not understood.
+    /// The checksum matches, but the content cannot be parsed.
     #[error("is not understood: {0}")]
     Content(String),
     #[error("would take {0} bytes, at most {RECORD_BYTES_MAX} are possible")]
@@ -50,7 +50,7 @@ pub(crate) fn encode<T: Serialize>(key: &[u8], content: &T) -> Result<Vec<u8>, R
     Ok(bytes)
 }
 
-/// What was stored under `key`.
+/// Verifies and decodes the record stored under `key`.
 pub(crate) fn decode<T: DeserializeOwned>(key: &[u8], bytes: &[u8]) -> Result<T, RecordError> {
     let refused = |fault| RecordError::new(key, fault);
     let Some((head, body)) = bytes.split_first_chunk::<HEAD_BYTES>() else {
@@ -73,7 +73,7 @@ impl RecordError {
         Self { key, fault }
     }
 
-    /// Whether the record is intact, and only a newer program understands it.
+    /// Returns true if the record is intact but only a newer version can parse it.
     pub(crate) const fn is_newer(&self) -> bool {
         matches!(self.fault, Fault::Format(_) | Fault::Content(_))
     }

@@ -2,11 +2,13 @@
 //!
 //! These properties of sled shape this file:
 //!
-//! - Its `flush` ends in `sync_file_range`. That survives a killed process, but neither a loss of power
-//!   nor the growth of a file, so this module fsyncs the data file through a handle of its own.
-//! - It moves large pages to files that it never syncs, so values are kept in [pieces](super::pieces).
-//! - On a damaged file it may panic instead of returning an error.
-//! - Its iterators go on after an error.
+//! - Its `flush` ends in `sync_file_range`. That survives a killed process, but neither a loss of
+//!   power nor the growth of a file, so this module fsyncs the data file through a handle of its
+//!   own.
+//! - It moves large pages to files that it never syncs, so values are kept in
+//!   [pieces](super::pieces).
+//! - On a corrupt file it may panic instead of returning an error.
+//! - Its iterators continue after an error.
 //! - After a database is dropped, sled's own threads close it a while later.
 
 use std::any::Any;
@@ -21,12 +23,13 @@ use super::disk::{Change, Disk, DiskError, Record};
 use super::pieces::Pieces;
 use crate::clock;
 
-/// The store has about 3 MiB, and is hardly read after a start. A larger cache would only make a sidecar grow for months.
+/// The store has about 3 MiB, and is hardly read after a start. A larger cache would only make a
+/// sidecar grow for months.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 const DATA_FILE: &str = "db";
 const CLOSED_WITHIN: Duration = Duration::from_secs(5);
 const CLOSED_LOOK: Duration = Duration::from_millis(5);
-/// sled's own index of its data file, written in passing; it can be rebuilt from the data.
+/// The prefix of sled's index files, which can be rebuilt from the data file.
 const INDEX_FILE_PREFIX: &str = "snap.";
 /// A broken index is kept under a name with this prefix, and not read again.
 const SET_ASIDE_PREFIX: &str = "broken-";
@@ -48,9 +51,9 @@ impl SledDisk {
         await_closed(&dir.join(DATA_FILE))?;
         let database = catch(|| config.open())?.map_err(sort)?;
         let data_file = File::open(dir.join(DATA_FILE)).map_err(DiskError::from_io)?;
-        // A killed process may have written data without syncing it. This process reads that data and
-        // relies on it, so sync it first. sled syncs when it opens, unless the log ends where a segment
-        // does.
+        // A killed process may have written data without syncing it. This process reads that data
+        // and relies on it, so sync it first. sled syncs when it opens, unless the log ends where a
+        // segment does.
         data_file.sync_data().map_err(DiskError::from_io)?;
         Ok(Self {
             database,
@@ -59,9 +62,9 @@ impl SledDisk {
         })
     }
 
-    /// Renames the index files, so that the next open reads the data file from its beginning. A process
-    /// that is killed at the wrong moment leaves a broken index beside intact data; whether the data is
-    /// intact is checked afterwards as always. Returns whether there was an index.
+    /// Renames the index files, so that the next open scans the whole data file. A killed process
+    /// can leave a broken index with intact data; the data is verified afterwards as usual. Returns
+    /// true if there was an index.
     pub(crate) fn set_index_aside(dir: &Path) -> io::Result<bool> {
         let mut found = false;
         for file in std::fs::read_dir(dir)? {
@@ -112,8 +115,8 @@ impl Disk for SledDisk {
     }
 }
 
-/// Waits until the data file is not locked any more: if sled cannot lock it, that says nothing about
-/// its content. No other process has it locked, as the store's own lock is taken before.
+/// Waits until the data file is unlocked, so that a locking failure in sled is not mistaken for
+/// corruption. Only this process can hold that lock, because the store's own lock is taken first.
 fn await_closed(data_file: &Path) -> Result<(), DiskError> {
     let deadline = clock::now() + CLOSED_WITHIN;
     loop {
@@ -122,8 +125,7 @@ fn await_closed(data_file: &Path) -> Result<(), DiskError> {
             other => other.map_err(DiskError::from_io)?,
         };
         match file.try_lock() {
-            // Unlock it explicitly: a process that is just being started may keep the file open for a
-            // moment.
+            // Unlock explicitly: a child that is being spawned may briefly inherit the descriptor.
             Ok(()) => return file.unlock().map_err(DiskError::Host),
             Err(TryLockError::WouldBlock) if clock::now() < deadline => thread::sleep(CLOSED_LOOK),
             Err(error) => return Err(DiskError::Host(error.into())),
@@ -131,7 +133,7 @@ fn await_closed(data_file: &Path) -> Result<(), DiskError> {
     }
 }
 
-/// Reports a panic of sled as damage: sled asserts what a damaged file does not fulfil.
+/// Converts a sled panic into a corruption error, because corrupt files trigger its assertions.
 fn catch<T>(work: impl FnOnce() -> T) -> Result<T, DiskError> {
     catch_unwind(AssertUnwindSafe(work))
         .map_err(|panic| DiskError::Damage(format!("sled panicked: {}", panic_text(&*panic))))

@@ -1,4 +1,5 @@
-//! A file with one small record, written in place. A torn write spoils at most the newest one.
+//! A file with one small record, written in place to two alternating slots. A torn write loses at
+//! most the newest version.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -11,7 +12,7 @@ const SLOTS: u64 = 2;
 const MAGIC_BYTES: usize = 8;
 const WORD_BYTES: usize = size_of::<u64>();
 
-/// The open file; a record is `WORDS` numbers, of which the first counts the writes.
+/// An open slot file. A record is `WORDS` integers, the first being the write sequence number.
 pub(crate) struct Slots<const WORDS: usize> {
     file: File,
     magic: [u8; MAGIC_BYTES],
@@ -25,8 +26,7 @@ impl<const WORDS: usize> Slots<WORDS> {
         first: [u64; WORDS],
     ) -> io::Result<Self> {
         let file = OpenOptions::new().write(true).create_new(true).open(path)?;
-        // Give the whole file its place on the disk now, so that a full disk does not fail a later
-        // write.
+        // Allocate the whole file now, so that a full disk cannot fail a later write.
         file.write_all_at(&vec![0; (SLOTS * SLOT_BYTES) as usize], 0)?;
         let slots = Self { file, magic };
         slots.write(first)?;
@@ -53,7 +53,7 @@ impl<const WORDS: usize> Slots<WORDS> {
         Ok((slots, newest))
     }
 
-    /// Durable when it returns. The slot of the previous record stays as it is.
+    /// Writes a record durably, leaving the slot of the previous one untouched.
     pub(crate) fn write(&self, words: [u64; WORDS]) -> io::Result<()> {
         let mut bytes = self.magic.to_vec();
         bytes.extend(words.iter().flat_map(|word| word.to_le_bytes()));
@@ -118,7 +118,7 @@ mod tests {
             bytes[at] ^= change;
             if cut {
                 bytes[at..start + RECORD_BYTES].fill(0);
-                // A record that ends in zeros is whole without them.
+                // Zeroing does not corrupt a record that already ends in zeros.
                 prop_assume!(bytes != std::fs::read(&path).unwrap());
             }
             std::fs::write(&path, bytes).unwrap();
@@ -163,7 +163,7 @@ mod tests {
         let other = Slots::<2>::open(&path, *b"A record").unwrap();
         assert_eq!(other.1, None, "another kind of file");
 
-        // A write of 8 that a crash cut short: 7 still stands.
+        // A torn write of record 8 leaves record 7 intact.
         slots.file.write_all_at(b"a record torn", 0).unwrap();
         assert_eq!(open().1, Some([7, 93]));
         slots.file.set_len(SLOT_BYTES).unwrap();

@@ -1,4 +1,5 @@
-//! Raft snapshots as plain files, because sled keeps values of this size in files that it never fsyncs.
+//! Raft snapshots as plain files, because sled keeps values of this size in files that it never
+//! fsyncs.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -9,7 +10,7 @@ use crate::types::SnapshotMeta;
 
 const MAGIC: &str = "pgha-snapshot 1";
 const NAME: &str = "snapshot";
-/// A crash may leave it behind; it never counted.
+/// The temporary file. A crash may leave it behind, but it is never read.
 pub(super) const UNFINISHED: &str = "snapshot.new";
 
 /// A snapshot as stored on disk: what it covers, and the serialised state.

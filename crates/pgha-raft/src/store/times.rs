@@ -17,7 +17,7 @@ pub(super) enum Lane {
     FlushPositions,
 }
 
-/// Shared by the store's threads and by those who derive timeouts from it.
+/// Fsync timings, shared by the store's threads and the code that derives timeouts from them.
 #[derive(Default)]
 pub(crate) struct DiskTimes(Mutex<Times>);
 
@@ -74,7 +74,8 @@ impl DiskTimes {
         now.since(times.writing.map_or(times.written, |_| now))
     }
 
-    /// The latest fsync, or a running one that has lasted longer. Timeouts follow this, so that they react at once.
+    /// The latest fsync, or a running one that has lasted longer. Timeouts follow this, so that
+    /// they react at once.
     pub(crate) fn latest(&self, now: Mono) -> Duration {
         let times = self.lock();
         let latest = times.samples.back().copied();

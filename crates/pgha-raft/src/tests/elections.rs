@@ -1,4 +1,4 @@
-//! Who leads after the leader is gone, silent, only slow, or without a quorum.
+//! Elections when the leader is dead, isolated, slow, or without a quorum.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -30,8 +30,8 @@ fn a_killed_leader_is_replaced_before_its_lease_is_over() {
     assert!(*worst < Duration::from_secs(3), "{gaps:?}");
 }
 
-/// The hint ends the patience of the one who got it; the others look for themselves. Here they find
-/// an open port, and the leader stays.
+/// The hint cuts short only its receiver's election timeout. The others probe the leader's port
+/// themselves, find it open, and keep the leader.
 #[test]
 fn a_wrong_hint_does_not_depose_a_leader_that_is_there() {
     let (cluster, leader) = Cluster::led();
@@ -55,7 +55,7 @@ fn a_follower_that_was_cut_off_does_not_depose_the_leader() {
     cluster.commits();
 }
 
-/// One direction only: the follower hears nothing, everybody hears it.
+/// A one-way partition: the follower can send, but receives nothing from the leader.
 #[test]
 fn a_deaf_follower_does_not_depose_the_leader() {
     let (cluster, leader) = Cluster::led();
@@ -64,8 +64,8 @@ fn a_deaf_follower_does_not_depose_the_leader() {
     cluster.assert_stays(leader, term, Duration::from_secs(3));
 }
 
-/// The leader's messages arrive, the answers do not: it must not keep the others from electing one
-/// that hears them.
+/// The leader's messages arrive but the replies do not. It must not prevent the others from
+/// electing a reachable leader.
 #[test]
 fn a_leader_that_nobody_can_answer_lets_the_others_elect() {
     let (cluster, old) = Cluster::led();
@@ -138,7 +138,8 @@ fn refuses_commands_and_reads_until_a_quorum_is_back() {
     cluster.commits();
 }
 
-/// Within the lease the leader cannot know better: the command is written, and its outcome unknown.
+/// Within its lease the leader does not know that it is isolated, so it writes the command and the
+/// outcome is unknown.
 #[test]
 fn a_command_without_an_answer_has_an_unknown_outcome() {
     let (cluster, leader) = Cluster::led();
@@ -171,9 +172,9 @@ fn a_stalled_disk_of_a_follower_does_not_depose_the_leader() {
     cluster.assert_stays(leader, term, Duration::from_secs(1));
 }
 
-/// openraft waits for its own disk before it does anything else: its heartbeats stop, and the others
-/// elect. That is as it should be, a leader that cannot write is none. What it had taken stays
-/// unknown to its author.
+/// openraft blocks on its own disk, so heartbeats stop and the others hold an election. That is
+/// intended, as a leader must be able to write. The outcome of the accepted command stays unknown
+/// to its proposer.
 #[test]
 fn a_leader_with_a_stalled_disk_is_replaced() {
     let (cluster, old) = Cluster::led();

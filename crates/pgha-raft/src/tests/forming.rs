@@ -13,7 +13,7 @@ fn three_members_form_and_agree() {
     let (cluster, leader) = Cluster::led();
     let outcome = cluster.command(leader, create(&cluster), Duration::from_secs(5));
     assert_eq!(outcome, Ok(Ok(())));
-    // A second one is committed as well, and refused by the state.
+    // A second create command is committed too, but the state machine rejects it.
     let again = cluster.command(leader, create(&cluster), Duration::from_secs(5));
     assert!(matches!(again, Ok(Err(_))), "{again:?}");
 

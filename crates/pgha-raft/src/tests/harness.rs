@@ -23,7 +23,7 @@ use crate::{
 
 pub(super) const PATIENCE: Duration = Duration::from_secs(15);
 
-/// Instead of a delay: the disk fails.
+/// A special delay value that makes the disk fail.
 pub(super) const BROKEN: u64 = u64::MAX;
 
 pub(super) struct Running {
@@ -41,7 +41,7 @@ pub(super) struct Member {
 
 pub(super) struct Cluster {
     pub members: BTreeMap<u64, Member>,
-    /// Whether the stores of members that are started count as old copies.
+    /// Whether members are started with their stores treated as possibly stale.
     pub in_doubt: bool,
     pub cuts: Cuts,
     pub network: Arc<Network>,
@@ -50,7 +50,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Asks `to` for a vote in that term as `from` would, its identity changed first.
+    /// Sends a PreVote for `term` from `from` to `to`, after applying `change` to the identity.
     pub(super) fn pre_vote(
         &self,
         from: u64,
@@ -76,7 +76,7 @@ impl Cluster {
         })
     }
 
-    /// So many members that know of each other and were never started.
+    /// Creates `size` members that know each other, without starting them.
     pub(super) fn new(size: u64) -> Self {
         let mut cluster = Self {
             members: BTreeMap::new(),
@@ -103,7 +103,7 @@ impl Cluster {
         cluster
     }
 
-    /// A member with a store of its own, not started, not in the formation's list.
+    /// Adds a member with its own store, without starting it or listing it for formation.
     pub(super) fn add(&mut self, id: u64) {
         let dir = self.home.path().join(format!("n{id}"));
         let store = Store::open(&dir).unwrap();
@@ -125,7 +125,7 @@ impl Cluster {
         );
     }
 
-    /// Started and formed, with a leader that all follow.
+    /// Starts and forms a cluster, and waits until all members follow a leader.
     pub(super) fn formed(size: u64) -> Self {
         let mut cluster = Self::new(size);
         cluster.start_all();
@@ -139,7 +139,7 @@ impl Cluster {
         cluster
     }
 
-    /// Three members, and the one that leads.
+    /// Returns a formed cluster of three members, and its leader.
     pub(super) fn led() -> (Self, u64) {
         let cluster = Self::formed(3);
         let leader = cluster.wait_for_leader();
@@ -184,7 +184,7 @@ impl Cluster {
                 }
             };
             let store = Store::open_hooked(&dir, slow).unwrap();
-            // A recovered one is bound to a later generation.
+            // A recovered store is already bound, to a later generation.
             if store.binding().is_none() {
                 store.bind(binding).await.unwrap();
             }
@@ -203,7 +203,7 @@ impl Cluster {
         });
     }
 
-    /// Ends a member like a killed process: its sockets close, nothing is said.
+    /// Stops a member as if it were killed: its sockets close without any message.
     pub(super) fn kill(&mut self, id: u64) {
         let running = self.members.get_mut(&id).unwrap().running.take().unwrap();
         running.runtime.shutdown_timeout(Duration::from_secs(5));
@@ -260,12 +260,12 @@ impl Cluster {
         });
     }
 
-    /// The leader that a majority's running members agree on.
+    /// Waits for a leader that a quorum has acknowledged.
     pub(super) fn wait_for_leader(&self) -> u64 {
         self.wait_for_other_leader(0)
     }
 
-    /// The same, once it is not `old` any more.
+    /// Waits for an acknowledged leader other than `old`.
     pub(super) fn wait_for_other_leader(&self, old: u64) -> u64 {
         let end = Instant::now() + PATIENCE;
         loop {
@@ -297,7 +297,7 @@ impl Cluster {
         self.on(id, async |node| node.propose(command, deadline).await)
     }
 
-    /// A command that changes nothing but the log.
+    /// Proposes a command that changes only the log.
     pub(super) fn propose(&self, id: u64) -> Result<Applied, ProposeError> {
         self.command(id, command("x"), Duration::from_secs(5))
     }
@@ -329,7 +329,8 @@ impl Cluster {
         })
     }
 
-    /// The group commits: a busy machine may change the leader once more before it does.
+    /// Asserts that the group commits a command. Retries, because the leader may change again on a
+    /// busy machine.
     pub(super) fn commits(&self) {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -369,7 +370,7 @@ impl Cluster {
         self.cuts.lock().clear();
     }
 
-    /// Checks over a time that leader and term stay.
+    /// Asserts that the leader and the term do not change for `time`.
     pub(super) fn assert_stays(&self, leader: u64, term: u64, time: Duration) {
         let end = Instant::now() + time;
         while Instant::now() < end {
@@ -392,7 +393,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Refused by the state, which is an outcome too; `text` makes it as long as wanted.
+/// A command that commits but is rejected by the state machine. `text` controls its size.
 pub(super) fn command(text: &str) -> Command {
     Command::SetSettings {
         expected_version: u64::MAX,

@@ -1,4 +1,4 @@
-//! Messages that are not for this member, or not from whom they say, and stores that may be old copies.
+//! Messages with a wrong recipient or sender, and stores that may be stale.
 
 use std::time::Instant;
 
@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 
 use crate::tests::harness::Cluster;
 
-/// Asks that member for a vote as another one would, but for one thing.
+/// Sends a PreVote to member `id` with one identity field changed.
 fn pre_vote(
     cluster: &Cluster,
     id: u64,
@@ -41,7 +41,7 @@ fn are_refused_by_name() {
     assert_eq!(*cluster.node(2).generation_seen().borrow(), Generation(1));
 }
 
-/// Its program was exchanged for an older one while the others raised the level.
+/// The member's binary was downgraded while the others raised the feature level.
 #[test]
 fn a_member_whose_program_is_too_old_ends_with_one_line() {
     let cluster = Cluster::formed(3);
@@ -72,8 +72,8 @@ fn a_sender_is_the_member_that_its_certificate_names() {
     assert_eq!(refusal.code(), Code::Unauthenticated, "{refusal}");
 }
 
-/// Three members, of which one follower was started again and no other vouches for it; the leader, then
-/// that one, then the third.
+/// A cluster of three with a restarted follower whose store is unconfirmed. The ids are the leader,
+/// that follower and the third member.
 fn one_in_doubt() -> (Cluster, [u64; 3]) {
     let (mut cluster, leader) = Cluster::led();
     let (doubted, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);

@@ -1,4 +1,4 @@
-//! Members that come, also when the log they need is gone, get a vote, are replaced and leave.
+//! Adding, promoting, replacing and removing members, including after the log was purged.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,7 +26,7 @@ fn a_learner_follows_then_votes_then_leaves() {
     cluster
         .change(leader, MembershipChange::AddLearner(RaftId(4), new.clone()))
         .unwrap();
-    // Ordered twice, as after a lost answer.
+    // Repeat the request, as after a lost reply.
     cluster
         .change(leader, MembershipChange::AddLearner(RaftId(4), new.clone()))
         .unwrap();
@@ -86,11 +86,11 @@ fn a_member_with_a_new_store_takes_the_place_of_its_old_self() {
     });
     assert!(!role.members.contains_key(&RaftId(lost)));
     assert_eq!(role.voters.len(), 3);
-    // Ordered again, as after a lost answer.
+    // Repeat the request, as after a lost reply.
     cluster.change(leader, replace).unwrap();
     cluster.commits();
 
-    // Two of three are there; the last but one must not go.
+    // With two of three voters alive, neither may be removed.
     let third = (1..=3).find(|&id| id != leader && id != lost).unwrap();
     cluster.kill(third);
     std::thread::sleep(LEASE);
@@ -104,7 +104,7 @@ fn a_member_with_a_new_store_takes_the_place_of_its_old_self() {
     }
 }
 
-/// The leader's checks would take the member's answer for impossible and end the leader's process.
+/// openraft's assertions would consider the follower's reply impossible, and abort the leader.
 #[test]
 fn an_old_copy_of_a_store_takes_no_leader_down() {
     let (mut cluster, leader) = Cluster::led();

@@ -1,5 +1,5 @@
-//! Members in one process, each with a runtime of its own, and in processes of their own, over real
-//! gRPC on loopback.
+//! Cluster tests over real gRPC on loopback. Members run in this process with a runtime each, or in
+//! child processes.
 
 #[path = "../../../../fixtures/compare.rs"]
 pub(crate) mod compare;
@@ -19,7 +19,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// Copies a directory with all that is in it. The copies can be written, whatever the files were.
+/// Copies a directory recursively. The copies are writable even if the originals are not.
 pub(crate) fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {

@@ -1,4 +1,4 @@
-//! Members in processes of their own: frozen and continued, and what they cost while they are idle.
+//! Members in separate processes: SIGSTOP and SIGCONT, and resource use while idle.
 
 use std::io::Read;
 use std::path::Path;
@@ -104,7 +104,8 @@ fn a_follower_that_thaws_does_not_take_the_lead() {
     cluster.commits();
 }
 
-/// It believes in its lead when it thaws; the handover of the next round shows that it follows.
+/// The resumed member still believes that it is the leader. The transfer in the next round shows
+/// that it has become a follower.
 #[test]
 fn a_leader_that_thaws_follows_the_one_elected_meanwhile() {
     const FROZEN: u64 = 3;
@@ -125,7 +126,7 @@ fn a_leader_that_thaws_follows_the_one_elected_meanwhile() {
     give_lead(&cluster, FROZEN);
 }
 
-/// Has the lead moved to a member that runs in another process, unless it has it.
+/// Transfers leadership to a member in another process, unless it is already the leader.
 fn give_lead(cluster: &Cluster, to: u64) {
     let to = RaftId(to);
     let role = cluster.wait_role(1, "knows a leader", |role| {
@@ -143,7 +144,7 @@ fn give_lead(cluster: &Cluster, to: u64) {
 
 const WATCHED: Duration = Duration::from_secs(20);
 
-/// Percent of a core and resident MiB over a while.
+/// Measures each process's CPU use in percent of a core, and its resident memory in MiB.
 fn measure(processes: &[&Process]) -> Vec<(f64, u64)> {
     let ticks_per_second = sysconf(SysconfVar::CLK_TCK).unwrap().unwrap() as f64;
     let before: Vec<_> = processes.iter().map(|process| process.usage().0).collect();

@@ -1,4 +1,5 @@
-//! Going on with one member after the others were lost for ever, and what meets those who return.
+//! Quorum recovery with one member after the others are permanently lost, and what happens if they
+//! return.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use crate::{IdentityError, ProposeError, RecoverError, Store};
 
 const SOON: Duration = Duration::from_secs(5);
 
-/// Makes the cluster of its members.
+/// The command that creates the cluster with its members.
 pub(super) fn create(cluster: &Cluster) -> Command {
     let listed = cluster.binding.members.iter().map(|formed| {
         let (id, store) = (formed.raft_id, formed.store_id.clone());
@@ -34,7 +35,7 @@ pub(super) fn create(cluster: &Cluster) -> Command {
     })
 }
 
-/// Three members, and n1 is primary of epoch 1 as far as the log goes.
+/// A cluster of three whose log names n1 as primary of epoch 1.
 fn cluster() -> Cluster {
     let cluster = Cluster::formed(3);
     let bootstrap = Command::Bootstrap {
@@ -94,10 +95,10 @@ fn one_member_goes_on_alone_and_keeps_what_it_knew() {
     });
 
     let recovered = recover(&cluster, 1).unwrap();
-    // Above what it adopted, not only above what it has in its log.
+    // The new epoch exceeds the adopted one, not just those in the log.
     let begun = (recovered.generation, recovered.epoch);
     assert_eq!(begun, (Generation(2), Epoch(7)));
-    // Nothing of the old generation is promised from here on.
+    // The old generation can adopt nothing from now on.
     let store = cluster.node(1).store().clone();
     let late = cluster.on(1, async move |_| store.adopt_epoch(Epoch(9)).await);
     assert!(late.is_err());
@@ -120,7 +121,7 @@ fn one_member_goes_on_alone_and_keeps_what_it_knew() {
         cluster.node(1).store().binding().unwrap().generation,
         Generation(2)
     );
-    // Nor is anybody heard under a lost id that says it is of this generation.
+    // Messages from excluded ids are rejected even if they claim this generation.
     let node = cluster.node(1);
     let speaks = |id| {
         let said = v1::Identity {
@@ -142,7 +143,7 @@ fn an_entry_that_may_have_been_committed_counts() {
     for other in (1..=3).filter(|&id| id != leader) {
         cluster.kill(other);
     }
-    // No member answers any more, and the entry is in the log all the same.
+    // The entry is appended although no member answers.
     let before = cluster.node(leader).log_extent();
     let unknown = cluster.command(leader, revoke(1), Duration::from_millis(300));
     assert!(
@@ -180,7 +181,7 @@ fn both_directions_tell_the_old_generation_that_it_is_over() {
     cluster.kill(3);
     recover(&cluster, 1).unwrap();
     cluster.kill(1);
-    // Before they reach the survivor they are what they were.
+    // The old members keep their generation until they reach the survivor.
     cluster.start(2);
     cluster.start(3);
     cluster.commits();
@@ -188,7 +189,7 @@ fn both_directions_tell_the_old_generation_that_it_is_over() {
     cluster.start(1);
     cluster.wait_role(1, "leads", |role| role.is_leader);
 
-    // They ask it: refused, and the refusal tells.
+    // The survivor rejects their requests, and the error carries its generation.
     for id in [2, 3] {
         let status = cluster.pre_vote(id, 1, 1000, |_| {}).unwrap_err();
         assert_eq!(status.code(), Code::FailedPrecondition);
@@ -196,7 +197,7 @@ fn both_directions_tell_the_old_generation_that_it_is_over() {
         assert_eq!(*cluster.node(id).generation_seen().borrow(), Generation(2));
     }
     assert_eq!(*cluster.node(1).generation_seen().borrow(), Generation(2));
-    // Their own leader learns it by itself, as it sends to all it had.
+    // Their leader learns the generation automatically, because it still sends to the survivor.
     let old = if cluster.role(2).is_leader { 2 } else { 3 };
     cluster.kill(old);
     cluster.kill(5 - old);
@@ -211,13 +212,13 @@ fn both_directions_tell_the_old_generation_that_it_is_over() {
         );
         std::thread::sleep(Duration::from_millis(5));
     }
-    // It asks them.
+    // The survivor sends to the old members.
     for id in [2, 3] {
         let status = cluster.pre_vote(1, id, 1000, |_| {}).unwrap_err();
         assert!(status.message().contains("the sender in 2"), "{status}");
         assert!(heard(id));
     }
-    // It lost nothing by any of that.
+    // The survivor is unaffected.
     let role = cluster.role(1);
     assert!(role.is_leader && role.voters.len() == 1, "{role:#?}");
 }
@@ -265,7 +266,7 @@ fn a_store_that_was_ruled_out_is_never_opened_again() {
     let dir = cluster.members[&1].dir.clone();
     let id = cluster.node(1).store().store_id();
     assert_eq!(Store::ruled_out_by(&dir), None);
-    // While it is open: its process notices, and ends afterwards.
+    // Rule out the open store, as its own process does before it exits.
     let moved_to = Store::rule_out(&dir, Generation(4)).unwrap();
     cluster.kill(1);
     assert!(!dir.exists() && moved_to.join("store").exists());

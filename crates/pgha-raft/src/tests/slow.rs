@@ -74,7 +74,7 @@ fn the_leader_stays_through_an_outage_and_uses_new_connections() {
     let (cluster, leader) = Cluster::led();
     let term = cluster.role(leader).term;
     (1..=3).for_each(|id| cluster.isolate(id));
-    // Long enough for the leader to fall silent.
+    // Long enough for the leader to pause its heartbeats.
     cluster.assert_stays(leader, term, Duration::from_secs(2));
     cluster.network.kill_connections();
     cluster.heal();

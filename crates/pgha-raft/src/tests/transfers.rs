@@ -1,4 +1,4 @@
-//! The lead moved on purpose.
+//! Raft leadership transfers.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -65,7 +65,7 @@ fn a_target_that_is_away_costs_a_pause_and_not_the_lead() {
     cluster.commits();
 }
 
-/// It is an entry like a command.
+/// A membership change is a log entry like any command.
 #[test]
 fn a_change_of_the_membership_waits_while_the_lead_is_moved() {
     let (mut cluster, leader) = Cluster::led();
@@ -88,8 +88,8 @@ fn a_change_of_the_membership_waits_while_the_lead_is_moved() {
     assert_eq!(before, meanwhile, "an entry was written");
 }
 
-/// An entry that the target does not have when it stands costs it the votes of those who have it, and
-/// the old leader has stepped down by then: there is no leader until the next election.
+/// A target that lacks an entry loses the votes of the members that have it. The old leader has
+/// stepped down by then, so there would be no leader until the next election.
 #[test]
 fn commands_meanwhile_do_not_make_the_target_lose() {
     let (cluster, mut leader) = Cluster::led();
@@ -121,6 +121,6 @@ fn commands_meanwhile_do_not_make_the_target_lose() {
         taken.sum()
     });
     assert!(taken > rounds, "only {taken} commands were taken");
-    // A busy machine may cost an election more; a move that failed ended the loop.
+    // A busy machine may cause an extra election; a failed transfer ends the loop early.
     assert_eq!(moved, rounds, "the lead went elsewhere");
 }

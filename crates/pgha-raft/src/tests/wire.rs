@@ -1,4 +1,4 @@
-//! What carries the messages of a cluster under test: some may vanish.
+//! The network of a test cluster, which can drop messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::RaftService;
 use crate::network::channels::{Replies, answer_each};
 
-/// Pairs (from, to) whose messages vanish.
+/// Pairs (from, to) whose messages are dropped.
 pub(super) type Cuts = Arc<Mutex<BTreeSet<(u64, u64)>>>;
 
 /// What affects all messages of a cluster.
@@ -28,7 +28,7 @@ pub(super) struct Network {
 }
 
 impl Network {
-    /// Nothing arrives any more on the connections that have been used so far.
+    /// Drops all further traffic on the connections used so far.
     pub(super) fn kill_connections(&self) {
         let mut connections = self.connections.lock();
         connections.values_mut().for_each(|is_dead| *is_dead = true);
@@ -49,7 +49,7 @@ impl Network {
     }
 }
 
-/// A service in front of which messages can vanish.
+/// Wraps the Raft service to drop or delay messages.
 #[derive(Clone)]
 pub(super) struct Wire {
     pub service: RaftService,
@@ -157,8 +157,8 @@ pub(super) fn serve(address: &str, wire: impl Raft) {
     tokio::spawn(router.serve_with_incoming(TcpListenerStream::new(listener)));
 }
 
-/// A free port of loopback, below Linux's range for outgoing connections: a port that `bind(0)` hands out can be taken by any
-/// connection before its member listens.
+/// A free port of loopback, below Linux's range for outgoing connections: a port that `bind(0)`
+/// hands out can be taken by any connection before its member listens.
 pub(super) fn free_address() -> String {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     loop {

@@ -1,4 +1,4 @@
-//! What a member's late answer does to the next request.
+//! Tests that a late reply does not affect the next request.
 
 use openraft::CommittedLeaderId;
 use openraft::raft::AppendEntriesRequest;
@@ -99,7 +99,8 @@ fn sender(address: String) -> Sender {
     }
 }
 
-/// The leader would count entries as stored that the member never got (Raft paper, 5.3).
+/// Otherwise the leader would count entries as stored that the member never received (Raft paper,
+/// 5.3).
 #[tokio::test]
 async fn a_late_answer_is_not_taken_for_that_to_the_next_request() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -120,7 +121,7 @@ async fn a_late_answer_is_not_taken_for_that_to_the_next_request() {
         let answer = sender.append_entries(request, RPCOption::new(ANSWER_DEADLINE));
         let answer = answer.await;
         assert!(answer.is_err(), "{index}: {answer:?}");
-        // The leader has given up: what comes now is late.
+        // The leader has timed out, so this reply is late.
         answers.notify_one();
     }
 }

@@ -1,4 +1,4 @@
-//! Whatever a peer sends is decoded or refused; what this member sends comes back as it was.
+//! Any peer message is either decoded or rejected, and this member's messages round-trip.
 
 mod released;
 
@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Numbers at both ends of what a field can hold, and such as fit each other.
+/// Generates boundary values, and small numbers that are likely to match each other.
 fn number() -> impl Strategy<Value = u64> {
     prop_oneof![4 => 0..4_u64, 1 => u64::MAX - 2..=u64::MAX, 1 => any::<u64>()]
 }
@@ -92,8 +92,8 @@ fn entry() -> impl Strategy<Value = EntryPayload<TypeConfig>> {
     prop_oneof![Just(EntryPayload::Blank), command, membership]
 }
 
-/// Its own task may send what the next leader wrote over its log: a member that has not heard of that one would
-/// take it for committed in the old term.
+/// A deposed leader's task may send entries that its successor wrote into its log. A member unaware
+/// of the successor would treat them as committed in the old term.
 #[test]
 fn entries_of_a_later_leader_are_refused_from_an_earlier_one() {
     let id = |term, index| {

@@ -1,4 +1,4 @@
-//! Records that are whole, each for itself: together they are a log, or the reason for a doubt.
+//! Individually intact records either form a consistent log or are rejected.
 
 use proptest::option;
 use proptest::prelude::*;
@@ -8,7 +8,7 @@ use crate::store::image::entry_key;
 use crate::store::record::tests::contents::log_id;
 use crate::store::tests::{blank, log_id as of};
 
-/// What a store was found with.
+/// The content of a store when it is opened.
 #[derive(Clone, Debug)]
 struct Found {
     head: Head,
@@ -34,7 +34,7 @@ impl Found {
 }
 
 prop_compose! {
-    /// As a store that nothing ever happened to.
+    /// Generates a consistent store.
     fn sound()(
         replaced in option::of(0..4_u64),
         later_terms in prop::collection::vec(0..2_u64, 0..5),
@@ -112,7 +112,7 @@ proptest! {
         prop_assert_eq!(image.entries.into_iter().collect::<Vec<_>>(), found.entries);
     }
 
-    /// Nothing is missing of what the head speaks of, nor of what was confirmed.
+    /// An accepted image has everything that the head refers to, and every acknowledged write.
     #[test]
     fn what_is_believed_fits_together(
         mut found in sound(),

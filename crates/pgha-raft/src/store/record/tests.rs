@@ -1,5 +1,4 @@
-//! What was written comes back, whatever else lies under a key is refused: also where its checksum
-//! is right.
+//! Records round-trip, and anything else under a key is rejected, even with a valid checksum.
 
 mod commands;
 pub(crate) mod contents;
@@ -13,7 +12,7 @@ use super::*;
 use crate::store::image::{HEAD_KEY, Head, entry_key};
 use crate::types::Entry;
 
-/// CRC-32 once more (ISO 3309), bit by bit.
+/// A bitwise reference implementation of CRC-32 (ISO 3309).
 fn crc(bytes: &[u8]) -> u32 {
     let register = bytes.iter().fold(u32::MAX, |register, byte| {
         (0..8).fold(register ^ u32::from(*byte), |register, _| {
@@ -24,13 +23,13 @@ fn crc(bytes: &[u8]) -> u32 {
     !register
 }
 
-/// The bytes of a record with this body, whatever it is, and the right checksum.
+/// Builds a record with an arbitrary body and a valid checksum.
 fn sealed(key: &[u8], body: &[u8]) -> Vec<u8> {
     let checksum = crc(&[&[1], key, body].concat());
     [&[1], &checksum.to_le_bytes()[..], body].concat()
 }
 
-/// Every kind of record that there is, under its key.
+/// A record of any kind.
 #[derive(Clone, Debug)]
 enum Content {
     Head(Box<Head>),
@@ -57,7 +56,7 @@ impl Content {
         .unwrap()
     }
 
-    /// Whether these bytes give this content; an error where they give none.
+    /// Returns whether the bytes decode to this content, or an error if they do not decode.
     fn is_in(&self, key: &[u8], bytes: &[u8]) -> Result<bool, RecordError> {
         match self {
             Self::Head(head) => decode::<Head>(key, bytes).map(|found| found == **head),
@@ -73,7 +72,7 @@ fn any_content() -> impl Strategy<Value = Content> {
     ]
 }
 
-/// Nothing like a record, and such as are almost one.
+/// Generates random bytes and almost valid bodies.
 fn any_body() -> impl Strategy<Value = Vec<u8>> {
     let bytes = prop::collection::vec(any::<u8>(), 0..40);
     let json = "[\\[{]{0,3}(\"[a-z]{0,3}\"|[0-9]{1,3}|null|true)[:,]?[\\]}]{0,3}";
@@ -113,7 +112,7 @@ proptest! {
         prop_assert!(content.is_in(&other_key, &bytes).is_err());
     }
 
-    /// Each byte of the head counts, and nothing is looked at before its checksum.
+    /// Every header byte matters, and the checksum is verified before anything is interpreted.
     #[test]
     fn bytes_are_a_record_only_where_version_and_checksum_say_so(
         key in prop::collection::vec(any::<u8>(), 1..10),
@@ -145,7 +144,7 @@ proptest! {
         }
     }
 
-    /// A checksum is right over nonsense too: a program that is wrong writes such records.
+    /// A buggy writer can produce garbage with a valid checksum.
     #[test]
     fn nonsense_with_the_right_checksum_is_refused(body in any_body()) {
         let is_content = |error: RecordError| matches!(error.fault, Fault::Content(_));
@@ -155,8 +154,8 @@ proptest! {
         prop_assert!(head.is_err_and(is_content));
     }
 
-    /// A byte changed before the record was sealed: it is not understood, or it is another record
-    /// that comes back as it was read. One of another kind is never understood.
+    /// A record modified before checksumming either fails to parse, or parses as another record
+    /// that round-trips. It never parses as the other kind of record.
     #[test]
     fn what_is_understood_comes_back(
         content in any_content(),

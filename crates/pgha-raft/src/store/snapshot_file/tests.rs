@@ -35,14 +35,14 @@ prop_compose! {
     }
 }
 
-/// What is read where the file holds these bytes.
+/// Reads a snapshot file that contains `bytes`.
 fn read_from(dir: &Path, bytes: &[u8]) -> Result<Option<SnapshotFile>, SnapshotError> {
     fs::write(dir.join(NAME), bytes).unwrap();
     read(dir)
 }
 
 proptest! {
-    // Each waits for the disk.
+    // Each case waits for the disk.
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
@@ -60,7 +60,7 @@ proptest! {
             let at = at.index(whole.len());
             let mut changed = whole.clone();
             changed[at] = byte;
-            // Of the first line some bytes may be others that say the same, `A` for `a`.
+            // Some changes to the first line keep its meaning, such as `A` for `a`.
             if let Ok(found) = read_from(dir.path(), &changed) {
                 prop_assert_eq!(found.as_ref(), Some(&snapshot), "byte {} is {}", at, byte);
             }
@@ -69,7 +69,7 @@ proptest! {
         }
     }
 
-    /// Where checksum and length are right over nonsense.
+    /// Garbage is rejected even with a valid checksum and length.
     #[test]
     fn nonsense_is_refused(
         body in prop_oneof![

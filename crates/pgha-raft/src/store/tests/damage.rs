@@ -1,4 +1,5 @@
-//! Damaged files: the store opens with everything it had, or is moved aside whole. Never with less.
+//! With corrupt files the store either opens with all its content or is quarantined. It never opens
+//! with less.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use pgha_core::{Command, Epoch};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// All that a store answers for.
+/// Everything that a store must preserve.
 #[derive(Debug, PartialEq)]
 struct Content {
     store_id: String,
@@ -37,7 +38,7 @@ fn content(store: &Store) -> Content {
     }
 }
 
-/// Every fourth is kept in pieces, of which each may be damaged alone.
+/// Builds an entry. Every fourth is stored in pieces, which can be corrupted individually.
 fn entry(term: u64, index: u64) -> Entry {
     let pieces = if index.is_multiple_of(4) {
         index as usize / 4 % 3 + 1
@@ -45,7 +46,7 @@ fn entry(term: u64, index: u64) -> Entry {
         0
     };
     let epoch = Epoch(index);
-    // No two pieces alike: one in the place of another has to show.
+    // Make all pieces distinct, so that a mix-up is detected.
     let why =
         (0..pieces * PIECE_BYTES / 8).map(|at| format!("{:08}", index as usize * 10_000 + at));
     Entry {
@@ -99,7 +100,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Another seed at each run, printed where a trial fails.
+/// Returns a generator with a new seed for each run, which is shown if a test fails.
 pub(super) fn seeded() -> StdRng {
     let seed = std::env::var("PGHA_TEST_SEED")
         .map_or_else(|_| rand::random(), |text| text.parse().unwrap());
@@ -118,7 +119,7 @@ enum Damage {
 
 fn damage(path: &Path, kind: Damage, random: &mut StdRng) {
     let mut bytes = fs::read(path).unwrap();
-    // Holes of sparse files hold nothing that could be damaged.
+    // The holes of sparse files have nothing to corrupt.
     let used = bytes
         .iter()
         .rposition(|&byte| byte != 0)
@@ -138,7 +139,8 @@ fn damage(path: &Path, kind: Damage, random: &mut StdRng) {
     fs::write(path, bytes).unwrap();
 }
 
-/// Opens a damaged copy. Whole, or moved aside with all its files.
+/// Opens a corrupted copy. Returns true if it is intact, and false if it was quarantined with all
+/// its files.
 fn check(path: &Path, whole: &Content, what: &str) -> bool {
     match Store::open(path) {
         Ok(store) => {
@@ -155,7 +157,7 @@ fn check(path: &Path, whole: &Content, what: &str) -> bool {
     }
 }
 
-/// Damages copies of a store, each in the file that `pick` chooses.
+/// Corrupts copies of a store, each in the file that `pick` chooses.
 async fn damage_copies(
     trials: usize,
     kinds: &[Damage],
@@ -198,8 +200,7 @@ async fn the_data_file_alone_is_watched_closely() {
     damage_copies(60, &kinds, |damaged, _| damaged.join("store/log/db")).await;
 }
 
-/// The newest writes fall off without a trace in the database itself: it opens, and the witness
-/// file tells that there was more.
+/// The database opens with no sign that its newest writes are lost. Only the file `tip` reveals it.
 #[tokio::test]
 async fn an_older_copy_of_the_database_does_not_pass_for_the_store() {
     let dir = tempfile::tempdir().unwrap();
@@ -222,7 +223,7 @@ async fn an_older_copy_of_the_database_does_not_pass_for_the_store() {
         "{text}"
     );
 
-    // The next start has a store of its own, with another id, and knows of the old one.
+    // The next start creates a store with a new id, and finds the quarantined one.
     let store = Store::open(&path).unwrap();
     assert_ne!(store.store_id(), old_id);
     assert!(!store.has_entries());

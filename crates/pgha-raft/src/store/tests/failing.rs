@@ -1,4 +1,5 @@
-//! openraft's conformance suite, disks that fail, and a process that is killed: what was confirmed as durable is there afterwards.
+//! openraft's conformance suite, failing disks and killed processes. Acknowledged writes must
+//! survive.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ async fn acknowledges_nothing_after_a_failed_write() {
     let (_dir, path) = place();
     let fail = Arc::new(AtomicBool::new(false));
     let switch = fail.clone();
-    // Fails once, then would work again: as a file system does after an fsync that failed.
+    // Fails once and then works again, like a file system after a failed fsync.
     let fails = move || match fail.swap(false, Ordering::SeqCst) {
         true => Err(broken()),
         false => Ok(()),
@@ -109,7 +110,7 @@ fn nothing_acknowledged_is_lost_when_the_process_is_killed() {
         run_and_kill(module_path!(), &path, after, |words| acked.hear(words));
         let store = Store::open(&path).unwrap();
         let last = store.ends().1.map_or(0, |last| last.index);
-        // One answer may have been on its way, and one truncation without one.
+        // An acknowledgement may have been in flight, so allow for one unacknowledged truncation.
         assert!(
             last + 1 >= acked.last,
             "round {round}: {acked:?}, found {last}"
@@ -130,7 +131,7 @@ impl StoreBuilder<TypeConfig, Store, Machine, TempDir> for OnDisk {
     async fn build(&self) -> Result<(TempDir, Store, Machine), StorageError> {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(&dir.path().join("raft")).unwrap();
-        // The suite purges without any.
+        // The suite purges without a snapshot.
         let covers_all = LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX);
         store.inner.snapshot_reach.send_replace(Some(covers_all));
         let (machine, _) = Machine::restore(store.clone()).unwrap();

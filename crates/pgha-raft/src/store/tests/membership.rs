@@ -1,4 +1,4 @@
-//! What the store says of the membership, and when.
+//! Tests which membership the store publishes, and when.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::channel;
@@ -24,7 +24,7 @@ fn entry(term: u64, index: u64, sets: &[&[u64]]) -> Entry {
     }
 }
 
-/// Index and voters, and the voters before.
+/// Returns the published membership's index, voters and previous voters.
 fn told(store: &Store) -> (Option<u64>, Vec<Vec<u64>>, Vec<Vec<u64>>) {
     let LogMembership {
         log_id,
@@ -75,7 +75,7 @@ async fn a_membership_is_told_before_its_entry_is_answered() {
     answered.await.unwrap().unwrap();
 }
 
-/// Learners have no say in the lease.
+/// Learners do not count towards the lease.
 #[tokio::test]
 async fn a_learner_is_a_member_and_no_voter() {
     let (_dir, path) = place();

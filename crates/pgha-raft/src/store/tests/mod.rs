@@ -1,5 +1,5 @@
-//! The store on a real file system: openraft's own suite, lost processes, lost power, damaged
-//! files, full and failing disks.
+//! Tests the store on a real file system: openraft's suite, killed processes, power loss, corrupt
+//! files, and full or failing disks.
 
 mod damage;
 mod failing;
@@ -27,7 +27,7 @@ use super::{SnapshotFile, Store, StoreError, StoreFailure};
 use crate::tests::child;
 use crate::types::{Binding, Entry, FormedMember, LogId, SnapshotMeta};
 
-/// A disk that calls `before_commit`, which may hold a commit up or have it fail.
+/// A disk that calls `before_commit`, which can delay or fail a commit.
 struct Hooked<F> {
     disk: Box<dyn Disk>,
     before_commit: F,
@@ -63,12 +63,12 @@ impl Store {
     }
 }
 
-/// What a broken disk answers.
+/// The error of a failed disk.
 pub(crate) fn broken() -> io::Error {
     io::Error::from_raw_os_error(nix::libc::EIO)
 }
 
-/// Where a store can be made, for as long as the directory is held.
+/// Returns a path for a store, valid while the temporary directory is held.
 pub(super) fn place() -> (TempDir, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("raft");
@@ -89,8 +89,8 @@ pub(super) async fn save_snapshot(store: &Store, last: LogId, state: &[u8]) -> A
 /// The directory of the store that a child process writes to.
 pub(super) const CHILD_DIR: &str = "PGHA_TEST_STORE_DIR";
 
-/// Runs the test `child` of a module in a process of its own, and kills it once it has answered for that long. `hear` gets
-/// what it said by [`say_acked`].
+/// Runs a module's `child` test in a separate process, and kills it `after` its first
+/// acknowledgement. `on_ack` receives what it prints with [`say_acked`].
 pub(super) fn run_and_kill(module: &str, dir: &Path, after: Duration, mut hear: impl FnMut(&str)) {
     let mut child = child(module)
         .env(CHILD_DIR, dir)
@@ -104,10 +104,10 @@ pub(super) fn run_and_kill(module: &str, dir: &Path, after: Duration, mut hear: 
             continue;
         };
         hear(words);
-        // Counted from the first answer: opening takes what it takes.
+        // Count from the first acknowledgement, because the time to open varies.
         let until = *until.get_or_insert_with(|| Instant::now() + after);
         if !killed && Instant::now() > until {
-            // At whatever it does by now.
+            // Kill it at an arbitrary point in its work.
             thread::sleep(after / 10);
             child.kill().unwrap();
             killed = true;

@@ -1,4 +1,4 @@
-//! A store that is well: what it keeps over a restart, whom it lets in.
+//! Tests a healthy store: persistence across restarts, and locking.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -86,7 +86,7 @@ async fn a_binding_stays_with_its_cluster_and_goes_only_unused() {
     assert!(store.bind(first).await.is_err());
     assert_eq!(store.binding(), Some(raised));
 
-    // Voted and wrote, but nothing was committed: the cluster never came to be.
+    // There is a vote and an entry, but no commit: the cluster was never formed.
     store.save_vote(Vote::new(1, 1)).await.unwrap();
     append(&store, vec![blank(0, 0)]).await.unwrap();
     store.unbind().await.unwrap();
@@ -160,7 +160,7 @@ fn a_store_that_was_never_finished_is_begun_again() {
     assert!(Store::quarantines(&path).is_empty());
 }
 
-/// openraft makes a member that says it leads the leader at once, also where the store is an old copy.
+/// openraft would immediately resume the leadership recorded in the store, even a stale one.
 #[tokio::test]
 async fn whoever_led_has_to_be_elected_anew() {
     let (_dir, path) = place();
@@ -177,12 +177,13 @@ async fn whoever_led_has_to_be_elected_anew() {
     }
 }
 
-/// A full disk, say: three starts that it refuses must not cost a store that is well.
+/// Three starts that fail on a host error, such as a full disk, must not quarantine a healthy
+/// store.
 #[tokio::test]
 async fn a_host_that_refuses_is_no_death() {
     let (_dir, path) = place();
     let store_id = Store::open(&path).unwrap().store_id();
-    // No file, and so not to be removed as one: root is refused too.
+    // Removing a directory as a file fails even for root.
     let in_the_way = path.join("store/snapshot.new");
     fs::create_dir(&in_the_way).unwrap();
     for _ in 0..5 {
@@ -196,8 +197,8 @@ async fn a_host_that_refuses_is_no_death() {
     assert_eq!(Store::open(&path).unwrap().store_id(), store_id);
 }
 
-/// A leader's snapshot is installed by one task, and what it replaces purged by another: a store that was
-/// killed in between, with neither of them, would count as damaged.
+/// One task installs the leader's snapshot while another purges the log. A kill in between must not
+/// leave neither, which would count as corruption.
 #[tokio::test]
 async fn nothing_is_purged_before_its_snapshot_is_written() {
     let (_dir, path) = place();
@@ -215,7 +216,8 @@ async fn nothing_is_purged_before_its_snapshot_is_written() {
     assert_eq!(store.ends().0, Some(log_id(4, 20)));
 }
 
-/// An older program would drop what it cannot read, and vote by a state that is not the cluster's.
+/// An older binary would drop unknown fields, and vote based on a state that differs from the
+/// cluster's.
 #[tokio::test]
 async fn a_store_of_a_cluster_that_this_program_does_not_know_is_left_as_it_is() {
     let newer = Level(Level::KNOWN.0 + 1);
@@ -269,8 +271,8 @@ fn the_newest_of_what_was_told_is_kept() {
     );
 }
 
-/// A store that cannot say what was told says nothing, and is a good store all the same: nobody was
-/// promised that it would know.
+/// A store that has lost the flush position reports none and remains usable, because it never
+/// guaranteed to keep it.
 #[test]
 fn a_spoilt_file_says_nothing() {
     let (_dir, path) = place();

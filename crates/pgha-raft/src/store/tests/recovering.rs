@@ -1,4 +1,4 @@
-//! The rewrite for a new generation: all of it or nothing, whenever the process is killed.
+//! Quorum recovery updates the store atomically, whenever the process is killed.
 
 use std::path::Path;
 use std::sync::mpsc::channel;
@@ -42,7 +42,7 @@ fn generation(store: &Store) -> u64 {
     store.binding().map_or(0, |binding| binding.generation.0)
 }
 
-/// Everything that belongs together, of whichever generation it is.
+/// Asserts that the store is consistent with its generation, and returns that generation.
 fn is_whole(store: &Store) -> u64 {
     let generation = generation(store);
     let (_, last) = store.ends();
@@ -86,7 +86,7 @@ async fn keeps_the_log_and_adds_to_it_in_one_write() {
     store.adopt_epoch(Epoch(8)).await.unwrap();
     let before = store.entries(0..=9);
     recover(&store, 2).await.unwrap();
-    // No process holds it any more.
+    // The store rejects all further writes from this process.
     assert!(store.adopt_epoch(Epoch(20)).await.is_err());
     assert!(append(&store, vec![blank(9, 4)]).await.is_err());
     assert!(recover(&store, 3).await.is_err());
@@ -101,7 +101,7 @@ async fn keeps_the_log_and_adds_to_it_in_one_write() {
     assert!(store.has_committed());
     let head = store.inner.shared.lock().image.head.clone();
     assert!(head.sequence > writes_seen);
-    // Every later write is taken: this is the store of the new generation.
+    // The reopened store belongs to the new generation, and accepts writes.
     append(&store, vec![blank(5, 4)]).await.unwrap();
 }
 

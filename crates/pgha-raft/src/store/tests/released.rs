@@ -1,5 +1,4 @@
-//! Stores and snapshots that released versions wrote: the present code opens them whole and goes on
-//! with them.
+//! Stores and snapshots written by released versions open intact and remain usable.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -14,10 +13,10 @@ use crate::store::{Store, StoreError, snapshot_file};
 use crate::tests::compare::{RELEASES, difference, fixtures};
 use crate::tests::copy;
 
-/// What sled makes of a small database; the zeros at its end are not in the repository.
+/// The file size of a small sled database. The fixtures omit its trailing zeros.
 const DATABASE_BYTES: u64 = 524_287;
 
-/// The store as it was on disk, in a place of its own: opening changes it.
+/// Copies a fixture store to `dir`, because opening modifies it.
 fn as_on_disk(fixture: &Path, dir: &Path) {
     copy(&fixture.join("raft"), dir);
     let log = dir.join("store/log");
@@ -27,7 +26,7 @@ fn as_on_disk(fixture: &Path, dir: &Path) {
     fs::create_dir_all(log.join("blobs")).unwrap();
 }
 
-/// All that a store tells, and the state that comes of it.
+/// Returns the store's whole content, and the state that results from it.
 async fn content(store: &Store) -> Value {
     let (purged, last) = store.ends();
     let snapshot = store.snapshot();
@@ -75,7 +74,7 @@ async fn opens_whole(release: &str, name: &str) {
         panic!("the store is read differently: {difference}");
     }
 
-    // The member goes on with it, and finds the old part and the new one after another start.
+    // Append to the store; both old and new entries must survive a restart.
     let (_, last) = store.ends();
     let (term, index) = last.map_or((0, 0), |last| (last.leader_id.term + 1, last.index + 1));
     append(&store, vec![blank(term, index)]).await.unwrap();
@@ -143,7 +142,7 @@ fn released_snapshots_are_understood() {
     }
 }
 
-/// Three deaths in a row while opening, by whichever version, are a damaged store.
+/// Three consecutive crashes while opening mark a store as corrupt, whichever version counted them.
 #[test]
 fn released_counts_of_deaths_go_on() {
     let released = fixtures("0.1.0");

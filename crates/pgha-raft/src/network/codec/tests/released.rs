@@ -1,5 +1,5 @@
-//! Requests of released members, as bytes under the paths that those call: this version's server takes
-//! them and finds the same in them.
+//! Wire compatibility: this version accepts raw requests from released versions at their original
+//! gRPC paths, and decodes the same values.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::*;
 use crate::tests::compare::{RELEASES, difference, fixtures};
 
-/// A member that only reads what it is asked.
+/// A server that only decodes and records requests.
 #[derive(Clone, Default)]
 struct Reader(Arc<Mutex<Value>>);
 
@@ -79,7 +79,7 @@ impl Raft for Reader {
     }
 }
 
-/// What this version reads in the request `name`, which a released member sends to `method`.
+/// Sends a release's request `name` to `method`, and returns what this version decodes.
 async fn read(release: &str, name: &str, method: &str) -> Value {
     let path = fixtures(release).join("messages").join(name);
     let bytes = std::fs::read(path).unwrap();

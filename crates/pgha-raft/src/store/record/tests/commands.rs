@@ -65,8 +65,8 @@ fn causes(number: u64, text: &str, yes: bool) -> [Cause; 10] {
     ]
 }
 
-/// The command of the kind after that of `before`, all its fields of the same few things. Of a new kind of command the
-/// compiler asks here.
+/// Builds the command variant that follows `before`, filling its fields from the arguments. The
+/// exhaustive match forces new variants to be added here.
 fn next(before: Option<&Command>, number: u64, text: &str, yes: bool) -> Option<Command> {
     let epoch = Epoch(number);
     let lsn = Lsn(number);

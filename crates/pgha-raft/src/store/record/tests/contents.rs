@@ -11,7 +11,7 @@ use super::commands::any_command;
 use crate::store::image::Head;
 use crate::types::{Binding, Entry, FormedMember, LogId, Membership, Peer, Vote};
 
-/// Numbers at both ends of what a field can hold.
+/// Generates numbers, favouring boundary values.
 pub(crate) fn number() -> impl Strategy<Value = u64> {
     prop_oneof![0..9_u64, u64::MAX - 9..=u64::MAX, any::<u64>()]
 }

@@ -1,4 +1,5 @@
-//! The process whose power goes: writes all kinds of things and prints what the store confirmed as durable.
+//! The traced child of the power loss test. It makes every kind of write, and prints what the store
+//! acknowledged as durable.
 
 use std::io::Write;
 use std::path::Path;
@@ -12,10 +13,11 @@ use super::super::{CHILD_DIR, binding, blank, log_id, save_snapshot};
 use crate::store::{Store, StoreError, StoreFailure};
 use crate::types::{Entry, Vote};
 
-/// Bytes of an entry's text: many of them make the database begin new segments and use old ones again.
+/// The variable with the size of an entry's text. Large entries make the database create and reuse
+/// segments.
 pub(super) const ENTRY_BYTES: &str = "PGHA_TEST_POWER_ENTRY_BYTES";
 
-/// All that a store answers for, but for the commit mark, which may be behind.
+/// Summarises everything that a store must preserve, except the commit index, which may lag.
 pub(super) fn digest(store: &Store) -> String {
     let entries = serde_json::to_vec(&store.entries(0..=u64::MAX)).unwrap();
     let snapshot = store.snapshot().map(|file| file.meta.last_log_id);
@@ -31,7 +33,8 @@ pub(super) fn digest(store: &Store) -> String {
     )
 }
 
-/// Counts the states of the store: `state` when one was asked for, `acked` when it is durable.
+/// Numbers and prints the store's states: `state` when one is requested, `acked` when it is
+/// durable.
 struct Diary(usize);
 
 impl Diary {
@@ -50,7 +53,7 @@ impl Diary {
     }
 }
 
-/// One write: what is said must lie in the trace where it was said.
+/// Prints with a single write, so that the line appears at the right point in the trace.
 fn say(text: &str) {
     let mut out = std::io::stdout().lock();
     out.write_all(format!("\n{text}\n").as_bytes()).unwrap();
@@ -116,7 +119,7 @@ async fn write(store: &Store, diary: &mut Diary, bytes: usize) -> Result<(), Sto
         let adopting = store.clone();
         let epoch = Epoch(2 * term + round);
         let epoch = tokio::spawn(async move { adopting.adopt_epoch(epoch).await });
-        // It is asked for once the task has run.
+        // The write is only requested once the task has run.
         tokio::task::yield_now().await;
         diary.state(store);
         let last = append(store, vec![entry(term, next + 3, bytes)]);

@@ -1,4 +1,4 @@
-//! A disk that keeps what was synced, and of the rest whatever it likes.
+//! A disk model that keeps all synced data, and an arbitrary part of the rest.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
@@ -16,8 +16,8 @@ const SECTOR_BYTES: usize = 512;
 pub(super) enum Unsynced<'a> {
     /// All of it is gone.
     Lost,
-    /// Some writes are there, some in part, some not, in no order; of the names in a directory, some
-    /// of the first changes.
+    /// Each write independently survives fully, partly or not at all. Of a directory's changes, a
+    /// prefix survives.
     Some(&'a mut StdRng),
 }
 
@@ -39,14 +39,14 @@ enum Content {
 
 struct Node {
     durable: Content,
-    /// What a directory holds for those who ask now.
+    /// A directory's current entries, including unsynced ones.
     names: BTreeMap<String, usize>,
-    /// Step that made it, whether that step has ended, and what it did.
+    /// Each unsynced change, with the id of its call and whether that has returned.
     unsynced: Vec<(u64, bool, Change)>,
     position: usize,
 }
 
-/// All below one directory, which itself is there.
+/// Models everything below one existing directory.
 pub(super) struct ModelDisk {
     root: PathBuf,
     nodes: Vec<Node>,
@@ -84,7 +84,7 @@ impl ModelDisk {
         id
     }
 
-    /// Takes one step; what is outside of the directory is passed over.
+    /// Applies one trace event. Ignores paths outside the directory.
     pub(super) fn take(&mut self, step: &Step) {
         let (Step::Begins(id, call) | Step::Ends(id, call)) = step;
         let (id, ends) = (*id, matches!(step, Step::Ends(..)));
@@ -98,7 +98,7 @@ impl ModelDisk {
             } => self.write(id, path, bytes, *offset),
             Call::Sync(_) if ends => self.end_sync(id),
             Call::Sync(path) => self.begin_sync(id, path),
-            // The others are there at their end, or not at all.
+            // Other calls take effect atomically when they return.
             _ if !ends => {}
             Call::SetLength { path, bytes } => {
                 self.set_length(id, path, usize::try_from(*bytes).unwrap());
@@ -114,7 +114,7 @@ impl ModelDisk {
         }
     }
 
-    /// Writes the directory as the disk would hold it if the power went now.
+    /// Writes the directory as it would be after a power loss now.
     pub(super) fn write_out(&self, to: &Path, unsynced: &mut Unsynced<'_>) {
         self.write_node(0, to, unsynced);
     }
@@ -151,7 +151,7 @@ impl ModelDisk {
         let found = below.iter().try_fold(0, |id, name| {
             self.nodes[id].names.get(name.to_str()?).copied()
         });
-        // A file that is open and has no name any more is lost by any loss of power.
+        // An open but unlinked file never survives a power loss.
         let gone = path.to_string_lossy().ends_with("(deleted)");
         assert!(found.is_some() || gone, "{} is not known", path.display());
         found
@@ -290,7 +290,7 @@ fn apply(bytes: &mut Vec<u8>, change: &Change) {
     }
 }
 
-/// Wholly, not at all, or sector by sector.
+/// Applies a change fully, not at all, or for random sectors.
 fn apply_some(bytes: &mut Vec<u8>, change: &Change, random: &mut StdRng) {
     let torn = match random.random_range(0..3) {
         0 => return,

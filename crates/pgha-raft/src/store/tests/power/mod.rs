@@ -1,6 +1,6 @@
-//! The power goes: what the store confirmed as durable is there afterwards. A killed process never shows a
-//! missing sync, as the kernel keeps what it wrote; so a process is traced, and from the trace the
-//! directory is built as a disk would hold it that kept only what had been synced.
+//! Acknowledged writes must survive a power loss. Killing a process never reveals a missing fsync,
+//! because the kernel keeps its writes. So the test traces a process, and rebuilds the directory
+//! from the trace with only what had been synced.
 
 mod child;
 mod disk;
@@ -19,14 +19,14 @@ use crate::store::{Store, StoreError};
 use disk::{ModelDisk, Unsynced};
 use trace::{Call, Step};
 
-/// The member's directory, in which the store makes its own; neither is there at first.
+/// The member's directory, followed by the store's inside it. Neither exists at first.
 const MEMBER: &str = "member";
 const STORE: &str = "raft";
 
-/// What the process said of the store up to some step.
+/// What the child has printed about the store, up to some point in the trace.
 #[derive(Default)]
 struct Said {
-    /// The states that were asked for, in order; from 1.
+    /// The requested states, numbered from 1.
     states: Vec<String>,
     acked: usize,
 }
@@ -47,7 +47,7 @@ impl Said {
     }
 }
 
-/// Why it cannot be tested here, if so.
+/// Returns why the test cannot run on this host, if so.
 fn missing() -> Option<String> {
     let probe = "-f -y -xx -o /dev/null -e trace=fsync true";
     match Command::new("strace").args(probe.split(' ')).output() {
@@ -79,12 +79,14 @@ fn run_traced(dir: &Path, trace: &Path, entry_bytes: usize) -> Vec<Step> {
     steps
 }
 
-/// Opens what the disk held. True if it is whole, false if it was moved aside.
+/// Opens the store after a power loss. Returns true if it is intact, and false if it was
+/// quarantined.
 fn check(dir: &Path, said: &Said, all: &[String], what: &str) -> bool {
     match Store::open(&dir.join(MEMBER).join(STORE)) {
         Ok(store) => {
             let found = child::digest(&store);
-            // What was asked for last may be there, and one that was not said yet.
+            // The store may be in the last requested state, or in the next one that was not printed
+            // yet.
             let upto = (said.states.len() + 1).min(all.len());
             let possible = &all[said.acked.saturating_sub(1)..upto];
             assert!(
@@ -103,19 +105,19 @@ fn check(dir: &Path, said: &Said, all: &[String], what: &str) -> bool {
     }
 }
 
-/// What became of the stores.
+/// Counts the outcomes of the simulated power losses.
 #[derive(Default, Debug)]
 struct Tally {
-    /// Cuts after which all that was not synced was lost.
+    /// Power losses that dropped all unsynced data.
     lost: usize,
-    /// Cuts after which some of it was there.
+    /// Power losses that kept some unsynced data.
     torn: usize,
-    /// Of these, the stores that were moved aside.
+    /// How many of the `torn` stores were quarantined.
     aside: usize,
 }
 
-/// Cuts the power after each answer, then `torn` times at random moments, where the disk also has some
-/// of what was not synced. Leaves the last in `next`.
+/// Simulates a power loss after each acknowledgement, and `torn` more at random points with some
+/// unsynced data kept. Leaves the final state in `next`.
 fn cut_everywhere(
     dir: &Path,
     next: &Path,
@@ -139,7 +141,7 @@ fn cut_everywhere(
         said.hear(step);
         disk.take(step);
         let moment = format!("step {at} of {}, entries of {entry_bytes}", steps.len());
-        // Between two answers, what is synced decides; before an answer it is too little or enough.
+        // Check at each acknowledgement: what is synced by then must be enough.
         if said.acked > acked {
             disk.write_out(&left, &mut Unsynced::Lost);
             assert!(check(&left, &said, &all.states, &moment), "moved aside");
@@ -162,7 +164,7 @@ fn cut_everywhere(
 #[test]
 fn nothing_acknowledged_is_lost_when_the_power_goes() {
     if let Some(reason) = missing() {
-        // What is printed by a test that passes is not shown.
+        // Bypass output capture, which hides what a passing test prints.
         let mut terminal = std::io::stderr();
         let _closed = writeln!(
             terminal,
@@ -181,7 +183,7 @@ fn nothing_acknowledged_is_lost_when_the_power_goes() {
         cut_everywhere(&here, &next, (entry_bytes, torn), &mut random, &mut tally);
         println!("{tally:?}");
     }
-    // A write torn across two of sled's segments may pass for damage. It was never confirmed, so that
-    // the member loses nothing but its place; it has to be rare all the same.
+    // A write torn across two sled segments may appear to be corruption. It was never acknowledged,
+    // so the member only has to rejoin, but this must still be rare.
     assert!(tally.aside * 50 <= tally.torn, "{tally:?}");
 }

@@ -1,4 +1,4 @@
-//! What `strace -f -y -xx` wrote about a process, as the steps that a file system saw.
+//! Parses the output of `strace -f -y -xx` into file system events.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ pub(super) enum Call {
         create: bool,
         truncate: bool,
     },
-    /// Bytes are written, at the end of what was written before where no offset is given.
+    /// A write. Without an offset it continues after the previous one.
     Write {
         path: PathBuf,
         bytes: Vec<u8>,
@@ -25,7 +25,7 @@ pub(super) enum Call {
     MakeDir(PathBuf),
     Rename(PathBuf, PathBuf),
     Remove(PathBuf),
-    /// `fsync` or `fdatasync`: both keep the length of a file.
+    /// `fsync` or `fdatasync`; both persist the file's length.
     Sync(PathBuf),
 }
 
@@ -33,16 +33,16 @@ pub(super) enum Call {
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Step {
     Begins(u64, Call),
-    /// It succeeded.
+    /// The call returned successfully.
     Ends(u64, Call),
 }
 
-/// What is traced. `sync_file_range` is not: it promises nothing about a loss of power.
+/// The traced system calls. `sync_file_range` is left out because it does not guarantee durability.
 pub(super) const TRACED: &str = "open,openat,creat,write,pwrite64,writev,pwritev,pwritev2,ftruncate,\
     truncate,fallocate,rename,renameat,renameat2,unlink,unlinkat,rmdir,mkdir,mkdirat,fsync,fdatasync";
 
-/// Reads a whole trace. Panics at what it does not know: a call that is passed over would be a write
-/// that is never lost.
+/// Parses a whole trace. Panics on an unknown call, because the model could never lose a write that
+/// it skipped.
 pub(super) fn read(text: &str) -> Vec<Step> {
     let mut begun: HashMap<&str, (u64, &str)> = HashMap::new();
     let mut steps = Vec::new();
@@ -72,7 +72,7 @@ pub(super) fn read(text: &str) -> Vec<Step> {
     steps
 }
 
-/// A failed call changed nothing.
+/// Adds the end of a call, unless it failed and so changed nothing.
 fn ends(steps: &mut Vec<Step>, id: u64, whole: &str) {
     let (start, result) = whole.rsplit_once(" = ").expect(whole);
     if result.starts_with(['-', '?']) {
@@ -86,7 +86,7 @@ fn ends(steps: &mut Vec<Step>, id: u64, whole: &str) {
     }
 }
 
-/// The call without its closing bracket and result; none for a file that was only opened to read.
+/// Parses a call without its closing parenthesis and result. Returns `None` for a read-only open.
 fn call(text: &str) -> Option<Call> {
     let (name, arguments) = text.split_once('(').expect(text);
     let arguments: Vec<&str> = arguments.split(", ").collect();
@@ -131,7 +131,7 @@ fn call(text: &str) -> Option<Call> {
 
 fn quoted_hex(argument: &str) -> &str {
     let text = argument.trim().strip_prefix('"').expect(argument);
-    // Three dots behind it mean that strace cut it.
+    // Trailing dots mean that strace truncated the string.
     text.strip_suffix('"').expect("cut short by strace")
 }
 
@@ -139,7 +139,7 @@ fn quoted(argument: &str) -> String {
     String::from_utf8(unhex(quoted_hex(argument))).expect(argument)
 }
 
-/// The path that `-y` puts behind a descriptor, and `(deleted)` behind it where it has no name any more.
+/// The path that `-y` prints after a descriptor, followed by `(deleted)` if the file is unlinked.
 fn within(argument: &str) -> String {
     let (_, path) = argument.split_once('<').expect(argument);
     let (path, behind) = path.split_once('>').expect(argument);
