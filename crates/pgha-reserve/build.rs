@@ -1,4 +1,5 @@
-//! Builds the library that keeps PostgreSQL off the last room of its disks. The sidecar carries it.
+//! Builds the reserve library, which stops PostgreSQL from using the last free space on its disks.
+//! The sidecar embeds it.
 
 use std::path::PathBuf;
 
@@ -8,10 +9,11 @@ fn main() {
     println!("cargo::rerun-if-changed=src");
     let out = PathBuf::from(std::env::var_os("OUT_DIR").expect("cargo names it"));
     let compiler = cc::Build::new().opt_level(2).debug(false).get_compiler();
-    // Without the flags of the target, which may ask for a static program.
+    // Omit the target's flags, which may request a static executable.
     let status = std::process::Command::new(compiler.path())
         .args(["-shared", "-fPIC", "-O2", "-s", "-Wall", "-Wextra"])
-        // PostgreSQL may use another C library than this build. With `now` a missing function shows at the start.
+        // PostgreSQL may use a different C library than this build. With `now`, a missing symbol
+        // fails at load time.
         .args(["-nostdlib", "-fno-stack-protector", "-U_FORTIFY_SOURCE"])
         .args(SOURCES)
         .args(["-Wl,-z,now,-z,relro,-z,noexecstack", "-o"])

@@ -1,5 +1,6 @@
-//! Free space as the library counts it. XFS preallocates space beyond the end of growing files, reports it as used, and releases
-//! it when a write would fail, so that space counts as free.
+//! Free space as the reserve library counts it. XFS preallocates space beyond the end of growing
+//! files, reports it as used, and releases it when a write would fail, so that space counts as
+//! free.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,14 +14,16 @@ use parking_lot::{Mutex, MutexGuard};
 
 /// `nix` lacks this constant for musl.
 const XFS: FsType = FsType(0x5846_5342);
-/// These three are the same in `space.c`. Less space beyond the end of a file is rounding to whole blocks.
+/// These three constants must match `space.c`. Anything smaller beyond the end of a file is just
+/// rounding to whole blocks.
 const PREALLOCATION_MIN: u64 = 64 << 10;
 const SCAN_DEPTH: u32 = 3;
 const SCAN_ATTEMPTS: u32 = 3;
 /// Scans take up to 10% of the time below this much free space, and 0.1% above it.
 const LOW_BYTES: u64 = 1 << 30;
 
-/// The last scan of each XFS disk, by device. A scan reads every inode, so one task makes it for the whole process.
+/// The last scan of each XFS disk, by device. A scan reads every inode, so one task makes it for
+/// the whole process.
 static SCANS: Mutex<BTreeMap<u64, Scan>> = Mutex::new(BTreeMap::new());
 
 #[derive(Clone, Copy)]
@@ -44,14 +47,16 @@ fn is_similar(before: u64, now: u64) -> bool {
     before.abs_diff(now) <= (before / 16).max(1 << 20)
 }
 
-/// Returns the free bytes on the disk of `directory`, including the preallocation that [`measure`] last found there.
+/// Returns the free bytes on the disk of `directory`, including the preallocation that [`measure`]
+/// last found there.
 pub fn free_bytes(directory: &Path) -> Option<u64> {
     let device = directory.metadata().ok()?.dev();
     let preallocated = scans().get(&device).map_or(0, |scan| scan.preallocated);
     Some(available(directory)? + preallocated)
 }
 
-/// Like [`free_bytes`], but first scans the files of `data_dir` on that disk if the last scan is outdated. Blocks meanwhile.
+/// Like [`free_bytes`], but first scans the files of `data_dir` on that disk if the last scan is
+/// outdated. Blocks meanwhile.
 pub fn measure(directory: &Path, data_dir: &Path) -> Option<u64> {
     let mut now = available(directory)?;
     if statfs(directory).ok()?.filesystem_type() != XFS {

@@ -1,4 +1,5 @@
-//! Gives PostgreSQL the library of `reserve.c`, which keeps it off the last free space of its disks.
+//! Gives PostgreSQL the library of `reserve.c`, which keeps it off the last free space of its
+//! disks.
 
 pub mod free_space;
 
@@ -17,11 +18,12 @@ const ACTIVE_MAPPING: &str = "memfd:pgha-floor-active";
 /// Variables for the environment of a postmaster.
 pub type Variables = [(String, String); 2];
 
-/// Puts the library into `directory`, unless it is there, and returns the variables by which PostgreSQL loads it.
+/// Writes the library to `directory` unless it is up to date, and returns the environment variables
+/// that make PostgreSQL load it.
 pub fn provide(directory: &Path, reserve: Reserve) -> Result<Variables, String> {
     let path = directory.join(FILE);
     if !fs::read(&path).is_ok_and(|there| there == LIBRARY) {
-        // A PostgreSQL that runs keeps the file that it has loaded.
+        // A running PostgreSQL keeps the file that it has loaded.
         write_atomically(&path, LIBRARY).map_err(|error| error.to_string())?;
     }
     let rule = [
@@ -36,8 +38,8 @@ pub fn provide(directory: &Path, reserve: Reserve) -> Result<Variables, String> 
     Ok([library, ("PGHA_FLOOR".to_owned(), rule)])
 }
 
-/// Checks that `postgres` loads the library and has the symbols that it needs. The library has to confirm that, because some
-/// dynamic linkers ignore a preload silently.
+/// Checks that `postgres` loads the library and has the symbols that it needs. The library has to
+/// confirm that, because some dynamic linkers ignore a preload silently.
 pub fn try_out(postgres: &Path, variables: &Variables) -> Result<(), String> {
     let mut command = Command::new(postgres);
     command.arg("--version").envs(variables.clone());
@@ -63,11 +65,12 @@ pub fn try_out(postgres: &Path, variables: &Variables) -> Result<(), String> {
 /// The state of the library in a running process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// Writes pass through it.
+    /// The library intercepts writes.
     Active,
-    /// It has turned itself off, or is from release 0.3.0, which does not show whether it is active.
+    /// The library has disabled itself, or is from release 0.3.0, which does not show whether it is
+    /// active.
     Loaded,
-    /// It is not loaded.
+    /// The library is not loaded.
     Absent,
 }
 
