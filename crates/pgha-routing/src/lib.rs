@@ -1,4 +1,5 @@
-//! Optional ways for clients to reach the cluster: connection pooling with PgBouncer, and virtual IP addresses.
+//! Optional ways for clients to reach the cluster: connection pooling with PgBouncer, and virtual
+//! IP addresses.
 
 #![allow(
     missing_docs,

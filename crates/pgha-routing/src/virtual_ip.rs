@@ -1,5 +1,5 @@
-//! Addresses that follow the primary and the replicas. No promise depends on them: every member's port leads to the
-//! primary and checks the lease.
+//! Virtual IP addresses that follow the primary and the replicas. No guarantee depends on them:
+//! every member's port routes to the primary and checks the lease.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -15,11 +15,11 @@ use pgha_core::report::{MemberReport, Reading, Role};
 use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
 
-/// How soon an address follows.
+/// How soon an address follows a change of role.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Keeps the capabilities that the addresses take from every program that the sidecar starts, and warns where the sidecar
-/// lacks them itself. Call this before a second thread does anything.
+/// Keeps child processes from inheriting the capabilities needed for virtual addresses, and warns
+/// if the sidecar lacks them. Call this before a second thread does anything.
 pub fn keep_rights(mut config: Config) -> Config {
     let are_there = rights::are_there();
     if let Err(error) = rights::keep()
@@ -34,7 +34,7 @@ pub fn keep_rights(mut config: Config) -> Config {
     config
 }
 
-/// The addresses are given back when this is dropped.
+/// The thread that manages the virtual addresses. Dropping it releases them.
 pub struct Following {
     end: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
@@ -47,8 +47,8 @@ impl Drop for Following {
     }
 }
 
-/// Follows with the addresses that are configured, if any, on a thread of its own: the kernel drops an address that is not
-/// extended in time.
+/// Manages the configured addresses, if any, on a dedicated thread, because the kernel drops an
+/// address that is not renewed in time.
 pub fn start(routing: &Arc<Routing>) -> anyhow::Result<Option<Following>> {
     if !routing.node.config.virtual_ip.is_given() || !rights::are_there() {
         return Ok(None);
@@ -108,7 +108,7 @@ struct Follower {
     address: IpNet,
     is_holder: fn(&Routing) -> bool,
     held: VirtualAddress,
-    /// What was logged last, as it would be ten times a second otherwise.
+    /// The last logged error, which would otherwise be repeated ten times per second.
     failure: Option<String>,
 }
 
@@ -141,12 +141,13 @@ impl Follower {
     }
 }
 
-/// The gate closes before the lease ends, so the next primary never waits for the address.
+/// The gate closes before the lease expires, so the next primary never waits for the address.
 fn holds_writes(routing: &Routing) -> bool {
     routing.gate.is_open()
 }
 
-/// Each member decides by what it hears. Where two differ, the newer announcement wins.
+/// Each member decides from the reports that it has received. If two disagree, the newer
+/// announcement wins.
 fn holds_reads(routing: &Routing) -> bool {
     let Some(joined) = routing.node.joined() else {
         return false;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use pgha_postgres::session::{SessionError, within};
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
-/// A login that takes longer is cut.
+/// How long to wait for server logins in progress before interrupting them.
 const LOGINS_MAX: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(5);
 
@@ -17,23 +17,23 @@ const POLL: Duration = Duration::from_millis(5);
 pub(crate) struct PoolerLoad {
     /// Clients.
     pub clients: u64,
-    /// Those that wait for a session.
+    /// Clients waiting for a server connection.
     pub waiting: u64,
-    /// Sessions of PostgreSQL.
+    /// Server connections to PostgreSQL.
     pub servers: u64,
-    /// Those that are logging in.
+    /// Server connections that are logging in.
     pub logins: u64,
 }
 
-/// The console of a running pooler. It lets in the user that runs it.
+/// The admin console of a running pooler. It admits the OS user that runs PgBouncer.
 pub(crate) struct PoolerConsole {
     client: Client,
-    /// For each answer but that of `PAUSE`.
+    /// Timeout for every command except `PAUSE`.
     limit: Duration,
 }
 
 impl PoolerConsole {
-    /// Opens it.
+    /// Connects to the console.
     pub(crate) async fn open(
         directory: &Path,
         port: u16,
@@ -59,24 +59,24 @@ impl PoolerConsole {
         Ok(Self { client, limit })
     }
 
-    /// Holds all clients. Done once all their transactions have ended, however long that takes.
+    /// Pauses all clients. Returns once their transactions have finished, however long that takes.
     pub(crate) async fn pause(&self) -> Result<(), SessionError> {
         self.end_logins().await?;
         self.ask("PAUSE").await.map(drop)
     }
 
-    /// Lets them go on, with so many sessions for each user and database.
+    /// Resumes clients, with `size` server connections per user and database.
     pub(crate) async fn resume(&self, size: u32) -> Result<(), SessionError> {
         self.limit_sessions(size).await?;
         // It may not have been paused yet.
         self.try_to("RESUME").await
     }
 
-    /// Has PgBouncer read its files again. Where it refuses them it goes on with what it knew, with so many sessions for each user
-    /// and database; its log says why.
+    /// Reloads PgBouncer's configuration and sets the pool size per user and database. If PgBouncer
+    /// rejects the files, it keeps its old configuration and logs why.
     pub(crate) async fn reload(&self, size: u32) -> Result<(), SessionError> {
         self.end_logins().await?;
-        // From 1.25 on it also answers that it refuses them.
+        // Since 1.25, `RELOAD` returns an error if the files are rejected.
         self.try_to("RELOAD").await?;
         self.limit_sessions(size).await
     }
@@ -86,7 +86,7 @@ impl PoolerConsole {
         self.answer(&size).await.map(drop)
     }
 
-    /// A refusal is as good as what was asked for.
+    /// Runs a command and treats an error response as success.
     async fn try_to(&self, command: &str) -> Result<(), SessionError> {
         match self.answer(command).await {
             Ok(_) | Err(SessionError::Server { .. }) => Ok(()),
@@ -94,8 +94,9 @@ impl PoolerConsole {
         }
     }
 
-    /// Waits until no session is logging in, and lets none begin where there is another one. `PAUSE` and `RELOAD` cut such
-    /// logins. PgBouncer takes that for a PostgreSQL that refuses, and refuses the next client.
+    /// Waits until no server login is in progress, and prevents new ones in pools that already have
+    /// a connection. `PAUSE` and `RELOAD` interrupt such logins; PgBouncer mistakes that for a
+    /// refusal by PostgreSQL and rejects the next client.
     async fn end_logins(&self) -> Result<(), SessionError> {
         self.limit_sessions(1).await?;
         let until = Instant::now() + LOGINS_MAX;
@@ -110,12 +111,12 @@ impl PoolerConsole {
         answer.map_err(|error| SessionError::of_query(error, self.client.is_closed()))
     }
 
-    /// A PgBouncer that stands still must not hold up its member for good.
+    /// Runs a command with a timeout, so that a hung PgBouncer cannot block its member forever.
     async fn answer(&self, command: &str) -> Result<Vec<SimpleQueryMessage>, SessionError> {
         within(self.limit, self.ask(command)).await
     }
 
-    /// How busy it is.
+    /// Returns the pooler's connection counts.
     pub(crate) async fn load(&self) -> Result<PoolerLoad, SessionError> {
         let mut load = PoolerLoad::default();
         for message in self.answer("SHOW POOLS").await? {

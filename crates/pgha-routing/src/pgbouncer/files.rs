@@ -1,4 +1,4 @@
-//! The files of PgBouncer.
+//! Generates PgBouncer's configuration files.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use pgha_data::files::{FileError, write_atomically};
 
 use super::{KEEPS_STATEMENTS, PoolerClients};
 
-/// What PgBouncer calls its console.
+/// The database name of PgBouncer's admin console.
 const CONSOLE: &str = "pgbouncer";
 
 /// The name of a pooler's configuration file.
@@ -19,28 +19,28 @@ pub(crate) const INI_FILE: &str = "pgbouncer.ini";
 /// The name of the file with a pooler's process id.
 pub(crate) const PID_FILE: &str = "pgbouncer.pid";
 
-/// One pooler.
+/// The configuration of one pooler.
 #[derive(Clone, Debug)]
 pub(crate) struct PoolerFiles {
     /// Where its files are.
     pub directory: PathBuf,
     /// Where it listens.
     pub listen: SocketAddr,
-    /// The port of pgha that it leads to.
+    /// The pgha proxy port that the pooler connects to.
     pub target: SocketAddr,
-    /// When clients give sessions back.
+    /// The pool mode.
     pub mode: PoolMode,
-    /// Sessions for each user and database.
+    /// Server connections per user and database.
     pub size: u32,
-    /// Clients at a time.
+    /// Maximum number of client connections.
     pub clients: u32,
-    /// How clients log in where no rule says more.
+    /// The authentication method when no rule specifies one.
     pub auth: ClientAuth,
-    /// More settings of the users.
+    /// Additional user-supplied settings.
     pub parameters: BTreeMap<String, String>,
     /// How long a port of pgha holds a connection while there is no primary.
     pub held: Duration,
-    /// That of the program, where it is known.
+    /// The PgBouncer version, if known.
     pub version: Option<(u32, u32)>,
 }
 
@@ -50,12 +50,12 @@ impl PoolerFiles {
         self.directory.join(INI_FILE)
     }
 
-    /// The file with its process id.
+    /// The pid file.
     pub(crate) fn pid(&self) -> PathBuf {
         self.directory.join(PID_FILE)
     }
 
-    /// Its log.
+    /// The log file.
     pub(crate) fn log(&self) -> PathBuf {
         self.directory.join("pgbouncer.log")
     }
@@ -68,13 +68,14 @@ impl PoolerFiles {
         self.directory.join("rules.conf")
     }
 
-    /// Whether the program keeps prepared statements.
+    /// Whether this PgBouncer version supports prepared statements.
     pub(crate) fn keeps_statements(&self) -> bool {
         self.version
             .is_some_and(|version| version >= KEEPS_STATEMENTS)
     }
 
-    /// Writes what has changed. True if anything has, so that a running PgBouncer reads it again.
+    /// Writes the files that changed. Returns true if any did, in which case a running PgBouncer
+    /// must reload.
     pub(crate) fn write(&self, clients: &PoolerClients) -> Result<bool, FileError> {
         let users = self.users_text(clients);
         let settings = self.settings_text(clients);
@@ -85,7 +86,7 @@ impl PoolerFiles {
     }
 
     fn settings_text(&self, clients: &PoolerClients) -> String {
-        // The target waits with its answer, and decides itself how long.
+        // The proxy may hold the connection, and applies its own timeout.
         let patience = self.held.as_secs() + 5;
         let mut settings: BTreeMap<&str, String> = [
             ("server_connect_timeout", patience.to_string()),
@@ -113,7 +114,8 @@ impl PoolerFiles {
         settings.extend([
             ("listen_addr", self.listen.ip().to_string()),
             ("listen_port", self.listen.port().to_string()),
-            // PgBouncer runs in its directory, whose full path may exceed the 107 bytes of a socket address.
+            // PgBouncer runs in its directory, whose full path may exceed the 107 bytes of a socket
+            // address.
             ("unix_socket_dir", ".".to_owned()),
             ("auth_type", "hba".to_owned()),
             ("auth_hba_file", file(&self.rules())),
@@ -127,11 +129,12 @@ impl PoolerFiles {
         let lines: String = lines
             .map(|(key, value)| format!("{key} = {value}\n"))
             .collect();
-        // Sessions of databases that only `*` matches are closed whenever PgBouncer reads this file again. Names with other
-        // characters than these cannot stand here.
+        // PgBouncer closes connections to databases matched only by `*` on every reload. Names with
+        // other characters cannot be listed here.
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
         let databases = clients.databases.iter();
-        // PgBouncer ends where its console's name stands here. Clients cannot reach a database of that name.
+        // PgBouncer exits if its console's name is listed here. Clients cannot reach a database of
+        // that name.
         let databases = databases.filter(|name| name.chars().all(is_plain) && *name != CONSOLE);
         let place = format!("host={} port={}\n", self.target.ip(), self.target.port());
         let databases: String = databases.map(|name| format!("{name} = {place}")).collect();
@@ -141,7 +144,7 @@ impl PoolerFiles {
     }
 
     fn users_text(&self, clients: &PoolerClients) -> String {
-        // PgBouncer would let in a role without a password by an empty one.
+        // PgBouncer would accept an empty password for a role that has none.
         let may = |name: &str, password: &str| {
             !name.contains(char::is_control)
                 && (!password.is_empty() || self.auth == ClientAuth::Trust)
@@ -158,7 +161,8 @@ fn quoted(text: &str) -> String {
     format!("\"{}\"", text.replace('"', "\"\""))
 }
 
-/// Makes the text differ once the certificate was renewed in place.
+/// Returns a note with the certificate's mtime, so that renewing it in place changes the
+/// configuration text.
 fn changed_at(file: &Path) -> String {
     let changed = std::fs::metadata(file).and_then(|file| file.modified());
     let since = changed.map(|at| {

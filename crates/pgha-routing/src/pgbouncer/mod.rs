@@ -1,4 +1,4 @@
-//! PgBouncer: the program, its files, and its console.
+//! PgBouncer: its binary, configuration files and admin console.
 
 mod console;
 mod files;
@@ -15,12 +15,12 @@ use tokio::process::Command;
 pub(crate) use console::PoolerConsole;
 pub(crate) use files::{INI_FILE, PID_FILE, PoolerFiles};
 
-/// Where the program is, if not on the path: it is a service, which people seldom start by hand.
+/// Where to find the binary if it is not on `PATH`, as is common for a daemon.
 const PLACES: [&str; 2] = ["/usr/sbin/pgbouncer", "/usr/local/sbin/pgbouncer"];
 
 const VERSION_WITHIN: Duration = Duration::from_secs(5);
 
-/// The program on this host.
+/// Finds the PgBouncer binary on this host.
 pub(crate) fn find_program() -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let on_path = std::env::split_paths(&path).map(|directory| directory.join("pgbouncer"));
@@ -28,10 +28,11 @@ pub(crate) fn find_program() -> Option<PathBuf> {
     places.find(|place| place.is_file())
 }
 
-/// From this version on PgBouncer keeps prepared statements for clients that give sessions back.
+/// The first PgBouncer version that supports prepared statements in transaction and statement
+/// pooling.
 pub(crate) const KEEPS_STATEMENTS: (u32, u32) = (1, 21);
 
-/// The version of a program.
+/// Returns the version of a PgBouncer binary.
 pub(crate) async fn version_of(program: &Path) -> Option<(u32, u32)> {
     let said = Command::new(program)
         .arg("--version")
@@ -52,21 +53,22 @@ fn version_in(said: &str) -> Option<(u32, u32)> {
     Some((parts.next()?.ok()?, parts.next()?.ok()?))
 }
 
-/// Who may log in and where to, and how connections are encrypted.
+/// The roles, databases, authentication rules and TLS certificate for the pooler's clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PoolerClients {
-    /// Roles, with the verifiers of their passwords. Empty: the role has none.
+    /// Roles and their password verifiers. The verifier is empty if the role has no password.
     pub logins: Vec<(String, String)>,
-    /// What they may connect to.
+    /// Databases that allow connections.
     pub databases: Vec<String>,
-    /// How they have to prove who they are.
+    /// Client authentication rules.
     pub rules: Rules,
-    /// That of PostgreSQL, which clients check. None: it does not encrypt either.
+    /// PostgreSQL's certificate, which clients verify. `None` if PostgreSQL has TLS off.
     pub certificate: Option<ServerCertificate>,
 }
 
-/// Reads all of it. `rules` are those for clients at their own addresses. None: PostgreSQL has rules for all clients of the
-/// ports together, at `seen_at`.
+/// Reads the pooler's client configuration from PostgreSQL. `rules` match clients by their real
+/// addresses. If it is `None`, PostgreSQL's rules for `seen_at` apply, the address shared by all
+/// proxied clients.
 pub(crate) async fn pooler_clients(
     session: &Session,
     rules: Option<Vec<Rule>>,
@@ -91,7 +93,7 @@ pub(crate) async fn pooler_clients(
     let rows = session.rows(sql, limit).await?;
     let row = rows.first().filter(|row| row.text("ssl") == Some("on"));
     let certificate = row.map(|row| {
-        // Relative names start from the data directory.
+        // Relative paths are resolved against the data directory.
         let data = PathBuf::from(row.text("data").unwrap_or_default());
         let file = |name| data.join(row.text(name).unwrap_or_default());
         ServerCertificate {

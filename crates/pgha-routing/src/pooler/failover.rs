@@ -34,7 +34,8 @@ impl FailoverWatch {
         })
     }
 
-    /// Advances the fence over lossless changes, and returns at the first change that may have lost commits.
+    /// Advances the fence over lossless changes, and returns at the first change that may have lost
+    /// commits.
     pub(super) async fn until_loss(mut self, fence: &PoolerFence, port: PortKind) {
         let mut deadline = None;
         loop {

@@ -1,4 +1,4 @@
-//! Runs PgBouncer in front of the ports, and ends it with this process.
+//! Runs PgBouncer as a connection pooler in front of the ports, and stops it with this process.
 
 mod failover;
 mod process;
@@ -27,7 +27,7 @@ use crate::pgbouncer::{
 use failover::FailoverWatch;
 use process::Process;
 
-/// Who may log in and how busy it is are looked at this often.
+/// How often the logins and the pooler's load are polled.
 const LOOK: Duration = Duration::from_secs(2);
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// From the start until the console answers.
@@ -49,7 +49,7 @@ fn directory(config: &Config, port: PortKind) -> PathBuf {
     config.run_dir().join(format!("pool-{port}"))
 }
 
-/// Starts the poolers that the configuration asks for. They end with the returned task.
+/// Starts the configured poolers, each supervised by its own task.
 pub fn start(routing: &Arc<Routing>, fence: &Arc<PoolerFence>) {
     let Some(config) = &routing.node.config.pooler else {
         return;
@@ -90,7 +90,7 @@ fn files(
     PoolerFiles {
         directory: directory(&routing.node.config, port),
         listen,
-        // By this address the ports know the clients of a pooler.
+        // The ports recognize a pooler's connections by this address.
         target: SocketAddr::new(POOLED, target.port()),
         mode: config.mode,
         size: config.size,
@@ -133,7 +133,7 @@ impl Pooler {
         }
     }
 
-    /// Runs PgBouncer until it ends.
+    /// Runs PgBouncer until it exits.
     async fn serve(&mut self) -> anyhow::Result<()> {
         let program = find_program().context(
             "pgbouncer is not installed: install the package pgbouncer, or take pooler.listen out",
@@ -146,7 +146,7 @@ impl Pooler {
         }
         std::fs::create_dir_all(&self.files.directory)?;
         while let Err(error) = self.take_clients().await {
-            // PostgreSQL is starting, or its data is being copied: no client could log in yet.
+            // PostgreSQL is starting or being cloned, so no client could log in yet.
             tracing::debug!(%error, "the users are not known yet");
             tokio::time::sleep(AGAIN_FIRST).await;
         }
@@ -159,7 +159,8 @@ impl Pooler {
                 Err(error) = self.supervise(&mut process) => return Err(error),
                 () = failovers.until_loss(&fence, port) => {}
             }
-            // Not the console's KILL: it is refused during a pause, and makes PgBouncer reject the next client.
+            // Not the console's KILL: it is refused during a pause, and makes PgBouncer reject the
+            // next client.
             tracing::warn!(
                 "restarting the {port} pooler to disconnect its clients: commits may have been lost with the previous primary"
             );
@@ -206,7 +207,8 @@ impl Pooler {
         self.routing.node.troubles.note(name, trouble);
     }
 
-    /// PgBouncer goes on without what it refuses: users or databases of late may be missing.
+    /// PgBouncer keeps running without the configuration that it rejects, so new users or databases
+    /// may be missing.
     fn note_refused(&self, process: &mut Process) {
         let port = self.files.listen;
         self.note(process.refused().map(|why| Trouble {
@@ -216,13 +218,14 @@ impl Pooler {
         }));
     }
 
-    /// Those of the other one notice a handover.
+    /// Whether this is the read-only pooler. A handover affects only the clients of the read-write
+    /// one.
     fn is_read_only(&self) -> bool {
         self.port == PortKind::ReadOnly
     }
 
-    /// Holds the clients, each at the end of its transaction, until the handover is over. Sessions that belong to one client
-    /// go on until the primary closes them.
+    /// Holds each client at the end of its transaction until the handover is over. In session mode,
+    /// sessions continue until the primary closes them.
     async fn hold_clients(&self, console: &PoolerConsole, handover: u64) -> anyhow::Result<()> {
         let mut paused = self.paused.clone();
         let is_over = async { drop(paused.wait_for(|now| *now != Some(handover)).await) };
@@ -232,7 +235,8 @@ impl Pooler {
             is_over.await;
             return self.look(console, None).await;
         }
-        // The session that orders the pause takes no other command until all transactions have ended.
+        // The console session that sends `PAUSE` accepts no other command until all transactions
+        // have ended.
         let pausing = self.console().await?;
         tokio::select! {
             done = pausing.pause() => {
@@ -263,7 +267,8 @@ impl Pooler {
         opened.with_context(|| format!("its console does not answer: see {}", log.display()))
     }
 
-    /// True where anything has changed.
+    /// Updates PgBouncer's files with the current users and databases. Returns true if anything
+    /// changed.
     async fn take_clients(&mut self) -> anyhow::Result<bool> {
         if let Some(joined) = self.routing.node.joined() {
             let hold = joined.raft.state().borrow().state.hold_ms();
@@ -277,7 +282,8 @@ impl Pooler {
         let rules = state.and_then(|state| server.pooler_rules(&state));
         let seen_at = reachable(server.config.postgres.listen).ip();
         let mut clients = pgbouncer::pooler_clients(&session, rules, seen_at, ANSWER_MAX).await?;
-        // It gets another verifier at each change of primary, and PgBouncer would read its files again for nothing.
+        // The replication user gets a new verifier at each change of primary, which would cause
+        // needless reloads.
         let own = &self.routing.node.config.postgres.replication_user;
         clients.logins.retain(|(name, _)| name != own);
         Ok(self.files.write(&clients)?)

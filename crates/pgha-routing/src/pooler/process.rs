@@ -1,4 +1,4 @@
-//! The process of a pooler.
+//! The PgBouncer child process.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -9,22 +9,22 @@ use tokio::process::{Child, Command};
 
 use crate::pgbouncer::PoolerFiles;
 
-/// Of its log, where it ended by itself.
+/// How many log lines are reported after an unexpected exit.
 const TAIL_LINES: usize = 3;
 
-/// Ended when it is dropped.
+/// A running PgBouncer. Dropping it kills the process.
 pub(super) struct Process {
     child: Child,
     log: std::path::PathBuf,
-    /// How much of the log was looked at.
+    /// How many bytes of the log have been read.
     seen: usize,
 }
 
 impl Process {
     pub(super) async fn start(program: &Path, files: &PoolerFiles) -> anyhow::Result<Self> {
-        // It has the port.
+        // A stray PgBouncer would still hold the port.
         end_stray(&files.pid(), &files.ini()).await?;
-        // PgBouncer itself would go on without the port.
+        // PgBouncer itself would keep running if it could not bind the port.
         let port = std::net::TcpListener::bind(files.listen);
         port.with_context(|| {
             format!(
@@ -56,7 +56,7 @@ impl Process {
         self.child.kill().await.context("cannot kill pgbouncer")
     }
 
-    /// What it has refused of its files since the last look, in its own words.
+    /// The configuration errors that PgBouncer has logged since the last call.
     pub(super) fn refused(&mut self) -> Option<String> {
         let log = std::fs::read(&self.log).unwrap_or_default();
         let news = log.get(self.seen..).unwrap_or_default();
@@ -64,7 +64,7 @@ impl Process {
         refusals(&String::from_utf8_lossy(news))
     }
 
-    /// Waits for its end, and says why it ended.
+    /// Waits for the process to exit, and returns the reason.
     pub(super) async fn ended(&mut self) -> String {
         let status = self.child.wait().await;
         let status = status.map_or_else(|error| error.to_string(), |status| status.to_string());
@@ -76,7 +76,7 @@ impl Process {
     }
 }
 
-/// A line without its time and process.
+/// Strips the timestamp and process id from a log line.
 fn said(line: &str) -> &str {
     line.split_once("] ").map_or(line, |(_, text)| text)
 }
