@@ -1,5 +1,5 @@
-//! Pauses for work that repeats. They end at multiples of one clock, so an idle sidecar wakes once for all that is due:
-//! waking costs more than most of that work.
+//! Aligned sleeps for periodic work. They end at multiples of their period on one clock, so an idle
+//! sidecar wakes once for everything that is due: waking costs more than most of that work.
 
 use std::time::Duration;
 

@@ -1,11 +1,12 @@
-//! What this process was started with: its program, and variables that nothing else may inherit.
+//! What this process was started with: its binary, and variables that no child may inherit.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-/// Where systemd listens. A program that inherits it could speak for the sidecar, and PostgreSQL does.
+/// systemd's notification socket. A child that inherits it could send notifications as the sidecar,
+/// and PostgreSQL does.
 pub const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
 /// Set in a container, by its engine or by `pgha container` (systemd's "Container Interface").
@@ -13,9 +14,9 @@ pub const CONTAINER: &str = "container";
 
 static HIDDEN: OnceLock<Vec<(String, OsString)>> = OnceLock::new();
 
-/// Takes these secrets and the service manager's socket out of the environment. Every child would inherit them
-/// otherwise: the user's scripts, programs of PostgreSQL, and whatever these start. Call this before a second
-/// thread is started.
+/// Removes these secrets and the service manager's socket from the environment. Otherwise every
+/// child would inherit them: user scripts, PostgreSQL's binaries, and whatever those start. Call
+/// this before starting a second thread.
 #[allow(unsafe_code)]
 pub fn hide(secrets: impl Iterator<Item = String>) {
     let names = secrets.chain([NOTIFY_SOCKET.to_owned()]);
@@ -35,30 +36,30 @@ pub fn hide(secrets: impl Iterator<Item = String>) {
     }
 }
 
-/// What was taken out: for the configuration of this process, and for the sidecar that takes its place.
+/// The removed variables, for this process's configuration and for the sidecar that replaces it.
 pub fn hidden() -> impl Iterator<Item = (OsString, OsString)> {
     let hidden = HIDDEN.get().into_iter().flatten();
     hidden.map(|(name, value)| (name.into(), value.clone()))
 }
 
-/// The name of this host, where it is text.
+/// The host name, if it is valid UTF-8.
 pub fn host_name() -> Option<String> {
     hostname::get().ok()?.into_string().ok()
 }
 
-/// The path or name by which this program was started.
+/// The path or name with which this process was started (`argv[0]`).
 pub fn started_as() -> OsString {
     std::env::args_os().next().unwrap_or_default()
 }
 
-/// This program, for what PostgreSQL and others run.
+/// The path of the pgha binary, for commands that PostgreSQL and others run.
 pub fn own_program() -> PathBuf {
     let name = started_as();
     installed(&name).unwrap_or_else(|| name.into())
 }
 
-/// The file that is installed under that name by now. The kernel would tell which file runs: after an upgrade that may be
-/// the old one still, moved aside or left where a link has pointed.
+/// Finds the binary currently installed under `name`. The kernel only reports the running one,
+/// which after a rollout may be the old binary, moved aside or a link's former target.
 pub fn installed(name: &OsStr) -> Option<PathBuf> {
     if name.as_bytes().contains(&b'/') {
         return std::path::absolute(name).ok();
@@ -72,7 +73,8 @@ pub fn installed(name: &OsStr) -> Option<PathBuf> {
 mod tests {
     use super::*;
 
-    /// Not the file that runs: an operator moves it aside, or points a link to the new version.
+    /// The running binary is the wrong one: an operator moves it aside, or points a link to the new
+    /// version.
     #[test]
     fn after_an_upgrade_the_file_that_is_installed_goes_on() {
         let dir = tempfile::tempdir().expect("a directory");

@@ -1,4 +1,5 @@
-//! The runtime environment of a pgha process: logging, timers, file watches, user scripts, memory locking and re-exec.
+//! The runtime environment of a pgha process: logging, timers, file watches, user scripts, memory
+//! locking and re-exec.
 
 #![allow(
     missing_docs,

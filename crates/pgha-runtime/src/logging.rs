@@ -1,5 +1,5 @@
-//! Writes log lines to standard error, for people unless configured otherwise. A thread of its own writes them:
-//! the reader may stand still or be gone, and neither may stop a renewal of the lease.
+//! Logs to standard error, in human-readable form by default. A dedicated thread writes the lines:
+//! the reader may be stalled or gone, and neither may block a lease renewal.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -8,27 +8,27 @@ use parking_lot::Mutex;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::{EnvFilter, fmt};
 
-/// Levels for libraries that would log too much at pgha's own level: each statement, with the secret of the
-/// replication role in it.
+/// Levels for libraries that would log too much at pgha's own level, including statements that
+/// contain the replication role's secret.
 const QUIET: &str = "openraft=off,sled=warn,h2=warn,hyper=warn,tower=warn,tonic=warn,\
      tokio_postgres=info";
 
-/// Lines that may wait to be written; of more, the newest are dropped.
+/// Maximum number of queued lines; beyond it, new lines are dropped.
 const LINES_MAX: usize = 4096;
 
-/// How long the end of the process waits for lines to be written.
+/// How long an exiting process waits for queued lines to be written.
 const END_MAX: Duration = Duration::from_millis(1500);
 
-/// Whether programs read the lines.
+/// Whether the log format is JSON.
 static IS_JSON: AtomicBool = AtomicBool::new(false);
 
 static WRITER: Mutex<Option<WorkerGuard>> = Mutex::new(None);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable lines.
     Human,
-    /// One object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -55,7 +55,8 @@ pub fn start(config: &LogConfig) {
     let lines = NonBlockingBuilder::default().buffered_lines_limit(LINES_MAX);
     let (lines, writer) = lines.finish(std::io::stderr());
     *WRITER.lock() = Some(writer);
-    // The library would report a line that cannot be written to the same standard error, which panics.
+    // The library would report a line that cannot be written to the same standard error, which
+    // panics.
     let builder = fmt()
         .with_env_filter(filter)
         .log_internal_errors(false)
@@ -67,24 +68,26 @@ pub fn start(config: &LogConfig) {
     }
 }
 
-/// The value of a field that may be empty. People do not see it then, and programs find it in every line.
+/// An optional field's value. If absent, it is omitted from human-readable logs and is an empty
+/// string in JSON.
 pub fn field(value: Option<&str>) -> Option<&str> {
     let empty = IS_JSON.load(Ordering::Relaxed).then_some("");
     value.or(empty)
 }
 
-/// The value of a field that says to programs what the text says to people.
+/// A field value that appears only in JSON logs, because the message already conveys it.
 pub fn for_programs(value: &str) -> Option<&str> {
     IS_JSON.load(Ordering::Relaxed).then_some(value)
 }
 
-/// Writes the waiting lines, for about a second at the most. Call this before the process ends or is replaced;
-/// nothing is logged afterwards.
+/// Flushes the queued lines, for about a second at most. Call this before the process exits or is
+/// replaced; nothing is logged afterwards.
 pub fn end() {
     let Some(writer) = WRITER.lock().take() else {
         return;
     };
-    // If the reader stands still, the writer reports that to standard output, which may have the same reader.
+    // If the reader is stalled, the writer reports that on standard output, which may have the same
+    // reader.
     let (ended, end) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         drop(writer);

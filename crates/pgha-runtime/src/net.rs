@@ -10,7 +10,8 @@ use tonic::transport::{Channel, Endpoint};
 
 /// Timeout for TCP and TLS together: two long round trips and a lost packet.
 const CONNECT_MAX: Duration = Duration::from_millis(1500);
-/// For an order of an operator, which is not repeated: a handshake with a busy host takes its time.
+/// Connect timeout for an operator's request, which is not retried: a handshake with a busy host
+/// can be slow.
 const ORDER_MAX: Duration = Duration::from_secs(3);
 
 /// The address by which a process of this host reaches a port.
@@ -23,26 +24,27 @@ pub fn reachable(port: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, port.port())
 }
 
-/// A channel to `address`, connected at its first use and again after each failure. `None` if the text is no
-/// address. The channel sends no keepalives: each call and each stream has a deadline of its own that is
-/// shorter, and an idle sidecar wakes less.
+/// A channel to `address` that connects on first use and after each failure. Returns `None` for an
+/// invalid address. It sends no keepalives: every call and stream has its own shorter deadline, and
+/// an idle sidecar wakes less.
 pub fn channel(address: &str) -> Option<Channel> {
     Some(pgha_tls::open_lazy(&endpoint(address)?))
 }
 
-/// A channel without TLS, for a message that proves itself: it leaves at once, by a process without the secret.
+/// A channel without TLS, for a self-authenticating message that a process without the secret must
+/// send immediately.
 pub fn plain_channel(address: &str) -> Option<Channel> {
     Some(pgha_tls::Dialer::Open.open_lazy(&endpoint(address)?))
 }
 
-/// A channel to `address` that is connected `within` this time, or why there is none.
+/// Connects to `address` with the timeout `within`.
 pub async fn connect(address: &str, within: Duration) -> Result<Channel, Status> {
     let endpoint = endpoint(address).ok_or_else(|| Status::unavailable("it is no address"))?;
     let opened = pgha_tls::open(&endpoint.connect_timeout(within)).await;
     opened.map_err(|error| Status::from_error(error.into()))
 }
 
-/// A channel to `address` that is connected by `dialer`, or why there is none.
+/// Connects to `address` through `dialer`. The error is the root cause.
 pub async fn open(dialer: &pgha_tls::Dialer, address: &str) -> Result<Channel, String> {
     let endpoint = endpoint(address).ok_or("it is no address")?;
     let opened = dialer.open(&endpoint.connect_timeout(ORDER_MAX)).await;
@@ -60,8 +62,7 @@ fn endpoint(address: &str) -> Option<Endpoint> {
     Some(endpoint.connect_timeout(CONNECT_MAX))
 }
 
-/// Whether the other host's kernel answered that no process listens. That proves that the process is gone, as
-/// silence never does.
+/// Whether the connection was refused. Unlike a timeout, that proves that the process is gone.
 pub fn is_refused(error: &(dyn Error + 'static)) -> bool {
     let mut cause = Some(error);
     while let Some(error) = cause {

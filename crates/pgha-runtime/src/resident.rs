@@ -1,8 +1,8 @@
-//! Keeps the code of sidecar and guard in memory. Under memory pressure the kernel evicts it like any cached file, and a process that waits
-//! for a busy disk to read it back misses its lease.
+//! Keeps the code of sidecar and guard in memory. Under memory pressure the kernel evicts it like
+//! any cached file, and a process that waits for a busy disk to read it back misses its lease.
 //!
-//! Containers rarely allow `mlockall`. There, pages of code that are used repeatedly become anonymous copies, which the kernel can
-//! only evict to swap.
+//! Containers rarely allow `mlockall`. There, pages of code that are used repeatedly become
+//! anonymous copies, which the kernel can only evict to swap.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -26,8 +26,8 @@ use crate::beat;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Copies take at most this fraction of the memory limit, because the kernel cannot reclaim them.
 const LIMIT_SHARE: u64 = 8;
-/// A page fault maps up to 2 MiB around the page, but stays within its mapping. Mappings are split into chunks of this size, so
-/// that little is mapped that is not used.
+/// A page fault maps up to 2 MiB around the page, but stays within its mapping. Mappings are split
+/// into chunks of this size, so that little is mapped that is not used.
 const CHUNK_BYTES: u64 = 16 << 10;
 /// The bits of a pagemap entry for a page that is mapped and still belongs to its file.
 const PRESENT_FILE_PAGE: u64 = 1 << 63 | 1 << 61;
@@ -44,7 +44,8 @@ fn set(residence: Residence) {
     *RESIDENCE.lock() = Some(residence);
 }
 
-/// Locks the memory of this process. If that is refused under a memory limit, starts a thread that copies the code in use.
+/// Locks the memory of this process. If that is refused under a memory limit, starts a thread that
+/// copies the code in use.
 pub fn keep() {
     let Err(error) = lock() else {
         return set(Residence::Locked);
@@ -77,7 +78,8 @@ fn has_swap() -> bool {
     fs::read_to_string("/proc/swaps").is_ok_and(|swaps| swaps.lines().count() > 1)
 }
 
-/// Copies each page that is used in two samples, until `budget` bytes are copied. Code that runs once is left out.
+/// Copies each page that is used in two samples, until `budget` bytes are copied. Code that runs
+/// once is left out.
 fn keep_copying(budget: u64) -> io::Result<()> {
     let pages = Pages::open()?;
     let mappings = read_only_files(&fs::read_to_string("/proc/self/maps")?);
@@ -105,7 +107,8 @@ fn keep_copying(budget: u64) -> io::Result<()> {
     }
 }
 
-/// The addresses of the code and constants of the program and its libraries, which stay mapped and never change.
+/// The addresses of the code and constants of the binary and its libraries, which stay mapped and
+/// never change.
 fn read_only_files(maps: &str) -> Vec<Range<u64>> {
     let mappings = maps.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -156,7 +159,8 @@ impl Pages {
         Ok(pages.map(|(page, _)| page * self.bytes).collect())
     }
 
-    /// Returns the pages of the file that were used since the last call, and unmaps them. They stay in the page cache.
+    /// Returns the pages of the file that were used since the last call, and unmaps them. They stay
+    /// in the page cache.
     fn take_used(&self, range: &Range<u64>) -> io::Result<Vec<u64>> {
         let used = self.of_file(range)?;
         for run in used.chunk_by(|page, next| page + self.bytes == *next) {
@@ -166,7 +170,8 @@ impl Pages {
         Ok(used)
     }
 
-    /// Marks every other chunk, which makes it a mapping of its own. The mark only concerns core dumps.
+    /// Marks every other chunk, which makes it a mapping of its own. The mark only concerns core
+    /// dumps.
     fn split(&self, range: &Range<u64>) -> io::Result<()> {
         let chunk = CHUNK_BYTES.max(self.bytes);
         let mut starts = range.clone().step_by(2 * chunk as usize);
@@ -187,8 +192,8 @@ impl Pages {
 #[allow(unsafe_code)]
 fn advise(address: u64, bytes: u64, advice: MmapAdvise) -> io::Result<()> {
     let start = NonNull::new(address as *mut _).ok_or(io::ErrorKind::InvalidInput)?;
-    // SAFETY: no content changes. MADV_DONTDUMP only sets a flag, and MADV_DONTNEED is only given for read-only pages that are
-    // mapped from their file, where the next access finds them again.
+    // SAFETY: no content changes. MADV_DONTDUMP only sets a flag, and MADV_DONTNEED is only given
+    // for read-only pages that are mapped from their file, where the next access finds them again.
     Ok(unsafe { madvise(start, bytes as usize, advice) }?)
 }
 

@@ -1,5 +1,5 @@
-//! Replaces this process: the same program runs with the same arguments, under the same process id, so that a
-//! service manager sees nothing happen.
+//! Restarts this process by `exec`, with the same arguments and process id, so that a service
+//! manager notices nothing.
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -16,20 +16,21 @@ use crate::logging;
 
 const CHECK_MAX: Duration = Duration::from_secs(10);
 
-/// Puts a new sidecar in the place of this one, at once and wherever this one stands. Sockets, locks and the
-/// gate end with this one. PostgreSQL is left as after a kill: the guard of a primary empties its tree, that of
-/// a replica waits for the new sidecar.
+/// Replaces this sidecar with a new one immediately, whatever its state. Sockets, locks and the
+/// gate are closed. PostgreSQL is left as after a kill: a primary's guard kills its tree, and a
+/// replica's waits for the new sidecar.
 pub fn again() -> ! {
     tracing::info!("the sidecar starts anew");
     logging::end();
-    // If this fails, only a second request in the same moment would matter.
+    // A failure only matters if a second request arrives at the same time.
     let _ = pgha_guard::ignore_replacement();
     // If this fails, PostgreSQL leaves no core dumps either.
     let _ = pgha_guard::restore_core_dumps();
-    // If this fails, the new sidecar says that it serves without the virtual address.
+    // If this fails, the new sidecar reports that it runs without the virtual address.
     let _ = pgha_address::rights::pass_on();
     let name = started_as();
-    // Where that file is gone this program goes on: a recovery of the quorum must not depend on an installation.
+    // Fall back to the running binary if that file is gone: quorum recovery must not depend on the
+    // installation.
     let program = installed(&name).filter(|program| program.is_file());
     let error = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()))
         .arg0(&name)
@@ -43,8 +44,8 @@ pub fn again() -> ! {
     std::process::exit(1);
 }
 
-/// Whether the program that [`again`] would start is there, takes this process's configuration, and may run in a
-/// cluster at this feature level.
+/// Checks that the binary that [`again`] would start exists, accepts this process's configuration,
+/// and supports the cluster's feature level.
 pub async fn check(level: Level) -> anyhow::Result<()> {
     let name = started_as();
     let program = installed(&name).with_context(|| format!("{} is not found", name.display()))?;
@@ -54,10 +55,11 @@ pub async fn check(level: Level) -> anyhow::Result<()> {
     knows(&program, level).await
 }
 
-/// A program that is too old for the cluster would refuse the store and end: after two members no quorum is left.
+/// Checks that the binary supports `level`. One that is too old would reject the store and exit,
+/// and two such members would cost the quorum.
 async fn knows(program: &Path, level: Level) -> anyhow::Result<()> {
     let asked = ["knows-level".into(), level.to_string().into()];
-    // Release 0.1.0 knows the first level and not the question.
+    // Release 0.1.0 supports the first level, but lacks this subcommand.
     ensure!(
         level.is_first() || output(program, &asked).await?.status.success(),
         "{} is too old for this cluster, which is at feature level {level}: install the version that the other members \
@@ -80,7 +82,8 @@ async fn output(program: &Path, args: &[OsString]) -> anyhow::Result<Output> {
 async fn takes(program: &Path, args: &[OsString]) -> anyhow::Result<()> {
     let checked = output(program, &[&["check-config".into()], args].concat()).await?;
     let program = program.display();
-    // The configuration cannot be why: a file that was cut while it was copied crashes before it reads anything.
+    // A crash is not the configuration's fault: a truncated binary crashes before it reads
+    // anything.
     ensure!(
         checked.status.code().is_some(),
         "{program} crashes ({}): install it again",
@@ -95,7 +98,7 @@ async fn takes(program: &Path, args: &[OsString]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Ends the process, once the log lines that say why are written.
+/// Flushes the log and exits.
 pub fn exit(code: i32) -> ! {
     logging::end();
     std::process::exit(code);
@@ -107,7 +110,7 @@ mod tests {
 
     use super::*;
 
-    /// This process is given up only for a program that takes the configuration.
+    /// This process is replaced only by a binary that accepts the configuration.
     #[tokio::test]
     async fn a_program_that_does_not_take_the_configuration_is_refused() {
         let dir = tempfile::tempdir().expect("a directory");
@@ -122,7 +125,8 @@ mod tests {
         let why = refusal("pgha").await.expect_err("not executable");
         assert!(why.contains("cannot be run"), "{why}");
         let script = |name: &str, text: &str| {
-            // Not by this process: a program that a fork of it has open for writing cannot be run.
+            // Write it from a child: a file cannot be executed while a fork of this process has it
+            // open for writing.
             let file = dir.path().join(name);
             let made = Command::new("sh")
                 .arg("-c")
@@ -143,7 +147,7 @@ mod tests {
         script("content", "exit 0");
         assert_eq!(refusal("content").await, Ok(()));
 
-        // Like release 0.1.0, which does not know the question.
+        // Like release 0.1.0, which lacks `knows-level`.
         script("old", r#"[ "$1" = check-config ]"#);
         let old = dir.path().join("old");
         assert!(knows(&old, Level::FIRST).await.is_ok());

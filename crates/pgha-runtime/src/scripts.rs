@@ -1,4 +1,5 @@
-//! Programs of the user's that run before and after a change, from the node's own configuration.
+//! User hook scripts and callbacks that run before and after a role change, set in the node's own
+//! configuration.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -12,42 +13,42 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 use tokio::time::sleep;
 
-/// How much of what a script writes to standard error is told; the rest is read and thrown away.
+/// How much of a script's standard error is reported; the rest is read and discarded.
 const TOLD_MAX: u64 = 2048;
 
 /// The scripts of this member.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Scripts {
-    /// Before the primary's PostgreSQL is stopped as planned, while it still serves. Its failure is logged.
+    /// Runs before a planned stop of the primary, while it still serves. A failure is logged.
     pub before_stop: Option<PathBuf>,
-    /// Before this member is promoted. Its failure gives the promotion up.
+    /// Runs before this member is promoted. A failure aborts the promotion.
     pub pre_promote: Option<PathBuf>,
-    /// After PostgreSQL has begun to serve.
+    /// Runs after PostgreSQL starts serving.
     pub on_start: Callback,
-    /// After it has ceased to serve.
+    /// Runs after PostgreSQL stops serving.
     pub on_stop: Callback,
-    /// After it has begun to serve in another role than before.
+    /// Runs after PostgreSQL starts serving in a different role.
     pub on_role_change: Callback,
-    /// What these three call the role of a primary.
+    /// The role name that callbacks receive for a primary.
     pub primary_role: String,
-    /// How long each may take.
+    /// Timeout for each script.
     pub max: Duration,
     /// How long a callback may take while no other one is waiting.
     pub callback_max: Duration,
 }
 
-/// A program with its first arguments, as Patroni takes it. Empty for none.
+/// An executable and its leading arguments, as in Patroni. Empty if unset.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Callback(pub Vec<String>);
 
-/// The arguments may be secrets.
+/// Prints only the executable, as the arguments may be secrets.
 impl std::fmt::Display for Callback {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.0.first().map_or("", String::as_str))
     }
 }
 
-/// Which script.
+/// A hook that runs before a role change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Occasion {
     BeforeStop,
@@ -64,7 +65,7 @@ impl Occasion {
 }
 
 impl Scripts {
-    /// Runs the script for the occasion, if there is one, with the occasion, the member and the cluster as arguments.
+    /// Runs the hook's script, if any, with the hook, member and cluster names as arguments.
     pub async fn run(&self, occasion: Occasion, member: &str, cluster: &str) -> anyhow::Result<()> {
         let script = match occasion {
             Occasion::BeforeStop => &self.before_stop,
@@ -79,8 +80,8 @@ impl Scripts {
         .await
     }
 
-    /// Runs `command`, unless it is empty, with the arguments of Patroni's callbacks. Once `superseded` completes, the limit
-    /// drops from `callback_max` to `max`.
+    /// Runs `command`, unless it is empty, with the arguments of Patroni's callbacks. Once
+    /// `superseded` completes, the limit drops from `callback_max` to `max`.
     pub async fn call_back(
         &self,
         command: &Callback,
@@ -101,7 +102,8 @@ impl Scripts {
     }
 }
 
-/// Runs a script, and kills it when `limit` completes with the time that it had.
+/// Runs a script, and kills it when `limit` completes. `limit` yields the elapsed time for the
+/// error message.
 async fn run_until(
     word: &str,
     script: &Path,
@@ -116,8 +118,8 @@ async fn run_until(
     outcome.with_context(|| format!("scripts.{word} = {}", script.display()))
 }
 
-/// A running script: killed with everything that it started where the job that waits for it is given up. Once the script
-/// has ended its number may belong to another group of processes, so there is nothing to kill any more.
+/// A running script's process group, killed on drop if the waiting job is cancelled. Cleared once
+/// the script exits, because its id may then be reused.
 struct Group(Option<Pid>);
 
 impl Drop for Group {
@@ -128,7 +130,7 @@ impl Drop for Group {
     }
 }
 
-/// Runs a program that reads `input`, and kills it when its time is over.
+/// Runs a script with `input` on standard input, and kills it on timeout.
 pub async fn run_with(script: &Path, input: Vec<u8>, max: Duration) -> anyhow::Result<()> {
     let ended = tokio::time::timeout(max, run(script, &[], Some(input))).await;
     ended.with_context(|| format!("it was killed after {max:?}"))?
@@ -158,7 +160,7 @@ async fn run(script: &Path, arguments: &[&str], input: Option<Vec<u8>>) -> anyho
         told
     });
     if let (Some(mut stdin), Some(input)) = (child.stdin.take(), input) {
-        // A script that does not read it may do its work all the same.
+        // A script may work without reading its input.
         let _ = stdin.write_all(&input).await;
     }
     let status = child.wait().await?;
@@ -174,7 +176,7 @@ async fn run(script: &Path, arguments: &[&str], input: Option<Vec<u8>>) -> anyho
     anyhow::bail!("{status}: {}", lines.join("; "))
 }
 
-/// The words of a command, as a shell would split them. A program without a directory is one of `PATH`.
+/// Splits a command as a shell would. An executable without a directory is searched for in `PATH`.
 pub fn command(text: &str) -> Result<Callback, String> {
     let words = shlex::split(text).ok_or("a quote is not closed")?;
     let program = words.first().ok_or("it names no program")?;
@@ -190,7 +192,8 @@ pub fn command(text: &str) -> Result<Callback, String> {
     Ok(Callback(words))
 }
 
-/// Refuses what cannot be run, at the start and not in the middle of a failover.
+/// Checks that `path` is executable, so that the error shows at startup rather than during a
+/// failover.
 pub fn check(path: &Path) -> Result<(), String> {
     let found = std::fs::metadata(path).map_err(|error| error.to_string())?;
     let may_run = found.is_file() && found.permissions().mode() & 0o111 != 0;
@@ -207,7 +210,8 @@ mod tests {
 
     fn scripts(dir: &Path, text: &str, max: Duration) -> Scripts {
         let path = dir.join("a script");
-        // Another test's child may inherit a file that this process is writing, and Linux runs no such file.
+        // Another test's child may inherit a file that this process has open for writing, and Linux
+        // refuses to execute such a file.
         let draft = dir.join("draft");
         fs::write(&draft, format!("#!/bin/sh\n{text}\n")).unwrap();
         let mut install = std::process::Command::new("install");

@@ -1,4 +1,5 @@
-//! Files of the user's that are replaced while the sidecar runs: certificates are renewed, tokens changed.
+//! Watches user files that are replaced while the sidecar runs, such as renewed certificates and
+//! rotated tokens.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,15 +19,16 @@ pub struct WatchedFiles {
 type Content = Vec<Option<[u8; 32]>>;
 
 impl WatchedFiles {
-    /// Notes the content as it is now. A reader that opens the files after that misses no change.
+    /// Records the current content. A reader that opens the files afterwards misses no change.
     pub fn new(files: Vec<PathBuf>) -> Self {
         let taken = content(&files);
         let last = taken.clone();
         Self { files, taken, last }
     }
 
-    /// Calls `read` after each change, for as long as this process lives. What it refuses is logged, and tried again after
-    /// the next change. A thread of its own does it: a file system that hangs holds up nothing else.
+    /// Calls `read` after each change, for the life of the process. An error is logged, and the
+    /// next change triggers a retry. Uses a dedicated thread, so that a hung file system blocks
+    /// nothing else.
     pub fn follow(
         mut self,
         read: impl Fn() -> Result<(), String> + Send + 'static,
@@ -47,7 +49,8 @@ impl WatchedFiles {
         thread.spawn(follow).map(drop)
     }
 
-    /// Programs that renew a certificate replace one file after the other: a change counts once two looks find the same.
+    /// Whether the files have changed and settled. Renewal tools replace one file at a time, so a
+    /// change counts only once two polls agree.
     fn have_changed(&mut self) -> bool {
         let now = content(&self.files);
         let is_settled = now == self.last;
@@ -73,7 +76,8 @@ mod tests {
 
     use super::*;
 
-    /// As Kubernetes does it: the files are links into a directory, and a link to that directory is replaced.
+    /// As Kubernetes does it: the files are links into a directory, and a link to that directory is
+    /// replaced.
     #[test]
     fn a_change_is_seen_once_and_when_it_is_over() {
         let dir = tempfile::tempdir().expect("a directory");
