@@ -1,5 +1,5 @@
-//! The authorities of a cluster, which every member derives from the secret, one for members and one for people, and the names in
-//! the certificates that they sign.
+//! The cluster's certificate authorities, one for members and one for operators, which every member
+//! derives from the secret, and the names in their certificates.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,16 +16,16 @@ use zeroize::Zeroizing;
 use crate::SetupError;
 use crate::secret::ClusterSecret;
 
-/// The name that every member's certificate has beside its own. Members are found by addresses, so a name that a client
-/// asks for would prove nothing.
+/// The name that every member's certificate has in addition to its own. Members are found by
+/// address, so a host name requested by the client would prove nothing.
 pub(crate) const ANY_MEMBER: &str = "member.pgha";
 
-/// [`ANY_MEMBER`] as the server's name of a connection.
+/// [`ANY_MEMBER`] as a TLS server name.
 pub(crate) fn any_member() -> ServerName<'static> {
     ServerName::try_from(ANY_MEMBER).expect("the constant is a DNS name")
 }
 
-/// In front of the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410, 7).
+/// The prefix of a 32-byte Ed25519 key in PKCS #8 (RFC 8410, 7).
 const PKCS8_ED25519: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
@@ -43,17 +43,17 @@ pub(crate) struct Issued {
 }
 
 impl Authority {
-    /// The authority for members. Only this one makes members.
+    /// The authority for members. Only its certificates identify members.
     pub(crate) fn of_members(secret: &ClusterSecret) -> Result<Self, SetupError> {
         Self::derive(secret, "pgha members")
     }
 
-    /// The authority for people.
+    /// The authority for operators.
     pub(crate) fn of_people(secret: &ClusterSecret) -> Result<Self, SetupError> {
         Self::derive(secret, "pgha people")
     }
 
-    /// All who have the secret get the same key, and name the authority in the same way.
+    /// Derives an authority. Every holder of the secret gets the same key and name.
     fn derive(secret: &ClusterSecret, name: &str) -> Result<Self, SetupError> {
         let seed = secret.derive(name);
         let key = Zeroizing::new([&PKCS8_ED25519[..], &seed[..]].concat());
@@ -71,8 +71,8 @@ impl Authority {
         })
     }
 
-    /// Makes a certificate for `caller` with a key of its own, of the kind that every TLS library has. Without an end it is
-    /// valid for as long as the secret.
+    /// Issues a certificate for `caller` with a new key of a type that every TLS library supports.
+    /// Without an expiry time it is valid for as long as the secret.
     pub(crate) fn issue(
         &self,
         caller: &Caller,
@@ -111,9 +111,9 @@ impl Authority {
     }
 }
 
-/// Certificate and key for the PostgreSQL of a member, both PEM. Clients that check neither (`sslmode=require`) need no more;
-/// members check the password of replication through the same connection (`channel_binding`), which PostgreSQL cannot do for
-/// Ed25519.
+/// Generates a PEM certificate and key for a member's PostgreSQL. That suffices for clients that do
+/// not verify it (`sslmode=require`). Members bind the replication password to the connection
+/// (`channel_binding`), which PostgreSQL cannot do for Ed25519.
 pub fn server_certificate(host: &str) -> Result<(String, Zeroizing<String>), SetupError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::new([host.to_owned()])?;
@@ -122,10 +122,10 @@ pub fn server_certificate(host: &str) -> Result<(String, Zeroizing<String>), Set
     Ok((certificate.pem(), Zeroizing::new(key.serialize_pem())))
 }
 
-/// What a person or a program with an identity may do. Each role includes those before it.
+/// What a person or application with an identity may do. Each role includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Sees everything that is no secret.
+    /// Sees everything except secrets.
     Viewer,
     /// Changes the primary, and restarts, stops and pauses.
     Operator,
@@ -134,7 +134,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// All of them.
+    /// All roles.
     pub const ALL: [Self; 3] = [Self::Viewer, Self::Operator, Self::Admin];
 
     /// Its name in certificates and on command lines.
@@ -162,19 +162,19 @@ impl FromStr for Role {
     }
 }
 
-/// The party that made a connection, as far as it proved what it is.
+/// The authenticated identity of a connection's client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Caller {
     /// Another member: it has the cluster's secret.
     Member(String),
-    /// A person or a program with an identity, or an account of this host.
+    /// A person or application with an identity, or a local account.
     Person {
-        /// Its name, as the identity has it.
+        /// The name in the identity.
         name: String,
         /// What it may do.
         role: Role,
     },
-    /// It proved nothing, for this reason.
+    /// Not authenticated, for this reason.
     Stranger(&'static str),
 }
 
@@ -183,7 +183,7 @@ const SCHEME: &str = "pgha:";
 const MEMBER: &str = "member";
 
 impl Caller {
-    /// The name in its certificate. Nothing for a stranger, who has none.
+    /// The URI in the caller's certificate. Empty for an unauthenticated caller.
     pub(crate) fn uri(&self) -> String {
         match self {
             Self::Member(name) => format!("{SCHEME}{MEMBER}/{name}"),
@@ -192,13 +192,14 @@ impl Caller {
         }
     }
 
-    /// Whether a URI in a certificate has a meaning here, or was meant to have one.
+    /// Whether the certificate has a `pgha:` URI, valid or not.
     pub(crate) fn is_named_by(certificate: &CertificateDer<'_>) -> bool {
         let certificate = webpki::EndEntityCert::try_from(certificate);
         certificate.is_ok_and(|one| one.valid_uri_names().any(|name| name.starts_with(SCHEME)))
     }
 
-    /// The caller that a certificate names. Its issuer has been checked, and decides whether it may name a member.
+    /// The caller that a certificate names. Its issuer has been checked, and decides whether it may
+    /// name a member.
     pub(crate) fn named_by(certificate: &CertificateDer<'_>) -> Option<Self> {
         let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
         let mut names = certificate.valid_uri_names();

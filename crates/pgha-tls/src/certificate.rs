@@ -1,4 +1,4 @@
-//! Certificates of the user's own, from the PEM files that every authority's tools write, and other files that hold a secret.
+//! Reads user-supplied certificates from PEM files, and other files that hold a secret.
 
 use std::fs::File;
 use std::io;
@@ -18,13 +18,13 @@ use zeroize::Zeroizing;
 /// Where a certificate and its key are. One file may hold both.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateFiles {
-    /// The certificate, and after it those of the authorities between it and the root.
+    /// The certificate, followed by its intermediate certificates.
     pub certificate: PathBuf,
     /// Its key.
     pub key: PathBuf,
 }
 
-/// What is wrong with a file, and the way out.
+/// What is wrong with a file, with a hint for fixing it.
 #[derive(Debug, thiserror::Error)]
 #[error("{path:?}: {what}")]
 pub struct FileError {
@@ -41,7 +41,7 @@ impl FileError {
 }
 
 impl CertificateFiles {
-    /// Reads both, and refuses a key that is of another certificate.
+    /// Reads the certificate and key, and refuses them if they do not match.
     pub fn read(&self) -> Result<Arc<CertifiedKey>, FileError> {
         let chain = read_certificates(&self.certificate)?;
         let key = read_key(&self.key)?;
@@ -66,8 +66,8 @@ impl CertificateFiles {
     }
 }
 
-/// Whether the first certificate has the public half of the key. The TLS library itself reads none of X.509 version 1, which
-/// `openssl x509 -req` makes where it is given no extensions, and which clients take.
+/// Whether the first certificate contains the key's public half. The TLS library cannot read X.509
+/// version 1, which `openssl x509 -req` produces without extensions and which clients accept.
 fn is_of_key(certified: &CertifiedKey) -> Result<bool, String> {
     let error = match certified.keys_match() {
         Ok(()) => return Ok(true),
@@ -84,7 +84,7 @@ fn is_of_key(certified: &CertifiedKey) -> Result<bool, String> {
     Ok(of_key.is_some_and(|of_key| public.as_deref() == Ok(of_key.as_ref())))
 }
 
-/// All certificates of a file, which every user may read.
+/// Reads all certificates in a file, which may be world-readable.
 pub(crate) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     let text = File::open(path).and_then(read_text);
     let text = text.map_err(|error| unreadable(path, &error))?;
@@ -126,7 +126,7 @@ fn unreadable(path: &Path, error: &io::Error) -> FileError {
     }
 }
 
-/// The library's own words would quote lines of a key.
+/// The error for malformed PEM. The library's own message would quote lines of a key.
 fn damaged(path: &Path, _error: &pem::Error) -> FileError {
     FileError::new(
         path,
@@ -138,7 +138,8 @@ fn damaged(path: &Path, _error: &pem::Error) -> FileError {
 pub fn read_private(path: &Path) -> io::Result<Zeroizing<String>> {
     let file = File::open(path)?;
     let mode = file.metadata()?.permissions().mode();
-    // Docker and Kubernetes mount secrets in memory, where every account of the container may read them.
+    // Docker and Kubernetes mount secrets in memory, where every account of the container may read
+    // them.
     let in_memory = || fstatfs(&file).is_ok_and(|system| system.filesystem_type() == TMPFS_MAGIC);
     if mode & 0o004 != 0 && !in_memory() {
         return Err(refused(
@@ -235,7 +236,7 @@ mod tests {
         }
     }
 
-    /// By the commands of PostgreSQL's manual, 18.9.5 "Creating Certificates".
+    /// Uses the commands from PostgreSQL's manual, 18.9.5 "Creating Certificates".
     #[test]
     fn a_certificate_without_extensions_is_taken() {
         let directory = tempfile::tempdir().expect("a directory");
@@ -266,7 +267,7 @@ mod tests {
 
     #[test]
     fn what_every_user_can_read_is_refused() {
-        // Not in memory, as `/tmp` may be.
+        // Avoid `/tmp`, which may be a tmpfs.
         let file = tempfile::NamedTempFile::new_in(env!("CARGO_MANIFEST_DIR")).expect("a file");
         fs::write(file.path(), "secret").expect("written");
         for (mode, is_read) in [(0o600, true), (0o640, true), (0o644, false)] {

@@ -1,4 +1,5 @@
-//! Opens connections to members, as a member, as a person with an identity, or by the account on the member's own host.
+//! Opens connections to members, authenticated as a member, with an identity, or as a local account
+//! on the member's host.
 
 use std::future::Future;
 use std::io;
@@ -28,19 +29,20 @@ use crate::tcp::reach;
 use crate::trust::Trust;
 use crate::{Latest, SetupError};
 
-/// How this process proves itself on each connection that it opens.
+/// How this process authenticates on the connections that it opens.
 #[derive(Clone, Debug, Default)]
 pub enum Dialer {
-    /// Not at all.
+    /// No authentication.
     #[default]
     Open,
-    /// By nothing but its account on the member's own host, else not at all.
+    /// As the local account if the member is on this host; otherwise no authentication.
     Account,
     /// As a member of the cluster.
     Member {
-        /// What it proves itself with at the time of each connection.
+        /// Supplies the current credentials for each connection.
         keyring: Arc<Keyring>,
-        /// While this is true, members without the secret are connected to as well: the cluster is being closed.
+        /// While true, also connects to members without the secret, because the cluster is still
+        /// being closed.
         or_open: Arc<AtomicBool>,
     },
     /// As a person with an identity.
@@ -48,17 +50,17 @@ pub enum Dialer {
 }
 
 impl Dialer {
-    /// As a person.
+    /// A dialer that authenticates with `identity`.
     pub fn person(identity: Identity) -> Result<Self, SetupError> {
         Ok(Self::Person(identity.client()?))
     }
 
-    /// A connection that is there.
+    /// Connects immediately.
     pub async fn open(&self, endpoint: &Endpoint) -> Result<Channel, Error> {
         endpoint.connect_with_connector(self.connector()).await
     }
 
-    /// A connection that is made at its first use, and again after each failure.
+    /// Connects on first use, and again after each failure.
     pub fn open_lazy(&self, endpoint: &Endpoint) -> Channel {
         endpoint.connect_with_connector_lazy(self.connector())
     }
@@ -99,7 +101,7 @@ impl Dialer {
     }
 }
 
-/// The inner error is that of the handshake.
+/// Connects with TLS. The inner error is from the handshake.
 async fn by_tls(
     config: Arc<ClientConfig>,
     tcp: HttpConnector,
@@ -111,7 +113,7 @@ async fn by_tls(
         .await)
 }
 
-/// Says what an operator can do about a failed handshake.
+/// Turns a handshake error into one that an operator can act on.
 fn explained(error: io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     let text = match cause {
@@ -126,7 +128,7 @@ fn explained(error: io::Error) -> io::Error {
 
 type Connecting = Pin<Box<dyn Future<Output = io::Result<TokioIo<Box<dyn Stream>>>> + Send>>;
 
-/// A connector as tonic takes it.
+/// The connector type that tonic expects.
 trait Connect:
     Service<Uri, Response = TokioIo<Box<dyn Stream>>, Error = io::Error, Future = Connecting>
     + Send
@@ -141,24 +143,24 @@ impl<S> Connect for S where
 {
 }
 
-/// The bytes of a connection, whatever carries them.
+/// A connection's byte stream, over any transport.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// One process speaks for one member or one person, on all its connections.
+/// A process acts as one member or person on all its connections.
 static PRESENTED: OnceLock<Dialer> = OnceLock::new();
 
-/// From now on this process proves itself by `dialer`. The first call counts.
+/// Makes this process authenticate with `dialer`. Only the first call has an effect.
 pub fn present(dialer: Dialer) {
     let _ = PRESENTED.set(dialer);
 }
 
-/// [`Dialer::open`] as this process proves itself.
+/// Calls [`Dialer::open`] on this process's default dialer.
 pub async fn open(endpoint: &Endpoint) -> Result<Channel, Error> {
     presented().open(endpoint).await
 }
 
-/// [`Dialer::open_lazy`] as this process proves itself.
+/// Calls [`Dialer::open_lazy`] on this process's default dialer.
 pub fn open_lazy(endpoint: &Endpoint) -> Channel {
     presented().open_lazy(endpoint)
 }
@@ -175,7 +177,7 @@ pub struct Identity {
     members: Vec<CertificateDer<'static>>,
 }
 
-/// A file is no identity, or only a part of one.
+/// A file does not contain a complete identity.
 #[derive(Debug, thiserror::Error)]
 #[error("it has no certificate, key and authority; `pgha-ctl identity new` writes such a file")]
 pub struct IdentityError;
@@ -193,7 +195,8 @@ pub fn check_name(name: &str) -> Result<(), String> {
 }
 
 impl Identity {
-    /// Writes a new one for `name`. Without an end it is valid for as long as the secret.
+    /// Issues an identity for `name`, as PEM. Without an expiry time it is valid for as long as the
+    /// secret.
     pub fn issue(
         secret: &ClusterSecret,
         name: &str,
@@ -233,7 +236,7 @@ impl Identity {
     }
 
     pub(crate) fn client(self) -> Result<Arc<ClientConfig>, SetupError> {
-        // An authority of the user's own may have others between it and the certificates that it signs.
+        // A user's own CA may use intermediate certificates.
         let chain = [vec![self.certificate], self.members.clone()].concat();
         let trusted = Arc::new(Latest::new(Trust::of(self.members.clone())?));
         client_config(self.members, chain, self.key, Some(trusted)).map(Arc::new)
@@ -243,12 +246,13 @@ impl Identity {
 /// The account at the other end of a connection on this host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LocalCaller {
-    /// Its number.
+    /// The user id.
     pub uid: u32,
 }
 
-/// Listens on this host for the member whose gRPC port is at `listen`. The name is that of no file: nothing of it is left
-/// when the process has ended, and each network namespace has names of its own, as it has ports.
+/// Listens on a local socket for the member whose gRPC port is `listen`. The socket is abstract: it
+/// leaves no file behind when the process exits, and is scoped to the network namespace, like a
+/// port.
 pub fn listen_locally(listen: SocketAddr) -> io::Result<UnixListener> {
     UnixListener::bind(name(listen))
 }
@@ -271,7 +275,7 @@ pub(crate) async fn connect(host: &str, port: u16) -> Option<UnixStream> {
     None
 }
 
-/// A name that begins with a zero byte is in the kernel's own list.
+/// The socket's name. The leading zero byte puts it in the abstract namespace.
 fn name(listen: SocketAddr) -> String {
     format!("\0pgha/{listen}")
 }

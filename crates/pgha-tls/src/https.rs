@@ -1,4 +1,4 @@
-//! TLS on a port whose callers prove nothing by it.
+//! Server-side TLS without client authentication.
 
 use std::io;
 use std::sync::Arc;
@@ -19,11 +19,11 @@ use crate::certificate::{CertificateFiles, FileError};
 use crate::keyring::begins_with_tls;
 use crate::{Latest, SetupError};
 
-/// The TLS of a port.
+/// A port's TLS configuration.
 #[derive(Clone, Debug)]
 pub struct Https(Arc<ServerConfig>);
 
-/// A connection after its first bytes.
+/// An accepted connection, with or without TLS.
 #[derive(Debug)]
 pub enum Answered {
     /// The client speaks without TLS.
@@ -33,10 +33,10 @@ pub enum Answered {
 }
 
 impl Https {
-    /// Shows a certificate that can change meanwhile.
+    /// Serves a certificate that can be replaced at run time.
     pub fn showing(certificate: Arc<impl ResolvesServerCert + 'static>) -> Self {
         let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-            // Health checks of load balancers may know no TLS 1.3.
+            // Health checks of load balancers may not support TLS 1.3.
             .with_protocol_versions(&[&TLS13, &TLS12])
             .expect("the provider has both")
             .with_no_client_auth()
@@ -44,7 +44,7 @@ impl Https {
         Self(Arc::new(config))
     }
 
-    /// Shows a certificate for `host` that no authority has signed. It lives as long as the process.
+    /// Serves a self-signed certificate for `host` that lasts as long as the process.
     pub fn self_signed(host: &str) -> Result<Self, SetupError> {
         let (certificate, key) = server_certificate(host)?;
         let unusable = |error: pem::Error| SetupError(error.to_string());
@@ -54,7 +54,8 @@ impl Https {
         Ok(Self::showing(Arc::new(SingleCertAndKey::from(certified))))
     }
 
-    /// Answers a new connection. The caller of this function has a deadline for it.
+    /// Accepts a new connection, with TLS if the client starts a handshake. The caller must apply a
+    /// timeout.
     pub async fn answer(&self, stream: TcpStream) -> io::Result<Answered> {
         if !begins_with_tls(&stream).await? {
             return Ok(Answered::Plain(stream));
@@ -65,7 +66,7 @@ impl Https {
     }
 }
 
-/// The certificate that was in some files when they were last accepted.
+/// The last valid certificate loaded from a pair of files.
 #[derive(Debug)]
 pub struct ServerCertificate {
     files: CertificateFiles,
@@ -79,7 +80,7 @@ impl ServerCertificate {
         Ok(Self { files, accepted })
     }
 
-    /// New connections get what is in the files now. If it is refused, the certificate from before stays.
+    /// Reloads the files for new connections. If they are invalid, the previous certificate stays.
     pub fn change(&self) -> Result<(), FileError> {
         self.accepted.set(self.files.read()?);
         Ok(())
@@ -106,7 +107,7 @@ mod tests {
     use super::*;
     use crate::test_authority::TestAuthority;
 
-    /// Whether a client that trusts the authority's root takes the port for `name`.
+    /// Whether a client that trusts the authority's root accepts the server as `name`.
     async fn is_taken_for(https: &Https, authority: &TestAuthority, name: &str) -> bool {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound");

@@ -1,4 +1,4 @@
-//! What a member proves itself with, and checks its callers by.
+//! The keys with which a member authenticates itself and verifies its callers.
 
 use std::io;
 use std::sync::Arc;
@@ -26,15 +26,15 @@ use crate::{Latest, SetupError};
 /// The first byte of a TLS connection. gRPC and HTTP without TLS begin with a letter.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// A member's certificate, and the authorities of its cluster. Both follow from the secret, and change with it while the
-/// member runs.
+/// A member's certificate and its cluster's authorities. Both are derived from the secret, and
+/// change when it is rotated at run time.
 #[derive(Debug)]
 pub struct Keyring {
     name: String,
     keys: Latest<Keys>,
 }
 
-/// What follows from the secrets of one moment.
+/// The TLS configuration derived from one set of secrets.
 #[derive(Debug)]
 struct Keys {
     server: Arc<ServerConfig>,
@@ -45,7 +45,7 @@ struct Keys {
     stands: Arc<AtomicBool>,
 }
 
-/// The authorities that follow from one secret.
+/// The authorities derived from one secret.
 #[derive(Debug)]
 struct Accepted {
     mark: String,
@@ -54,24 +54,26 @@ struct Accepted {
     stands: Arc<AtomicBool>,
 }
 
-/// A connection whose caller is known as far as it proved what it is.
+/// An accepted connection and, with TLS, its caller.
 #[derive(Debug)]
 pub enum Greeted {
     /// Without TLS.
     Open(TcpStream),
     /// With TLS.
     Tls {
-        /// The bytes.
+        /// The TLS stream.
         stream: Box<TlsStream<TcpStream>>,
         /// Who called.
         caller: Caller,
-        /// False once the secret that proved the caller is no longer accepted; for a stranger, once the secrets change.
+        /// False once the secret that authenticated the caller is no longer accepted; for an
+        /// unauthenticated caller, once the secrets change.
         stands: Arc<AtomicBool>,
     },
 }
 
 impl Keyring {
-    /// The keyring of the member `name`. Without a secret only `by_authority` counts.
+    /// Creates the keyring of the member `name`. Without a secret, only the user-supplied
+    /// certificate is used.
     pub fn of(
         secrets: Option<&Secrets>,
         name: &str,
@@ -84,8 +86,8 @@ impl Keyring {
         })
     }
 
-    /// Replaces the secrets. A caller whose secret is dropped loses its connection: a removed host would otherwise keep it for
-    /// as long as it likes.
+    /// Replaces the secrets. A caller whose secret is dropped loses its connection: a removed host
+    /// would otherwise keep it for as long as it likes.
     pub fn change(&self, secrets: &Secrets) -> Result<(), SetupError> {
         let before = self.keys.get();
         let by_authority = before.by_authority.clone();
@@ -100,7 +102,7 @@ impl Keyring {
         Ok(())
     }
 
-    /// Marks of the accepted secrets, by which people tell them apart; the own one first.
+    /// Fingerprints that identify the accepted secrets to operators, this member's own first.
     pub fn marks(&self) -> Vec<String> {
         let keys = self.keys.get();
         let marks = keys.accepted.iter().map(|secret| secret.mark.clone());
@@ -112,7 +114,8 @@ impl Keyring {
         Arc::clone(&self.keys.get().client)
     }
 
-    /// Answers a new connection, by TLS if it begins with that. The caller of this function has a deadline for it.
+    /// Accepts a new connection, with TLS if the client starts a handshake. The caller must apply a
+    /// timeout.
     pub async fn greet(&self, stream: TcpStream) -> io::Result<Greeted> {
         if !begins_with_tls(&stream).await? {
             return Ok(Greeted::Open(stream));
@@ -130,7 +133,7 @@ impl Keyring {
 }
 
 impl Keys {
-    /// Secrets that were accepted `before` keep their connections.
+    /// Derives the keys. Connections stay valid for secrets that were also accepted `before`.
     fn of(
         secrets: Option<&Secrets>,
         name: &str,
@@ -157,7 +160,7 @@ impl Keys {
                 stands: stands.unwrap_or_else(|| Arc::new(AtomicBool::new(true))),
             });
         }
-        // Without a secret nothing counts that is signed by this one, which is forgotten at once.
+        // Without a secret, use a throwaway one, whose signatures no member accepts.
         let own = secrets.map_or_else(ClusterSecret::draw, |secrets| secrets.own.clone());
         let authority = Authority::of_members(&own)?;
         if members.is_empty() {
@@ -176,9 +179,10 @@ impl Keys {
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(callers)
             .with_single_cert(vec![certificate.clone()], key()?)?;
-        // A resumed session would go on with an identity that ended meanwhile.
+        // A resumed session could continue with an identity that has expired meanwhile.
         server.send_tls13_tickets = 0;
-        // gRPC libraries refuse a server that does not agree on it. Callers that offer nothing are let in as well.
+        // gRPC libraries refuse a server that does not negotiate `h2`. Callers that offer no ALPN
+        // are accepted too.
         server.alpn_protocols = vec![b"h2".to_vec()];
         let mut client = client_config(members, vec![certificate], key()?, trusted)?;
         if let Some(certificate) = &by_authority {
@@ -193,10 +197,11 @@ impl Keys {
         })
     }
 
-    /// The handshake has proven that the caller has the key of its certificate; this says what the certificate is worth, and
-    /// for how long.
+    /// Determines the caller from its certificate, and returns a flag that is true while that stays
+    /// valid. The handshake has already proven possession of the key.
     fn caller(&self, chain: Option<&[CertificateDer<'_>]>) -> (Caller, Arc<AtomicBool>) {
-        // The next secret may prove a stranger to be a member, and members keep a connection that answers.
+        // Make unauthenticated callers reconnect when the secret changes: the next one may
+        // authenticate them, and members keep a responsive connection.
         let stranger = |why| (Caller::Stranger(why), Arc::clone(&self.stands));
         let Some([certificate, rest @ ..]) = chain else {
             return stranger("no identity was given");
@@ -243,7 +248,8 @@ fn has_expired(error: &Error) -> bool {
     matches!(error, Expired | ExpiredContext { .. })
 }
 
-/// Waits for the first byte, and leaves it there.
+/// Whether the connection starts with a TLS handshake. Waits for the first byte without consuming
+/// it.
 pub(crate) async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     if stream.peek(&mut first).await? == 0 {
@@ -252,7 +258,8 @@ pub(crate) async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
     Ok(first == [TLS_HANDSHAKE])
 }
 
-/// How one who has this certificate connects to members, which `members` or `trusted` have signed.
+/// A client configuration that presents `chain`, and accepts members signed by `members` or
+/// `trusted`.
 pub(crate) fn client_config(
     members: Vec<CertificateDer<'static>>,
     chain: Vec<CertificateDer<'static>>,

@@ -1,5 +1,5 @@
-//! Proves the members of a cluster to each other, and people to the members. All of it follows from one secret, and this is
-//! the one place that opens gRPC connections.
+//! Mutual TLS: authenticates a cluster's members to each other, and operators to the members.
+//! Everything is derived from one secret. This is the only place that opens gRPC connections.
 
 mod authority;
 mod certificate;
@@ -31,7 +31,7 @@ pub use secret::{ClusterSecret, SecretError, Secrets};
 pub use trust::ProvenNames;
 pub use verify::to_any_server;
 
-/// A value that is replaced while others use it: they go on with the one that they have.
+/// A value that can be replaced while in use. Readers keep the version that they have.
 #[derive(Debug)]
 struct Latest<T>(RwLock<Arc<T>>);
 
@@ -49,7 +49,7 @@ impl<T> Latest<T> {
     }
 }
 
-/// A certificate could not be made or a configuration of TLS not be built, which no input of a user causes.
+/// Creating a certificate or TLS configuration failed. User input cannot cause this.
 #[derive(Debug, thiserror::Error)]
 #[error("TLS cannot be prepared: {0}")]
 pub struct SetupError(String);

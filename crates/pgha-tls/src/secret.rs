@@ -1,4 +1,4 @@
-//! The cluster's secret, as text that survives being copied by hand.
+//! The cluster's secret, in a checksummed text format for manual copying.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -11,20 +11,20 @@ use zeroize::Zeroizing;
 const PREFIX: &str = "pgha1-";
 const BYTES: usize = 32;
 const CHECK_BYTES: usize = 4;
-/// Of the whole text.
+/// The length of the whole text.
 const CHARS: usize = PREFIX.len() + 2 * (BYTES + CHECK_BYTES);
 
 /// 256 random bits that all members of a cluster have. Wiped from memory when it is dropped.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterSecret(Zeroizing<[u8; BYTES]>);
 
-/// Why a text is no secret. The text itself stands in no message.
+/// Why a text is not a valid secret. Messages never include the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SecretError {
-    /// Nothing but space.
+    /// Empty or only whitespace.
     #[error("it is empty; `pgha secret new` prints a secret")]
     Empty,
-    /// A password, or something else.
+    /// The prefix is missing, as in a password.
     #[error("it does not begin with `{PREFIX}`; `pgha secret new` prints a secret")]
     Foreign,
     /// Cut off, or pasted together with something else.
@@ -33,7 +33,7 @@ pub enum SecretError {
     /// A character is wrong.
     #[error("its checksum does not match: copy it again as a whole")]
     Checksum,
-    /// More than a rotation needs.
+    /// More secrets than a rotation needs.
     #[error(
         "it has {0} secrets, and at most two are accepted: the new one first, then the old one"
     )]
@@ -41,7 +41,7 @@ pub enum SecretError {
 }
 
 impl ClusterSecret {
-    /// Draws a new one.
+    /// Generates a random secret.
     pub fn draw() -> Self {
         let mut bytes = Zeroizing::new([0; BYTES]);
         SystemRandom::new()
@@ -50,9 +50,10 @@ impl ClusterSecret {
         Self(bytes)
     }
 
-    /// The one that follows from a password: the same on every member, so also in every later version.
+    /// Derives a secret from a password. The result must be the same on every member, and so in
+    /// every later version.
     pub fn of_password(password: &str) -> Self {
-        /// Each guess costs an attacker as many hashes.
+        /// The number of hashes that each guess costs an attacker.
         const ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).expect("more than none");
         const SALT: &[u8] = b"pgha: the secret of a cluster";
         let mut bytes = Zeroizing::new([0; BYTES]);
@@ -61,7 +62,7 @@ impl ClusterSecret {
         Self(bytes)
     }
 
-    /// The text that people copy.
+    /// The text form that operators copy.
     pub fn text(&self) -> Zeroizing<String> {
         let mut text = Zeroizing::new(String::with_capacity(CHARS));
         text.push_str(PREFIX);
@@ -73,7 +74,7 @@ impl ClusterSecret {
         text
     }
 
-    /// Distinguishes secrets, and says nothing else of them.
+    /// A short fingerprint that distinguishes secrets and reveals nothing else about them.
     pub fn mark(&self) -> String {
         let bytes = self.derive("mark");
         bytes[..4]
@@ -82,7 +83,8 @@ impl ClusterSecret {
             .collect()
     }
 
-    /// 32 bytes for one purpose, from which neither the secret nor those for another purpose can be computed.
+    /// 32 bytes for one purpose, from which neither the secret nor those for another purpose can be
+    /// computed.
     pub(crate) fn derive(&self, purpose: &str) -> Zeroizing<[u8; 32]> {
         let mut derived = Zeroizing::new([0; 32]);
         let key = hkdf::Salt::new(hkdf::HKDF_SHA256, b"pgha").extract(&*self.0);
@@ -133,7 +135,8 @@ fn checksum(bytes: &[u8; BYTES]) -> [u8; CHECK_BYTES] {
     check.try_into().expect("of this length")
 }
 
-/// The secret by which a member proves itself, and during a rotation the other one that it accepts.
+/// The secret with which a member authenticates and, during a rotation, the other one that it
+/// accepts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Secrets {
     pub(crate) own: ClusterSecret,
@@ -141,12 +144,12 @@ pub struct Secrets {
 }
 
 impl Secrets {
-    /// A member with these proves itself by `own`, and accepts `other` too.
+    /// Secrets for a member that authenticates with `own` and also accepts `other`.
     pub const fn new(own: ClusterSecret, other: Option<ClusterSecret>) -> Self {
         Self { own, other }
     }
 
-    /// As a file has them.
+    /// The contents of a secret file.
     pub fn text(&self) -> Zeroizing<String> {
         let mut text = Zeroizing::new(String::with_capacity(2 * (CHARS + 1)));
         for secret in self.all() {
@@ -155,17 +158,17 @@ impl Secrets {
         }
         text
     }
-    /// The one that a member proves itself by.
+    /// The secret with which the member authenticates.
     pub const fn own(&self) -> &ClusterSecret {
         &self.own
     }
 
-    /// Marks by which people tell them apart, the own one first.
+    /// Fingerprints that identify the secrets to operators, the member's own first.
     pub fn marks(&self) -> Vec<String> {
         self.all().map(ClusterSecret::mark).collect()
     }
 
-    /// The own one first.
+    /// All secrets, the member's own first.
     pub fn all(&self) -> impl Iterator<Item = &ClusterSecret> {
         std::iter::once(&self.own).chain(&self.other)
     }
@@ -177,7 +180,8 @@ impl From<ClusterSecret> for Secrets {
     }
 }
 
-/// One secret on each line, the member's own first. Empty lines and lines that begin with `#` are left out.
+/// One secret on each line, the member's own first. Empty lines and lines that begin with `#` are
+/// left out.
 impl FromStr for Secrets {
     type Err = SecretError;
 
@@ -219,7 +223,8 @@ mod tests {
         assert_ne!(ClusterSecret::draw(), secret);
     }
 
-    /// The expected digits come from Python's `hashlib.pbkdf2_hmac`. With others a new member would not get into the cluster.
+    /// The expected digits come from Python's `hashlib.pbkdf2_hmac`. If they changed, a new member
+    /// could not join its cluster.
     #[test]
     fn a_password_gives_the_same_secret_for_ever() {
         let secret = ClusterSecret::of_password("replication_pass");

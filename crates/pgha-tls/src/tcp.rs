@@ -1,4 +1,5 @@
-//! Opens TCP connections without waiting for the kernel's retransmission of a lost SYN, which takes 1, 3 and 7 seconds.
+//! Opens TCP connections without waiting for the kernel's retransmission of a lost SYN, which takes
+//! 1, 3 and 7 seconds.
 
 use std::io;
 use std::time::Duration;
@@ -9,13 +10,13 @@ use tokio::task::JoinSet;
 use tonic::transport::Uri;
 use tower::Service;
 
-/// Pause before the next attempt. Earlier attempts go on, so a longer round trip succeeds too.
+/// Delay before the next attempt. Earlier attempts continue, so a longer round trip succeeds too.
 const STAGGER: Duration = Duration::from_millis(250);
 const ATTEMPTS_MAX: usize = 12;
 
 pub(crate) async fn reach(mut tcp: HttpConnector, uri: Uri) -> io::Result<TcpStream> {
     let stream = staggered(|| tcp.call(uri.clone())).await?;
-    // The cause is what says whether a host refused or was silent.
+    // Only the underlying cause distinguishes a refusal from a silent host.
     let stream = stream.map_err(|error| {
         let cause = std::error::Error::source(&error);
         let cause = cause.and_then(|cause| cause.downcast_ref::<io::Error>());
@@ -27,7 +28,7 @@ pub(crate) async fn reach(mut tcp: HttpConnector, uri: Uri) -> io::Result<TcpStr
     Ok(stream.into_inner())
 }
 
-/// Starts one attempt after the other, and returns the result of the first that ends.
+/// Starts staggered attempts, and returns the result of the first to finish.
 async fn staggered<A>(mut attempt: impl FnMut() -> A) -> io::Result<A::Output>
 where
     A: Future<Output: Send> + Send + 'static,

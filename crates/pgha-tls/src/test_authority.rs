@@ -1,4 +1,4 @@
-//! An authority as a team has one: a root, and an intermediate that signs.
+//! A typical team CA for tests: a root, and an intermediate that signs.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -46,7 +46,7 @@ impl TestAuthority {
         (chain, key.serialize_pem())
     }
 
-    /// The files of a server that is called `name`.
+    /// Writes the certificate and key files for a server called `name`.
     pub(crate) fn write(&self, directory: &Path, name: &str) -> CertificateFiles {
         let params = CertificateParams::new([name.to_owned()]).expect("a name");
         let (certificate, key) = self.issue(&params);

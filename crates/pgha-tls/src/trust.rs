@@ -1,4 +1,4 @@
-//! Which certificates an authority of the user's own has signed, and the names that they give.
+//! Verifies certificates against the user's own CA, and extracts their names.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use crate::authority::Caller;
 
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 
-/// The certificates that everything else has to lead to.
+/// The trust anchors that every chain must reach.
 #[derive(Debug)]
 pub(crate) struct Trust {
     roots: RootCertStore,
-    /// Never freed, as rustls borrows it during a handshake: some hundred bytes at each change.
+    /// Leaked, because rustls borrows it during a handshake. Costs a few hundred bytes per reload.
     subjects: &'static [DistinguishedName],
 }
 
@@ -76,7 +76,7 @@ impl Trust {
     }
 }
 
-/// The time, since 1970, in which all certificates of `chain` are valid by their dates.
+/// The period, in Unix time, during which all certificates of `chain` are valid.
 pub(crate) fn valid(chain: &[CertificateDer<'_>]) -> Range<Duration> {
     let parsed = chain.iter().filter_map(parsed);
     let dates = parsed.map(|one| one.tbs_certificate.validity);
@@ -92,13 +92,14 @@ pub(crate) fn valid(chain: &[CertificateDer<'_>]) -> Range<Duration> {
     begins..ends
 }
 
-/// The time at which members are checked: their certificates have begun, and one that ends at night ends no lease.
+/// The start of the chain's validity. Members are verified as of this time, so that a certificate
+/// expiring overnight cannot cost a lease.
 pub(crate) fn beginning(chain: &[CertificateDer<'_>]) -> UnixTime {
     UnixTime::since_unix_epoch(valid(chain).start)
 }
 
-/// Whether a certificate with this name is that of `member`. Authorities issue names with a domain, and members are mostly
-/// called by the host alone.
+/// Whether a certificate name identifies `member`. CAs issue fully qualified names, while members
+/// are usually named after the host alone.
 pub(crate) fn is_for(name: &str, member: &str) -> bool {
     let host = name.split_once('.').map_or(name, |(host, _)| host);
     [name, host]
@@ -106,7 +107,7 @@ pub(crate) fn is_for(name: &str, member: &str) -> bool {
         .any(|name| name.eq_ignore_ascii_case(member))
 }
 
-/// Its DNS names and its common names.
+/// A certificate's DNS names and common names.
 pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
     let mut names: Vec<String> = EndEntityCert::try_from(certificate)
         .map(|certificate| certificate.valid_dns_names().map(str::to_owned).collect())
@@ -122,14 +123,15 @@ pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
     names
 }
 
-/// The names of those that have signed the certificates of `chain`.
+/// The issuer names of the certificates in `chain`.
 pub(crate) fn issuers(chain: &[CertificateDer<'_>]) -> Vec<Vec<u8>> {
     let parsed = chain.iter().filter_map(parsed);
     let issuers = parsed.map(|one| one.tbs_certificate.issuer.to_der());
     issuers.filter_map(Result::ok).collect()
 }
 
-/// The organization of the issuer, or else its whole name: public authorities alternate between several certificates.
+/// The organization of the issuer, or else its whole name: public authorities alternate between
+/// several certificates.
 pub(crate) fn issuer(certificate: &CertificateDer<'_>) -> Option<String> {
     const ORGANIZATION: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.10");
     let fields = parsed(certificate)?.tbs_certificate;
@@ -145,7 +147,8 @@ fn parsed(certificate: &CertificateDer<'_>) -> Option<Certificate> {
     Certificate::from_der(certificate).ok()
 }
 
-/// The names in the certificate of a member. One that proved itself by the secret may have any name.
+/// The names in a member's certificate. A member that authenticated with the secret may use any
+/// name.
 #[derive(Clone, Debug, Default)]
 pub struct ProvenNames(Option<Arc<[String]>>);
 
@@ -156,26 +159,26 @@ impl From<Vec<String>> for ProvenNames {
 }
 
 impl ProvenNames {
-    /// Those of the caller at the other end of a connection.
+    /// The names of a connection's client.
     pub fn of_caller(stream: &TlsStream<TcpStream>) -> Self {
         let chain = stream.get_ref().1.peer_certificates();
-        // One that follows from the secret says by a URI whose it is.
+        // A certificate derived from the secret identifies its owner by a URI.
         let own = chain.and_then(<[_]>::first);
         let own = own.filter(|certificate| !Caller::is_named_by(certificate));
         own.map_or_else(Self::default, |own| names(own).into())
     }
 
-    /// Those of the sender of a request, as the gRPC port has put them there.
+    /// The names of a request's sender, as attached by the gRPC server.
     pub fn of<T>(request: &Request<T>) -> Self {
         request.extensions().get().cloned().unwrap_or_default()
     }
 
-    /// Whether one of `members` may be meant.
+    /// Whether the names match any of `members`.
     pub fn fit_one_of<'a>(&self, mut members: impl Iterator<Item = &'a str>) -> bool {
         self.0.is_none() || members.any(|member| self.check(member).is_ok())
     }
 
-    /// Refuses a message of a member that calls itself `claimed` and has the certificate of another one.
+    /// Refuses a sender that calls itself `claimed` but has another member's certificate.
     pub fn check(&self, claimed: &str) -> Result<(), Status> {
         let Some(names) = &self.0 else {
             return Ok(());

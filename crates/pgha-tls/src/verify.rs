@@ -13,7 +13,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, Error, Sign
 use crate::authority::any_member;
 use crate::trust::Trusted;
 
-/// The part of a verifier that leaves signatures to one of its fields.
+/// Implements a verifier's signature methods by delegating to one of its fields.
 macro_rules! signatures_by {
     ($field:tt) => {
         fn verify_tls12_signature(
@@ -43,10 +43,12 @@ macro_rules! signatures_by {
 }
 pub(crate) use signatures_by;
 
-/// The time at which members check each other's certificates. It never moves: a step of the wall clock could end a lease.
+/// The time as of which members verify each other's certificates. It is fixed, because a wall-clock
+/// jump could otherwise cost a lease.
 pub(crate) const ALWAYS: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000));
 
-/// Takes a server that is a member of the cluster, at any address and whatever the wall clock says.
+/// Accepts any server that is a member of the cluster, regardless of its address and the wall
+/// clock.
 #[derive(Debug)]
 pub(crate) struct AnyMember(pub(crate) Arc<WebPkiServerVerifier>);
 
@@ -67,8 +69,8 @@ impl ServerCertVerifier for AnyMember {
     signatures_by!(0);
 }
 
-/// Lets every caller finish its handshake. The keyring then judges the certificate, so that a refused call can say
-/// why; a broken handshake could not.
+/// Lets every caller complete its handshake. The keyring checks the certificate afterwards, so that
+/// a refused call can give a reason, which a failed handshake could not.
 #[derive(Debug)]
 pub(crate) struct AnyCaller {
     pub(crate) signatures: Arc<dyn ClientCertVerifier>,
@@ -97,7 +99,8 @@ impl ClientCertVerifier for AnyCaller {
     signatures_by!(signatures);
 }
 
-/// For questions that any server may answer: no certificate is looked at, so each will do.
+/// A client configuration that does not verify certificates, for requests that any server may
+/// answer.
 pub fn to_any_server() -> ClientConfig {
     ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()

@@ -22,7 +22,7 @@ fn identity(secret: &ClusterSecret, role: Role, ends: Option<SystemTime>) -> Arc
     identity.client().expect("a configuration")
 }
 
-/// The caller that `server` sees, or why the client went away.
+/// Performs a handshake. Returns the caller that `server` sees, or the client's error.
 pub(crate) async fn seen(server: &Keyring, client: Arc<ClientConfig>) -> Result<Caller, String> {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("bound");
@@ -84,7 +84,7 @@ async fn an_identity_is_a_person_until_it_ends() {
     assert!(why.contains("expired"), "{why}");
 }
 
-/// Release 0.2.0 and earlier made them with Ed25519, which few TLS libraries offer.
+/// Releases up to 0.2.0 issued identities with Ed25519, which few TLS libraries offer.
 #[tokio::test]
 async fn an_identity_with_an_older_key_goes_on_working() {
     let secret = ClusterSecret::draw();
@@ -107,7 +107,8 @@ async fn an_identity_with_an_older_key_goes_on_working() {
     assert_eq!(seen(&n1, client).await, Ok(person));
 }
 
-/// As gRPC libraries connect: they take neither Ed25519 nor a server that does not agree on HTTP/2.
+/// Connects as gRPC libraries do: they accept neither Ed25519 nor a server that does not negotiate
+/// HTTP/2.
 #[tokio::test]
 async fn programs_of_others_agree_on_http2() {
     let secret = ClusterSecret::draw();
@@ -128,7 +129,8 @@ async fn programs_of_others_agree_on_http2() {
     assert!(read.status.success(), "{read:?}");
 }
 
-/// The authority for people must not make members, though both come from the same secret.
+/// The authority for operators must not be able to certify members, although both derive from the
+/// same secret.
 #[tokio::test]
 async fn a_person_cannot_pass_for_a_member() {
     let secret = ClusterSecret::draw();
@@ -148,7 +150,7 @@ async fn a_person_cannot_pass_for_a_member() {
     let caller = seen(&n1, client).await;
     assert!(matches!(caller, Ok(Caller::Stranger(_))), "{caller:?}");
 
-    // Nor does a member take such a one for a server.
+    // Nor does a member accept such a certificate from a server.
     let (n2, mut n3) = (
         member(&secret.clone().into(), "n2"),
         member(&secret.into(), "n3"),
@@ -168,7 +170,8 @@ async fn a_person_cannot_pass_for_a_member() {
     assert!(seen(&n3, n2.client()).await.is_err());
 }
 
-/// A rotation: both accept both, one after the other uses the new one, and then the old one goes.
+/// Both members first accept both secrets, then switch to the new one in turn, and finally drop the
+/// old one.
 #[tokio::test]
 async fn a_secret_takes_the_place_of_another_without_a_gap() {
     let (old, new) = (ClusterSecret::draw(), ClusterSecret::draw());

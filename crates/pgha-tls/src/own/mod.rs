@@ -1,7 +1,9 @@
-//! Members that prove themselves by certificates of the user's own authority, beside the secret or in its place.
+//! Member authentication with certificates from the user's own CA, alongside or instead of the
+//! secret.
 //!
-//! Each end of a connection names the authorities that it trusts (RFC 8446, 4.2.4), and gets the certificate that fits. So
-//! members that have the secret alone, and those that have certificates as well, go on talking to each other.
+//! Each end of a connection names the authorities that it trusts (RFC 8446, 4.2.4), and gets the
+//! matching certificate. So members with only the secret can still talk to those that also have
+//! certificates.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -22,16 +24,17 @@ use crate::certificate::{CertificateFiles, FileError, read_certificates};
 use crate::trust::{self, Trust, Trusted};
 use crate::verify::signatures_by;
 
-/// The files of a member that has a certificate of its user's own.
+/// The files of a member with a user-supplied certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnFiles {
-    /// The certificates of the authority. Each certificate that it signs is a member or a person of this cluster.
+    /// The CA's certificates. Every certificate that it signs identifies a member or operator of
+    /// this cluster.
     pub authority: PathBuf,
     /// The member's certificate and key.
     pub member: CertificateFiles,
 }
 
-/// What the files held when they were last accepted.
+/// A member's user-supplied certificate and CA, as last loaded successfully.
 #[derive(Debug)]
 pub struct OwnCertificate {
     files: OwnFiles,
@@ -59,8 +62,8 @@ impl OwnCertificate {
         })
     }
 
-    /// New connections use what is in the files now. If it is refused, what was there before stays in use. Connections that
-    /// are open go on.
+    /// Reloads the files for new connections. If they are invalid, the previous contents stay in
+    /// use. Open connections are unaffected.
     pub fn change(&self) -> Result<(), FileError> {
         let (accepted, trust) = read(&self.files, &self.member)?;
         self.trusted.set(trust);
@@ -68,7 +71,7 @@ impl OwnCertificate {
         Ok(())
     }
 
-    /// When the certificate begins and ends, since 1970.
+    /// The certificate's validity period, in Unix time.
     pub fn valid(&self) -> Range<Duration> {
         self.accepted.get().valid.clone()
     }
@@ -77,7 +80,7 @@ impl OwnCertificate {
         &self.trusted
     }
 
-    /// The caller that `chain` proves, if this authority has signed it.
+    /// The caller that `chain` authenticates, if this authority has signed it.
     pub(crate) fn caller(&self, chain: &[CertificateDer<'_>]) -> Option<Caller> {
         let trust = self.trusted.get();
         let check = |at| trust.check(chain, KeyUsage::client_auth(), at);
@@ -86,7 +89,7 @@ impl OwnCertificate {
         Some(match Caller::named_by(first) {
             Some(person @ Caller::Person { .. }) if check(UnixTime::now()).is_ok() => person,
             Some(Caller::Person { .. }) => Caller::Stranger("the certificate has expired"),
-            // A role that is misspelt must not make a member.
+            // A misspelt role must not authenticate the caller as a member.
             _ if Caller::is_named_by(first) => Caller::Stranger(
                 "the URI in the certificate is none such as `pgha:viewer/ann` (viewer, operator or admin)",
             ),
@@ -98,12 +101,13 @@ impl OwnCertificate {
     }
 }
 
-/// When the certificates in a file have all begun, and when the first of them ends, since 1970.
+/// The period, in Unix time, during which all certificates in a file are valid.
 pub fn validity(path: &Path) -> Result<Range<Duration>, FileError> {
     Ok(trust::valid(&read_certificates(path)?))
 }
 
-/// The issuer and the host names of the first certificate in a file. `None` if it cannot be read or is not valid at `now`.
+/// The issuer and the host names of the first certificate in a file. `None` if it cannot be read or
+/// is not valid at `now`.
 pub fn issuer_and_names(path: &Path, now: Duration) -> Option<(String, Vec<String>)> {
     let chain = read_certificates(path).ok()?;
     let first = chain
@@ -118,7 +122,7 @@ impl Accepted {
     }
 }
 
-/// Reads the files, and refuses a certificate by which other members would not take this one for `member`.
+/// Reads the files, and refuses a certificate that other members would not accept for `member`.
 fn read(files: &OwnFiles, member: &str) -> Result<(Accepted, Trust), FileError> {
     let refused = |what: String| FileError::new(&files.member.certificate, what);
     let trust = Trust::of(read_certificates(&files.authority)?);
@@ -176,7 +180,8 @@ fn unusable(error: &webpki::Error, files: &OwnFiles) -> String {
 #[cfg(test)]
 mod tests;
 
-/// What a member answers with, or calls with. `by_secret` is `None` where it has no secret.
+/// Selects the certificate that a member presents as server or client. `by_secret` is `None` if it
+/// has no secret.
 #[derive(Debug)]
 struct Shown<R: ?Sized> {
     own: Arc<OwnCertificate>,
@@ -198,7 +203,7 @@ impl<R: ?Sized> Shown<R> {
     }
 }
 
-/// On a port whose callers are no members.
+/// For ports whose callers are not members.
 impl ResolvesServerCert for OwnCertificate {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.accepted.get().certified))
@@ -227,7 +232,8 @@ impl ResolvesClientCert for Shown<dyn ResolvesClientCert> {
 }
 
 impl OwnCertificate {
-    /// Makes both ends of a member show this certificate where it is of use, and everywhere if there is no secret.
+    /// Makes the member's server and client present this certificate to peers that trust it, or to
+    /// all peers if there is no secret.
     pub(crate) fn show(
         self: &Arc<Self>,
         server: &mut ServerConfig,
@@ -245,7 +251,8 @@ impl OwnCertificate {
     }
 }
 
-/// Takes a server that an authority of the user's own has signed for a member. All others are judged by the secret.
+/// Accepts a server with a member certificate from the user's own CA. All others are verified
+/// against the secret.
 #[derive(Debug)]
 pub(crate) struct MemberByAuthority {
     pub(crate) trust: Trusted,

@@ -12,7 +12,7 @@ use crate::{ClusterSecret, Identity, Keyring, Role, Secrets};
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// A team's authority, and a directory for what it issues.
+/// A test CA and a directory for the certificates that it issues.
 struct Desk {
     authority: TestAuthority,
     directory: tempfile::TempDir,
@@ -32,7 +32,7 @@ impl Desk {
         self.directory.path().join(name)
     }
 
-    /// Writes a certificate over the one that `member` has.
+    /// Issues a certificate for `member`, overwriting its current one.
     fn issue(&self, member: &str, params: &CertificateParams) -> OwnFiles {
         let (certificate, key) = self.authority.issue(params);
         let files = OwnFiles {
@@ -161,7 +161,7 @@ fn a_certificate_that_members_would_refuse_is_refused_at_once() {
     refused(files, "has not signed it");
 }
 
-/// Leaves the first certificate of a file.
+/// Keeps only the first certificate in a file.
 fn cut_chain(path: &Path) {
     let text = fs::read_to_string(path).expect("text");
     let end = text.rfind("-----BEGIN").expect("two certificates");
