@@ -17,7 +17,7 @@ use pgha_core::Level;
 use pgha_node::{adopt, postgres, release};
 use pgha_runtime::{environment, logging};
 
-/// Exit code of a refused configuration, as of a wrong command line.
+/// Exit code for an invalid configuration or command line.
 const EXIT_USAGE: u8 = 2;
 
 /// Keeps one PostgreSQL cluster writable: one sidecar per node.
@@ -110,7 +110,8 @@ enum SecretCommand {
 }
 
 fn main() -> ExitCode {
-    // The guard's memory is counted in pages: it must not touch what only the sidecar needs.
+    // Dispatch to the guard first: it must stay small, and not touch memory pages that only the
+    // sidecar needs.
     let mut args = std::env::args_os().skip(1);
     if args.next().is_some_and(|first| first == "guard") {
         return pgha_guard::guard_main(args, pgha_runtime::resident::keep);
@@ -179,7 +180,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Prints help and version as they are, and a mistake as one line, like every other refusal.
+/// Prints help and version unchanged, and a usage error on one line like every other error.
 fn misunderstood(error: &clap::Error) -> ExitCode {
     use clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
     if !error.use_stderr() || error.kind() == DisplayHelpOnMissingArgumentOrSubcommand {
@@ -204,7 +205,7 @@ fn load(args: &ConfigArgs) -> Result<Config, ConfigError> {
     Config::load(args, &Surroundings::of_this_process()?)
 }
 
-/// Ignores a failure: a reader that has closed the pipe has seen enough.
+/// Writes to stdout. Errors are ignored, because the reader may have closed the pipe.
 fn print(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }
@@ -229,7 +230,7 @@ fn run(args: &ConfigArgs) -> Result<ExitCode, ConfigError> {
     Ok(code)
 }
 
-/// Prints what changes. Then this process is the sidecar, as with `pgha run`.
+/// Prints what adoption will change. Without `--dry-run`, then runs the sidecar as `pgha run` does.
 fn take_over(args: &adopt::AdoptArgs) -> Result<ExitCode, ConfigError> {
     pgha_config::refuse_root(nix::unistd::geteuid())?;
     let config = load(&args.config).or_else(|error| match args.dry_run {

@@ -1,4 +1,4 @@
-//! Tells systemd what this sidecar does, where a unit of `Type=notify` runs it (`man sd_notify`).
+//! Reports the sidecar's state to systemd when it runs in a `Type=notify` unit (`man sd_notify`).
 
 use std::ffi::OsStr;
 use std::io;
@@ -19,7 +19,7 @@ const STATUS_CHARS_MAX: usize = 1000;
 pub(crate) struct ServiceManager(UnixDatagram);
 
 impl ServiceManager {
-    /// None where no service manager waits for messages.
+    /// Connects to the notification socket. Returns `None` if no service manager is listening.
     pub(crate) fn of_this_process() -> Option<Self> {
         let (_, socket) = environment::hidden().find(|(name, _)| name == NOTIFY_SOCKET)?;
         match Self::at(&socket) {
@@ -37,13 +37,13 @@ impl ServiceManager {
             _ => SocketAddr::from_pathname(socket)?,
         };
         let datagrams = UnixDatagram::unbound()?;
-        // A service manager that reads nothing must not stop the sidecar.
+        // A service manager that does not read its socket must not block the sidecar.
         datagrams.set_nonblocking(true)?;
         datagrams.connect_addr(&address)?;
         Ok(Self(datagrams))
     }
 
-    /// What `systemctl status` shows.
+    /// Sets the text that `systemctl status` shows.
     pub(crate) fn shows(&self, status: &str) {
         // A line break would begin another message.
         let words: Vec<&str> = status.split_whitespace().collect();
@@ -51,8 +51,8 @@ impl ServiceManager {
         self.notify(&NotifyState::Status(&line));
     }
 
-    /// `sd_notify::notify` cannot send this: it may block, and it needs `NOTIFY_SOCKET` in the environment, which PostgreSQL
-    /// would inherit.
+    /// `sd_notify::notify` cannot send this: it may block, and it needs `NOTIFY_SOCKET` in the
+    /// environment, which PostgreSQL would inherit.
     pub(crate) fn notify(&self, state: &NotifyState<'_>) {
         let message = state.to_string();
         if let Err(error) = self.0.send(message.as_bytes()) {

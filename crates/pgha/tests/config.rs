@@ -1,8 +1,8 @@
-//! The configuration as the program reads it: exit codes and what is printed.
+//! Tests how the binary reads its configuration: exit codes and output.
 
 use std::process::{Command, Output};
 
-/// Runs it with arguments as people type them.
+/// Runs `pgha check-config` with space-separated arguments.
 fn check_config(line: &str, variables: &[(&str, &str)]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pgha"));
     command.env_clear().envs(variables.iter().copied());

@@ -1,4 +1,5 @@
-//! A request to end that comes while the guard of an earlier sidecar still stops its PostgreSQL.
+//! Tests a shutdown request that arrives while an earlier sidecar's guard is still stopping
+//! PostgreSQL.
 
 use std::fs::{self, Permissions};
 use std::io::{BufRead as _, BufReader, ErrorKind, Read as _};
@@ -14,10 +15,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, User, geteuid};
 use pgha_data::PROGRAMS;
 
-/// Whatever takes longer is broken.
+/// Anything slower counts as a failure.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A directory of the user who runs the sidecar: root may not.
+/// A directory owned by the user who runs the sidecar, which must not be root.
 struct World {
     dir: tempfile::TempDir,
     user: Option<User>,
@@ -44,7 +45,7 @@ impl World {
             fs::write(&path, "#!/bin/sh\necho 'postgres (PostgreSQL) 16.4'\n").expect("written");
             world.own(&path, 0o755);
         }
-        // Where it was built is perhaps out of that user's reach.
+        // That user may not have access to the build directory.
         let program = world.dir.path().join("pgha");
         let copy = Command::new("cp")
             .arg(env!("CARGO_BIN_EXE_pgha"))
@@ -77,7 +78,7 @@ impl World {
             "--proxy-ro",
             "--pg-listen",
         ];
-        // All at once, so that no two get the same one.
+        // Reserve all ports at once, so that they are distinct.
         let taken = flags.map(|_| free_port());
         for (flag, port) in flags.iter().zip(&taken) {
             let address = port.local_addr().expect("bound").to_string();
@@ -89,14 +90,15 @@ impl World {
     }
 }
 
-/// None that the kernel gives to whoever connects meanwhile.
+/// Returns a free port below the ephemeral range, so that no outgoing connection takes it
+/// meanwhile.
 fn free_port() -> TcpListener {
     let mut ports = std::iter::repeat_with(|| rand::random_range(20_000..30_000));
     let free = ports.find_map(|port: u16| TcpListener::bind(("127.0.0.1", port)).ok());
     free.expect("a free port")
 }
 
-/// The next sidecar, at the door of the guard.
+/// Accepts the new sidecar's connection on the guard's socket.
 fn visitor(door: &UnixListener, sidecar: &mut Child) -> UnixStream {
     door.set_nonblocking(true).expect("possible");
     let deadline = Instant::now() + PATIENCE;
@@ -133,7 +135,7 @@ fn a_sidecar_that_is_still_taking_over_ends_in_order() {
     let said = sidecar.stderr.take().expect("piped");
     let mut said = BufReader::new(said).lines().map(|line| line.expect("text"));
     let heard = said.any(|line| line.contains("asked to end"));
-    // The guard has left.
+    // Simulate the guard's exit.
     drop((visitor, door));
     let rest: Vec<String> = said.collect();
     let status = sidecar.wait().expect("ours");

@@ -1,4 +1,5 @@
-//! Parameters that limit who can connect, and that pgha owns. Each is honoured or refused: ignoring one would admit more clients.
+//! Parameters that limit who can connect, and that pgha owns. Each is honoured or refused: ignoring
+//! one would admit more clients.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

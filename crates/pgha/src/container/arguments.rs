@@ -1,4 +1,4 @@
-//! The arguments of the container: another program, or those of `postgres`.
+//! Parses the container's arguments: either another command, or options for `postgres`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -11,7 +11,7 @@ use pgha_data::existing::{read_access, read_conf};
 use super::access;
 
 const SERVER: &str = "postgres";
-/// With one of them `postgres` prints something and ends.
+/// Options that make `postgres` print something and exit.
 const INFORMS: [&str; 6] = ["-?", "--help", "--describe-config", "-V", "--version", "-C"];
 /// Short options for parameters.
 const SHORT: [(&str, &str); 4] = [
@@ -21,10 +21,10 @@ const SHORT: [(&str, &str); 4] = [
     ("-p", "port"),
 ];
 
-/// What the container was asked for.
+/// What the container was asked to run.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Asked {
-    /// A program that runs as such.
+    /// A command to execute unchanged.
     Program(Vec<OsString>),
     /// A server with these parameters, in their order.
     Server(Vec<(String, String)>),
@@ -82,12 +82,12 @@ pub(super) fn port(given: &[(String, String)]) -> anyhow::Result<Option<u16>> {
 
 type Pairs = BTreeMap<String, String>;
 
-/// What the arguments and the files that they name ask for.
+/// Settings from the arguments and from the files that they name.
 #[derive(Debug, Default)]
 pub(super) struct Wanted {
     /// Parameters of this member.
     pub(super) own: Pairs,
-    /// Parameters that every member needs alike.
+    /// Parameters that must be the same on every member.
     pub(super) shared: Pairs,
     /// Who may log in, as lines for `postgres.hba`.
     pub(super) rules: Vec<String>,
@@ -95,8 +95,8 @@ pub(super) struct Wanted {
     pub(super) access: Pairs,
 }
 
-/// Sorts the parameters. What pgha keeps to itself is left out, with a line that says so: the same arguments start the
-/// official image.
+/// Splits the parameters by scope. Those that pgha manages are ignored with a warning, because the
+/// official image starts with the same arguments.
 pub(super) fn parameters(given: Vec<(String, String)>, is_alone: bool) -> anyhow::Result<Wanted> {
     let mut wanted = Pairs::new();
     for (name, value) in &given {
@@ -136,7 +136,7 @@ pub(super) fn parameters(given: Vec<(String, String)>, is_alone: bool) -> anyhow
     })
 }
 
-/// The rules of a `pg_hba.conf` of the user. Without them everybody with a password would be let in.
+/// Reads the user's `pg_hba.conf`. Ignoring it would admit every client that has a password.
 fn rules(file: &Path) -> anyhow::Result<Vec<String>> {
     let lines = read_access(file).context("pgha: hba_file")?;
     if lines.is_empty() {

@@ -1,4 +1,4 @@
-//! The directories of a container: whose they are, and which of them this member has.
+//! Sets the ownership of a container's directories, and claims one for this member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CString;
@@ -16,12 +16,12 @@ use nix::unistd::{Gid, User, getgrouplist, getgroups, setgid, setgroups, setuid}
 use super::variables::{Place, Variables};
 
 const ACCOUNT: &str = "postgres";
-/// The members' directories in a volume begin with these.
+/// Name prefixes of the member directories in a volume.
 const MEMBERS: [&str; 2] = ["member-", "witness-"];
 /// More members than any cluster has.
 const MEMBERS_MAX: u32 = 64;
 
-/// Gives what is mounted to the account that PostgreSQL runs as. For root alone.
+/// Makes the `postgres` user the owner of the mounted directories. Requires root.
 pub(super) fn give_to_postgres(variables: &Variables) -> anyhow::Result<User> {
     let account = User::from_name(ACCOUNT)?;
     let account = account.context("pgha: there is no account postgres: add one, or give --user")?;
@@ -36,13 +36,14 @@ pub(super) fn give_to_postgres(variables: &Variables) -> anyhow::Result<User> {
             format!("pgha: {directory} cannot be given to the account postgres")
         })?;
     }
-    // On a file system that is read-only the directory of the image is good as it is.
+    // On a read-only file system, the image's directory needs no change.
     let sockets = variables.sockets();
     let _ = fs::create_dir_all(&sockets).and_then(|()| give(&sockets, &account));
     Ok(account)
 }
 
-/// Other members may share the volume, and remove files meanwhile.
+/// Changes the owner recursively. Missing files are ignored: other members that share the volume
+/// may remove them concurrently.
 fn give(path: &Path, account: &User) -> io::Result<()> {
     match give_all(path, account) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -63,8 +64,8 @@ fn give_all(path: &Path, account: &User) -> io::Result<()> {
     Ok(())
 }
 
-/// Claims the directory of this member. Where members share a volume that is the first free one, so a container that
-/// is made anew goes on with the data that another one has left.
+/// Claims this member's directory. On a shared volume it takes the first unlocked one, so a
+/// recreated container reuses the data of its predecessor.
 pub(super) fn claim(variables: &Variables) -> anyhow::Result<(Place, Flock<File>)> {
     let volume = variables.data();
     let shares = variables.shares_volume();
@@ -88,7 +89,7 @@ pub(super) fn claim(variables: &Variables) -> anyhow::Result<(Place, Flock<File>
     bail!("pgha: another container uses {volume}: stop that one, or mount another volume")
 }
 
-/// Whether a member has made the directory with this name for itself.
+/// Returns true if this is the name of a member's directory.
 pub(super) fn is_of_members(name: &str) -> bool {
     MEMBERS.iter().any(|own| name.starts_with(own))
 }
@@ -113,7 +114,8 @@ pub(super) fn make_inheritable(lock: &File) -> nix::Result<()> {
     fcntl(lock, FcntlArg::F_SETFD(FdFlag::empty())).map(drop)
 }
 
-/// Programs in the container look for the socket of the port for applications. PostgreSQL itself has another port.
+/// Links the socket name of the application port, which clients in the container expect, to
+/// PostgreSQL's socket on its own port.
 pub(super) fn link_socket(settings: &BTreeMap<String, String>) -> anyhow::Result<()> {
     let value = |name: &str| settings.get(name).map(String::as_str).unwrap_or_default();
     let socket = |name: &str| {
@@ -121,7 +123,7 @@ pub(super) fn link_socket(settings: &BTreeMap<String, String>) -> anyhow::Result
         format!(".s.PGSQL.{port}")
     };
     let link = Path::new(value("PGHA_PG_SOCKET_DIR")).join(socket("PGHA_PROXY_RW"));
-    // That of an earlier start.
+    // Remove the link from an earlier start.
     let _ = fs::remove_file(&link);
     symlink(socket("PGHA_PG_LISTEN"), &link).with_context(|| {
         let link = link.display();
@@ -131,7 +133,8 @@ pub(super) fn link_socket(settings: &BTreeMap<String, String>) -> anyhow::Result
     })
 }
 
-/// Goes on as the account. Keys and other files may be for one of its groups, or for one that the container was started with.
+/// Switches to the given user. Uses both that user's groups and the container's, because keys and
+/// other files may belong to either.
 pub(super) fn go_on_as(account: &User) -> anyhow::Result<()> {
     let name = CString::new(account.name.as_str())?;
     let own = getgrouplist(&name, account.gid)?;

@@ -1,5 +1,5 @@
-//! A volume of another image has the data of PostgreSQL itself. pgha keeps more beside it, so the data moves into the directory
-//! of the first member.
+//! Adopts a volume of another image. Such a volume is a bare data directory. pgha stores more
+//! beside it, so the data moves into the first member's directory.
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
@@ -15,22 +15,23 @@ use super::variables::Place;
 
 const FIRST: &str = "member-1";
 const VERSION: &str = "PG_VERSION";
-/// What a member has from its start on.
+/// The Raft directory, which exists from a member's first start.
 const RAFT: &str = "raft";
-/// Directories in a volume that lead to its data, beside numbers of versions: `18/docker`, `data/userdata`.
+/// Subdirectories that may lead to a data directory, in addition to version numbers: `18/docker`,
+/// `data/userdata`.
 const ON_THE_WAY: [&str; 7] = [
     "data", "docker", "main", "pgdata", "pgroot", "postgres", "userdata",
 ];
 const DEPTH_MAX: usize = 3;
-/// Files that users mount over those of a database. They are read where they are.
+/// Configuration files that users mount into a data directory. They are read in place.
 const SETTINGS: [&str; 3] = ["postgresql.conf", "pg_hba.conf", "pg_ident.conf"];
 
-/// A data directory of PostgreSQL, which is no member's.
+/// A PostgreSQL data directory that does not belong to a member.
 #[derive(Debug)]
 pub(super) struct Database {
     directory: PathBuf,
     major: String,
-    /// It lies where images have their data. Elsewhere it may be a copy.
+    /// True if images normally keep their data here. Anywhere else it may be a mere copy.
     is_in_place: bool,
 }
 
@@ -60,7 +61,7 @@ impl Database {
     }
 }
 
-/// The databases in a directory, without those of members and of what is mounted in it.
+/// Finds the data directories under `directory`, skipping member directories and nested mounts.
 pub(super) fn databases(directory: &Path, is_mounted: &dyn Fn(&Path) -> bool) -> Vec<Database> {
     let mut found = Vec::new();
     look(directory, is_mounted, (true, DEPTH_MAX), &mut found);
@@ -97,7 +98,8 @@ fn look(
     }
 }
 
-/// Moves such data to where the first member has its own. Returns whether this member has data.
+/// Moves an existing data directory into the first member's directory. Returns true if this member
+/// has data.
 pub(super) fn move_in(volume: &Path, major: &str, place: &Place) -> anyhow::Result<bool> {
     let data = place.directory.join("postgres");
     let is_first = place.directory.file_name() == Some(OsStr::new(FIRST));
@@ -119,7 +121,8 @@ pub(super) fn move_in(volume: &Path, major: &str, place: &Place) -> anyhow::Resu
     Ok(data.join(VERSION).exists())
 }
 
-/// The version goes last: until then a start after a crash goes on.
+/// Moves the files, `PG_VERSION` last, so that the next start resumes a move that a crash
+/// interrupted.
 fn move_to(old: Option<&Path>, data: &Path) -> std::io::Result<()> {
     let moving = data.with_extension("moving");
     if let Some(old) = old {
@@ -174,7 +177,7 @@ mod tests {
         write("postgresql.conf");
         write("secret");
         assert!(!move_in(volume.path(), "18", &second).expect("not its own"));
-        // A crash on the way has moved a part of it.
+        // Simulate a crash in the middle of the move.
         let moving = first.directory.join("postgres.moving");
         fs::create_dir(&moving).expect("a directory");
         let conf = "postgresql.conf";

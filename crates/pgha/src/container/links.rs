@@ -1,5 +1,5 @@
-//! Symbolic links in `PGDATA` to the first member's files. Entry scripts for the official image test `PG_VERSION` there before they
-//! empty the volume, and edit the configuration files.
+//! Symbolic links in `PGDATA` to the first member's files. Entry scripts for the official image
+//! test `PG_VERSION` there before they empty the volume, and edit the configuration files.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -57,7 +57,8 @@ pub(super) fn create(volume: &Path, data: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Moves a file that is in the place of a link to `edited`, or else aside. `sed -i` replaces a link by an edited copy.
+/// Moves a file that is in the place of a link to `edited`, or else aside. `sed -i` replaces a link
+/// by an edited copy.
 fn move_file(file: &Path, edited: Option<PathBuf>) -> io::Result<()> {
     match fs::metadata(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

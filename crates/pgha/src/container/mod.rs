@@ -1,5 +1,5 @@
-//! `pgha container`: the first command of a container. It takes the arguments and variables of the official image of
-//! PostgreSQL, and becomes the sidecar.
+//! `pgha container`: the container entrypoint. It accepts the arguments and environment variables
+//! of the official PostgreSQL image, then executes the sidecar.
 
 mod access;
 mod arguments;
@@ -31,10 +31,10 @@ use variables::Variables;
 /// The variable with lines for `pg_hba.conf`.
 const RULES: &str = "PGHA_PG_SERVER_HBA";
 const INIT: &str = "/usr/bin/tini";
-/// As a shell says it.
+/// The shell's exit code for "command not found".
 const EXIT_NOT_FOUND: u8 = 127;
 const EXIT_CANNOT_RUN: u8 = 126;
-/// What a command begins with that is a program of pgha itself, and in no directory.
+/// Prefix of commands that are built into pgha and have no binary of their own.
 const OWN_PROGRAM: &str = "pgha:";
 
 const MISSING_PASSWORD: &str =
@@ -42,7 +42,7 @@ const MISSING_PASSWORD: &str =
        Set POSTGRES_PASSWORD to a non-empty value, for example by \"-e POSTGRES_PASSWORD=password\"
        on \"docker run\". POSTGRES_HOST_AUTH_METHOD=trust lets everybody in without a password.";
 
-/// Runs what the container was asked for. Returns only where that cannot be run.
+/// Runs the container's command: a built-in tool, another binary, or the server.
 pub(crate) fn main(command: &[OsString]) -> ExitCode {
     if let Some((first, arguments)) = command.split_first()
         && let Some(program) = first
@@ -71,22 +71,23 @@ fn run(command: &[OsString]) -> ExitCode {
     })
 }
 
-/// Becomes the sidecar.
+/// Prepares the volume and the environment, then replaces this process with the sidecar.
 fn serve(command: &[OsString], given: Vec<(String, String)>) -> anyhow::Result<Infallible> {
     let mut variables = Variables::of_this_process()?;
     variables.read_files(older::names_in_files(&variables))?;
     variables.set_data(&volume::find(&variables)?);
     let own = std::env::current_exe().context("cannot find pgha")?;
     let is_root = nix::unistd::geteuid().is_root();
-    // The first process has to collect orphans, and gets no signal that it does not handle. tini does both, and comes after the
-    // change of account: with `cap_drop: ALL` root may not signal `postgres`.
+    // PID 1 must reap orphans, and receives only signals that it handles. tini solves both. It
+    // starts after the switch of user, because with `cap_drop: ALL` root may not signal `postgres`.
     let needs_init = std::process::id() == 1 && Path::new(INIT).exists();
     if is_root || needs_init {
         let mut again = Command::new(if needs_init { Path::new(INIT) } else { &own });
         if needs_init {
             again.arg("--").arg(&own);
         }
-        // Secrets were read for an account that may not read their files.
+        // Pass the secrets that were already read: the new user may not be able to read their
+        // files.
         again.env_clear().envs(variables.iter());
         if is_root {
             let account = directories::give_to_postgres(&variables)?;
@@ -137,7 +138,8 @@ fn serve(command: &[OsString], given: Vec<(String, String)>) -> anyhow::Result<I
     if let Some(orders) = orders {
         orders.spawn(&own)?;
     }
-    // Only now: `tail` outlives the sidecar, and would block an entry script that starts the server twice.
+    // Only now: `tail` outlives the sidecar, and would block an entry script that starts the server
+    // twice.
     directories::make_inheritable(&lock)?;
     let parameters = wanted.own.iter();
     let parameters = parameters.map(|(name, value)| format!("--pg-parameters={name}={value}"));
@@ -150,14 +152,15 @@ fn serve(command: &[OsString], given: Vec<(String, String)>) -> anyhow::Result<I
     Err(error).context("cannot run pgha")
 }
 
-/// PostgreSQL writes to a file. In a container people read its log with that of the container.
+/// Copies PostgreSQL's log file to stderr, so that it appears in the container's log.
 fn show_log(directory: &Path) -> anyhow::Result<()> {
     use std::os::fd::AsFd as _;
     let log = directory.join("run/postgres.log");
     let errors = io::stderr().as_fd().try_clone_to_owned()?;
     let mut tail = Command::new("tail");
     tail.args(["--quiet", "--lines=0", "--follow=name", "--retry"]);
-    // Where the system does not tell of changes. The last lines of a server that stops are read too.
+    // Poll often on systems without change notification, to catch the last lines of a stopping
+    // server.
     tail.arg("--sleep-interval=0.05");
     tail.arg(log).stdin(Stdio::null()).stderr(Stdio::null());
     tail.stdout(errors)
@@ -167,11 +170,11 @@ fn show_log(directory: &Path) -> anyhow::Result<()> {
 }
 
 const PAUSE: Duration = Duration::from_millis(200);
-/// Then the sidecar says what is wrong with the name.
+/// How long to wait for DNS. After that, the sidecar reports what is wrong with the name.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Waits until the name resolves by which the members find each other: Docker Swarm and Kubernetes publish the address of a
-/// container only after its start.
+/// Waits until the discovery name resolves. Docker Swarm and Kubernetes publish a container's
+/// address only after it has started.
 fn wait_for_name(variables: &Variables) {
     let Some(name) = variables.get("PGHA_DISCOVER") else {
         return;

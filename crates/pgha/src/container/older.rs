@@ -1,5 +1,6 @@
-//! Names that users of PostDock and docker-pgrepl have in their files: deploy/compose/README.md. Their variables become those
-//! of this image, and what takes more than that has a module of its own.
+//! Compatibility with the environment variables of PostDock and docker-pgrepl
+//! (deploy/compose/README.md). They are mapped to this image's variables; anything more involved
+//! has a submodule.
 
 mod backends;
 mod ctl;
@@ -19,39 +20,41 @@ use super::variables::Variables;
 use names::{Meaning, NAMES};
 use node::{Node, at_port};
 
-/// With one of them the user says by pgha's own names how the members find each other.
+/// pgha's own discovery variables. Setting one overrides the legacy ones.
 const OWN_WAYS: [&str; 4] = ["PGHA_PEERS", "PGHA_JOIN", "PGHA_DISCOVER", "PGHA_CONFIG"];
 
-/// What a container of an older system is here.
+/// The configuration derived from PostDock or docker-pgrepl variables.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Older {
-    /// In the place of its own names. Those that the user has given go before them.
+    /// Replacements for the legacy variables. Values set by the user take precedence.
     pub(super) variables: BTreeMap<&'static str, String>,
     /// Parameters of PostgreSQL.
     pub(super) parameters: Vec<(String, String)>,
-    /// What all nodes of one cluster know, and strangers do not.
+    /// The password that all nodes of the cluster share.
     pub(super) password: String,
-    /// The variable for it, where this node forms the cluster and has another password: its default is no secret.
+    /// The shared password's variable, if it is unset although this node forms the cluster and has
+    /// a superuser password. Its default is public.
     pub(super) lacks: Option<&'static str>,
     /// This node forms the cluster, and all others join it.
     is_first: bool,
     /// Hosts of other nodes.
     others: Vec<String>,
-    /// The node that this one streams from, where that may be a replica.
+    /// The node that this one streams from, possibly a replica.
     upstream: Option<String>,
     priority: Option<String>,
     /// The tag that `BACKENDS` asks for, by host.
     no_load_balance: BTreeMap<String, bool>,
     /// `PRIMARY` or `STANDBY`, for a node of docker-pgrepl.
     role: Option<String>,
-    /// What the first primary runs: it makes the roles that users of PostDock log in as.
+    /// SQL for the first primary, which creates the roles that PostDock users log in as.
     sql: Option<String>,
-    /// It may begin without a password for the superuser.
+    /// True if the node may start without a superuser password.
     pub(super) draws_password: bool,
     remarks: Vec<String>,
 }
 
-/// The names that may be in a file as well, which `NAME_FILE` names, in a container of an older system.
+/// Returns the legacy variables that may also be given as `NAME_FILE`. Empty unless this is a
+/// legacy container.
 pub(super) fn names_in_files(variables: &Variables) -> Vec<&'static str> {
     let names = || variables.iter().map(|(name, _)| name);
     let is_there = |name: &str| {
@@ -63,7 +66,7 @@ pub(super) fn names_in_files(variables: &Variables) -> Vec<&'static str> {
 }
 
 impl Older {
-    /// `None` for a container that has none of the names.
+    /// Reads the legacy variables. Returns `None` if the container has none.
     pub(super) fn of(variables: &Variables) -> anyhow::Result<Option<Self>> {
         let host = hostname::get().unwrap_or_default();
         let node = Node {
@@ -116,7 +119,7 @@ impl Older {
         Ok(Some(older))
     }
 
-    /// Says by which address the others find this node, and where it finds them.
+    /// Sets this node's advertised address, and how it finds the other nodes.
     fn find(&mut self, node: &Node<'_>) -> anyhow::Result<()> {
         let mut address = node.network_name();
         if self.is_first {
@@ -130,8 +133,9 @@ impl Older {
             let others: Vec<String> = self.others.iter().map(|other| at_port(other)).collect();
             let others = others.join(",");
             if self.role.is_some() {
-                // All containers may have new addresses after a restart. A name is looked up again, and one that leads to
-                // so few members never forms a cluster.
+                // All containers may have new addresses after a restart. A discovery name is
+                // resolved again, and with fewer members than expected it never forms a new
+                // cluster.
                 self.variables.insert("PGHA_DISCOVER", others);
                 self.variables.insert("PGHA_EXPECT", VOTERS_MAX.to_string());
             } else {

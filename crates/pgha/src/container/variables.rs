@@ -1,4 +1,4 @@
-//! The variables of the official image, and what they are as variables of pgha.
+//! Maps the environment variables of the official image to pgha's.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,14 +11,14 @@ const DATA: &str = "/var/lib/postgresql/data";
 const SCRIPTS: &str = "/docker-entrypoint-initdb.d";
 const SOCKETS: &str = "/var/run/postgresql";
 const PORT: u16 = 5432;
-/// Each may be in a file, which `NAME_FILE` names.
+/// Variables that may also be given as `NAME_FILE`.
 const FROM_FILES: [&str; 4] = [
     "POSTGRES_PASSWORD",
     "POSTGRES_USER",
     "POSTGRES_DB",
     "POSTGRES_INITDB_ARGS",
 ];
-/// With one of them there are other members, or may be.
+/// Variables that imply that there are, or may be, other members.
 const OF_CLUSTERS: [&str; 5] = [
     "PGHA_PEERS",
     "PGHA_JOIN",
@@ -26,7 +26,8 @@ const OF_CLUSTERS: [&str; 5] = [
     "PGHA_ADVERTISE",
     "PGHA_CONFIG",
 ];
-/// Without it Consul gives three addresses of a name, however many there are (man 5 resolv.conf).
+/// Resolver option without which Consul returns at most three addresses for a name (man 5
+/// resolv.conf).
 const ALL_ADDRESSES: &str = "edns0";
 /// The members of a cluster share one volume, and each claims a directory of its own in it.
 const SHARED_VOLUME: &str = "PGHA_SHARED_VOLUME";
@@ -35,7 +36,7 @@ const SHARED_VOLUME: &str = "PGHA_SHARED_VOLUME";
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) directory: PathBuf,
-    /// Its name, where no other volume can have a member of the same name.
+    /// The member's name, if no other volume can have a member of the same name.
     pub(super) name: Option<String>,
 }
 
@@ -58,7 +59,7 @@ impl Variables {
         Self::read(texts.collect())
     }
 
-    /// Reads the files that are named.
+    /// Replaces each `NAME_FILE` variable by the contents of its file.
     fn read(mut variables: BTreeMap<String, String>) -> anyhow::Result<Self> {
         for name in FROM_FILES {
             let by_file = format!("{name}_FILE");
@@ -72,7 +73,7 @@ impl Variables {
         Ok(Self(variables))
     }
 
-    /// Reads the files that are named for these variables of an older system.
+    /// Resolves `NAME_FILE` for these legacy variables.
     pub(super) fn read_files(&mut self, names: Vec<&'static str>) -> anyhow::Result<()> {
         for name in names {
             let by_file = format!("{name}_FILE");
@@ -84,7 +85,7 @@ impl Variables {
         Ok(())
     }
 
-    /// Gives what the user has not given.
+    /// Sets the variables that the user has not set.
     pub(super) fn fill(&mut self, defaults: impl IntoIterator<Item = (&'static str, String)>) {
         for (name, value) in defaults {
             if self.get(name).is_none() {
@@ -107,7 +108,7 @@ impl Variables {
         self.get(name) == Some("true")
     }
 
-    /// The directory that is the volume, or in it.
+    /// Returns `PGDATA`: the volume, or a directory in it.
     pub(super) fn data(&self) -> PathBuf {
         self.get("PGDATA").unwrap_or(DATA).into()
     }
@@ -117,7 +118,7 @@ impl Variables {
         self.0.insert("PGDATA".to_owned(), volume);
     }
 
-    /// The version of PostgreSQL; empty where the image does not say it.
+    /// The image's PostgreSQL major versions; empty if it declares none.
     pub(super) fn major(&self) -> String {
         let majors = ["PG_MAJOR", "PG_FORMER"].map(|name| self.get(name).unwrap_or_default());
         let majors: Vec<_> = majors
@@ -163,7 +164,7 @@ impl Variables {
         given.iter().any(|name| self.get(name).is_some())
     }
 
-    /// A server without data makes some, and its superuser needs a password.
+    /// Returns true if the superuser password that initdb would need is missing.
     pub(super) fn needs_password(&self) -> bool {
         let instead = [
             "POSTGRES_PASSWORD",
@@ -176,8 +177,8 @@ impl Variables {
         !is_given && !self.is_witness() && self.get("POSTGRES_HOST_AUTH_METHOD") != Some("trust")
     }
 
-    /// The variables of the sidecar. What the user has set in pgha's own ones stays.
-    /// `shared` are the parameters that every member needs alike.
+    /// Builds the sidecar's environment, keeping any pgha variables that the user set. `shared`
+    /// holds the parameters that must be the same on every member.
     pub(super) fn settings(
         &self,
         place: &Place,
@@ -189,7 +190,7 @@ impl Variables {
         for name in ["POSTGRES_PASSWORD", SHARED_VOLUME, "PGDATA", "PGPORT"] {
             settings.remove(name);
         }
-        // A lone server is reached through its port for applications alone.
+        // A standalone server is reachable only through its application port.
         let ip = match self.is_alone() {
             true => "127.0.0.1",
             false => "0.0.0.0",
@@ -237,7 +238,8 @@ impl Variables {
         self.get(name).map(str::to_owned)
     }
 
-    /// The order of sorting is that of the container's language, unless the user says otherwise.
+    /// Returns the arguments for initdb. The locale, and so the collation, defaults to the
+    /// container's `LANG`.
     fn initdb_args(&self) -> String {
         let option = |name: &str, variable: &str| {
             let value = shlex::try_quote(self.get(variable)?).unwrap_or_default();
@@ -255,7 +257,8 @@ fn text_of(variable: &str, file: &str) -> anyhow::Result<String> {
     let path = Path::new(file);
     let text = match variable {
         "POSTGRES_PASSWORD_FILE" => read_value(path).map(|value| value.expose().to_owned()),
-        // The cluster's secret is derived from these bytes, so they must stay as earlier releases read them.
+        // The cluster's secret is derived from these bytes, so they must stay as earlier releases
+        // read them.
         "REPLICATION_PASSWORD_FILE" | "PGREPL_TOKEN_FILE" => read_bytes(path, SECRET_BYTES_MAX)
             .and_then(|bytes| std::io::read_to_string(bytes.as_slice())),
         _ => read_text(path, SECRET_BYTES_MAX),

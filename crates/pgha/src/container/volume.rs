@@ -1,6 +1,6 @@
-//! Which directory is the user's volume. The official image has had its data at several places, and other images have it
-//! elsewhere. A database in the container itself, or in the volume that Docker makes for each container, would go with the
-//! container.
+//! Finds the user's volume. The official image has used several data paths, and other images use
+//! yet others. A database in the container itself, or in an anonymous volume, would be lost with
+//! the container.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,14 +20,14 @@ const OF_OTHERS: [&str; 4] = [
     "/home/postgres",
     "/pgdata",
 ];
-/// In the name that Docker gives to a volume without one.
+/// Number of hex digits in the name of an anonymous Docker volume.
 const ANONYMOUS_DIGITS: usize = 64;
 
 /// A directory that is mounted.
 #[derive(Clone, Debug)]
 struct Mount {
     point: PathBuf,
-    /// It stays when the container is removed.
+    /// True if the mount outlives the container.
     is_kept: bool,
     is_writable: bool,
 }
@@ -36,11 +36,11 @@ struct Search {
     mounts: Vec<Mount>,
     home: PathBuf,
     major: String,
-    /// A directory for the WAL is none for data.
+    /// The WAL directory, which is never a candidate for data.
     wal: Option<PathBuf>,
 }
 
-/// The directory that is the volume, or in it.
+/// Returns the directory to use as `PGDATA`: the volume, or a directory in it.
 pub(super) fn find(variables: &Variables) -> anyhow::Result<PathBuf> {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let mounts = table.lines().filter_map(Mount::read);
@@ -53,7 +53,8 @@ pub(super) fn find(variables: &Variables) -> anyhow::Result<PathBuf> {
     search.volume(&variables.data())
 }
 
-/// Configuration files that the user has mounted over those of a database. They stay where they are when the data moves.
+/// Configuration files that the user has mounted over those of a database. They stay where they are
+/// when the data moves.
 pub(super) fn mounted_settings(volume: &Path) -> Vec<(String, String)> {
     let points = mount_points();
     let named = |(setting, name): (&str, &str)| {
@@ -90,7 +91,8 @@ impl Mount {
 }
 
 impl Search {
-    /// `asked` is `PGDATA`. Where that is the image's own, a volume at another place for data goes before it.
+    /// Chooses the directory, given `PGDATA`. If that is the image's default, a volume at another
+    /// known data path takes precedence.
     fn volume(&self, asked: &Path) -> anyhow::Result<PathBuf> {
         if asked == self.image_place() {
             return self.of_image();
@@ -110,7 +112,7 @@ impl Search {
         self.checked(asked)
     }
 
-    /// Docker always mounts something here.
+    /// The image's default `PGDATA`, where Docker always mounts a volume.
     fn image_place(&self) -> PathBuf {
         self.home.join("data")
     }
@@ -143,7 +145,7 @@ impl Search {
         if let Some(other) = places.iter().flat_map(|place| self.databases(place)).next() {
             bail!(other.refusal(&self.major));
         }
-        // Only a volume of the user outlives the container. The place of the official image goes before others.
+        // Only a user's volume outlives the container. Prefer the official image's path.
         let official = match self.major.parse::<u32>() {
             Ok(..18) => image_place.clone(),
             _ => self.home.join(&self.major).join("docker"),
@@ -162,7 +164,7 @@ impl Search {
         }
     }
 
-    /// Refuses a place for a new database that goes with the container, where the user has mounted a volume for one.
+    /// Refuses to create a database on ephemeral storage if the user has mounted a volume for it.
     fn checked(&self, place: &Path) -> anyhow::Result<PathBuf> {
         if self.is_kept(place) {
             return Ok(place.to_owned());
@@ -186,7 +188,8 @@ impl Search {
         Ok(place.to_owned())
     }
 
-    /// Whether images have their data there: the official one in `data`, and from version 18 on in `18/docker`.
+    /// Returns true if images keep their data at this path. The official one uses `data`, and
+    /// `18/docker` since version 18.
     fn is_for_data(&self, point: &Path) -> bool {
         let is_of_others = OF_OTHERS.iter().any(|place| point.starts_with(place));
         let Ok(below) = point.strip_prefix(&self.home) else {
@@ -196,13 +199,13 @@ impl Search {
         first.is_none_or(|name| name == "data" || name.parse::<u32>().is_ok())
     }
 
-    /// Whether it has a database that this image can serve.
+    /// Returns true if the directory has a database that this image can serve.
     fn is_used(&self, place: &Path) -> bool {
         let is_usable = |found: &Database| found.is_usable(&self.major);
         has_members(place) || self.databases(place).iter().any(is_usable)
     }
 
-    /// Whether what is written there stays when the container is removed.
+    /// Returns true if files written to `path` outlive the container.
     fn is_kept(&self, path: &Path) -> bool {
         let mounts = self.mounts.iter();
         let around = mounts.filter(|mount| path.starts_with(&mount.point));
@@ -218,7 +221,7 @@ impl Search {
         self.mounts.iter().any(|mount| mount.point == path)
     }
 
-    /// Whether it has nothing but what is mounted in it.
+    /// Returns true if the directory is empty apart from mount points.
     fn is_empty(&self, directory: &Path) -> bool {
         let Ok(entries) = fs::read_dir(directory) else {
             return false;
@@ -228,7 +231,8 @@ impl Search {
     }
 }
 
-/// Whether a member has begun there. An empty directory is left where that was refused.
+/// Returns true if a member has started in the volume. Empty member directories, left by a refused
+/// start, do not count.
 fn has_members(volume: &Path) -> bool {
     let mut entries = fs::read_dir(volume).into_iter().flatten().flatten();
     entries.any(|entry| {
@@ -243,7 +247,8 @@ mod tests {
 
     const IMAGE: &str = "data";
 
-    /// A container with PostgreSQL 18. Each mount is below its home, `data` as Docker makes it unless `named` has it.
+    /// A container with PostgreSQL 18. All mounts are below its home; `data` is an anonymous volume
+    /// unless `named` lists it.
     struct Container(tempfile::TempDir);
 
     impl Container {
@@ -266,7 +271,7 @@ mod tests {
             container
         }
 
-        /// The place below the home, or why there is none.
+        /// Returns the chosen directory relative to the home, or the error.
         fn volume(&self, named: &[&str], pgdata: &str) -> Result<String, String> {
             let home = self.0.path();
             let mount = |point: &&str| Mount {
@@ -327,7 +332,7 @@ mod tests {
             ("18/docker/PG_VERSION", "18/docker", "18/docker"),
             ("18/docker/PG_VERSION", "", ""),
             ("18/main/PG_VERSION", "", ""),
-            // Made by an earlier release, in the volume that Docker has made.
+            // Created by an earlier release, in the anonymous volume.
             ("data/member-1/raft", "18/docker", "data"),
         ] {
             let container = Container::with(&[named], &[file]);

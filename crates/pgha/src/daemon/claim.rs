@@ -1,5 +1,5 @@
-//! Claims what only one sidecar of this node can have: the ports, the Raft store, and whatever an earlier
-//! sidecar left.
+//! Claims what only one sidecar of this node can have: the ports, the Raft store, and whatever an
+//! earlier sidecar left.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -23,10 +23,10 @@ use super::identity;
 use super::leftovers::Leftovers;
 use super::ports::Bound;
 
-/// A store that was moved aside no longer ago makes room for the one that is opened now.
+/// A store quarantined within this time is taken to be the direct predecessor of the new one.
 const MAKES_ROOM_FOR: Duration = Duration::from_secs(60);
 
-/// What no other process on this node has.
+/// The resources that this sidecar holds exclusively.
 pub(super) struct Claimed {
     /// None on a witness.
     server: Option<Arc<LocalPostgres>>,
@@ -44,8 +44,8 @@ impl Claimed {
         self.store.binding().is_none() && !self.damaged
     }
 
-    /// Refuses, if it has to, before anything is changed. Then begins to deal with what an earlier sidecar
-    /// left.
+    /// Claims the node, failing before anything is changed. Then starts to clean up after an
+    /// earlier sidecar.
     pub(super) async fn claim(config: &Arc<Config>) -> anyhow::Result<Self> {
         tree::become_subreaper().context("cannot become a subreaper")?;
         tree::reap_inherited().context("cannot see the end of earlier children")?;
@@ -54,7 +54,8 @@ impl Claimed {
         let (store, damaged) = open_store(config)?;
         if let Some(binding) = store.binding() {
             if is_stored_as(&config.cluster, &binding.cluster) {
-                // The backup stanza and more derive from the name, so the configuration is loaded again.
+                // The backup stanza and more derive from the name, so the configuration is loaded
+                // again.
                 write_atomically(
                     &config.data_dir.join(CLUSTER_FILE),
                     binding.cluster.as_bytes(),
@@ -66,11 +67,12 @@ impl Claimed {
         }
         let adopted = store.has_committed().then(|| store.adopted_epoch());
         let leftovers = Leftovers::look_after(config, server.clone(), adopted);
-        // The data of a new member may decide what its cluster begins with, so read it once PostgreSQL has ended.
+        // A new member's data may become the cluster's initial data, so read it only after
+        // PostgreSQL has stopped.
         if adopted.is_none() {
             leftovers.settled().await?;
             if let Some(server) = server.as_ref().filter(|_| store.binding().is_none()) {
-                // A cluster that never came about had no use for this data.
+                // A cluster that was never formed did not use this data.
                 Marker::accept_data(&server.layout.run_dir)?;
             }
         }
@@ -88,7 +90,7 @@ impl Claimed {
         })
     }
 
-    /// This member, which may belong to a cluster or still has to form or join one.
+    /// Builds the member's context, whether or not it belongs to a cluster yet.
     pub(super) fn context(
         &mut self,
         config: Arc<Config>,
@@ -113,7 +115,7 @@ impl Claimed {
     }
 }
 
-/// Finds PostgreSQL and looks into the data directory, before anything is changed.
+/// Finds the PostgreSQL binaries and checks the data directory, before anything is changed.
 fn local_postgres(config: &Config) -> anyhow::Result<Option<Arc<LocalPostgres>>> {
     if config.witness {
         return Ok(None);
@@ -123,7 +125,7 @@ fn local_postgres(config: &Config) -> anyhow::Result<Option<Arc<LocalPostgres>>>
     rundir::check_data_dir(&server)?;
     adopt::refuse_managers(&server)?;
     adopt::refuse_running(&server)?;
-    // Check the port only if no PostgreSQL of an earlier sidecar may have it.
+    // Check the port only if no PostgreSQL of an earlier sidecar can be listening on it.
     let guard = server.guard_options()?;
     if tree::find(&guard.scope())?.is_empty() {
         rundir::check_port(config)?;
@@ -131,8 +133,8 @@ fn local_postgres(config: &Config) -> anyhow::Result<Option<Arc<LocalPostgres>>>
     Ok(Some(server))
 }
 
-/// Opens the Raft store. If a store was damaged or ruled out, it has been moved aside by now, and this member
-/// begins with a new one. Also returns whether the store is new after such damage.
+/// Opens the Raft store. A corrupt or superseded store is moved aside and replaced by a new one.
+/// The flag is true if the store is new for that reason.
 fn open_store(config: &Config) -> anyhow::Result<(Store, bool)> {
     let dir = config.raft_dir();
     let was_there = dir.exists();
@@ -156,7 +158,8 @@ fn open_store(config: &Config) -> anyhow::Result<(Store, bool)> {
     Ok((store, damaged))
 }
 
-/// Whether the store was moved aside long ago, and not by the process that made room for this one.
+/// Returns true if the store was moved aside long ago, not by the process that restarted into this
+/// one.
 fn is_of_before(moved: &Path) -> bool {
     let changed = std::fs::metadata(moved).map(|found| found.ctime());
     let now = jiff::Timestamp::now().as_second();

@@ -1,4 +1,4 @@
-//! Requests to the process by signals, and its end.
+//! Signal handling and shutdown of the sidecar.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,20 +12,21 @@ use pgha_raft::{Fatal, RaftNode};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
-/// A sidecar that was asked to end and could not hand over ends all the same after this.
+/// After this long, a sidecar that is shutting down exits even if it could not hand over.
 const STOP_MAX: Duration = Duration::from_secs(30);
 
-/// How long to wait for the end of the agent's task.
+/// How long to wait for the agent's task to finish.
 const AGENT_ENDS_MAX: Duration = Duration::from_secs(1);
 
 static ASKED: AtomicBool = AtomicBool::new(false);
 
-/// Whether this process was asked to end. A process that takes its place would not know of the request.
+/// Returns true if shutdown was requested. A re-executed process would not know of the request.
 pub(super) fn is_asked() -> bool {
     ASKED.load(Ordering::Acquire)
 }
 
-/// Returns whether the process was asked to end, and the count of further requests, each as a channel.
+/// Handles SIGTERM and SIGINT. Returns two channels: whether shutdown was requested, and the number
+/// of repeated requests.
 pub(super) fn signals() -> anyhow::Result<(watch::Receiver<bool>, watch::Receiver<u64>)> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -55,15 +56,15 @@ pub(super) async fn ended(mut shutdown: watch::Receiver<bool>) {
     }
 }
 
-/// Passes every further request to end on to the agent.
+/// Forwards repeated shutdown requests to the agent.
 pub(super) async fn pass_on(mut hurry: watch::Receiver<u64>, events: mpsc::UnboundedSender<Event>) {
     while hurry.changed().await.is_ok() {
         let _ = events.send(Event::Hurry);
     }
 }
 
-/// Runs the agent until it has stopped everything, the time for that is over, Raft cannot go on, or `misplaced`
-/// returns why this process cannot be the member that its store belongs to.
+/// Runs the agent until it has stopped everything, the shutdown times out, Raft fails, or
+/// `misplaced` reports that this process cannot be the member that owns the store.
 pub(super) async fn end(
     raft: &Arc<RaftNode>,
     agent: Agent,
@@ -82,17 +83,17 @@ pub(super) async fn end(
         why = fatally(&mut fatal) => Err(anyhow!("{why}")),
         why = misplaced => Err(anyhow!("{why}")),
     };
-    // The guard takes the end of the agent for the end of this process, and releases the lease. The gate has to
-    // be closed by then (P1).
+    // When the agent stops, the guard assumes that this process has exited and releases the lease.
+    // The gate must be closed by then (P1).
     gate.close();
-    // An agent that still runs while the runtime ends would panic at its next timer.
+    // An agent still running during runtime shutdown would panic at its next timer.
     agent.abort();
     let _ended = tokio::time::timeout(AGENT_ENDS_MAX, agent).await;
     outcome
 }
 
-/// Returns why Raft cannot go on. Never returns if Raft was ended on purpose: this process is about to be
-/// replaced then.
+/// Waits for a fatal Raft error. Never returns if Raft was stopped deliberately, because this
+/// process is then about to be replaced.
 async fn fatally(fatal: &mut watch::Receiver<Option<Fatal>>) -> String {
     let why = match fatal.wait_for(Option::is_some).await {
         Ok(why) => why.as_ref().map(ToString::to_string),
@@ -104,12 +105,12 @@ async fn fatally(fatal: &mut watch::Receiver<Option<Fatal>>) -> String {
     }
 }
 
-/// Handles SIGHUP. Without a handler it would end the sidecar as a kill does, and the primary with it.
+/// Handles SIGHUP, which by default would kill the sidecar, and the primary with it.
 pub(super) fn hangups() -> anyhow::Result<Signal> {
     Ok(signal(SignalKind::hangup())?)
 }
 
-/// This member's PostgreSQL reads its files again, as after `pgha-ctl reload`.
+/// Reloads PostgreSQL's configuration on each SIGHUP, like `pgha-ctl reload`.
 pub(super) async fn reload(mut requests: Signal, context: Arc<Context>) {
     while requests.recv().await.is_some() {
         match context

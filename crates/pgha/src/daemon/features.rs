@@ -1,4 +1,5 @@
-//! Starts the background tasks of all features. Features do not import each other, so this is where they are connected.
+//! Starts the background tasks of all features. Features do not import each other, so this is where
+//! they are connected.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Starts the Raft group, writes the first entry of its cluster, and starts both sides of the lease, which goes by its voters.
+//! Starts the Raft group, writes the cluster's first entry, and starts the lease holder and
+//! grantor, which use the group's voters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,20 +52,22 @@ impl Group {
     }
 }
 
-/// Adds what an adopted server had: parameters, and settings that the configuration leaves to their default.
+/// Merges an adopted server's parameters, and those of its settings that the configuration leaves
+/// at their default.
 fn keep(settings: &mut Settings, of_server: impl IntoIterator<Item = (String, String)>) {
     let (given, default) = (settings.values(), Settings::default().values());
     for (name, value) in of_server {
         if !KEYS.iter().any(|key| key.name == name) {
             settings.postgres_parameters.entry(name).or_insert(value);
         } else if given.get(&name) == default.get(&name) {
-            // Another version may have sent what this one does not know.
+            // Another pgha version may have sent a value that this one does not know.
             let _ = settings.set(&name, &value);
         }
     }
 }
 
-/// A container without a limit shares its host with others that pgha does not see.
+/// Returns the default memory sizing. A container without a limit shares its host with others that
+/// pgha cannot see.
 fn usual_sizes() -> Sizes {
     let has_limit = Memory::find().is_some_and(|memory| memory.is_limit);
     match std::env::var_os(CONTAINER).is_some() && !has_limit {
@@ -73,7 +76,8 @@ fn usual_sizes() -> Sizes {
     }
 }
 
-/// Writes the cluster's first entry while this member is the Raft leader. Returns once the entry is there.
+/// Writes the cluster's first entry while this member is the Raft leader. Returns once the entry is
+/// there.
 pub(super) async fn found(raft: Arc<RaftNode>, context: Arc<Context>) {
     let (mut state, mut role) = (raft.state(), raft.role());
     while !state.borrow_and_update().state.is_created() {
@@ -85,7 +89,7 @@ pub(super) async fn found(raft: Arc<RaftNode>, context: Arc<Context>) {
             settings.require_secret = context.node.access.has_secret();
             let knows = agreed.level >= Level::THIRD;
             settings.client_addresses = context.node.config.client_addresses.unwrap_or(knows);
-            // A server that moves in keeps what it runs with.
+            // An adopted server keeps its current sizes.
             if knows && agreed.adopted.is_none() {
                 settings.sizes = context.node.config.sizes.unwrap_or_else(usual_sizes);
             }
@@ -110,7 +114,7 @@ pub(super) async fn found(raft: Arc<RaftNode>, context: Arc<Context>) {
     }
 }
 
-/// The two sides.
+/// Both sides of the lease: grantor and holder.
 pub(super) struct Lease {
     pub(super) grants: Arc<Grants>,
     pub(super) holder: HolderHandle,
@@ -159,8 +163,8 @@ impl Lease {
     }
 }
 
-/// Tells the grantor once this member has applied what a current Raft leader has committed: before that it
-/// grants nothing. This does not wait for the agent, which may start later.
+/// Notifies the grantor once this member has applied what a current Raft leader has committed;
+/// until then it grants nothing. Does not wait for the agent, which may start later.
 async fn catch_up(raft: Arc<RaftNode>, grants: Arc<Grants>) {
     let mut role = raft.role();
     if role.wait_for(RoleView::is_caught_up).await.is_ok() {

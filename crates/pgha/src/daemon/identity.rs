@@ -1,5 +1,6 @@
-//! Checks whether this process was started as the member that its Raft store belongs to. The other members use
-//! what they have stored of that member: they would never reach an address that only this process knows.
+//! Checks whether this process was started as the member that its Raft store belongs to. The other
+//! members use what they have stored of that member: they would never reach an address that only
+//! this process knows.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use pgha_raft::{Binding, RaftNode};
 
 use super::leave;
 
-/// How long PostgreSQL may take to stop on a member that was taken out.
+/// How long PostgreSQL may take to stop on a removed member.
 const LAST_STOP_MAX: Duration = Duration::from_secs(10);
 
 /// Refuses the store of another member or cluster.
@@ -40,8 +41,8 @@ pub(super) fn check(config: &Config, binding: &Binding) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits for the cluster's state, and returns how this process differs from the member in it, if it cannot be that
-/// member. Other addresses are passed on to the cluster.
+/// Watches the cluster state, and returns the mismatch if this process cannot be the member
+/// recorded there. Changed addresses are reported to the cluster instead.
 pub(super) async fn differs(raft: &RaftNode, context: &Context, raft_id: RaftId) -> String {
     let config = &context.node.config;
     let mut state = raft.state();
@@ -50,7 +51,7 @@ pub(super) async fn differs(raft: &RaftNode, context: &Context, raft_id: RaftId)
         if known.removal(raft_id).is_some() {
             // PostgreSQL has time to stop cleanly: the agent sees the same state.
             tokio::time::sleep(LAST_STOP_MAX).await;
-            // The others may take its vote away and not call it any more. Then it asks them.
+            // The others may remove its vote and stop contacting it. In that case it polls them.
             let mut role = raft.role();
             let left = role.wait_for(|role| may_leave(&known, raft_id, role.voter_sets()));
             if left.await.is_err() {
@@ -77,7 +78,7 @@ pub(super) async fn differs(raft: &RaftNode, context: &Context, raft_id: RaftId)
     }
 }
 
-/// Below the feature level of members, no member can change the addresses of another.
+/// Returns an error message if the feature level is too low to change a member's addresses.
 fn moves_in_vain(state: &ClusterState, config: &Config, known: &Member) -> Option<String> {
     let changed = changed(&known.addresses, &config.addresses());
     (state.level < Level::SECOND).then(|| {

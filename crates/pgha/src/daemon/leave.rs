@@ -1,4 +1,4 @@
-//! Makes this member leave its Raft store, so that it comes back without it.
+//! Retires an invalid Raft store: moves it aside and restarts the member without it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,22 +15,23 @@ use tokio::sync::watch;
 
 use super::end;
 
-/// The limit while PostgreSQL may run: a slower disk must not keep it alive.
+/// Timeout for moving the store while PostgreSQL may be running: a slow disk must not keep it
+/// alive.
 const RUNNING_MAX: Duration = Duration::from_secs(1);
-/// The limit before this member serves anything. It waits for a slow disk, as the next process would find it as
-/// slow.
+/// Timeout for moving the store during startup. It is generous, because the next process would find
+/// the disk just as slow.
 pub(super) const STARTING_MAX: Duration = Duration::from_secs(30);
 
-/// Leaves the store of a member that may serve. Closes the gate before it asks a disk for anything. PostgreSQL ends with this
-/// process, by its guard.
+/// Retires the store of a member that may be serving. Closes the gate before any disk IO. The guard
+/// stops PostgreSQL when this process exits.
 async fn stop(why: Outcome, context: &Context, lease: &HolderHandle) {
     context.gate.close();
     lease.drop_lease();
     leave_as(why, context.node.config.raft_dir(), RUNNING_MAX).await;
 }
 
-/// Returns how this member begins, if it may keep its store. Otherwise says why it may not, moves the store aside and starts
-/// this member anew. A failure ends the process, and the next process has to decide about the same store again.
+/// Returns the member's entry if it may keep its store. Otherwise logs why, moves the store aside
+/// and restarts. On failure the process exits, and the next one decides about the same store again.
 pub(super) async fn leave_as(outcome: Outcome, raft_dir: PathBuf, within: Duration) -> Entry {
     let mut ruled_out = None;
     match outcome {
@@ -43,7 +44,7 @@ pub(super) async fn leave_as(outcome: Outcome, raft_dir: PathBuf, within: Durati
             );
             ruled_out = Some(newer);
         }
-        // The next process asks for a new place, and says what an operator has to do for it.
+        // The next process requests admission again, and logs what an operator must do to allow it.
         Outcome::Removed(was) => tracing::error!(
             %was,
             "this member was taken out of the cluster: its PostgreSQL stops, its data stays where it is"
@@ -83,14 +84,14 @@ pub(super) async fn leave_as(outcome: Outcome, raft_dir: PathBuf, within: Durati
     restart::exit(1);
 }
 
-/// Pause between two requests to the other members, which may all be away.
+/// Interval between requests to the other members, which may all be down.
 const ASK_PAUSE: Duration = Duration::from_secs(1);
-/// An election takes less.
+/// Time without a quorum after which the member counts as partitioned. Longer than an election.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
 
-/// Leaves a store that is an old copy of itself. The member does not know what it has promised and voted since the copy was
-/// made, so it comes back like a member that lost its store (P9). Waits for another member's proof, for as long as this process lives: the
-/// members that remember a later state may have been out of reach when it started.
+/// Retires a store that was rolled back to an old copy. The member has forgotten its promises and
+/// votes since then, so it rejoins as if it had lost its store (P9). Waits indefinitely for another
+/// member's proof: those that remember a later state may have been unreachable at startup.
 pub(super) async fn leave_when_rolled_back(
     mut proof: watch::Receiver<Option<WentBack>>,
     context: Arc<Context>,
@@ -101,9 +102,9 @@ pub(super) async fn leave_when_rolled_back(
     }
 }
 
-/// Asks the other members until one answers that knows this member's present Raft id, and again whenever this member has
-/// been without a quorum for a while. If the id in this store was replaced, or the member was taken out while it was cut
-/// off, no proof comes by itself, as no member calls this one by the old id.
+/// Polls the other members until one confirms this member's Raft id, and again after any long loss
+/// of quorum. If the id was replaced, or the member was removed while partitioned, it would not
+/// find out otherwise, because no member contacts the old id.
 pub(super) async fn leave_when_replaced(
     raft: Arc<RaftNode>,
     context: Arc<Context>,
@@ -130,9 +131,8 @@ pub(super) async fn leave_when_replaced(
     stop(outcome, &context, &lease).await;
 }
 
-/// Waits until another member of this cluster reports a later generation than this member's, and then leaves
-/// the old one: the quorum was lost and recovered without this member, and whatever it still does in the old generation, it
-/// does beside the cluster.
+/// Retires the store once another member reports a later generation. The quorum was then recovered
+/// without this member, and anything it does in the old generation happens outside the cluster.
 pub(super) async fn leave_when_ruled_out(
     raft: Arc<RaftNode>,
     mine: Generation,

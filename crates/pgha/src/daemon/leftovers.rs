@@ -1,6 +1,6 @@
-//! Deals with the PostgreSQL that an earlier sidecar left: a standby goes on, anything else is ended. This runs
-//! beside the rest of the start. If the old PostgreSQL hangs, its end takes seconds, in which the other members
-//! may need this member's vote and its grant.
+//! Handles the PostgreSQL that an earlier sidecar left: a standby keeps running, anything else is
+//! stopped. This runs concurrently with startup, because stopping a hung PostgreSQL takes seconds,
+//! during which the other members may need this member's vote and grant.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,9 +35,9 @@ pub(super) struct Leftovers {
 }
 
 impl Leftovers {
-    /// Begins the task. A witness has no PostgreSQL to deal with. A member that votes has `adopted` an epoch,
-    /// and may let a standby go on. There the task also tries again and again to end processes that do not end,
-    /// as their storage hangs: a primary may depend on the grants of this sidecar.
+    /// Starts the task, which does nothing on a witness. A voter has `adopted` an epoch and may
+    /// keep a standby running. On a voter the task also keeps retrying to stop processes whose
+    /// storage hangs, because a primary may depend on this sidecar's grants.
     pub(super) fn look_after(
         config: &Arc<Config>,
         server: Option<Arc<LocalPostgres>>,
@@ -67,8 +67,8 @@ impl Leftovers {
         left
     }
 
-    /// Waits until none of the old processes runs, except for the standby that is returned. Only then may
-    /// PostgreSQL be started.
+    /// Waits until none of the old processes runs, except for the standby that is returned. Only
+    /// then may PostgreSQL be started.
     pub(super) async fn settled(&self) -> anyhow::Result<Option<Running>> {
         let mut view = self.outcome.clone();
         let outcome = view.wait_for(Option::is_some).await?.clone();
@@ -76,8 +76,8 @@ impl Leftovers {
         Ok(self.take_running())
     }
 
-    /// Waits for the task before this process ends. A standby that no agent has taken over is stopped if the
-    /// process was asked to end, and goes on if the process failed.
+    /// Waits for the task before this process exits. A standby that no agent took over is stopped
+    /// on a requested shutdown, and keeps running after a failure.
     pub(super) async fn leave(self) -> anyhow::Result<()> {
         let running = self.settled().await?;
         let Some((config, server)) = self.ending.filter(|_| running.is_some() && is_asked()) else {
@@ -132,6 +132,6 @@ fn end(config: &Config, server: &LocalPostgres, votes: bool) -> anyhow::Result<(
     if let Err(refused) = &taken.retired {
         tracing::warn!(%refused, "the guard of an earlier sidecar was killed");
     }
-    // The old PostgreSQL does not have the port any more.
+    // The old PostgreSQL has released the port by now.
     rundir::check_port(config)
 }

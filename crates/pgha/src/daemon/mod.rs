@@ -1,5 +1,5 @@
-//! Starts and ends the sidecar, in an order that keeps a second process, a taken port or a bad directory from
-//! disturbing the cluster.
+//! Sidecar startup and shutdown. The sequence keeps a second process, an occupied port or a bad
+//! directory from disturbing the cluster.
 
 mod claim;
 mod end;
@@ -43,10 +43,10 @@ use claim::Claimed;
 use group::{Group, Lease};
 use ports::Front;
 
-/// Runs the sidecar until it is asked to end, or cannot go on.
+/// Runs the sidecar until shutdown or a fatal error.
 pub(crate) fn run(config: Config) -> ExitCode {
     let config = virtual_ip::keep_rights(config);
-    // End the process on any panic: a half-alive sidecar is worse than a dead one, which its guard deals with.
+    // Abort on any panic: a half-alive sidecar is worse than a dead one, which its guard handles.
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         default(panic);
@@ -56,8 +56,8 @@ pub(crate) fn run(config: Config) -> ExitCode {
     pgha_proxy::raise_file_limit();
     pgha_guard::return_large_blocks();
     pgha_runtime::resident::keep();
-    // One worker: it is idle nearly all the time, and a second one only means that each message wakes
-    // two threads. Leases, ports and disk have threads of their own.
+    // One worker: it is idle nearly all the time, and a second one only means that each message
+    // wakes two threads. Leases, ports and disk have threads of their own.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -68,7 +68,8 @@ pub(crate) fn run(config: Config) -> ExitCode {
     };
     let outcome = runtime.block_on(serve(Arc::new(config)));
     let code = outcome.map_or_else(|error| failed(&error), |()| 0);
-    // A task that has waited for a disk meanwhile finds the timers gone, and panics. The sidecar has ended in order by then.
+    // A task still waiting for the disk panics when it finds the timers gone. The shutdown was
+    // clean by then, so keep the exit code.
     std::panic::set_hook(Box::new(move |_| {
         logging::end();
         std::process::exit(code.into());
@@ -77,7 +78,7 @@ pub(crate) fn run(config: Config) -> ExitCode {
     code.into()
 }
 
-/// Returns the exit code.
+/// Logs the error and returns the exit code.
 fn failed(error: &anyhow::Error) -> u8 {
     tracing::error!("{error:#}");
     1
@@ -85,8 +86,8 @@ fn failed(error: &anyhow::Error) -> u8 {
 
 async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
     let started = clock::now();
-    // Handle signals first. Without a handler a request to end kills this process, and the PostgreSQL of an
-    // earlier sidecar may take its time to stop.
+    // Install signal handlers first. Without them a shutdown request kills this process, and an
+    // earlier sidecar's PostgreSQL may be slow to stop.
     let (shutdown, hurry) = end::signals()?;
     let replacement = replace::requests()?;
     let reload = end::hangups()?;
@@ -98,14 +99,14 @@ async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
     let context = Arc::new(claimed.context(config, started)?);
     tokio::spawn(end::reload(reload, Arc::clone(&context)));
     let outcome = take_part(&context, claimed, shutdown, hurry, replacement).await;
-    // However soon this process ends, the next one must not find a half-ended PostgreSQL.
+    // However early this process exits, the next one must not find a half-stopped PostgreSQL.
     let left = leftovers.leave().await;
     pgha_major_upgrade::end(&context.node).await;
     drop(held);
     outcome.and(left)
 }
 
-/// Runs this member, from the claim of its node to its end.
+/// Runs this member on the claimed node until shutdown.
 async fn take_part(
     context: &Arc<Context>,
     claimed: Claimed,
@@ -190,7 +191,8 @@ async fn take_part(
     end
 }
 
-/// Creates the agent, on a node where no PostgreSQL runs but the standby that goes on, if there is one.
+/// Creates the agent. No PostgreSQL is running at this point, except for a standby that is taken
+/// over.
 fn assemble(
     context: &Arc<Context>,
     raft: &Arc<RaftNode>,

@@ -1,4 +1,4 @@
-//! Binds the ports, before anything else is touched, and answers from then on.
+//! Binds the ports before anything else is touched, and starts serving them.
 
 use std::net::TcpListener;
 use std::sync::{Arc, OnceLock};
@@ -42,7 +42,7 @@ impl Bound {
         })
     }
 
-    /// Notes the client of each session for people, from now on.
+    /// Starts recording each session's client address, for `pgha.clients()`.
     pub(super) fn note_clients(&mut self, config: &Config) -> Option<Arc<Visits>> {
         if config.witness {
             return None;
@@ -64,10 +64,11 @@ fn bind(key: &str, address: std::net::SocketAddr) -> anyhow::Result<TcpListener>
     Ok(listener)
 }
 
-/// How long the end of the process waits for connections that are still open.
+/// How long shutdown waits for open connections.
 const DISMISS_MAX: Duration = Duration::from_secs(2);
 
-/// The running ports for applications. Until there is a cluster, they hold and refuse connections as they do without a primary.
+/// The running ports for applications. Until there is a cluster, they hold and refuse connections
+/// as they do without a primary.
 pub(super) struct Clients {
     cluster: Arc<OnceLock<ClusterTag>>,
     end: CancellationToken,
@@ -102,15 +103,15 @@ impl Clients {
         self.cluster.get_or_init(|| ClusterTag::of(cluster_id));
     }
 
-    /// Ends the ports and their connections.
+    /// Closes the ports and their connections.
     pub(super) async fn dismiss(self) {
         self.end.cancel();
         let _ = tokio::time::timeout(DISMISS_MAX, self.running).await;
     }
 }
 
-/// What answers, and the places of the services that begin later. Before this member belongs to a cluster, it answers what it
-/// waits for.
+/// The running listeners, with slots for the services that start later. Until this member belongs
+/// to a cluster, they report what it is waiting for.
 pub(super) struct Front {
     pub(super) raft: RaftService,
     pub(super) lease: LeaseSlot,
@@ -118,7 +119,7 @@ pub(super) struct Front {
 }
 
 impl Front {
-    /// Starts to answer gRPC and HTTP, and to hold the clients of PostgreSQL.
+    /// Starts serving gRPC and HTTP, and holding PostgreSQL clients.
     pub(super) fn open(
         context: &Arc<Context>,
         features: &Arc<Features>,

@@ -1,6 +1,6 @@
-//! Checks whether the primary keeps its lease while this member is away. A voter that was started grants
-//! nothing for as long as an earlier promise may last, so two voters that are replaced one right after the
-//! other would cost the primary its lease.
+//! Checks whether the primary keeps its lease while this member is down. A restarted voter grants
+//! nothing while an earlier promise may still hold, so replacing two voters in quick succession
+//! would cost the primary its lease.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use pgha_guard::clock;
 use pgha_node::context::Joined;
 
 const PAUSE: Duration = Duration::from_millis(300);
-/// How much longer to wait for grants than a started voter waits before it grants.
+/// How long to wait for grants, in addition to a restarted voter's start delay.
 const GRANTS_MAX: Duration = Duration::from_secs(20);
-/// So many checks in a row have to succeed: the last report of a member that is being replaced counts for a
-/// moment longer.
+/// Consecutive checks that must succeed, because the last report of a member that is being replaced
+/// stays valid briefly.
 const LOOKS: u32 = 3;
 
 /// The result of one check.
@@ -46,7 +46,7 @@ pub(super) async fn quorum_without_me(joined: &Joined, me: &MemberName) -> anyho
             return Ok(());
         }
         if clock::now() >= until {
-            // Without a primary no lease is lost, and the new program may be what helps.
+            // Without a primary there is no lease to lose, and the new binary may be the fix.
             let has_primary = joined.raft.state().borrow().state.primary().is_some();
             anyhow::ensure!(
                 !has_primary,

@@ -1,5 +1,5 @@
-//! On SIGUSR2 this sidecar replaces itself with the program file that is at its path by now. The process keeps
-//! its id, and the PostgreSQL of a replica goes on.
+//! Rollout: on SIGUSR2 the sidecar re-executes the binary now installed at its path. The process
+//! keeps its id, and a replica's PostgreSQL keeps running.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -20,17 +20,17 @@ use tokio_stream::StreamExt as _;
 use super::end::is_asked;
 use super::quorum_without_me::quorum_without_me;
 
-/// How long to wait until this member follows after a handover, or until its data is copied.
+/// How long to wait for this member to stream after a handover, or to finish cloning.
 const FOLLOWS_MAX: Duration = Duration::from_secs(600);
 
-/// Handles SIGUSR2, which would end the sidecar otherwise. A signal that comes before this member takes part is
-/// kept until then.
+/// Handles SIGUSR2, which by default would kill the sidecar. A signal that arrives before this
+/// member has joined stays pending until then.
 pub(super) fn requests() -> anyhow::Result<Signal> {
     Ok(signal(SignalKind::user_defined2())?)
 }
 
-/// Replaces this sidecar on each request. If that is not possible, the sidecar stays as it is and logs the
-/// reason.
+/// Replaces this sidecar on each request. If that is not possible, the sidecar stays as it is and
+/// logs the reason.
 pub(super) async fn watch(mut requests: Signal, context: Arc<Context>) {
     while requests.recv().await.is_some() {
         tracing::info!("SIGUSR2: asked to make room for the program that is installed now");
@@ -70,9 +70,8 @@ fn serves(joined: &Joined, me: &MemberName) -> Option<Epoch> {
     record.map(|record| record.epoch)
 }
 
-/// Hands over like a switchover that an operator orders, to a replica by name: the switchover waits for this
-/// replica's answer, also on a busy machine, and no other replica takes over in its place. If it is refused,
-/// which changes nothing, the next replica is tried.
+/// Hands over like a manual switchover to a named replica, which waits for that replica even on a
+/// busy machine and promotes no other. A refusal changes nothing, so the next replica is tried.
 async fn hand_over(context: &Arc<Context>, joined: &Joined) -> anyhow::Result<()> {
     let heard = joined.peers.heard();
     let reports = heard.values().map(|heard| &heard.report);
@@ -82,7 +81,7 @@ async fn hand_over(context: &Arc<Context>, joined: &Joined) -> anyhow::Result<()
     replicas.sort_by_key(|report| Reverse(report.received));
     let mut refused = "no replica streams".to_owned();
     for replica in replicas {
-        // Another member has taken over by itself.
+        // Another member has already taken over.
         let Some(epoch) = serves(joined, &context.node.config.name) else {
             return Ok(());
         };
@@ -96,7 +95,7 @@ async fn hand_over(context: &Arc<Context>, joined: &Joined) -> anyhow::Result<()
     bail!("no other member can take over: {refused}")
 }
 
-/// Orders a switchover from the primary of `epoch`, and not from a later primary.
+/// Requests a switchover from the primary of `epoch`, never from a later one.
 async fn switch(
     context: &Arc<Context>,
     to: &MemberName,
@@ -113,8 +112,8 @@ async fn switch(
         .await;
     let mut told = told.map_err(failed)?.into_inner();
     while let Some(progress) = told.next().await {
-        // The transport's message would not help the operator: the connection was to the Raft leader, which may
-        // be in the middle of its own replacement.
+        // The transport's message would not help the operator: the connection was to the Raft
+        // leader, which may be in the middle of its own replacement.
         let progress = progress.map_err(|status| {
             tracing::debug!(%status, "the order to hand over broke off");
             anyhow!("the Raft leader went away before it said whether {to} takes over")
@@ -127,9 +126,9 @@ async fn switch(
     bail!("no member says whether {to} takes over")
 }
 
-/// Waits until this replica may be replaced: at any time but while its data is copied or rewound, which would
-/// begin anew. A member that was the primary until now has to follow first. Otherwise the next member that
-/// hands over would have one replica less to choose from.
+/// Waits until this replica may be replaced: not during a clone or rewind, which would start over.
+/// A former primary must be streaming first, or the next member to hand over would have one
+/// candidate fewer.
 async fn await_replica(joined: &Joined, was_primary: bool) -> anyhow::Result<()> {
     let mut published = joined.published.clone();
     let ready = published.wait_for(|published| match published.why.state {

@@ -1,6 +1,6 @@
-//! Hands over the Raft leadership of a member whose agent stands still, in a write that does not return, or
-//! does not run yet, as the PostgreSQL of an earlier sidecar hangs. Raft goes on beside such an agent, but it
-//! is the agent of the Raft leader that replaces a dead primary.
+//! Transfers Raft leadership away from a member whose agent is stalled in a write, or has not
+//! started because an earlier sidecar's PostgreSQL hangs. Raft itself keeps running then, but
+//! failover needs the Raft leader's agent.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,11 +14,11 @@ use pgha_raft::{RaftNode, RoleView};
 
 /// How often the Raft leader checks its agent.
 const LOOK: Duration = Duration::from_secs(1);
-/// Limit for the transfer to one voter.
+/// Timeout for the transfer to one voter.
 const TRANSFER_MAX: Duration = Duration::from_secs(1);
 
-/// Hands the leadership over whenever this member is the Raft leader and its agent does not run yet, or has
-/// stood still for longer than `agent_stall_ms`.
+/// Transfers leadership whenever this member is the Raft leader and its agent has not started, or
+/// has stalled for longer than `agent_stall_ms`.
 pub(super) async fn watch(raft: Arc<RaftNode>, me: RaftId, context: Arc<Context>) {
     let stall = context.node.config.standstill();
     let mut role = raft.role();
@@ -45,7 +45,7 @@ pub(super) async fn watch(raft: Arc<RaftNode>, me: RaftId, context: Arc<Context>
     }
 }
 
-/// The other voters. The voter that was heard last comes first, as it is the most likely to live.
+/// Returns the other voters, most recently seen first, as those are the most likely to be alive.
 fn successors(role: &RoleView, me: RaftId, heard: &BTreeMap<MemberName, Mono>) -> Vec<RaftId> {
     let at = |id: &RaftId| heard.get(&role.members.get(id)?.name).copied();
     let mut others: Vec<RaftId> = role.voters.iter().copied().filter(|id| *id != me).collect();

@@ -1,4 +1,4 @@
-//! Keeps the service manager and people informed for as long as this process lives.
+//! Reports liveness to the service manager, and a missing watchdog device to operators.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +13,12 @@ use tokio::sync::watch;
 use super::end::ended;
 use crate::service_manager::{ServiceManager, status_line};
 
-/// How often to look. A watchdog has to wait for longer than `agent_stall_ms` and this.
+/// How often to report. The service manager's watchdog timeout must exceed `agent_stall_ms` plus
+/// this.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Tells the service manager that this sidecar answers, and from then on its state, whether the agent's loop runs, and
-/// that the sidecar was asked to end. A frozen agent says nothing any more, and is restarted for it.
+/// Reports readiness to the service manager, then status changes, agent liveness and shutdown. A
+/// frozen agent stops the watchdog pings, which gets the sidecar restarted.
 pub(super) async fn service_manager(context: Arc<Context>, shutdown: watch::Receiver<bool>) {
     let Some(manager) = ServiceManager::of_this_process() else {
         return;
@@ -52,7 +53,7 @@ pub(super) async fn service_manager(context: Arc<Context>, shutdown: watch::Rece
 
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// Tells of a watchdog device that is missing. The guard lets no primary run without it.
+/// Reports a missing watchdog device. The guard lets no primary run without it.
 pub(super) async fn watchdog(context: Arc<Context>) {
     let Some(device) = &context.node.config.watchdog else {
         return;

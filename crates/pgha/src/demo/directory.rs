@@ -10,20 +10,19 @@ use anyhow::{Context as _, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 
-/// Killed processes are gone within this.
+/// How long killed processes may take to exit.
 const ENDS_WITHIN: Duration = Duration::from_secs(20);
 
-/// Locked for as long as this lives.
+/// The demo's directory, locked until this is dropped.
 pub(super) struct Directory {
     path: PathBuf,
     _lock: File,
 }
 
 impl Directory {
-    /// Takes the directory. If an earlier demo was killed, ends the processes that it left, and then empties
-    /// the directory.
+    /// Locks the directory, kills any processes left by an earlier demo, and empties it.
     pub(super) fn claim() -> anyhow::Result<Self> {
-        // Short: the path of a socket in it may have 107 bytes.
+        // Keep it short: a socket path is limited to 107 bytes.
         let path = PathBuf::from(format!("/tmp/pgha-demo-{}", geteuid()));
         let name = path.display();
         match DirBuilder::new().mode(0o711).create(&path) {
@@ -37,7 +36,7 @@ impl Directory {
             found.is_dir() && found.uid() == geteuid().as_raw(),
             "{name} is not a directory of this user: move it away"
         );
-        // The members' user has to get through, whatever the umask is.
+        // The members' user must be able to traverse it, whatever the umask.
         fs::set_permissions(&path, Permissions::from_mode(0o711))?;
         let lock = File::open(&path)?;
         if lock.try_lock().is_err() {
@@ -84,14 +83,15 @@ impl Directory {
                 "these processes do not end: {left:?}"
             );
             for pid in left {
-                // A process that has ended meanwhile is no failure.
+                // The process may have exited already.
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             }
             std::thread::sleep(Duration::from_millis(50));
         }
     }
 
-    /// Programs of pgha and PostgreSQL that name this directory or stand in it. A shell or an editor there is the user's.
+    /// Returns the pgha and PostgreSQL processes that have this directory in their command line or
+    /// as their working directory. The user's shells and editors are excluded.
     fn processes(&self) -> Vec<i32> {
         let Ok(all) = fs::read_dir("/proc") else {
             return Vec::new();

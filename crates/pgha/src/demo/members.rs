@@ -1,4 +1,4 @@
-//! The members of a demo: their ports, and their sidecars as a service manager would keep them.
+//! The members of a demo: assigns their ports and supervises their sidecars like a service manager.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, Permissions};
@@ -25,19 +25,19 @@ const HTTP: u16 = 8100;
 pub(super) const READ_WRITE: u16 = 6500;
 pub(super) const READ_ONLY: u16 = 6600;
 const POSTGRES: u16 = 5500;
-/// How long the sidecars may take to end. An orderly end takes longer than the data is worth.
+/// How long the sidecars may take to exit. The data is not worth waiting for a clean shutdown.
 const ENDS_WITHIN: Duration = Duration::from_secs(4);
-/// A sidecar that ended sooner did not start.
+/// A sidecar that exits sooner than this counts as a failed start.
 const LIVES_FOR: Duration = Duration::from_secs(5);
 const SHORT_LIVES_MAX: u32 = 3;
 
 pub(super) struct Members {
     pub(super) directory: Directory,
     program: PathBuf,
-    /// The account of the members, where this process is root's.
+    /// The user that runs the members, if this process runs as root.
     account: Option<User>,
     pub(super) password: String,
-    /// Added to each usual port, as one of them is taken.
+    /// Added to every default port if one of them is in use.
     offset: u16,
     running: Vec<Sidecar>,
 }
@@ -54,7 +54,7 @@ impl Members {
         let mut program = std::env::current_exe()?;
         let account = account()?;
         if account.is_some() {
-            // The members' account may not enter the directory of a program that root has built.
+            // The members' user may lack access to the directory of a binary built by root.
             let copy = directory.path().join("pgha");
             fs::copy(&program, &copy)?;
             fs::set_permissions(&copy, Permissions::from_mode(0o755))?;
@@ -107,8 +107,8 @@ impl Members {
         }
     }
 
-    /// Starts a sidecar in a process group of its own, as Ctrl-C is meant for the demo. If the demo is killed,
-    /// the sidecar gets SIGTERM.
+    /// Starts a sidecar in a process group of its own, as Ctrl-C is meant for the demo. If the demo
+    /// is killed, the sidecar gets SIGTERM.
     fn start(&self, number: u16) -> anyhow::Result<Child> {
         let name = format!("n{number}");
         let home = self.directory.path().join(&name);
@@ -142,7 +142,7 @@ impl Members {
         for (flag, value) in flags {
             command.args([flag, &value]);
         }
-        // The caller's own settings are not for the members.
+        // The members must not inherit the caller's settings.
         let path = std::env::var_os("PATH").unwrap_or_default();
         command.env_clear().env("PATH", path);
         command.env("LC_ALL", "C.UTF-8");
@@ -153,7 +153,8 @@ impl Members {
         started.context("cannot run setpriv, which comes with util-linux")
     }
 
-    /// Starts sidecars again that have ended, as a service manager would. Gives up on one that cannot start.
+    /// Restarts sidecars that have exited, like a service manager. Fails if one repeatedly cannot
+    /// start.
     pub(super) fn restart_fallen(&mut self) -> anyhow::Result<()> {
         for index in 0..self.running.len() {
             let sidecar = &mut self.running[index];
@@ -183,7 +184,7 @@ impl Members {
         text.lines().last().unwrap_or("its log is empty").to_owned()
     }
 
-    /// Asks the sidecars to end, and kills what is left of them soon afterwards.
+    /// Sends SIGTERM to the sidecars, and soon afterwards kills whatever remains.
     pub(super) async fn end(&mut self) -> anyhow::Result<()> {
         for sidecar in &self.running {
             if let Some(pid) = sidecar.process.id() {
@@ -207,13 +208,14 @@ impl Members {
         format!("127.0.0.1:{}", base + self.offset + number)
     }
 
-    /// The same port of each member.
+    /// Returns every member's address for one kind of port, comma-separated.
     pub(super) fn all(&self, base: u16) -> String {
         NUMBERS.map(|number| self.address(base, number)).join(",")
     }
 
-    /// Has a program find the cluster: `pgha-ctl` and all that use libpq. Variables that lead to a server of the user's own
-    /// (`PGSERVICE`, `PGSSLMODE` and others) would go before, or be refused by PostgreSQL here.
+    /// Points `pgha-ctl` and libpq clients at the demo cluster. Removes the user's own libpq
+    /// variables (`PGSERVICE`, `PGSSLMODE` and others), which would take precedence or be rejected
+    /// here.
     pub(super) fn lead_here(&self, command: &mut Command) {
         let names = std::env::vars_os().map(|(name, _)| name);
         let libpq = |name: &OsString| {
@@ -239,7 +241,7 @@ impl Members {
     }
 }
 
-/// The account for the members if this process is root's: PostgreSQL and pgha refuse root.
+/// Returns the user for the members when running as root, which PostgreSQL and pgha refuse.
 fn account() -> anyhow::Result<Option<User>> {
     if !geteuid().is_root() {
         return Ok(None);

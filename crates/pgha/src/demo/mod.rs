@@ -1,4 +1,4 @@
-//! `pgha demo`: three members on this machine, to look at and to break. Nothing of them is left afterwards.
+//! `pgha demo`: a throwaway cluster of three members on this machine, to explore and to break.
 
 mod directory;
 mod members;
@@ -17,7 +17,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use directory::Directory;
 use members::{GRPC, Members, READ_ONLY, READ_WRITE};
 
-/// From the first start until the cluster is healthy, on a busy machine.
+/// How long the cluster may take to become healthy, on a busy machine.
 const FORMS_WITHIN: &str = "90";
 /// Time between two checks of the sidecars.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
@@ -32,7 +32,7 @@ pub(crate) struct DemoArgs {
 }
 
 pub(crate) fn main(args: &DemoArgs) -> ExitCode {
-    // One thread: PostgreSQL's processes are ended when the thread that started their sidecar ends.
+    // Use one thread: PostgreSQL is terminated when the thread that started its sidecar exits.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
@@ -95,7 +95,8 @@ async fn show(
     Ok(ExitCode::from(u8::try_from(code).unwrap_or(1)))
 }
 
-/// Waits for a program, and starts members again that end meanwhile. `None` if the demo is to end first.
+/// Waits for a child process, restarting members that exit meanwhile. Returns `None` if the demo is
+/// interrupted.
 async fn beside(
     mut child: Child,
     members: &mut Members,
@@ -105,7 +106,7 @@ async fn beside(
         status = child.wait() => Ok(Some(status?)),
         ended = interrupts.wait(members) => {
             ended?;
-            // The program got the same Ctrl-C. Wait for its last output.
+            // The child got the same Ctrl-C. Wait for its last output.
             let _ = tokio::time::timeout(Duration::from_secs(1), child.wait()).await;
             let _ = child.kill().await;
             Ok(None)
@@ -126,7 +127,7 @@ impl Interrupts {
         ]))
     }
 
-    /// Returns at the first of them. Sidecars that end meanwhile are started again.
+    /// Waits for any of the signals, restarting sidecars that exit meanwhile.
     async fn wait(&mut self, members: &mut Members) -> anyhow::Result<()> {
         let [interrupt, terminate, hangup] = &mut self.0;
         loop {
@@ -140,7 +141,7 @@ impl Interrupts {
     }
 }
 
-/// `pgha-ctl` beside this program, or in the path.
+/// Finds `pgha-ctl` next to this binary, or in `PATH`.
 fn find_ctl() -> anyhow::Result<PathBuf> {
     let beside = std::env::current_exe()?.with_file_name("pgha-ctl");
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -150,15 +151,15 @@ fn find_ctl() -> anyhow::Result<PathBuf> {
     program.context("pgha-ctl is neither beside pgha nor in the PATH: install it as well")
 }
 
-/// Prints to standard output. Where its reader has gone (`pgha demo | head`) the demo goes on, so that it still removes what
-/// it made.
+/// Prints to stdout. A closed pipe (`pgha demo | head`) is ignored, so that the demo still cleans
+/// up.
 fn say(text: &str) {
     let mut output = std::io::stdout().lock();
     let _ = output.write_all(text.as_bytes());
     let _ = output.flush();
 }
 
-/// How to connect, and what to try. Whole paths: the reader's other terminal is somewhere else.
+/// Explains how to connect and what to try. Paths are absolute, for use in another terminal.
 fn suggestions(ctl: &Path, members: &Members) -> String {
     let directory = &members.directory;
     let (password, ctl, home) = (&members.password, ctl.display(), directory.path().display());

@@ -93,7 +93,8 @@ impl FromStr for Door {
     }
 }
 
-/// Kubernetes gives every container a variable `PGHA_HEALTH_PORT` of its own where there is a Service `pgha-health`.
+/// Replaces a Kubernetes service link by the default. If a Service `pgha-health` exists, Kubernetes
+/// sets `PGHA_HEALTH_PORT` in every container.
 fn own<'a>(text: &'a str, usual: &'a str) -> &'a str {
     match text.starts_with("tcp://") {
         true => usual,

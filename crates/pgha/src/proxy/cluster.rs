@@ -1,4 +1,4 @@
-//! What is known of the members, and where connections go by it. Pure.
+//! Tracks the members' health and derives the routes from it. Pure.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -11,17 +11,17 @@ use pgha_proxy::{Origins, ReadOnlyAddress, ReadOnlyTarget, Route, Routes};
 use super::look::{Health, Seen};
 use super::names::Place;
 
-/// A host that did not answer so many looks in a row is lost, and its sessions end.
+/// After this many consecutive unanswered polls, a host counts as lost and its sessions are closed.
 const SILENT_LOOKS: u32 = 2;
-/// The same while no other member is the primary: the whole network may be down, and the sessions go on when it is back.
-/// Each of these polls takes two seconds.
+/// The limit on unanswered polls while no other member is primary: the whole network may be down,
+/// and sessions resume when it is back. Each such poll takes two seconds.
 const SILENT_LOOKS_MAX: u32 = 15;
 
 struct Member {
     place: Place,
     seen: Option<Seen>,
     silent_looks: u32,
-    /// How many of the last of these found another member to be the primary.
+    /// How many of the latest missed polls happened while another member was primary.
     silent_beside_primary: u32,
 }
 
@@ -55,13 +55,13 @@ impl Member {
 pub(super) struct Cluster {
     members: Vec<Member>,
     hold: Duration,
-    /// Members are told where clients are.
+    /// Whether to send client addresses to members, by the PROXY protocol.
     introduces: bool,
-    /// Counts here. A new one ends the sessions that are left.
+    /// A local counter. Incrementing it closes the remaining sessions.
     epoch: Epoch,
-    /// Where new sessions went first since there is this primary.
+    /// Addresses that were the first choice for new sessions under the current primary.
     used: BTreeSet<SocketAddr>,
-    /// The same before, until the next look there.
+    /// Addresses used under earlier primaries, each kept until its next poll.
     used_before: BTreeSet<SocketAddr>,
     primary: Option<SocketAddr>,
 }
@@ -79,7 +79,7 @@ impl Cluster {
         }
     }
 
-    /// Sets where the members are. What is known of those that stay is kept.
+    /// Updates the member addresses, keeping the state of those that remain.
     pub(super) fn set_places(&mut self, places: Vec<Place>) {
         let mut before = std::mem::take(&mut self.members);
         let member = |place| {
@@ -117,7 +117,8 @@ impl Cluster {
         let is_gone =
             member.silent_beside_primary >= SILENT_LOOKS || member.silent_looks >= SILENT_LOOKS_MAX;
         let is_lost = is_gone && self.used.contains(&port);
-        // A member that answers ends the sessions of a former primary itself, and keeps those that it has led to the new one.
+        // A responsive member closes the sessions to a former primary itself, and keeps those that
+        // it routed to the new one.
         let is_left = self.used_before.remove(&port) && member.silent_looks > 0;
         if is_lost || is_left {
             self.epoch = self.epoch.next();
@@ -125,7 +126,8 @@ impl Cluster {
         }
     }
 
-    /// Those that say that they are primary, the newest first. The answer of a former one may be older than its end.
+    /// Returns the members that claim to be primary, highest epoch first. A former primary's answer
+    /// may be stale.
     fn primaries(&self) -> Vec<(&Member, &Health)> {
         let healthy = self.members.iter().filter_map(|m| Some((m, m.health()?)));
         let mut primaries: Vec<_> = healthy.filter(|(_, health)| health.is_primary).collect();
@@ -150,7 +152,8 @@ impl Cluster {
         self.used.extend(ports.first());
         let (fit, unfit): (Vec<&Member>, Vec<&Member>) =
             open.iter().partition(|member| member.is_readable());
-        // Without a replica the members decide by the settings of the cluster: the primary serves the reads, or they wait.
+        // Without a replica the members decide by the settings of the cluster: the primary serves
+        // the reads, or they wait.
         let (fit, unfit) = match fit.is_empty() {
             true => (unfit, fit),
             false => (fit, unfit),
@@ -176,7 +179,8 @@ impl Cluster {
         }
     }
 
-    /// Where new connections go, in a sentence for people. None before each member was looked at, as the next look may change it.
+    /// Describes where new connections go. Without a primary, returns `None` until every member has
+    /// been polled, as the next poll may change it.
     pub(super) fn target(&self) -> Option<String> {
         if let Some((member, health)) = self.primaries().first() {
             let (name, place) = (&health.name, &member.place);
@@ -198,7 +202,8 @@ impl Cluster {
         })
     }
 
-    /// Two members that say at the same time that they are primary, which no cluster has for long.
+    /// Returns two members that both claim to be primary, which never lasts long within one
+    /// cluster.
     pub(super) fn rivals(&self) -> Option<(String, String)> {
         let primaries = self.primaries();
         let (first, one) = primaries.first()?;

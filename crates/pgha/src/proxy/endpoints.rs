@@ -1,8 +1,8 @@
-//! The members as people write them.
+//! Parses the member addresses of `--servers`.
 
 use pgha_config::HostPort;
 
-/// The port of applications that every member has unless it is configured otherwise.
+/// A member's default read-write port.
 const READ_WRITE: u16 = 5432;
 /// More than any cluster has members.
 const ENDPOINTS_MAX: usize = 64;

@@ -1,5 +1,5 @@
-//! One look at a member: its health checks, as a load balancer asks them. Where these do not answer, whether its port for
-//! applications accepts.
+//! Probes a member's health checks, as a load balancer does. If they do not answer, tests whether
+//! its application port accepts connections.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,36 +16,36 @@ use tokio_rustls::TlsConnector;
 
 use super::names::Place;
 
-/// For all health checks of a member together, and for a connection to its port for applications.
+/// Timeout for all health checks of a member together, and for connecting to its application port.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// More than a health check has.
+/// Size limit for a health check's response.
 const BODY_BYTES_MAX: usize = 16 * 1024;
 
-/// What a look has found.
+/// The result of probing a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Seen {
     /// The member answers health checks.
     Health(Health),
-    /// It answers none, and accepts connections of applications.
+    /// The health checks do not answer, but the application port accepts connections.
     Open,
-    /// Its host answers that no process listens.
+    /// The host refuses the connection.
     Refused,
     /// Its host does not answer.
     Silent,
 }
 
-/// What a member says of itself.
+/// A member's self-reported state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Health {
     pub(super) name: String,
-    /// That for which its gate is open, where it is primary.
+    /// On a primary, the epoch for which its gate is open.
     pub(super) epoch: u64,
     pub(super) is_primary: bool,
     /// Whether it is a replica that may be read.
     pub(super) is_readable: bool,
 }
 
-/// Looks at members. Remembers whether their health checks speak TLS.
+/// Probes a member, and remembers whether its health checks use TLS.
 #[derive(Default)]
 pub(super) struct Lookout {
     tls: bool,
@@ -68,18 +68,18 @@ impl Lookout {
     async fn ask(&mut self, port: SocketAddr) -> anyhow::Result<Health> {
         let stream = TcpStream::connect(port).await?;
         let (status, health) = if self.tls {
-            // An impostor could say no more than one that answers on the port for applications, so the signer of the
-            // certificate makes no difference.
+            // The certificate is not verified: an impostor here could do no more than one on the
+            // application port.
             static TLS: LazyLock<TlsConnector> =
                 LazyLock::new(|| TlsConnector::from(Arc::new(pgha_tls::to_any_server())));
             let stream = TLS.connect(port.ip().into(), stream).await;
-            // The member may have been configured anew.
+            // The member may have been reconfigured.
             self.tls = stream.is_ok();
             checks(stream?, port).await?
         } else {
             checks(stream, port).await?
         };
-        // A port that speaks TLS answers others so.
+        // A TLS port answers plain HTTP with 400.
         self.tls |= status == StatusCode::BAD_REQUEST;
         health.with_context(|| format!("the answer was {status}"))
     }
@@ -91,7 +91,8 @@ struct Check {
     epoch: Option<u64>,
 }
 
-/// The status of the first check, and what both say where they are those of a member.
+/// Requests `/primary` and `/replica`. Returns the first status, and the health if the responses
+/// are a member's.
 async fn checks(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     port: SocketAddr,
@@ -175,7 +176,8 @@ mod tests {
         });
         let mut lookout = Lookout::default();
         let https = Https::self_signed("n2").expect("a certificate");
-        // The member is configured anew twice. The look that notices still finds its port for applications.
+        // The member is reconfigured twice. The probe that notices still reaches its application
+        // port.
         for (https, expected) in [
             (None, &healthy),
             (Some(&https), &Seen::Open),

@@ -1,15 +1,17 @@
 //! `pgha proxy`: the ports of a cluster on an application's host.
 //!
-//! The process belongs to no cluster and knows no secret. Two open doors of the members are enough for it:
+//! The process is not a cluster member and has no secret. It needs only two public interfaces of
+//! the members:
 //!
-//! - The health checks tell who is primary and who may be read, so that a session takes one hop, and a frozen or lost member
-//!   is noticed.
-//! - Every member's port for applications leads on to the primary, and holds connections while there is none. So while no
-//!   health check names a primary, because one is being chosen or a firewall is in between, any member does. A new primary
-//!   therefore gets the waiting connections at once, however seldom this process asks.
+//! - The health checks identify the primary and the readable replicas, so that a session takes one
+//!   hop, and a frozen or lost member is noticed.
+//! - Every member's application port forwards to the primary, and holds connections while there is
+//!   none. So any member will do when no health check shows a primary, during a failover or behind
+//!   a firewall. A new primary thus gets the waiting connections at once, however rarely this
+//!   process polls.
 //!
-//! What the health checks say only chooses the way. A wrong or late answer costs a hop: the primary's own gate checks every
-//! write.
+//! Health checks only choose the route. A wrong or late answer costs a hop: the primary's own gate
+//! checks every write.
 
 mod args;
 mod cluster;
@@ -52,7 +54,7 @@ use watch::watch;
 
 pub(crate) use args::ProxyArgs;
 
-/// How long sessions may take to reach the end of their transaction when this process is to end.
+/// How long sessions may take to finish their transaction at shutdown.
 const GRACE: Duration = Duration::from_secs(5);
 
 pub(crate) fn main(args: &ProxyArgs) -> ExitCode {
@@ -84,7 +86,7 @@ pub(crate) fn main(args: &ProxyArgs) -> ExitCode {
     }
 }
 
-/// Serves until a signal asks for the end.
+/// Serves until SIGTERM or SIGINT.
 async fn run(args: &ProxyArgs, endpoints: Vec<Endpoint>) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -141,15 +143,15 @@ async fn run(args: &ProxyArgs, endpoints: Vec<Endpoint>) -> anyhow::Result<()> {
     Ok(serving.await?)
 }
 
-/// Clients at the same time. The next ones wait to be accepted.
+/// Limit on concurrent HTTP clients. Further ones wait to be accepted.
 const CLIENTS_MAX: usize = 32;
-/// For a request and its answer.
+/// Timeout for one request and its response.
 const EXCHANGE_MAX: Duration = Duration::from_secs(10);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 type Health = tokio::sync::watch::Receiver<Arc<Routes>>;
 
-/// Answers for as long as this process lives.
+/// Starts serving `/metrics` and `/health`.
 async fn start(address: SocketAddr, stats: Arc<Stats>, routes: Health) -> anyhow::Result<()> {
     let listener = TcpListener::bind(address).await;
     let listener =
@@ -180,7 +182,7 @@ async fn serve(listener: TcpListener, router: Router) {
     }
 }
 
-/// Good while there is a member to lead to.
+/// Returns 200 while there is a member to route to.
 async fn health(State(routes): State<Health>) -> (StatusCode, String) {
     match &routes.borrow().read_write {
         Route::Hold { why } => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),

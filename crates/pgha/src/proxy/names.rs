@@ -1,4 +1,5 @@
-//! Where the members are. Names are resolved again and again: one may stand for several members, and addresses change.
+//! Resolves the members' names periodically: one name may stand for several members, and addresses
+//! change.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -18,7 +19,7 @@ const PLACES_MAX: usize = 64;
 /// A member at one of its addresses.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
-    /// As it was written.
+    /// The host as given on the command line.
     pub(super) host: String,
     pub(super) read_write: SocketAddr,
     pub(super) read_only: SocketAddr,
@@ -34,11 +35,12 @@ impl fmt::Display for Place {
     }
 }
 
-/// An endpoint with its last good answer: an outage of the name service must not add to that of a member.
+/// An endpoint with its last successful resolution, so that a DNS outage does not compound a
+/// member's outage.
 struct Name {
     endpoint: Endpoint,
     found: Vec<SocketAddr>,
-    /// What the log has about it.
+    /// The error that was logged last.
     trouble: Option<String>,
 }
 
@@ -48,7 +50,7 @@ pub(super) struct Names {
 }
 
 impl Names {
-    /// `own` are the ports of this process. A connection to one of them would come back for ever.
+    /// `own` are this process's listeners. Connecting to one of them would loop endlessly.
     pub(super) fn new(endpoints: Vec<Endpoint>, own: [Option<Listen>; 2]) -> Self {
         let name = |endpoint| Name {
             endpoint,
@@ -80,7 +82,7 @@ impl Name {
         let address = self.endpoint.read_write.to_string();
         let trouble = match timeout(ANSWER_MAX, lookup_host(&address)).await {
             Ok(Ok(found)) => {
-                // In an order of their own, as a name service changes it with each answer.
+                // Sort, because DNS may return a different order each time.
                 let mut found: Vec<SocketAddr> = found.collect();
                 found.sort_unstable();
                 let all = found.len();

@@ -1,5 +1,5 @@
-//! A unix socket as PostgreSQL has one, for applications that use no other. Its connections go on to the read-write port of this
-//! process, so that the path of those that come over TCP stays as short as it is.
+//! A PostgreSQL-style Unix socket, for applications that cannot use TCP. It forwards to this
+//! process's read-write port, so it adds nothing to the path of TCP clients.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Removes its file at its end.
+/// The socket file, removed on drop.
 pub(super) struct Socket(PathBuf);
 
 impl Drop for Socket {
@@ -27,18 +27,19 @@ impl Drop for Socket {
     }
 }
 
-/// Listens in `directory` for at most `clients_max` clients at a time; the next ones wait to be accepted.
+/// Listens in `directory` for at most `clients_max` clients at a time; the next ones wait to be
+/// accepted.
 pub(super) async fn open(
     directory: &Path,
     port: SocketAddr,
     clients_max: usize,
 ) -> anyhow::Result<Socket> {
-    // The name that PostgreSQL gives it, by which clients find it.
+    // Clients expect PostgreSQL's socket name.
     let path = directory.join(format!(".s.PGSQL.{}", port.port()));
     if UnixStream::connect(&path).await.is_ok() {
         bail!("{path:?} is taken by another process: stop that one or change --socket-dir");
     }
-    // One that is left by a process that was killed. Whatever else is there stays, and cannot be bound.
+    // Remove a stale socket of a killed process. Any other file stays, and makes the bind fail.
     if let Ok(found) = fs::symlink_metadata(&path)
         && std::os::unix::fs::FileTypeExt::is_socket(&found.file_type())
     {
@@ -49,7 +50,7 @@ pub(super) async fn open(
         format!("cannot listen on {path:?}: change --socket-dir to a directory of this user")
     })?;
     let socket = Socket(path);
-    // As with PostgreSQL, every user of this host may connect, and proves itself to the server.
+    // As with PostgreSQL, any local user may connect, and authenticates to the server.
     fs::set_permissions(&socket.0, Permissions::from_mode(0o777))?;
     tokio::spawn(accept(listener, reachable(port), clients_max));
     Ok(socket)

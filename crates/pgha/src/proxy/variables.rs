@@ -1,7 +1,8 @@
 //! Chooses the environment variables of the three flags that `pgha run` has too.
 //!
-//! Release 0.2.0 read no variables, and 0.3.0 read those of the sidecar. So the sidecar's names still count, unless the
-//! environment is shared with a sidecar, for example through one `env_file` or `ConfigMap`.
+//! Release 0.2.0 read no variables, and 0.3.0 read those of the sidecar. So the sidecar's names
+//! still count, unless the environment is shared with a sidecar, for example through one `env_file`
+//! or `ConfigMap`.
 
 use std::collections::BTreeMap;
 

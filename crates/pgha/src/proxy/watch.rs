@@ -1,4 +1,4 @@
-//! Follows the members, and sets the routes.
+//! Polls the members and updates the routes.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -15,12 +15,13 @@ use super::look::{Lookout, Seen};
 use super::names::{Names, Place};
 use crate::service_manager::ServiceManager;
 
-/// Pause between two looks at a member. New connections do not wait for it: members lead them on.
+/// Interval between polls of a member. New connections do not wait for it, because members forward
+/// them.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 const RESOLVE_PAUSE: Duration = Duration::from_secs(5);
-/// The answer of a former primary is older than this only where it still is one.
+/// Two primaries for longer than this cannot be explained by a stale answer.
 const RIVALS_MAX: Duration = Duration::from_secs(10);
-/// Messages that wait to be read; the senders wait then.
+/// Capacity of the update queue. Senders wait when it is full.
 const NEWS_MAX: usize = 64;
 
 enum News {
@@ -28,7 +29,7 @@ enum News {
     Seen(Place, Seen),
 }
 
-/// Serves the routes for as long as this process lives.
+/// Keeps the routes up to date. Never returns.
 pub(super) async fn watch(
     mut names: Names,
     mut cluster: Cluster,
@@ -61,7 +62,7 @@ pub(super) async fn watch(
                 cluster.set_places(places);
             }
             Some(News::Seen(place, seen)) => cluster.note(&place, seen),
-            // Not while `news` lives.
+            // Unreachable while this function holds a sender.
             None => std::future::pending().await,
         }
         let next = cluster.routes();
@@ -97,7 +98,7 @@ async fn look(place: Place, news: mpsc::Sender<News>) {
     }
 }
 
-/// Warns where the endpoints are those of two clusters.
+/// Warns if the endpoints belong to two different clusters.
 #[derive(Default)]
 struct Rivals {
     since: Option<Instant>,

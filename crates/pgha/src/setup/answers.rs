@@ -1,4 +1,4 @@
-//! What setup has to know: from flags, or from the terminal.
+//! Collects setup's input from flags, or by prompting on the terminal.
 
 use std::io::{BufRead, IsTerminal as _, Read as _, Write};
 use std::net::{IpAddr, SocketAddr};
@@ -80,7 +80,8 @@ pub(super) fn ask(
     Ok(secrets)
 }
 
-/// A fast failover loses the last asynchronous commits, so a new cluster with replicas is offered `sync.mode=sync`.
+/// A fast failover loses the last asynchronous commits, so a new cluster with replicas is offered
+/// `sync.mode=sync`.
 fn propose_sync(
     config: &mut ConfigArgs,
     question: &mut impl FnMut(&str) -> anyhow::Result<String>,
@@ -117,7 +118,7 @@ fn ask_secret(
         }
         match secret.parse() {
             Ok(secrets) => return Ok(Some(secrets)),
-            // People answer `y` where they expect another question.
+            // Operators may type `y`, expecting a different question.
             Err(error) => refused = format!("This is no secret: {error}.\n"),
         }
     }
@@ -128,7 +129,7 @@ fn has_company(config: &ConfigArgs) -> bool {
     keys.iter().any(|key| config.get(key).is_some())
 }
 
-/// Adds the default name and ports, and refuses what lacks the other members.
+/// Adds the default name and ports. Fails if no members are given.
 pub(super) fn complete(config: &mut ConfigArgs) -> anyhow::Result<()> {
     if !has_company(config) {
         bail!(
@@ -149,7 +150,7 @@ pub(super) fn complete(config: &mut ConfigArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `db1=10.0.0.1` means its port 7400.
+/// Adds the default port 7400 to an item such as `db1=10.0.0.1`.
 fn with_port(item: &str) -> String {
     let (name, address) = match item.split_once('=') {
         Some((name, address)) => (format!("{name}="), address),

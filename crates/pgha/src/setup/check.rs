@@ -1,4 +1,4 @@
-//! Has `pgha check-config` judge what setup would write, as the account that will run the service.
+//! Validates the planned configuration with `pgha check-config`, run as the service's user.
 
 use std::io::Write as _;
 use std::os::unix::fs::chown;
@@ -13,7 +13,7 @@ use pgha_tls::Secrets;
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
-/// What the configuration comes to.
+/// The effective values of a validated configuration.
 pub(super) struct Checked {
     /// Ports of this host that pgha needs, with their keys.
     pub(super) ports: Vec<(&'static str, u16)>,
@@ -37,10 +37,10 @@ pub(super) fn check(
     account: &User,
 ) -> anyhow::Result<Checked> {
     let mut config = config.clone();
-    // Its file is not there yet.
+    // The secret file does not exist yet.
     config.unset("secret_file");
     let mut file = if geteuid().is_root() {
-        // Not below TMPDIR, which libpam-tmpdir makes a directory that root alone may enter.
+        // Avoid TMPDIR: libpam-tmpdir makes it accessible only to root.
         let file = NamedTempFile::new_in("/run").context("/run cannot be written")?;
         chown(file.path(), Some(account.uid.as_raw()), None)?;
         file
@@ -52,7 +52,7 @@ pub(super) fn check(
     command.args(["check-config", "--output", "json", "--config"]);
     command.arg(file.path()).current_dir("/");
     for (name, _) in std::env::vars_os() {
-        // The service has none of them.
+        // The service will not have these variables.
         if name.to_string_lossy().starts_with("PGHA_") {
             command.env_remove(name);
         }

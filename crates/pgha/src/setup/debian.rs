@@ -1,4 +1,5 @@
-//! Clusters of Debian's own that have a port of pgha. Its package `postgresql` makes one, called main, on port 5432.
+//! Finds Debian-managed clusters that occupy one of pgha's ports. The `postgresql` package creates
+//! one, called main, on port 5432.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,7 @@ use anyhow::bail;
 use super::check::Checked;
 use super::system;
 
-/// The first object of a user in a PostgreSQL has this number, by which its files are named (`FirstNormalObjectId`).
+/// The first OID of user objects, which also names their files (`FirstNormalObjectId`).
 const FIRST_OF_USERS: u32 = 16384;
 
 /// A cluster, as `pg_lsclusters` shows it.
@@ -22,7 +23,7 @@ pub(super) struct Cluster {
     data_dir: PathBuf,
 }
 
-/// All of this host; none where Debian's programs for PostgreSQL are missing.
+/// Lists this host's clusters; empty if `pg_lsclusters` is missing.
 pub(super) fn clusters() -> Vec<Cluster> {
     let listed = Command::new("pg_lsclusters").arg("--no-header").output();
     let listed = listed.map_or_else(|_| Vec::new(), |output| output.stdout);
@@ -44,7 +45,8 @@ fn parse(line: &str) -> Option<Cluster> {
     })
 }
 
-/// Those that setup stops for good: the one whose data moves in, and empty ones. Refuses to stop any other.
+/// Returns the clusters that setup stops permanently: the one being adopted, and empty ones on a
+/// needed port. Fails on any other conflict.
 pub(super) fn in_the_way(all: &[Cluster], checked: &Checked) -> anyhow::Result<Vec<Cluster>> {
     let mut found = Vec::new();
     for cluster in all.iter().filter(|cluster| cluster.runs_or_will()) {
@@ -65,7 +67,8 @@ pub(super) fn in_the_way(all: &[Cluster], checked: &Checked) -> anyhow::Result<V
     Ok(found)
 }
 
-/// Whether it has no table and no database beside those of `initdb`. What cannot be read counts as data.
+/// Returns true if the cluster has only the tables and databases of `initdb`. Anything unreadable
+/// counts as data.
 fn is_fresh(data_dir: &Path) -> bool {
     let is_of_initdb = |path: &Path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -105,14 +108,14 @@ impl Cluster {
         ]
     }
 
-    /// Stops it, now and at the next boot.
+    /// Stops the cluster and disables its start at boot.
     pub(super) fn stop(&self) -> anyhow::Result<()> {
         let [stop, disable] = self.commands();
         system::shell(&stop)?;
         system::shell(&disable)
     }
 
-    /// What [`Self::stop`] does, in words.
+    /// Describes what [`Self::stop`] does.
     pub(super) fn told(&self, checked: &Checked) -> String {
         let data_dir = self.data_dir.display();
         let data = match self.data_dir == checked.postgres_data {

@@ -21,7 +21,7 @@ use pgha_tls::{ClusterSecret, Secrets};
 use crate::{EXIT_USAGE, print};
 use plan::Plan;
 
-/// What the service reads.
+/// The service's configuration file.
 const CONFIG: &str = "/etc/pgha/pgha.yml";
 /// The account of the service. PostgreSQL refuses root.
 const ACCOUNT: &str = "postgres";
@@ -71,7 +71,7 @@ fn failed(error: &anyhow::Error, code: u8) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// Finds out and checks everything before anything is changed.
+/// Gathers and validates all input before anything is changed.
 fn prepare(args: SetupArgs) -> anyhow::Result<Plan> {
     let mut config = args.config;
     ensure!(
@@ -101,7 +101,7 @@ fn prepare(args: SetupArgs) -> anyhow::Result<Plan> {
     );
     let secret_path = data_dir.join("secret");
     let mut given = answers::secret_file(&config)?;
-    // A member that is set up anew stays in its cluster.
+    // A member that is set up again keeps its secret, and so stays in its cluster.
     let keeps = given.is_none() && secret_path.exists();
     let kept = keeps.then(|| answers::read_secret(&secret_path));
     let kept = kept.transpose()?;

@@ -7,7 +7,8 @@ use pgha_config::ConfigArgs;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the address of another member that accepts connections. Without the secret it cannot be asked for more.
+/// Returns the address of another member that accepts connections. Without the secret it cannot be
+/// asked for more.
 pub(super) fn find_running(config: &ConfigArgs) -> Option<&str> {
     let items = |key| config.get(key).unwrap_or_default();
     let own = items("name").concat();

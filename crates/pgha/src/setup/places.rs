@@ -1,5 +1,6 @@
-//! Directories that the service writes to. Setup makes those that are missing, and hands over a free one, such as a disk that
-//! was just mounted. What would keep the service out is refused before anything is changed.
+//! The directories that the service writes to. Setup creates missing ones, and changes the owner of
+//! an unused one, such as a freshly mounted disk. Paths that the service could not use are refused
+//! before anything is changed.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -13,20 +14,21 @@ use pgha_data::is_mount_point;
 use super::check::Checked;
 use super::system;
 
-/// Rules of the unit, and what a process under them cannot write.
+/// The unit's sandboxing options, with the paths that each makes unwritable.
 const SANDBOX: [(&str, &[&str]); 2] = [
     ("ProtectHome", &["/home", "/root", "/run/user"]),
     ("ProtectSystem", &["/usr", "/boot", "/efi", "/etc"]),
 ];
 
-/// A directory that becomes the property of the service's account.
+/// A directory that the service's user will own.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Place {
     path: PathBuf,
     is_there: bool,
 }
 
-/// What is to be prepared for the sidecar's directory, and for the one around PostgreSQL's data.
+/// Returns the directories that need preparing: the sidecar's, and the parent of PostgreSQL's data
+/// directory.
 pub(super) fn to_prepare(
     data_dir: &Path,
     checked: &Checked,
@@ -34,7 +36,7 @@ pub(super) fn to_prepare(
 ) -> anyhow::Result<Vec<Place>> {
     refuse_sandboxed("data_dir", data_dir)?;
     let mut places = Vec::new();
-    // systemd makes the usual one, and gives it to the account (`StateDirectory`).
+    // systemd creates the default directory with the right owner (`StateDirectory`).
     if data_dir != Path::new(DATA_DIR) {
         let place = judge(data_dir, account, true).with_context(|| {
             format!(
@@ -50,7 +52,7 @@ pub(super) fn to_prepare(
         return Ok(places);
     }
     refuse_sandboxed("postgres.data_dir", data)?;
-    // New data is made beside the old, and takes its place by a rename.
+    // A new data directory is created next to the old one, and renamed into place.
     ensure!(
         !is_mount_point(data) || data.join("PG_VERSION").exists(),
         "postgres.data_dir = {} is a mount point, and the data cannot be replaced there: take {}",
@@ -58,7 +60,7 @@ pub(super) fn to_prepare(
         data.join("postgres").display()
     );
     let around = data.parent().unwrap_or(data);
-    // `/srv` and its like stay root's.
+    // Directories such as `/srv` remain owned by root.
     let place = judge(around, account, is_mount_point(around)).with_context(|| {
         format!(
             "postgres.data_dir = {} is refused, as pgha also writes beside it: take {}, or `chown {} {}`",
@@ -72,7 +74,8 @@ pub(super) fn to_prepare(
     Ok(places)
 }
 
-/// None where the directory is the account's already. One that is there may be taken where it holds nothing of others.
+/// Returns `None` if the user already owns the directory. An existing one may be taken over only if
+/// it holds no files of other users.
 fn judge(path: &Path, account: &User, may_take: bool) -> anyhow::Result<Option<Place>> {
     let place = |is_there| {
         let path = path.to_owned();
@@ -96,7 +99,7 @@ fn judge(path: &Path, account: &User, may_take: bool) -> anyhow::Result<Option<P
     let entries = fs::read_dir(path).with_context(|| path.display().to_string())?;
     for entry in entries {
         let entry = entry?;
-        // A new file system has one.
+        // A new file system has `lost+found`.
         let is_others = entry.metadata()?.uid() != uid && entry.file_name() != "lost+found";
         if is_others {
             bail!(
@@ -126,7 +129,7 @@ fn refuse_sandboxed(key: &str, path: &Path) -> anyhow::Result<()> {
 }
 
 impl Place {
-    /// What [`Self::prepare`] does to a directory that is there, in words.
+    /// Describes what [`Self::prepare`] does to an existing directory.
     pub(super) fn told(&self, account: &User) -> Option<String> {
         self.is_there
             .then(|| format!("give {} to {}", self.path.display(), account.name))

@@ -1,4 +1,5 @@
-//! What setup is going to do: said first, then done. What is left to do on the other hosts follows, as commands to paste.
+//! Setup's plan: printed first, then executed. Afterwards it prints the commands to paste on the
+//! other hosts.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,19 +18,19 @@ pub(super) struct Plan {
     pub(super) config: ConfigArgs,
     pub(super) account: User,
     pub(super) data_dir: PathBuf,
-    /// None where certificates take their place.
+    /// `None` if certificates are used instead.
     pub(super) secrets: Option<Secrets>,
-    /// The secret came from no other host, so these may not have it yet.
+    /// True if the secret did not come from another host, so the others may not have it yet.
     pub(super) others_lack_it: bool,
     pub(super) in_the_way: Vec<Cluster>,
     pub(super) places: Vec<Place>,
-    /// systemd would delete PostgreSQL's shared memory.
+    /// True if systemd would otherwise delete PostgreSQL's shared memory.
     pub(super) spares_memory: bool,
     pub(super) checked: Checked,
 }
 
 impl Plan {
-    /// The steps in words, one a line.
+    /// Describes the steps, one per line.
     pub(super) fn told(&self) -> String {
         let stopped = self.in_the_way.iter();
         let mut steps: Vec<String> = stopped.map(|cluster| cluster.told(&self.checked)).collect();
@@ -71,7 +72,7 @@ impl Plan {
         )
     }
 
-    /// Does it, and returns what to do next.
+    /// Executes the plan, and returns the operator's next steps.
     pub(super) fn carry_out(self) -> anyhow::Result<String> {
         for cluster in &self.in_the_way {
             cluster.stop()?;
@@ -95,7 +96,7 @@ impl Plan {
         if config.exists() {
             fs::rename(config, config.with_extension("yml.before"))?;
         }
-        // Passwords may be added to it later.
+        // Not world-readable: passwords may be added later.
         system::write(config, &self.file(), (0, gid), 0o640)?;
         let does = system::start_service()?;
         let secret = self.data_dir.join("secret");
@@ -117,10 +118,11 @@ impl Plan {
     }
 }
 
-/// Flags that every member of a new cluster needs alike.
+/// Flags that must be the same on every member of a new cluster.
 const SHARED: [(&str, &str); 2] = [("cluster", "--cluster"), ("initial", "--initial")];
 
-/// `secret` is the file with one that the other hosts may not have yet. No command has it: a shell keeps commands in its history.
+/// Describes the operator's next steps. `secret` is the secret file, if the other hosts may not
+/// have it yet. The commands never contain the secret, because shells keep a history.
 fn next_steps(config: &ConfigArgs, checked: &Checked, secret: Option<&Path>, does: &str) -> String {
     let name = config.get("name").unwrap_or_default().concat();
     let mut text = format!("\n{name} answers: {does}\n");
@@ -152,7 +154,7 @@ fn next_steps(config: &ConfigArgs, checked: &Checked, secret: Option<&Path>, doe
         }
     }
     text += "\n`pgha-ctl status` shows the cluster, on each of its hosts.\n";
-    // Debian's `psql` alone looks for a socket that is not there any more.
+    // Without options, Debian's `psql` tries a socket that no longer exists.
     let mut ports = checked.ports.iter();
     let port = ports.find(|(key, _)| *key == "postgres.listen");
     if let (Some(directory), Some((_, port))) = (&checked.socket_dir, port) {
@@ -164,7 +166,7 @@ fn next_steps(config: &ConfigArgs, checked: &Checked, secret: Option<&Path>, doe
     text
 }
 
-/// For a shell.
+/// Quotes a word for a shell.
 fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }

@@ -11,7 +11,7 @@ use nix::unistd::User;
 
 const SERVICE: &str = "pgha";
 
-/// Refuses to write files for a service that is not there.
+/// Fails if the service is not installed.
 pub(super) fn find_service() -> anyhow::Result<()> {
     let shown = Command::new("systemctl").args(["cat", SERVICE]).output();
     ensure!(
@@ -21,7 +21,7 @@ pub(super) fn find_service() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs a command that people could type.
+/// Runs a shell command, as an operator would type it.
 pub(super) fn shell(command: &str) -> anyhow::Result<()> {
     let output = Command::new("sh").args(["-c", command]).output()?;
     ensure!(
@@ -37,8 +37,8 @@ fn said(output: &Output) -> String {
     said.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Makes a directory of root, and those above it that are missing. All let the service through: root's umask may keep
-/// every other account out.
+/// Creates a root-owned directory and its missing parents with mode 0755, because root's umask
+/// might lock the service out.
 fn make_dir(path: &Path) -> anyhow::Result<()> {
     if path.exists() {
         return Ok(());
@@ -51,7 +51,7 @@ fn make_dir(path: &Path) -> anyhow::Result<()> {
         .with_context(|| format!("the directory {} cannot be made", path.display()))
 }
 
-/// Gives a directory to an account alone, and makes it first where it is missing.
+/// Makes a directory private to one user, creating it if necessary.
 pub(super) fn own_dir(path: &Path, owner: (u32, u32)) -> anyhow::Result<()> {
     make_dir(path)?;
     fs::set_permissions(path, Permissions::from_mode(0o700))
@@ -59,8 +59,7 @@ pub(super) fn own_dir(path: &Path, owner: (u32, u32)) -> anyhow::Result<()> {
         .with_context(|| format!("{} cannot be given away", path.display()))
 }
 
-/// Writes a file beside its place first, so that it is there as a whole or not at all. Makes its directory where that is
-/// missing.
+/// Writes a file atomically by a rename, creating its directory if necessary.
 pub(super) fn write(path: &Path, text: &str, owner: (u32, u32), mode: u32) -> anyhow::Result<()> {
     path.parent().map_or(Ok(()), make_dir)?;
     let beside = path.with_extension("new");
@@ -77,10 +76,10 @@ pub(super) fn write(path: &Path, text: &str, owner: (u32, u32), mode: u32) -> an
     write().with_context(|| format!("{} cannot be written", path.display()))
 }
 
-/// Starts the service, now and at each boot. Returns once the member answers, with what it does then.
+/// Enables and starts the service. Returns its status text once the member is up.
 pub(super) fn start_service() -> anyhow::Result<String> {
     shell(&format!("systemctl enable {SERVICE}"))?;
-    // It may run with an earlier configuration.
+    // Restart, because it may be running with an earlier configuration.
     if shell(&format!("systemctl restart {SERVICE}")).is_err() {
         let log = Command::new("journalctl")
             .args(["--unit", SERVICE, "--lines", "20", "--output", "cat"])
@@ -96,7 +95,7 @@ pub(super) fn start_service() -> anyhow::Result<String> {
     Ok(property("StatusText"))
 }
 
-/// What systemd says of the service; nothing where there is no systemd.
+/// Returns a systemd property of the service; empty without systemd.
 pub(super) fn property(name: &str) -> String {
     let shown = Command::new("systemctl")
         .args(["show", "--property", name, "--value", SERVICE])
@@ -106,11 +105,12 @@ pub(super) fn property(name: &str) -> String {
 }
 
 const LOGIND: &str = "/etc/systemd/logind.conf.d/pgha.conf";
-/// As Debian builds systemd.
+/// The highest system UID in Debian's build of systemd.
 const SYSTEM_UID_MAX: u32 = 999;
 
-/// Whether a logout of the account takes PostgreSQL's shared memory along, which systemd deletes once the last session of an
-/// account ends, and queries fail then. Accounts with a number of the system are spared; `adduser postgres` gives one of a person.
+/// Returns true if systemd would delete PostgreSQL's shared memory when the user's last session
+/// closes, which makes queries fail. System users are exempt, but `adduser postgres` creates a
+/// regular one.
 pub(super) fn take_memory(account: &User) -> bool {
     let asked = || {
         let manager =
@@ -123,7 +123,7 @@ pub(super) fn take_memory(account: &User) -> bool {
         && asked().is_ok_and(|output| output.stdout.trim_ascii() == b"b true")
 }
 
-/// What [`spare_memory`] does, in words.
+/// Describes what [`spare_memory`] does.
 pub(super) fn told_of_memory(account: &User) -> String {
     format!(
         "let systemd leave shared memory alone when {} logs out: {LOGIND}",
@@ -147,13 +147,13 @@ CapabilityBoundingSet=CAP_NET_ADMIN CAP_NET_RAW
 RestrictAddressFamilies=AF_PACKET
 ";
 
-/// What [`grant`] does, in words.
+/// Describes what [`grant`] does.
 pub(super) fn told_of_capabilities() -> String {
     format!("let the service hold the virtual address: {CAPABILITIES}")
 }
 
-/// Gives the service the capabilities that a virtual address takes, or takes them away that an earlier setup gave it. The service
-/// of the package has none.
+/// Grants the service the capabilities for a virtual IP, or removes those from an earlier setup.
+/// The packaged unit has none.
 pub(super) fn grant(are_needed: bool) -> anyhow::Result<()> {
     let path = Path::new(CAPABILITIES);
     if are_needed {
@@ -170,7 +170,7 @@ pub(super) fn grant(are_needed: bool) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    /// Administrators who add the key by hand copy the lines from there.
+    /// Administrators who add the key manually copy these lines from the manual.
     #[test]
     fn the_manual_has_the_same_lines() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/connect.md");

@@ -1,4 +1,5 @@
-//! PostDock's `BACKENDS`: `number:host:port:weight:data_directory:flag` for each node, separated by commas.
+//! PostDock's `BACKENDS`: `number:host:port:weight:data_directory:flag` for each node, separated by
+//! commas.
 
 use std::collections::BTreeMap;
 

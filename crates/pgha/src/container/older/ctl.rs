@@ -1,4 +1,4 @@
-//! `pgha-ctl`, as a program of this container calls it.
+//! Runs `pgha-ctl` for the tools in this container.
 
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
@@ -6,13 +6,13 @@ use std::process::{Command, ExitStatus, Stdio};
 use serde::Deserialize;
 
 const PROGRAM: &str = "pgha-ctl";
-/// Of one question.
+/// Timeout of one request.
 const ANSWER_SECONDS: &str = "5";
 
-/// Where to ask, and as whom.
+/// The endpoint and credentials for `pgha-ctl`.
 pub(super) struct Ctl {
     endpoint: String,
-    /// The sidecar of this container knows its own account.
+    /// Not needed for the local sidecar, which recognises its own user.
     secret_file: Option<PathBuf>,
 }
 
@@ -45,7 +45,7 @@ impl Ctl {
         command
     }
 
-    /// What it prints, or why it failed.
+    /// Runs a command. Returns its stdout, or its stderr on failure.
     pub(super) fn ask(&self, words: &[&str]) -> Result<String, String> {
         let done = self.command(words).output();
         let done = done.map_err(|error| format!("{PROGRAM}: {error}"))?;
@@ -56,12 +56,12 @@ impl Ctl {
         }
     }
 
-    /// With what it prints on this terminal.
+    /// Runs a command with its output on this terminal.
     pub(super) fn show(&self, words: &[&str]) -> std::io::Result<ExitStatus> {
         self.command(words).status()
     }
 
-    /// `None` where no member answers.
+    /// Returns the cluster status, or `None` if no member answers.
     pub(super) fn status(&self) -> Option<Status> {
         let words = ["--timeout", ANSWER_SECONDS, "--output", "json", "status"];
         let text = self.ask(&words).ok()?;
@@ -90,13 +90,13 @@ struct Member {
 }
 
 impl Status {
-    /// `running`, `streaming`, or why not; `None` for a member that there is not.
+    /// Returns a member's state, such as `running` or `streaming`; `None` for an unknown member.
     pub(super) fn state(&self, name: &str) -> Option<&str> {
         let member = self.members.iter().find(|member| member.name == name)?;
         Some(&member.state)
     }
 
-    /// How many servers can be read.
+    /// Number of servers that can serve reads.
     pub(super) fn serving(&self) -> usize {
         let data = self.members.iter().filter(|member| member.kind == "data");
         let serves = |member: &&Member| matches!(&*member.state, "running" | "streaming");

@@ -1,5 +1,5 @@
-//! One node forms the cluster, and the others join it. Where the volume of that node was lost, the others have a cluster
-//! already, so it looks for one before it forms any.
+//! Bootstrap: one node forms the cluster and the others join it. If that node lost its volume, the
+//! others already have a cluster, so it searches for one before forming a new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -20,12 +20,12 @@ use super::node::{PORT, at_port};
 use super::orders::Orders;
 use crate::container::variables::{Place, Variables};
 
-/// The sidecar of a member writes it.
+/// A file that the sidecar writes once it is a member.
 const MEMBERS: &str = "members.json";
 /// A cluster calls each of its members several times within this time.
 const LISTEN: Duration = Duration::from_secs(2);
 
-/// What the answers of the other nodes lead to.
+/// The conclusion drawn from the other nodes' replies.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Join(String),
@@ -35,7 +35,8 @@ enum Verdict {
 
 type Replies = BTreeMap<MemberName, Option<v1::HelloReply>>;
 
-/// The addresses to join a cluster by; none where this node is to form it. Returns once that is certain.
+/// Returns the addresses for joining a cluster, or none if this node should form it. Blocks until
+/// that is certain.
 fn find_doors(listen: &str, secret: &Path, partners: Vec<String>) -> anyhow::Result<Vec<String>> {
     let secrets: Secrets = read_text(secret, SECRET_BYTES_MAX)?.parse()?;
     let keyring = Arc::new(Keyring::of(Some(&secrets), "new-node", None)?);
@@ -72,7 +73,7 @@ async fn look(listen: &str, partners: &[String]) -> anyhow::Result<Option<String
     }
 }
 
-/// Notes who calls this node, for ever.
+/// Records the addresses that connect to this node. Never returns.
 async fn listen_to(port: &TcpListener, callers: &mut BTreeSet<String>) {
     loop {
         if let Ok((_, address)) = port.accept().await {
@@ -81,8 +82,8 @@ async fn listen_to(port: &TcpListener, callers: &mut BTreeSet<String>) {
     }
 }
 
-/// A cluster that this node does not see has a quorum only without most of the nodes, so most of them have to say that
-/// they belong to none.
+/// Decides whether to join, form or wait. To rule out an unseen cluster with a quorum, a majority
+/// of the nodes must report that they belong to none.
 fn judge(partners: &[String], replies: &Replies) -> Verdict {
     let answers = replies.iter();
     let answers = answers.filter_map(|(door, reply)| Some((door, reply.as_ref()?)));
@@ -116,7 +117,8 @@ fn judge(partners: &[String], replies: &Replies) -> Verdict {
 }
 
 impl Older {
-    /// Has the node form the cluster or join it, by the variables for that.
+    /// Sets the variables that make the node form or join the cluster. Returns the tasks to run
+    /// after startup.
     pub(in crate::container) fn settle(
         &self,
         variables: &mut Variables,

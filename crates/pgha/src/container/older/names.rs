@@ -1,13 +1,13 @@
-//! The variables of PostDock and docker-pgrepl, one after the other. deploy/compose/README.md has the same list.
+//! The list of PostDock and docker-pgrepl variables. deploy/compose/README.md has the same list.
 
-/// What a variable is here.
+/// How pgha treats a legacy variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Meaning {
-    /// The same in this variable.
+    /// Equivalent to this pgha variable.
     Is(&'static str),
-    /// It has an effect that the page describes.
+    /// Handled specially, as the README describes.
     Read,
-    /// It has none, and why.
+    /// Ignored, for this reason.
     Gone(&'static str),
 }
 

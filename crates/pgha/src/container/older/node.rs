@@ -1,4 +1,4 @@
-//! A container of an older system, as it was started.
+//! The environment that a PostDock or docker-pgrepl container was started with.
 
 use std::net::{IpAddr, ToSocketAddrs as _};
 
@@ -6,7 +6,8 @@ use crate::container::variables::Variables;
 
 /// The port by which members find each other.
 pub(super) const PORT: u16 = 7400;
-/// With all names of one line the container is a node of PostDock. Others may have a meaning of their own to the user.
+/// A container that sets all variables of one row is a PostDock node. Other names may be the user's
+/// own.
 const SIGNS: [&[&str]; 9] = [
     &["CLUSTER_NODE_NETWORK_NAME"],
     &["REPLICATION_PRIMARY_HOST"],
@@ -38,7 +39,7 @@ pub(super) fn is_of_pgrepl<'a>(mut names: impl Iterator<Item = &'a String>) -> b
 }
 
 impl Node<'_> {
-    /// Without the space and the quotes that files for `--env-file` keep.
+    /// Returns a variable without the whitespace and quotes that `--env-file` preserves.
     pub(super) fn given(&self, name: &str) -> Option<String> {
         let mut value = self.variables.get(name)?.trim();
         for quote in ['"', '\''] {
@@ -81,7 +82,7 @@ impl Node<'_> {
     }
 }
 
-/// Without a port that may stand behind it.
+/// Strips an optional trailing port.
 fn host_of(item: &str) -> &str {
     match item.rsplit_once(':') {
         Some((host, port)) if !host.contains(':') && port.parse::<u16>().is_ok() => host,
@@ -94,7 +95,7 @@ pub(super) fn resolve(host: &str) -> Vec<IpAddr> {
     found.map(|address| address.ip()).collect()
 }
 
-/// Where the member on that host is reached by the others.
+/// Returns the address at which peers reach the member on this host.
 pub(super) fn at_port(host: &str) -> String {
     match host.contains(':') {
         true => format!("[{host}]:{PORT}"),

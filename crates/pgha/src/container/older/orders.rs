@@ -1,5 +1,5 @@
-//! What the variables of older systems ask of the cluster rather than of this node: a place in it, tags, and a switchover.
-//! A process beside the sidecar gives these orders, each once.
+//! Applies the legacy variables that affect the cluster rather than this node: admission, tags and
+//! switchover. A helper process beside the sidecar runs each operation once.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -20,19 +20,19 @@ use crate::container::OWN_PROGRAM;
 pub(super) const PROGRAM: &str = "orders";
 const PAUSE: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Of an order that the cluster refuses.
+/// Attempts for an operation that the cluster refuses.
 const TRIES: u32 = 60;
-/// What was ordered already.
+/// The file that records which values were already applied.
 const NOTES: &str = "older-names.json";
 
-/// What a node asks for.
+/// The cluster operations that a node's variables call for.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(in crate::container) struct Orders {
     /// The gRPC port of the sidecar.
     pub(super) port: u16,
     pub(super) directory: PathBuf,
     pub(super) secret_file: PathBuf,
-    /// The cluster that a new node wants a place in.
+    /// Addresses of the cluster that a new node wants to join.
     pub(super) doors: Vec<String>,
     /// The node to stream from.
     pub(super) upstream: Option<String>,
@@ -47,7 +47,7 @@ pub(in crate::container) struct Orders {
 }
 
 impl Orders {
-    /// Has another process give them, once the sidecar runs.
+    /// Spawns the helper process, which runs the tasks once the sidecar is up.
     pub(in crate::container) fn spawn(&self, own: &Path) -> anyhow::Result<()> {
         let mut child = Command::new(own)
             .args(["container", "--", &format!("{OWN_PROGRAM}{PROGRAM}")])
@@ -78,7 +78,7 @@ impl Orders {
                     && !there.admitted.iter().any(|known| known == name)
                     && let Err(why) = cluster.ask(&["member", "add", name])
                 {
-                    // The first refusal may only say that it has its place by now.
+                    // The first refusal may only mean that the node was admitted in the meantime.
                     times = if why == known { times + 1 } else { 1 };
                     if times == 2 {
                         eprintln!("pgha: {name} gets no place in the cluster yet: {why}");
@@ -90,7 +90,7 @@ impl Orders {
         }
     }
 
-    /// Waits for a status of this node's cluster that is as wanted.
+    /// Polls the local status until it satisfies the predicate.
     fn wait(&self, is_wanted: impl Fn(&Status, &str) -> bool) -> (Status, String) {
         loop {
             if let Some(status) = self.own().status() {
@@ -103,7 +103,7 @@ impl Orders {
         }
     }
 
-    /// Sets a tag of this member. While the cluster has no Raft leader, it cannot.
+    /// Sets a tag of this member. Retries, because this fails while there is no Raft leader.
     fn set(&self, tag: &str) -> bool {
         let mut why = String::new();
         for _ in 0..TRIES {
@@ -118,7 +118,7 @@ impl Orders {
         false
     }
 
-    /// A node below a replica streams from that one.
+    /// Sets up cascading replication if the upstream is a replica.
     fn follow(&self, upstream: &str, is_change: bool) -> bool {
         let there = Ctl::at(at_port(upstream), self.secret_file.clone());
         let status = loop {
@@ -136,7 +136,8 @@ impl Orders {
         }
     }
 
-    /// Tags the nodes whose weight is or was 0. A node that is down is retried, and does not delay the others.
+    /// Tags the nodes whose weight is or was 0. A node that is down is retried, and does not delay
+    /// the others.
     fn apply_weights(&self, notes: &mut Notes) {
         let mut is_pending = true;
         while std::mem::take(&mut is_pending) {
@@ -189,7 +190,7 @@ impl Orders {
     fn make_roles(&self, sql: &str) -> anyhow::Result<()> {
         let (status, me) = self.wait(|status, _| status.primary.is_some());
         if status.primary.as_deref() != Some(&me) {
-            // They come with the data of the primary.
+            // A replica gets the roles through replication.
             return Ok(());
         }
         let mut child = Command::new("psql")
@@ -206,7 +207,7 @@ impl Orders {
     }
 }
 
-/// Gives the orders that standard input has.
+/// Runs the tasks that are passed on standard input.
 pub(super) fn run() -> ExitCode {
     let orders: Orders = match serde_json::from_reader(io::stdin()) {
         Ok(orders) => orders,
@@ -244,7 +245,7 @@ pub(super) fn run() -> ExitCode {
         new_role = is_change.then(|| role.to_owned());
         true
     });
-    // Once it is noted: a crash in between must not lead to a second switchover.
+    // Only after the role is recorded: a crash in between must not cause a second switchover.
     if let Some(role) = new_role {
         orders.change_role(&role);
     }
@@ -252,7 +253,7 @@ pub(super) fn run() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// The values that were acted on.
+/// The variable values that were already applied.
 struct Notes {
     file: PathBuf,
     values: BTreeMap<String, String>,
@@ -265,7 +266,8 @@ impl Notes {
         Self { file, values }
     }
 
-    /// Gives the order that a value asks for, unless that was done before. The order hears whether there was another value.
+    /// Applies a value unless that was done before. The callback's second argument is true if it
+    /// replaces an earlier value.
     fn once(&mut self, name: &str, value: Option<&str>, order: impl FnOnce(&str, bool) -> bool) {
         let known = self.values.get(name);
         let Some(value) = value.filter(|value| known.is_none_or(|known| known != value)) else {

@@ -1,5 +1,5 @@
-//! PostDock: nodes that know the first primary, and mostly each other. And docker-pgrepl: a primary, and standbys that are linked
-//! to it or have its address.
+//! Reads the variables of PostDock, whose nodes know the first primary and usually each other, and
+//! of docker-pgrepl, whose standbys have a link to the primary or its address.
 
 use std::net::IpAddr;
 
@@ -12,7 +12,7 @@ pub(super) const DEFAULT_PASSWORD: &str = "replication_pass";
 const DEFAULT_USER: &str = "replication_user";
 const DEFAULT_DATABASE: &str = "replication_db";
 pub(super) const DEFAULT_CLUSTER: &str = "pg_cluster";
-/// Of a member.
+/// The highest priority that a member can have.
 const PRIORITY_MAX: u64 = 1000;
 const DEFAULT_POOLER: &str = "pgpool";
 
@@ -95,7 +95,7 @@ impl Older {
     }
 }
 
-/// The levels of repmgr.
+/// Maps a repmgr log level to pgha's.
 fn log_level(level: &str) -> &'static str {
     match level.to_ascii_uppercase().as_str() {
         "DEBUG" => "debug",
@@ -105,8 +105,8 @@ fn log_level(level: &str) -> &'static str {
     }
 }
 
-/// Makes what is not there: the role and database by which scripts look at the cluster, and the superuser of `gosu postgres
-/// psql`.
+/// Returns SQL that creates, if missing, the role and database that monitoring scripts use, and the
+/// superuser for `gosu postgres psql`.
 fn roles(user: &str, password: &str, database: &str) -> String {
     let [user, password, database] =
         [user, password, database].map(|text| text.replace('\'', "''"));
@@ -121,7 +121,7 @@ WHERE NOT EXISTS (SELECT FROM pg_database WHERE datname = '{database}') \\gexec
     )
 }
 
-/// Parameters of the PostgreSQL versions that PostDock had, which the present ones refuse.
+/// Parameters from PostDock's PostgreSQL versions that current versions reject.
 const GONE: [&str; 6] = [
     "default_with_oids",
     "min_parallel_relation_size",
@@ -134,16 +134,16 @@ const GONE: [&str; 6] = [
 const LIBRARIES: [&str; 2] = ["repmgr", "repmgr_funcs"];
 const SEGMENT_MB: u64 = 16;
 
-/// What `CONFIGS` has: parameters of PostgreSQL in one line, as `name:value,name:value`.
+/// The parsed `CONFIGS` variable: PostgreSQL parameters as `name:value,name:value`.
 #[derive(Debug, Default)]
 pub(super) struct Configs {
     pub(super) parameters: Vec<(String, String)>,
-    /// About those that are left out.
+    /// Warnings about ignored parameters.
     pub(super) remarks: Vec<String>,
 }
 
-/// Reads it. Each character of `delimiters` ends a pair, and the first of
-/// `assignments` in it its name, unless they stand between quotes.
+/// Parses `CONFIGS`. Outside quotes, any character of `delimiters` separates pairs, and the first
+/// character from `assignments` separates name and value.
 pub(super) fn parse_configs(
     text: &str,
     delimiters: &str,
@@ -191,7 +191,7 @@ pub(super) fn parse_configs(
     Ok(read)
 }
 
-/// As `postgresql.conf` has values.
+/// Removes `postgresql.conf` quoting from a value.
 fn unquoted(value: &str) -> String {
     let inner = value
         .strip_prefix('\'')
@@ -200,7 +200,7 @@ fn unquoted(value: &str) -> String {
 }
 
 pub(super) const DEFAULT_TOKEN: &str = "abc123";
-/// Where its users link the primary.
+/// The Docker link alias that docker-pgrepl users give to the primary.
 const LINK: &str = "postgres";
 
 impl Older {
@@ -212,7 +212,8 @@ impl Older {
         self.role = Some(role.to_owned());
         self.password = node.given_or("PGREPL_TOKEN", DEFAULT_TOKEN);
         if !self.is_first {
-            // The name of a link leads to the primary after its restart, too. Its variable does not.
+            // Prefer the link's name: unlike its address variable, it stays valid when the primary
+            // restarts.
             let linked = || {
                 let address = node.given("POSTGRES_PORT_5432_TCP_ADDR");
                 address.filter(|_| (node.resolve)(LINK).is_empty())

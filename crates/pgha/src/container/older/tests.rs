@@ -1,4 +1,4 @@
-//! Files that people have, and what becomes of their variables.
+//! Tests the mapping of variables from typical PostDock and docker-pgrepl deployments.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,7 +7,7 @@ use super::*;
 
 const HOST: &str = "0b0fb5dec403";
 
-/// In a network where `pgmaster` is this host and every other name another one.
+/// A fake resolver in which `pgmaster` is this host, and other names are another host.
 fn resolve(name: &str) -> Vec<IpAddr> {
     let last = match name {
         HOST | "pgmaster" => 2,

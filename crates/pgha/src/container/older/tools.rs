@@ -1,5 +1,5 @@
-//! Programs that users of older systems type in the container, and that their probes call. The image has each of them at
-//! its old path, as a line that calls `pgha container`.
+//! Replacements for the commands that users and probes of legacy images run in the container. The
+//! image has a one-line wrapper at each old path, which calls `pgha container`.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
@@ -10,10 +10,10 @@ use super::ctl::{Ctl, Status};
 use super::node::PORT;
 use super::orders;
 
-/// As `pg_ctl status` ends where no server runs.
+/// The exit code of `pg_ctl status` when no server is running.
 const EXIT_NOT_RUNNING: u8 = 3;
 
-/// Runs one of them.
+/// Runs the named tool.
 pub(in crate::container) fn run(program: &str, arguments: &[OsString]) -> ExitCode {
     let words = arguments.iter().map(|word| word.to_string_lossy());
     let words: Vec<_> = words.collect();
@@ -32,7 +32,7 @@ pub(in crate::container) fn run(program: &str, arguments: &[OsString]) -> ExitCo
         "get_repmgr_schema" => refuse(
             "there is no repmgr here, and no table of its nodes: `pgha-ctl status` shows them",
         ),
-        // A primary that the others do not follow has stopped serving by itself.
+        // A primary that the others do not follow has already fenced itself.
         "is_major_master.sh" => told(own.status().is_some(), "the sidecar answers"),
         "has_write_node.sh" => {
             let leads = |status: Status| status.quorum && status.primary.is_some();
@@ -71,7 +71,8 @@ fn shown(done: std::io::Result<ExitStatus>) -> ExitCode {
     }
 }
 
-/// The server of this container belongs to pgha. That of another directory does not.
+/// Emulates `pg_ctl` for the server that pgha manages. Other data directories go to the real
+/// `pg_ctl`.
 fn pg_ctl(own: &Ctl, words: &[&str]) -> ExitCode {
     let mode = words.iter().find(|word| MODES.contains(word));
     let volume = std::env::var("PGDATA").unwrap_or_default();
@@ -119,7 +120,7 @@ fn of_postgres(words: &[&str]) -> ExitCode {
     refuse(&format!("cannot run {program}: {error}"))
 }
 
-/// Makes the member of this container primary, in the way that fits the state of the cluster.
+/// Promotes this container's member by switchover or failover, depending on the cluster's state.
 fn promote(own: &Ctl, status: Option<Status>) -> ExitCode {
     let Some(status) = status else {
         return refuse("the sidecar of this container does not answer");

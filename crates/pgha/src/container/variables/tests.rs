@@ -1,4 +1,4 @@
-//! What a container is given, and what pgha gets.
+//! Tests the mapping from a container's environment to the sidecar's.
 
 use super::*;
 

@@ -56,12 +56,12 @@ fn readers(targets: &[ReadOnlyTarget]) -> Vec<u8> {
 fn a_new_primary_comes_first_and_keeps_the_sessions_that_members_led_to_it() {
     let mut cluster = cluster();
     assert_eq!(read_write(&mut cluster), (vec![1, 2, 3], 1));
-    // A moment without an answer changes nothing for the sessions.
+    // One missed health check does not affect the sessions.
     cluster.note(&place(1), Seen::Open);
     assert_eq!(read_write(&mut cluster), (vec![2, 3, 1], 1));
     cluster.note(&place(1), health(1, 7, true));
     assert_eq!(read_write(&mut cluster), (vec![1, 2, 3], 1));
-    // The last answer of the former one is still there.
+    // The former primary's stale answer is still recorded.
     cluster.note(&place(3), health(3, 8, true));
     assert_eq!(read_write(&mut cluster), (vec![3, 1, 2], 1));
     let target = cluster.target().expect("a primary");
