@@ -2,9 +2,9 @@
 
 use pgha_core::command::SyncStep;
 use pgha_core::decide::Why;
-use pgha_core::order::Change;
+use pgha_core::major_upgrade::Step;
+use pgha_core::operation::Change;
 use pgha_core::state::Refusal;
-use pgha_core::upgrade::Step;
 use pgha_core::{Command, MemberName};
 
 use crate::model::World;

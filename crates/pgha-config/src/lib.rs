@@ -37,7 +37,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pgha_core::room::Reserve;
+use pgha_core::free_space::Reserve;
 use pgha_core::settings::Sizes;
 use pgha_core::{Addresses, MemberName, Settings};
 use pgha_runtime::environment::host_name;

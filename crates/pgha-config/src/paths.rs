@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{AccessFlags, access};
-use pgha_core::room::Reserve;
+use pgha_core::free_space::Reserve;
 use pgha_core::settings::{format_size, parse_size};
 
 use crate::error::ConfigError;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::journal::{Cause, Evidence, LostRange, Step};
-use crate::notice::Notice;
-use crate::order::{Change, Order};
+use crate::notification::Notice;
+use crate::operation::{Change, Order};
 use crate::settings::{SettingError, SettingsChange};
 use crate::sync::SyncSet;
 use crate::{
@@ -135,7 +135,7 @@ pub enum Command {
     Notified {
         /// Its name.
         target: String,
-        /// See [`crate::notice::Notices::sent`].
+        /// See [`crate::notification::Notices::sent`].
         upto: u64,
     },
 }

@@ -2,9 +2,9 @@
 //! and any other code that has the same facts may do so too.
 
 mod data;
+mod epochs;
 mod loss;
-mod order;
-mod version;
+mod major_upgrade;
 
 use std::time::Duration;
 
@@ -14,12 +14,14 @@ pub use data::{
     flaw_heeded, new_enough, one_history, one_line_read, promoted, started_whole, synchronous_kept,
     synchronous_kept_by,
 };
-pub use loss::{LossBound, MissingWrite, kept_in_place, loss_bounded, loss_reported};
-pub use order::{
+pub use epochs::{
     GateView, StartView, no_endless_wait, obeyed, one_gate, one_promise, order, quorum, role_kept,
     sessions_kept, start,
 };
-pub use version::{each_commit_once, given_up_unused, replica_kept, twin_spared, versions_equal};
+pub use loss::{LossBound, MissingWrite, kept_in_place, loss_bounded, loss_reported};
+pub use major_upgrade::{
+    each_commit_once, given_up_unused, replica_kept, twin_spared, versions_equal,
+};
 
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -2,38 +2,38 @@
 //! arithmetic and invariants. It uses no clock, randomness, I/O or runtime; callers pass those
 //! inputs as arguments.
 
+pub mod alias_address;
 pub mod command;
 pub mod decide;
+pub mod drill;
 pub mod duration;
-pub mod flaws;
 pub mod formation;
+pub mod free_space;
 pub mod gate;
 pub mod health;
 mod ids;
+pub mod integrity;
 pub mod invariant;
 pub mod journal;
 pub mod lease;
 mod level;
 pub mod lineage;
 mod lsn;
+pub mod major_upgrade;
 mod member;
 pub mod membership;
-pub mod notice;
-pub mod order;
+pub mod notification;
+pub mod operation;
 pub mod profile;
 mod reason;
-pub mod rehearsal;
 pub mod report;
-pub mod room;
 pub mod settings;
 mod source;
-pub mod stand_in;
 pub mod state;
 pub mod sync;
 pub mod tags;
 pub mod text;
 mod time;
-pub mod upgrade;
 
 pub use command::Command;
 pub use ids::{

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::order::Change;
+use crate::operation::Change;
 use crate::settings::SyncMode;
 use crate::{ClusterState, Level, Member, MemberName, RaftId};
 

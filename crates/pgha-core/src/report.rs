@@ -1,7 +1,7 @@
 //! What a member reports to the others about itself.
 
 mod facts;
-mod words;
+mod states;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,14 +9,14 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::command::Opened;
-use crate::flaws::Flaws;
+use crate::free_space::Room;
 use crate::health::{DiskState, HealthReport};
+use crate::integrity::Flaws;
 use crate::journal::{LostRange, Step};
 use crate::lineage::Position;
-use crate::order::SlotMade;
+use crate::major_upgrade::TwinReport;
+use crate::operation::SlotMade;
 use crate::profile::Readiness;
-use crate::room::Room;
-use crate::upgrade::TwinReport;
 use crate::{
     Addresses, Epoch, HeardSource, Level, Lsn, Member, MemberKind, MemberName, Nonce, RaftId,
     Reason, StoreId, SystemIdentifier, TimelineId,
@@ -26,7 +26,7 @@ pub use facts::{
     BackupReport, Disk, Facts, Hiccup, KeptBackups, LeftOut, OwnOrder, PoolReport, Proof,
     Residence, Restored, Trouble, WaitingValue, human_micros,
 };
-pub use words::{MemberState, Reading, Role};
+pub use states::{MemberState, Reading, Role};
 
 /// A member's final WAL position, reported in answer to a Revoke once it can receive no more WAL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use pgha_core::free_space::Room;
 use pgha_core::report::{Disk, Facts, Trouble};
-use pgha_core::room::Room;
 use pgha_core::text::human_bytes;
 use pgha_node::context::Node;
 use tokio::sync::watch;

@@ -23,8 +23,8 @@ mod wal;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgha_core::free_space::{Keeper, Room};
 use pgha_core::report::{Disk, Facts};
-use pgha_core::room::{Keeper, Room};
 use pgha_node::context::{Event, Node};
 use pgha_runtime::beat;
 use tokio::sync::watch;

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use pgha_core::free_space::{Keeper, WalRoom};
 use pgha_core::report::Trouble;
-use pgha_core::room::{Keeper, WalRoom};
 use pgha_core::text::human_bytes;
 use pgha_core::{Lsn, Settings};
 use pgha_data::config::conf::read_conf;

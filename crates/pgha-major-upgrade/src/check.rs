@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
+use pgha_core::major_upgrade::TwinTask;
 use pgha_core::settings::PARAMETER_PREFIX;
 use pgha_core::text::human_bytes;
-use pgha_core::upgrade::TwinTask;
 use pgha_data::{Installation, is_mount_point, twin};
 use pgha_node::context::Node;
 use pgha_node::postgres::room;

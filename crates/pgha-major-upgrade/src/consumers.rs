@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::bail;
 use parking_lot::Mutex;
 use pgha_core::Lsn;
-use pgha_core::upgrade::TwinState;
+use pgha_core::major_upgrade::TwinState;
 use pgha_postgres::Session;
 
 use crate::door::Door;

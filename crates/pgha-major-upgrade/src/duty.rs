@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::Context as _;
 use parking_lot::Mutex;
 use pgha_core::journal::Cause;
+use pgha_core::major_upgrade::{ComparisonRequest, TwinReport, TwinState, Upgrade, Verdict};
 use pgha_core::report::{MemberReport, Trouble};
 use pgha_core::text::single_line;
-use pgha_core::upgrade::{ComparisonRequest, TwinReport, TwinState, Upgrade, Verdict};
 use pgha_core::{ClusterState, MemberName, Phase, SystemIdentifier};
 use pgha_node::context::Event;
 use pgha_postgres::{Session, SessionError};
@@ -200,7 +200,8 @@ impl<'a> Duty<'a> {
     pub(crate) async fn pause(&self, twin: &mut Twin) -> anyhow::Result<()> {
         let is_at_rest = |state: &ClusterState| {
             let upgrade = state.upgrade.as_ref();
-            upgrade.is_some_and(|upgrade| upgrade.stage == pgha_core::upgrade::Stage::Switched)
+            upgrade
+                .is_some_and(|upgrade| upgrade.stage == pgha_core::major_upgrade::Stage::Switched)
         };
         tokio::time::sleep(LOOK).await;
         let _due = tokio::time::timeout(

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use pgha_core::Lsn;
-use pgha_core::upgrade::{Seal, TwinState, TwinTask};
+use pgha_core::major_upgrade::{Seal, TwinState, TwinTask};
 use pgha_data::files::on_disk;
 use pgha_data::{ControlData, Installation};
 use pgha_postgres::{CHECKPOINT_TIMEOUT, Session};

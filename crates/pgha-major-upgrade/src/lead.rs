@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use pgha_core::Lsn;
-use pgha_core::upgrade::{Former, TwinState};
+use pgha_core::major_upgrade::{Former, TwinState};
 use pgha_data::Installation;
 use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::session::logical::{Database, is_own_slot};

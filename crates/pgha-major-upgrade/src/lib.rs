@@ -1,4 +1,4 @@
-//! Major upgrades of PostgreSQL: how a member runs its shadow instance. [`pgha_core::upgrade`] has
+//! Major upgrades of PostgreSQL: how a member runs its shadow instance. [`pgha_core::major_upgrade`] has
 //! the rules.
 
 #![allow(
@@ -38,8 +38,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::ClusterState;
+use pgha_core::major_upgrade::{TwinState, TwinTask, Upgrade};
 use pgha_core::settings::SyncMode;
-use pgha_core::upgrade::{TwinState, TwinTask, Upgrade};
 use pgha_data::twin;
 use pgha_node::context::Node;
 use pgha_postgres::shadow_processes::end_processes;

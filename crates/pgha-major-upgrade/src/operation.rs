@@ -1,6 +1,6 @@
 //! Validates major upgrade operations on the Raft leader.
 
-use pgha_core::upgrade::{RowCheck, Stage, Step, Upgrade};
+use pgha_core::major_upgrade::{RowCheck, Stage, Step, Upgrade};
 use pgha_core::{ClusterState, Level, MemberName};
 use pgha_node::context::Joined;
 use pgha_node::operations::target::Targets;

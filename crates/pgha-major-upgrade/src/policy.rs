@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use pgha_core::Lsn;
-use pgha_core::upgrade::{ComparisonRequest, Stage, TwinState, Upgrade};
+use pgha_core::major_upgrade::{ComparisonRequest, Stage, TwinState, Upgrade};
 
 /// Consecutive failed attempts after which the shadow instance is abandoned. A restart of the
 /// primary causes fewer.
@@ -137,7 +137,7 @@ pub(crate) fn is_worse_plan(cost_before: f64, cost_after: f64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use pgha_core::upgrade::RowCheck;
+    use pgha_core::major_upgrade::RowCheck;
 
     use super::*;
 

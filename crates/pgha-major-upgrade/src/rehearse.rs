@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use pgha_core::major_upgrade::{RowCheck, Stage, TwinState, Upgrade};
 use pgha_core::text::human_bytes;
-use pgha_core::upgrade::{RowCheck, Stage, TwinState, Upgrade};
 use pgha_core::{ClusterState, Level, Lsn};
 use pgha_data::Installation;
 use pgha_node::context::Node;

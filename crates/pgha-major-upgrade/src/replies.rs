@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use pgha_core::upgrade::RowCheck;
+use pgha_core::major_upgrade::RowCheck;
 use pgha_proto::v1;
 use tokio::sync::{mpsc, watch};
 use tonic::Status;

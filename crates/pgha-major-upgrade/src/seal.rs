@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use pgha_core::upgrade::Seal;
+use pgha_core::major_upgrade::Seal;
 use pgha_core::{Lsn, TimelineId};
 use pgha_data::{Installation, commits_between};
 use pgha_postgres::Session;

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use pgha_core::major_upgrade::TwinTask;
 use pgha_core::text::human_bytes;
-use pgha_core::upgrade::TwinTask;
 use pgha_core::{ClusterState, SystemIdentifier};
 use pgha_data::files::on_disk;
 use pgha_data::{ControlData, Installation, Layout, twin, wal_directory};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use pgha_core::Lsn;
-use pgha_core::upgrade::TwinState;
+use pgha_core::major_upgrade::TwinState;
 use pgha_data::Installation;
 use pgha_node::postgres::own_copy;
 use pgha_postgres::job::{CloneOptions, JobOptions};

@@ -1,8 +1,8 @@
 //! The progress of a major upgrade, for operators and tools.
 
-use pgha_core::order::Change;
+use pgha_core::major_upgrade::{Stage, Step, TwinState, Upgrade};
+use pgha_core::operation::Change;
 use pgha_core::report::Trouble;
-use pgha_core::upgrade::{Stage, Step, TwinState, Upgrade};
 use pgha_core::{ClusterState, MemberName};
 use pgha_node::context::{Joined, Node};
 use pgha_node::operations::describe;

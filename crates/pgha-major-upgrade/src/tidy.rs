@@ -1,9 +1,9 @@
 //! Cleans up after a major upgrade: the shadow instance, its slots, and on the primary the schema
 //! guard and the publications.
 
+use pgha_core::major_upgrade::{TwinReport, TwinState};
 use pgha_core::report::MemberState;
 use pgha_core::text::single_line;
-use pgha_core::upgrade::{TwinReport, TwinState};
 use pgha_core::{ClusterState, Epoch};
 use pgha_node::context::Event;
 use pgha_node::postgres::CLIENTS_FIRST;

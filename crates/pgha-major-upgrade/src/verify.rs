@@ -5,8 +5,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::bail;
+use pgha_core::major_upgrade::{ComparisonRequest, RowCheck};
 use pgha_core::report::Trouble;
-use pgha_core::upgrade::{ComparisonRequest, RowCheck};
 use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::Session;
 use pgha_proto::v1;

@@ -5,7 +5,7 @@ use ring::hmac;
 use serde_json::{Value, json};
 
 use crate::{Message, Stage, heading, one_line};
-use pgha_core::notice::NoticeKind;
+use pgha_core::notification::NoticeKind;
 
 /// PagerDuty refuses longer summaries.
 const SUMMARY_MAX: usize = 1000;
@@ -97,7 +97,7 @@ fn text(messages: &[Message]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use pgha_core::notice::About;
+    use pgha_core::notification::About;
 
     use super::*;
     use crate::tests::message;

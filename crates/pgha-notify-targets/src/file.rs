@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use lettre::message::Mailbox;
 use pgha_core::duration;
-use pgha_core::notice::NoticeKind;
+use pgha_core::notification::NoticeKind;
 use pgha_input::parse_bool;
 use pgha_input::yaml::{self, Node};
 

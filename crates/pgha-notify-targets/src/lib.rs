@@ -16,7 +16,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pgha_core::notice::{About, Notice, NoticeKind};
+use pgha_core::notification::{About, Notice, NoticeKind};
 use serde::Serialize;
 
 pub use file::{FileError, parse, read};

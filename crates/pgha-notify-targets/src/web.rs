@@ -149,7 +149,7 @@ fn roots() -> RootCerts {
 
 #[cfg(test)]
 mod tests {
-    use pgha_core::notice::About;
+    use pgha_core::notification::About;
 
     use super::*;
     use crate::tests::message;

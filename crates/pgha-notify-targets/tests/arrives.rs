@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use pgha_core::Epoch;
-use pgha_core::notice::{About, Notice};
+use pgha_core::notification::{About, Notice};
 use pgha_notify_targets::{Channel, Message, SendError, Target, parse};
 use serde_json::Value;
 

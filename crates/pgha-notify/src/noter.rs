@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::journal::JournalEntry;
-use pgha_core::notice::{About, Notice, Notices};
+use pgha_core::notification::{About, Notice, Notices};
 use pgha_core::report::Trouble;
 use pgha_core::{ClusterState, Command, MemberName, StartKind};
 use pgha_node::context::{Joined, Node, PROPOSE_MAX};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use pgha_core::notice::{NoticeKind, Notices};
+use pgha_core::notification::{NoticeKind, Notices};
 use pgha_core::{Command, Reason};
 use pgha_node::context::{Joined, Node, PROPOSE_MAX};
 use pgha_notify_targets::{Message, SendError, Stage, Target};

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::stand_in::POOLED;
+use pgha_core::alias_address::POOLED;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

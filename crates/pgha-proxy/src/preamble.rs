@@ -8,7 +8,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use pgha_core::stand_in::StandIns;
+use pgha_core::alias_address::StandIns;
 use pgha_core::{ClusterId, Epoch, Secret};
 use ring::hmac;
 use sha2::{Digest, Sha256};

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
-use pgha_core::stand_in;
+use pgha_core::alias_address;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
@@ -49,7 +49,7 @@ pub(crate) async fn connect_local(
     from: Option<Ipv4Addr>,
     limit: Duration,
 ) -> io::Result<TcpStream> {
-    let address = from.map_or(address, |_| stand_in::reach(address));
+    let address = from.map_or(address, |_| alias_address::reach(address));
     let socket = socket_for(address)?;
     if let Some(from) = from {
         // Otherwise bind would reserve a port exclusively for each of these many connections.

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use pgha_core::room::{LAST_BYTES, Reserve};
+use pgha_core::free_space::{LAST_BYTES, Reserve};
 use pgha_data::files::write_atomically;
 
 const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/reserve.so"));

@@ -2,7 +2,7 @@
 
 use pgha_core::Command;
 use pgha_core::journal::Cause;
-use pgha_core::order::Change;
+use pgha_core::operation::Change;
 
 /// Distinguishes operations requested by operators from those that the Raft leader issues when they
 /// are due.

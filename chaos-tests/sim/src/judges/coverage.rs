@@ -6,7 +6,7 @@ use pgha_core::StartKind;
 use pgha_core::decide::{Action, JobKind, Maintenance, StopMode};
 use pgha_core::journal::Cause;
 use pgha_core::lease::RenewalRefusal;
-use pgha_core::order::Change;
+use pgha_core::operation::Change;
 use pgha_core::state::Refusal;
 
 use crate::faults::fault::{Fault, Trouble};

@@ -3,7 +3,7 @@
 
 use pgha_core::decide::Action;
 use pgha_core::invariant::flaw_heeded;
-use pgha_core::order::Change;
+use pgha_core::operation::Change;
 use pgha_core::{Command, MemberName};
 
 use crate::judges::Judges;

@@ -3,10 +3,10 @@
 
 use pgha_core::command::Primary;
 use pgha_core::decide::Heard;
+use pgha_core::free_space::Room;
 use pgha_core::invariant::Violation;
 use pgha_core::journal::Cause;
 use pgha_core::report::MemberReport;
-use pgha_core::room::Room;
 use pgha_core::state::Fitness;
 use pgha_core::{Phase, StartKind};
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use pgha_core::decide::Action;
+use pgha_core::major_upgrade::Stage;
 use pgha_core::report::MemberState;
-use pgha_core::upgrade::Stage;
 use pgha_core::{Command, MemberKind, RaftId};
 
 use crate::faults::fault::Trouble;

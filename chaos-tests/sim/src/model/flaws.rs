@@ -1,6 +1,6 @@
 //! Models collation mismatches and corrupt pages.
 
-use pgha_core::flaws::Damage;
+use pgha_core::integrity::Damage;
 use pgha_core::profile::Readiness;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

@@ -1,6 +1,6 @@
 //! One node: its disk, its PostgreSQL, its guard, and the sidecar process that may or may not run.
 
-use pgha_core::room::Room;
+use pgha_core::free_space::Room;
 use pgha_core::{
     ClusterState, Epoch, Generation, Level, Lsn, MemberKind, MemberName, Mono, RaftId,
 };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::mem;
 
 use pgha_core::decide::{Compared, Copies, Upstream, UserSlot, paused_for};
-use pgha_core::order::SlotMade;
+use pgha_core::operation::SlotMade;
 use pgha_core::report::PoolReport;
 use pgha_core::settings::DeclaredSlot;
 use pgha_core::{Lsn, Settings};

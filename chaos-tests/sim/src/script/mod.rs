@@ -9,7 +9,7 @@ mod parse;
 mod people;
 mod play;
 
-use pgha_core::room::Room;
+use pgha_core::free_space::Room;
 
 use crate::script::parse::Line;
 use crate::script::play::Stage;

@@ -1,6 +1,6 @@
 //! Parses script lines into directives.
 
-use pgha_core::room::Room;
+use pgha_core::free_space::Room;
 
 use crate::model::Shape;
 use crate::script::{Goal, Order, Part, Work};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use pgha_core::command::Revoke;
 use pgha_core::journal::Cause;
-use pgha_core::order::Change;
-use pgha_core::upgrade::{RowCheck, Step};
+use pgha_core::major_upgrade::{RowCheck, Step};
+use pgha_core::operation::Change;
 use pgha_core::{Command, Tags};
 
 use crate::model::World;

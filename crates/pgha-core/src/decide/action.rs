@@ -79,7 +79,7 @@ pub enum Action {
     /// Allow only this member to clone, or to restart for slot copies.
     GiveTurn(Option<MemberName>),
     /// Re-clone to repair this corruption.
-    Repair(crate::flaws::Damage),
+    Repair(crate::integrity::Damage),
     /// Let a member fetch WAL that another one has, before it can become primary.
     OrderFetch(Fetch),
     /// Ask the poolers of all members to hold their clients for this handover.

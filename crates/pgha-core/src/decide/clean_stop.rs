@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use super::{Data, DataCluster, Decision, Input, Local, Tree, is_mine};
+use crate::free_space::Room;
 use crate::report::{MemberState, Role};
-use crate::room::Room;
 use crate::state::PrimaryRecord;
 use crate::{ClusterState, Epoch, MemberName, Phase, Reason};
 

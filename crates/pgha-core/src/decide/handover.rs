@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use super::local::{JobKind, StopMode};
-use super::{Action, Decision, Input, Local, begin, stop, twins};
+use super::{Action, Decision, Input, Local, begin, shadows, stop};
+use crate::major_upgrade::TwinState;
 use crate::report::{MemberReport, MemberState, PoolReport, Role};
 use crate::state::{Handover, PrimaryRecord};
-use crate::upgrade::TwinState;
 use crate::{MemberName, Reason};
 
 /// How long the primary waits for running transactions before it disconnects them.
@@ -63,7 +63,7 @@ pub(super) fn hands_over(
 /// no replica answers the election in time, and be re-elected after an outage.
 fn has_successor(input: &Input<'_>, record: &PrimaryRecord, handover: &Handover) -> bool {
     if let Some(upgrade) = input.state.switching() {
-        return twins::all_are(input, upgrade, TwinState::Ready(handover.index));
+        return shadows::all_are(input, upgrade, TwinState::Ready(handover.index));
     }
     if handover.target.as_ref() == Some(&input.me.name) || input.state.source.is_some() {
         // An operator requested a restart in place, or the cluster is to have no primary.

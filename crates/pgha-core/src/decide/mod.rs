@@ -7,10 +7,9 @@
 mod action;
 mod clean_stop;
 mod clones;
-mod copies;
-mod declared;
+mod declared_slots;
 mod elect;
-mod fence;
+mod fencing;
 mod follow;
 mod handover;
 mod health;
@@ -18,7 +17,7 @@ mod input;
 mod latency;
 mod local;
 mod maintenance;
-mod noticed;
+mod phase_tracker;
 mod plan;
 mod primary;
 mod raft_view;
@@ -27,18 +26,19 @@ mod repair;
 mod report;
 mod reports;
 mod revoked;
+mod shadows;
+mod slot_copies;
 mod slots;
 mod standby_cluster;
-mod standing;
 mod synchronous;
 #[cfg(test)]
 mod tests;
-mod twins;
+mod wal_position;
 
 use std::time::Duration;
 
 pub use action::{Action, Decision, Why};
-pub use declared::{SlotError, troubled_slots};
+pub use declared_slots::{SlotError, troubled_slots};
 pub use handover::paused_for;
 pub use input::{Fresh, Heard, Input, Me, Since};
 pub use latency::latency;
@@ -47,11 +47,11 @@ pub use local::{
     Local, LocalGrant, Maintenance, Probe, Receivers, Releasable, Sender, SourceSeen, StopMode,
     Synchronized, Tree, Unreplayed, Upstream, UserSlot,
 };
-pub use noticed::Noticed;
+pub use phase_tracker::Noticed;
 pub use raft_view::{RaftFacts, RaftView};
 pub use read::{Arrives, READ_ON_MAX, Readers, arrives, reading};
 pub use report::{CATCHES_UP_WITHIN, report};
-pub use standing::standing;
+pub use wal_position::standing;
 
 pub use crate::member::{is_member_slot, slot_name};
 use crate::report::{MemberState, Role};
@@ -76,7 +76,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
     }
     if input.me.kind == MemberKind::Witness {
         decision.is(Role::Witness, MemberState::Running, None);
-    } else if !fence::fence(input, &mut decision) {
+    } else if !fencing::fence(input, &mut decision) {
         reconcile(input, &mut decision);
         let is_standby = matches!(input.local.tree, Tree::Standby { .. });
         if input.local.hung && is_standby && decision.why.role == Role::Replica {
@@ -98,7 +98,7 @@ fn reconcile(input: &Input<'_>, decision: &mut Decision) {
     }
     if replacing(input, decision)
         || health::awaits_disk(input, decision)
-        || twins::exchanges(input, decision)
+        || shadows::exchanges(input, decision)
         || maintenance::stays_stopped(input, decision)
         || clean_stop::awaits_election(input, decision)
     {

@@ -6,13 +6,13 @@ use std::time::Duration;
 use super::local::{DataCluster, JobKind, StopMode};
 use super::revoked::{former_life, settle};
 use super::{
-    Action, Data, Decision, Input, Tree, begin, clones, declared, handover, health, refuse_data,
-    slots, start_pause, start_standby, stop, synchronous,
+    Action, Data, Decision, Input, Tree, begin, clones, declared_slots, handover, health,
+    refuse_data, slots, start_pause, start_standby, stop, synchronous,
 };
 use crate::command::Adopted;
+use crate::free_space::Room;
 use crate::lease::Hold;
 use crate::report::{MemberState, Role};
-use crate::room::Room;
 use crate::state::PrimaryRecord;
 use crate::{MemberName, Reason, StartKind};
 
@@ -300,7 +300,7 @@ fn serve(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     }
     let Some(probe) = &local.probe else { return };
     slots::on_primary(input, record, probe, decision);
-    declared::on_primary(input, probe, decision);
+    declared_slots::on_primary(input, probe, decision);
     if probe
         .checkpointed
         .is_some_and(|timeline| timeline != record.timeline)

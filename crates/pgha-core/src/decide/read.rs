@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Input, Local, Tree, standby_cluster, twins};
+use super::{Input, Local, Tree, shadows, standby_cluster};
 use crate::lineage::{Lineage, Verdict};
 use crate::report::Reading;
 use crate::state::PrimaryRecord;
@@ -15,7 +15,7 @@ pub const READ_ON_MAX: Duration = Duration::from_secs(20);
 
 /// Whether this replica is current, behind, or must not be read.
 pub fn reading(input: &Input<'_>) -> Reading {
-    let has_left = !is_on_line(input) || twins::is_outdated(input);
+    let has_left = !is_on_line(input) || shadows::is_outdated(input);
     if !replays(input.local) || has_left || may_have_a_tail(input) {
         return Reading::Refused;
     }

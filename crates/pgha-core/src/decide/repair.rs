@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::reports::Reports;
 use super::{Action, Decision, Input};
 use crate::journal::{Cause, JournalEntry};
-use crate::order::{Change, Order};
+use crate::operation::{Change, Order};
 use crate::report::{MemberReport, MemberState};
 use crate::settings::SyncMode;
 use crate::state::PrimaryRecord;

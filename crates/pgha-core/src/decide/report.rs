@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::fence::opens_late;
+use super::fencing::opens_late;
 use super::input::step;
-use super::standing::{lost, standing};
+use super::wal_position::{lost, standing};
 use super::{
-    Data, Input, Job, JobKind, Tree, Why, clones, declared, elect, health, is_mine, reading,
+    Data, Input, Job, JobKind, Tree, Why, clones, declared_slots, elect, health, is_mine, reading,
     standby_cluster, synchronous,
 };
 use crate::command::Opened;
@@ -79,8 +79,8 @@ pub fn report(input: &Input<'_>, why: &Why) -> Option<MemberReport> {
             .filter(|p| !p.in_recovery)
             .and_then(|p| p.checkpointed),
         slots: probe.map(|probe| probe.slots.clone()).unwrap_or_default(),
-        declared: declared::told(input),
-        logical: declared::told_kinds(input),
+        declared: declared_slots::told(input),
+        logical: declared_slots::told_kinds(input),
         slots_made: local.slots_made.values().cloned().collect(),
         lost: lost(input),
         lost_commits: local.lost_commits,

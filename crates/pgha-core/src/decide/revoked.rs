@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::elect::{self, TARGET_MAX};
 use super::local::{JobKind, StopMode};
-use super::standing::former;
+use super::wal_position::former;
 use super::{Action, Data, Decision, Input, Tree, begin, refuse_data, start_standby, stop};
 use crate::Reason;
 use crate::report::{MemberState, Role};

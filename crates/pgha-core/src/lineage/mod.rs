@@ -6,7 +6,7 @@
 //! boundaries agree. So pgha assigns the timelines, each promotion stores a fork id of its own in
 //! the database, and both are compared before a receiver attaches (P7).
 
-mod judge;
+mod check;
 #[cfg(test)]
 mod tests;
 
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::journal::LostRange;
 use crate::{Epoch, ForkId, Lsn, MemberName, TimelineId};
 
-pub use judge::{Position, Verdict};
+pub use check::{Position, Verdict};
 
 /// One assigned timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

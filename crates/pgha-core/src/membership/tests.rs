@@ -308,7 +308,7 @@ fn serve(state: &mut ClusterState) {
 #[test]
 fn a_member_that_was_taken_out_keeps_its_store_while_it_has_a_vote() {
     let mut state = cluster(Level::SECOND, &[(1, 1)]);
-    state.removed.push(crate::order::Removed {
+    state.removed.push(crate::operation::Removed {
         name: name(3),
         raft_id: RaftId(3),
         may_return: false,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::lines::is_line;
+use super::hba_lines::is_line;
 use super::scoped::is_scoped;
 use super::{
     HBA_PREFIX, IDENT_PREFIX, KEYS, MEMBER_PREFIX, ROLE_PREFIX, SLOT_PREFIX, Settings, kind,

@@ -1,9 +1,9 @@
 //! Settings of the whole cluster: replicated, versioned, validated together.
 
 mod change;
+mod hba_lines;
 mod keys;
 mod kind;
-mod lines;
 mod parameters;
 pub(crate) mod released;
 mod scoped;
@@ -19,9 +19,9 @@ use serde::{Deserialize, Serialize};
 use crate::lease::{LEASE_MS_MAX, LeaseTiming};
 
 pub use change::{SettingsChange, ValueChange};
+pub use hba_lines::{HBA_PREFIX, IDENT_PREFIX};
 pub use keys::{PARAMETER_PREFIX, SettingError, split_pair};
 pub use kind::{for_people, format_size, parse_size};
-pub use lines::{HBA_PREFIX, IDENT_PREFIX};
 pub use parameters::{ParameterNameError, parameter_name, switch, waits_for_replicas};
 pub use scoped::{MEMBER_PREFIX, ROLE_PREFIX, members_meant};
 pub use slots::SLOT_PREFIX;

@@ -2,16 +2,16 @@
 //! primary's (P4, P7).
 
 mod apply;
-mod change;
 mod loss;
-mod notices;
-mod order;
+mod major_upgrade;
+mod notifications;
+mod operation;
 mod parameters;
+mod primary_change;
 mod recover;
 mod refusal;
 mod standby_cluster;
 mod synchronous;
-mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,9 +20,9 @@ use serde::{Deserialize, Serialize};
 use crate::command::Adopted;
 use crate::journal::{Cause, JournalEntry};
 use crate::lineage::{Lineage, Position, Verdict};
-use crate::notice::Notices;
-use crate::order::{Event, Removed, Scheduled, SlotMade};
-use crate::upgrade::{LostRollback, Upgrade};
+use crate::major_upgrade::{LostRollback, Upgrade};
+use crate::notification::Notices;
+use crate::operation::{Event, Removed, Scheduled, SlotMade};
 use crate::{
     ClusterId, Epoch, Generation, Level, Lsn, Member, MemberName, Nonce, RaftId, Secret, Settings,
     Source, StartKind, SystemIdentifier, TimelineId,
@@ -123,7 +123,7 @@ pub struct ClusterState {
     pub lost_rollback: Option<LostRollback>,
     /// The last failover drill.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub rehearsal: Option<crate::rehearsal::Rehearsal>,
+    pub rehearsal: Option<crate::drill::Rehearsal>,
     /// Notifications for operators.
     #[serde(skip_serializing_if = "Notices::is_unused")]
     pub notices: Notices,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::ClusterState;
 use crate::MemberName;
-use crate::order::Change;
+use crate::operation::Change;
 use crate::settings::{MEMBER_PREFIX, PARAMETER_PREFIX, ROLE_PREFIX, SettingsChange, ValueChange};
 
 impl ClusterState {

@@ -4,7 +4,7 @@ use super::refusal::{Applied, Refusal};
 use super::{ClusterState, Handover, Phase, Revoked};
 use crate::command::Command;
 use crate::journal::{Cause, JournalEntry};
-use crate::order::Order;
+use crate::operation::Order;
 use crate::{Source, SourceLine};
 
 /// How long a demoted primary may take to checkpoint and stop. After that it stops without the

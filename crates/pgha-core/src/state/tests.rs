@@ -2,7 +2,7 @@
 //! command applies once.
 
 mod draw;
-mod upgrade;
+mod major_upgrade;
 
 use proptest::prelude::*;
 
@@ -11,7 +11,7 @@ use crate::RaftId;
 use crate::command::Command;
 use crate::journal::{JOURNAL_ENTRIES_MAX, LostRange};
 use crate::lineage::Lineage;
-use crate::order::{Change, Order};
+use crate::operation::{Change, Order};
 use draw::{Draw, command, draw, name};
 
 pub(super) use draw::{create, member, record};

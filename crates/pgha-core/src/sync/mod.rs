@@ -11,8 +11,8 @@
 //! change, mixtures of the old and new configuration release commits, and a promotion must be safe
 //! for each of them ([`InForce`]).
 
-mod given;
 mod in_force;
+mod loaded;
 mod promotion;
 mod set;
 mod steps;
@@ -20,8 +20,8 @@ mod steps;
 mod tests;
 mod walsender;
 
-pub use given::{Given, Shown, acts_on};
 pub use in_force::{InForce, NotOneStep};
+pub use loaded::{Given, Shown, acts_on};
 pub use promotion::{PromotionRefused, SyncReport, may_promote};
 pub use set::{Method, SyncSet, SyncSetError};
 pub use steps::next_step;

@@ -1,7 +1,7 @@
 //! `pgha-ctl rehearse`: a failover drill that switches over to each replica and back. The primary's
 //! sidecar runs it.
 
-use pgha_core::rehearsal::{Rehearsal, Switchover};
+use pgha_core::drill::{Rehearsal, Switchover};
 use pgha_proto::v1;
 
 use super::change::warn_before_handover;

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use ipnet::IpNet;
 use nix::ifaddrs::getifaddrs;
-use pgha_core::stand_in::Clients;
+use pgha_core::alias_address::Clients;
 
 use super::hba_line::HbaLine;
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::sync::Arc;
 
-use pgha_core::stand_in::Turn;
+use pgha_core::alias_address::Turn;
 
 use super::clients::{HbaAddress, OwnNetworks};
 use super::hba_line::HbaLine;

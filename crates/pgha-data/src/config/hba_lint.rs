@@ -10,7 +10,7 @@
 use std::io;
 use std::net::IpAddr;
 
-use pgha_core::stand_in::TooMany;
+use pgha_core::alias_address::TooMany;
 
 use super::clients::{HbaAddress, OwnNetworks};
 use super::hba_line::{HbaLine, fields};

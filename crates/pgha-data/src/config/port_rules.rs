@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use pgha_core::stand_in::{Block, Clients, POOLED, StandIns, Turn};
+use pgha_core::alias_address::{Block, Clients, POOLED, StandIns, Turn};
 
 use super::clients::OwnNetworks;
 use super::hba_line::{HbaLine, elements};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use pgha_core::free_space::Room;
 use pgha_core::report::Disk;
-use pgha_core::room::Room;
 
 use crate::places::has_postgres;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pgha_core::Lsn;
 use pgha_core::decide::is_member_slot;
-use pgha_core::room::{Keeper, Room, WalRoom};
+use pgha_core::free_space::{Keeper, Room, WalRoom};
 
 use crate::sql::KeepingSlot;
 

@@ -8,7 +8,7 @@ mod report;
 
 use std::sync::Arc;
 
-use pgha_core::rehearsal::Rehearsal;
+use pgha_core::drill::Rehearsal;
 use pgha_node::prewarm;
 use pgha_node::rpc::tunnel::RemoteStream;
 use pgha_node::rpc::{Answer, RefusalCode, Refused, ReplyStream};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pgha_core::rehearsal::Switchover;
+use pgha_core::drill::Switchover;
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, MemberName};
 
@@ -76,7 +76,7 @@ pub(super) fn may_continue(switchovers: &[Switchover]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use pgha_core::rehearsal::{Program, Rehearsal};
+    use pgha_core::drill::{Program, Rehearsal};
     use pgha_core::report::BackupReport;
 
     use super::*;

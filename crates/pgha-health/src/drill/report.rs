@@ -1,8 +1,8 @@
 //! Stores the report of a failover drill in the replicated state, where events, notifications,
 //! `doctor`, metrics and the web UI read it.
 
-use pgha_core::order::Change;
-use pgha_core::rehearsal::Rehearsal;
+use pgha_core::drill::Rehearsal;
+use pgha_core::operation::Change;
 use pgha_core::{Command, Refusal};
 use pgha_node::context::{Joined, PROPOSE_MAX};
 use pgha_node::operations::ordered;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pgha_core::rehearsal::Program;
-use pgha_core::stand_in::POOLED;
+use pgha_core::alias_address::POOLED;
+use pgha_core::drill::Program;
 use pgha_core::text::single_line;
 use pgha_data::config::quote_literal;
 use pgha_postgres::session::{Session, SessionError};

@@ -13,9 +13,9 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use pgha_config::{Config, ReportFormat};
+use pgha_core::major_upgrade::{RowCheck, RowMethod};
 use pgha_core::settings::parse_size;
 use pgha_core::text::single_line;
-use pgha_core::upgrade::{RowCheck, RowMethod};
 use pgha_node::postgres::{LocalPostgres, find_programs};
 use pgha_postgres::{Dsn, Session};
 

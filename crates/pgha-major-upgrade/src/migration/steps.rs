@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use parking_lot::Mutex;
+use pgha_core::major_upgrade::RowCheck;
 use pgha_core::text::human_bytes;
-use pgha_core::upgrade::RowCheck;
 use pgha_postgres::session::logical::Database;
 use pgha_postgres::{Dsn, Session};
 use tokio::time::{Instant, sleep};

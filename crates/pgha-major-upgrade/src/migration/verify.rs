@@ -1,7 +1,7 @@
 //! Compares the source and target of a logical migration.
 
 use anyhow::ensure;
-use pgha_core::upgrade::RowCheck;
+use pgha_core::major_upgrade::RowCheck;
 use pgha_postgres::Session;
 
 use crate::sql::compare::{Change, Difference, Report, RowComparison, SchemaComparison};

@@ -1,6 +1,6 @@
 //! Writes for the rehearsal of a rollback. They run on copies that are deleted afterwards.
 
-use pgha_core::upgrade::RowMethod;
+use pgha_core::major_upgrade::RowMethod;
 use pgha_postgres::session::logical::{LONG, NAME, SHORT};
 use pgha_postgres::session::{Session, SessionError};
 use tokio_postgres::error::SqlState;

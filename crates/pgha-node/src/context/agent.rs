@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use pgha_core::decide::{
     Compared, JobDone, JobKind, Maintenance, SlotError, SourceSeen, Tree, Upstream, Why,
 };
-use pgha_core::flaws::Flaws;
+use pgha_core::free_space::Room;
+use pgha_core::integrity::Flaws;
 use pgha_core::lineage::Position;
-use pgha_core::order::SlotMade;
+use pgha_core::major_upgrade::TwinReport;
+use pgha_core::operation::SlotMade;
 use pgha_core::report::{BackupReport, Facts, MemberReport, OwnOrder, PoolReport, WaitingValue};
-use pgha_core::room::Room;
 use pgha_core::sync::SyncSet;
-use pgha_core::upgrade::TwinReport;
 use pgha_core::{Epoch, MemberName};
 
 use crate::postgres::{Found, ProbeReport, StartJudged};

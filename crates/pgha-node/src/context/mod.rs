@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use pgha_config::Config;
-use pgha_core::rehearsal::Rehearsal;
+use pgha_core::drill::Rehearsal;
 use pgha_core::{MemberName, Mono, RaftId};
 use pgha_proto::v1;
 use pgha_proxy::{Gate, ReadOnlyAdmission, Routes, Stats, Visits};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::membership::{Group, Presence, Step, next, overdue};
-use pgha_core::order::{Change, Order};
+use pgha_core::operation::{Change, Order};
 use pgha_core::{ClusterState, Command, MemberName, Mono, RaftId};
 use pgha_guard::clock;
 use pgha_raft::{MembershipChange, Peer, RaftNode, RoleView};

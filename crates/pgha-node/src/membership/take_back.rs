@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use pgha_core::decide::slot_name;
-use pgha_core::order::{Change, Order};
+use pgha_core::operation::{Change, Order};
 use pgha_core::{
     ClusterState, Command, Generation, Level, Member, MemberName, RaftId, Reason, StoreId,
     TimelineId,

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use pgha_core::journal::Cause;
-use pgha_core::order::Change;
+use pgha_core::major_upgrade::Step;
+use pgha_core::operation::Change;
 use pgha_core::settings::ValueChange;
-use pgha_core::upgrade::Step;
 use pgha_core::{Addresses, Member, MemberKind, MemberName, RaftId, StoreId};
 use pgha_proto::v1;
 

@@ -8,7 +8,7 @@ pub mod primary_change;
 mod switchover;
 pub mod target;
 
-use pgha_core::order::{Change, Order};
+use pgha_core::operation::{Change, Order};
 
 use crate::context::wall_clock;
 

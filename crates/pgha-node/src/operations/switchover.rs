@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pgha_core::command::Revoke;
 use pgha_core::journal::{Cause, JournalEntry, Step};
-use pgha_core::order::Change;
+use pgha_core::operation::Change;
 use pgha_core::{ClusterState, Command, Epoch, Level, MemberName};
 use pgha_guard::clock;
 use pgha_proto::v1;

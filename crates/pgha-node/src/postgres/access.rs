@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use pgha_core::alias_address::Turn;
 use pgha_core::report::Trouble;
 use pgha_core::settings::{HBA_PREFIX, IDENT_PREFIX, SettingError};
-use pgha_core::stand_in::Turn;
 use pgha_core::{ClusterState, Level, Settings};
 use pgha_data::Layout;
 use pgha_data::config::{

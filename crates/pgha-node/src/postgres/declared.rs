@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::Context as _;
 use pgha_core::decide::SlotError;
 use pgha_core::journal::Cause;
-use pgha_core::order::SlotMade;
+use pgha_core::operation::SlotMade;
 use pgha_core::settings::DeclaredSlot;
 use pgha_core::state::PrimaryRecord;
 use pgha_core::{ClusterState, Lsn};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::MutexGuard;
-use pgha_core::stand_in::{StandIns, Turn};
+use pgha_core::alias_address::{StandIns, Turn};
 use pgha_data::config::{HbaError, HbaOptions, OwnNetworks, PortRules, has_turn};
 use pgha_postgres::asks_for_password;
 use pgha_runtime::net::reachable;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use pgha_core::stand_in;
+use pgha_core::alias_address;
 use pgha_data::config::PROBE;
 use pgha_data::postmaster::is_stuck;
 use postgres_protocol::message::frontend;
@@ -115,7 +115,7 @@ pub async fn asks_for_password(
 async fn ask(postgres: SocketAddr, from: Ipv4Addr) -> io::Result<bool> {
     let socket = TcpSocket::new_v4()?;
     socket.bind((from, 0).into())?;
-    let mut stream = socket.connect(stand_in::reach(postgres)).await?;
+    let mut stream = socket.connect(alias_address::reach(postgres)).await?;
     // A StartupMessage of protocol 3.0 (manual, 55.7 "Message Formats").
     let names = format!("user\0{PROBE}\0database\0{PROBE}\0\0");
     let length = u32::try_from(names.len() + 8).map_err(io::Error::other)?;

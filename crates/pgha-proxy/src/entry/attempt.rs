@@ -3,7 +3,7 @@
 use std::io;
 use std::net::Ipv4Addr;
 
-use pgha_core::stand_in::StandIns;
+use pgha_core::alias_address::StandIns;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until};
 

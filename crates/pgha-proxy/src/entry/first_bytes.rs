@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use pgha_core::stand_in::POOLED;
+use pgha_core::alias_address::POOLED;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 

@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::stand_in::POOLED;
+use pgha_core::alias_address::POOLED;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 

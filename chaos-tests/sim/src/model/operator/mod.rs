@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use pgha_core::command::Revoke;
 use pgha_core::decide::Tree;
 use pgha_core::journal::Cause;
-use pgha_core::order::Change;
+use pgha_core::operation::Change;
 use pgha_core::{Command, Level, MemberKind, Reason};
 use rand::Rng;
 

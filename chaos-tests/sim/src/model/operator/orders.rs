@@ -2,7 +2,7 @@
 //! removal and readmission.
 
 use pgha_core::decide::Maintenance;
-use pgha_core::order::{Change, Order, Scheduled};
+use pgha_core::operation::{Change, Order, Scheduled};
 use pgha_core::{Command, Member, MemberKind, MemberName, Secret, Source, Tags};
 use rand::Rng;
 

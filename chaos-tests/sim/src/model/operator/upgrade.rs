@@ -1,7 +1,7 @@
 //! Operators start, cancel, roll back or accept a major upgrade.
 
-use pgha_core::order::Change;
-use pgha_core::upgrade::{RowCheck, Stage, Step};
+use pgha_core::major_upgrade::{RowCheck, Stage, Step};
+use pgha_core::operation::Change;
 use pgha_core::{Level, MemberKind, MemberName};
 use rand::Rng;
 

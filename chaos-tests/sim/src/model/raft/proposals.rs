@@ -1,7 +1,7 @@
 //! Proposing and committing commands, and the effects of a commit.
 
-use pgha_core::order::Change;
-use pgha_core::upgrade::Step;
+use pgha_core::major_upgrade::Step;
+use pgha_core::operation::Change;
 use pgha_core::{Command, StartKind};
 
 use super::Entry;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pgha_core::membership::may_leave;
-use pgha_core::order::{Change, Order};
+use pgha_core::operation::{Change, Order};
 use pgha_core::{Command, RaftId};
 
 use crate::model::World;

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use pgha_core::decide::StopMode;
-use pgha_core::room::Room;
+use pgha_core::free_space::Room;
 use pgha_core::{Epoch, Fitness, MemberKind, MemberName};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

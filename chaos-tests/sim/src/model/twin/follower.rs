@@ -1,7 +1,7 @@
 //! The other members' shadow instances, which are physical standbys of the subscriber's.
 
 use pgha_core::Phase;
-use pgha_core::upgrade::{TwinState, Upgrade};
+use pgha_core::major_upgrade::{TwinState, Upgrade};
 use rand::Rng;
 
 use super::{Twin, TwinWork, keeps_up};

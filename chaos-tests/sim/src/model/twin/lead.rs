@@ -5,7 +5,7 @@
 //! lack of its slots on another member; here only the core's rules keep it from such a primary.
 
 use pgha_core::journal::Cause;
-use pgha_core::upgrade::{Seal, TwinState, Upgrade, Verdict};
+use pgha_core::major_upgrade::{Seal, TwinState, Upgrade, Verdict};
 use pgha_core::{Lsn, Phase, SystemIdentifier, TimelineId};
 use rand::Rng;
 

@@ -6,7 +6,7 @@ mod follower;
 mod lead;
 
 use pgha_core::decide::{Data, JobDone};
-use pgha_core::upgrade::{TwinReport, TwinState, TwinTask, Upgrade, Verdict};
+use pgha_core::major_upgrade::{TwinReport, TwinState, TwinTask, Upgrade, Verdict};
 use pgha_core::{Lsn, SystemIdentifier};
 
 use crate::model::World;

@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use pgha_core::ClusterState;
+use pgha_core::drill::Rehearsal;
 use pgha_core::journal::{Cause, JournalEntry};
-use pgha_core::rehearsal::Rehearsal;
 use pgha_core::report::{MemberReport, MemberState, Role};
 use pgha_node::context::Joined;
 use pgha_node::lag::{end_of_primary, lag_of};

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::order::Change;
+use pgha_core::operation::Change;
 use pgha_core::settings::{KEYS, MEMBER_PREFIX, PARAMETER_PREFIX};
 use pgha_core::{ClusterState, Command, Level, MemberName, Refusal, Settings};
 use pgha_guard::clock;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pgha_core::order::{Change, Scheduled};
+use pgha_core::operation::{Change, Scheduled};
 use pgha_core::settings::SyncMode;
 use pgha_core::{ClusterState, Command, Member, MemberName, RaftId, Refusal};
 use pgha_major_upgrade::operation;

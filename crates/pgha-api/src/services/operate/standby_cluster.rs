@@ -1,7 +1,7 @@
 //! Demotes the cluster to a standby cluster, and promotes it again. pgha queries the source first
 //! to prevent split brain between sites, and shows the operator what would be lost.
 
-use pgha_core::order::Change;
+use pgha_core::operation::Change;
 use pgha_core::{ClusterState, Level, Lsn, Secret, Source, SystemIdentifier};
 use pgha_node::context::Joined;
 use pgha_node::postgres::ask_each;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::decide::local::{JobKind, Upstream};
-use crate::decide::{Input, slot_name, standing};
+use crate::decide::{Input, slot_name, wal_position};
 use crate::lineage::{Position, Verdict};
 use crate::report::{MemberReport, SlotReport};
 use crate::state::PrimaryRecord;
@@ -23,7 +23,7 @@ pub(super) fn judge(input: &Input<'_>, record: &PrimaryRecord, position: &Positi
 /// Whether the journal has the loss that replacing this data causes. Otherwise a crash on the way
 /// could leave no member that knows of the loss (P3).
 pub(super) fn journaled(input: &Input<'_>) -> bool {
-    standing::untold(input).is_none()
+    wal_position::untold(input).is_none()
 }
 
 /// Whether this member knows what WAL it has beyond the cluster's history, or cannot find out in

@@ -15,7 +15,8 @@ use crate::decide::revoked::{
     leave_unfollowed, lets_go_by_a_start, settle, starts_with_higher_settings,
 };
 use crate::decide::{
-    Action, Decision, Input, begin, copies, declared, health, repair, slots, stop, synchronous,
+    Action, Decision, Input, begin, declared_slots, health, repair, slot_copies, slots, stop,
+    synchronous,
 };
 use crate::lineage::Verdict;
 use crate::report::{MemberState, Role};
@@ -114,9 +115,9 @@ fn attached(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) 
         synchronous::tell(input, decision);
         let primary = primary_report(input, record);
         if let Some((primary, probe)) = primary.zip(input.local.probe.as_ref()) {
-            declared::on_replica(input, primary, probe, decision);
+            declared_slots::on_replica(input, primary, probe, decision);
             repair::copy_anew(input, primary, decision);
-            if copies::restarts(input, primary, decision) {
+            if slot_copies::restarts(input, primary, decision) {
                 return;
             }
         }

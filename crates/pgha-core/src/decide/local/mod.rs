@@ -1,11 +1,11 @@
 //! What a member sees of its own node.
 
-mod copies;
 mod job;
 mod lease;
 mod observed;
 mod probe;
 mod receiver;
+mod slot_copies;
 mod synchronized;
 #[cfg(test)]
 mod tests;
@@ -14,22 +14,22 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::command::Opened;
-use crate::flaws::{Damage, Flaws};
+use crate::free_space::Room;
 use crate::health::Health;
+use crate::integrity::{Damage, Flaws};
 use crate::journal::LostRange;
 use crate::lineage::Position;
-use crate::order::SlotMade;
+use crate::major_upgrade::TwinReport;
+use crate::operation::SlotMade;
 use crate::profile::Readiness;
 use crate::report::{BackupReport, Fetch, LeftOut, PoolReport};
-use crate::room::Room;
-use crate::upgrade::TwinReport;
 use crate::{Epoch, HeardSource, Lsn, MemberName, Mono, Reason, SystemIdentifier, TimelineId};
 
-pub use copies::{Compared, Copies};
 pub use job::{Job, JobDone, JobFailure, JobKind};
 pub use lease::{LeaseView, LocalGrant};
 pub use probe::{Probe, Sender, UserSlot};
 pub use receiver::Receivers;
+pub use slot_copies::{Compared, Copies};
 pub use synchronized::Synchronized;
 
 /// What a member sees of its own node.

@@ -7,10 +7,10 @@ use super::{
     Data, Failures, Local, Maintenance, Probe, Receivers, Releasable, SourceSeen, StopMode,
     Synchronized, Tree, Upstream,
 };
-use crate::flaws::Damage;
-use crate::order::SlotMade;
+use crate::free_space::Room;
+use crate::integrity::Damage;
+use crate::operation::SlotMade;
 use crate::report::Fetch;
-use crate::room::Room;
 use crate::{Epoch, Lsn, MemberName, Mono, TimelineId};
 
 /// If PostgreSQL is still a standby this long after `standby.signal` was removed, the removal was

@@ -1,11 +1,11 @@
 //! What the Raft leader proposes, from the first data directory of a cluster on.
 
-mod ended;
+mod automatic;
 mod leadership;
-mod own_orders;
+mod major_upgrade;
+mod revoke;
 mod silence;
 mod synchronous;
-mod upgrade;
 mod watch;
 
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(super) fn plan(input: &Input<'_>, decision: &mut Decision) {
         Phase::Bootstrap { node, .. } => initial(input, &reports, node, decision),
         Phase::Revoked(revoked) => match &input.state.source {
             Some(source) => standby_cluster::take_over(input, &reports, source, decision),
-            None if upgrade::exchanges(input, &reports, revoked, decision) => {}
+            None if major_upgrade::exchanges(input, &reports, revoked, decision) => {}
             None => elect::elect(input, &reports, revoked, decision),
         },
         Phase::Primary(record) => watch::watch(input, &reports, record, decision),

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use super::ended::ended;
 use super::leadership::transfer_leadership;
-use super::{Reports, TRANSFER_PAUSE, own_orders, synchronous, upgrade};
+use super::revoke::ended;
+use super::{Reports, TRANSFER_PAUSE, automatic, major_upgrade, synchronous};
 use crate::command::Revoke;
 use crate::decide::{Decision, Input, repair};
 use crate::report::{MemberReport, MemberState};
@@ -59,14 +59,14 @@ pub(super) fn watch(
     lost(input, reports, decision);
     synchronous::keep(input, record, holder, decision);
     handover(input, record, holder, decision);
-    upgrade::go_on(input, record, decision);
+    major_upgrade::go_on(input, record, decision);
     if let Some(holder) = holder {
         repair::hand_over(input, reports, record, holder, decision);
     }
     transfer_leadership(input, reports, record, decision);
-    own_orders::keep_time(input, record, decision);
-    own_orders::journal_slots(input, holder, decision);
-    own_orders::take_back(input, reports, decision);
+    automatic::keep_time(input, record, decision);
+    automatic::journal_slots(input, holder, decision);
+    automatic::take_back(input, reports, decision);
 }
 
 /// Journals what a member that is back reports as lost.

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use super::fixtures::{at, cluster, name};
 use super::scene::{NOW, Scene};
-use super::views::{at, cluster, name};
 use crate::decide::*;
 use crate::journal::Cause;
 use crate::{Epoch, Lsn, Nonce, StartKind};

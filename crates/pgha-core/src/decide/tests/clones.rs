@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use super::fixtures::{begins, name, report_of, serving_primary};
 use super::primary::{serving_with, slot};
 use super::scene::{NOW, Scene};
-use super::views::{begins, name, report_of, serving_primary};
 use crate::decide::*;
 use crate::report::{MemberReport, MemberState};
 use crate::{Level, Lsn, Reason};

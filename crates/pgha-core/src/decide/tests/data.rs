@@ -1,7 +1,7 @@
 //! Data that is not the cluster's.
 
+use super::fixtures::{at, begins, cluster, expired, held, name, primary, serving_primary};
 use super::scene::{NOW, Scene};
-use super::views::{at, begins, cluster, expired, held, name, primary, serving_primary};
 use crate::decide::*;
 use crate::lease::Hold;
 use crate::{Epoch, Nonce, StartKind, SystemIdentifier};

@@ -1,7 +1,7 @@
 //! Which member is elected, and when none is.
 
+use super::fixtures::{at, expired, name, primary, report_of};
 use super::scene::{NOW, Scene};
-use super::views::{at, expired, name, primary, report_of};
 use crate::command::{Command, Recover};
 use crate::decide::*;
 use crate::journal::{Cause, LostRange};

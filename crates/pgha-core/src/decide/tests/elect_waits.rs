@@ -1,7 +1,7 @@
 //! How long an election waits, and for whom.
 
+use super::fixtures::{at, expired, name, report_of};
 use super::scene::{NOW, Scene};
-use super::views::{at, expired, name, report_of};
 use crate::decide::*;
 use crate::journal::Cause;
 use crate::report::MemberReport;

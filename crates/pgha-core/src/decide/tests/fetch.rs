@@ -1,7 +1,7 @@
 //! If an ineligible member has the most WAL, the next primary fetches it before its election.
 
+use super::fixtures::{at, expired, followed, name};
 use super::scene::{NOW, Scene};
-use super::views::{at, expired, followed, name};
 use crate::decide::*;
 use crate::report::Fetch;
 use crate::{Level, Lsn, StartKind};
@@ -58,13 +58,13 @@ fn what_only_a_member_has_that_may_not_lead_is_fetched_first() {
     let probe = scene.local.probe.as_mut().expect("answers");
     probe.received = Lsn(0xFFF);
     assert!(
-        super::views::begins(&scene.decide()).is_empty(),
+        super::fixtures::begins(&scene.decide()).is_empty(),
         "a byte is missing"
     );
     assert_eq!(scene.elects(), None);
     scene.local.probe.as_mut().expect("answers").received = Lsn(0x1000);
     assert_eq!(
-        super::views::begins(&scene.decide()),
+        super::fixtures::begins(&scene.decide()),
         [JobKind::DetachAndReadEnd]
     );
 

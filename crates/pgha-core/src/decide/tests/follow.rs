@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use super::fixtures::{at, begins, cluster, expired, name, report_of, serving_primary};
 use super::scene::{NOW, Scene};
-use super::views::{at, begins, cluster, expired, name, report_of, serving_primary};
 use crate::command::Command;
 use crate::decide::*;
 use crate::journal::LostRange;

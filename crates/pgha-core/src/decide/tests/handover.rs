@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use super::fixtures::{at, cluster, expired, held, name, primary, report_of};
 use super::scene::{NOW, Scene};
-use super::views::{at, cluster, expired, held, name, primary, report_of};
 use crate::command::{Command, Revoke};
 use crate::decide::*;
 use crate::journal::Cause;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use super::fixtures::{at, expired, name, opened, primary, report_of};
 use super::primary::serving_with;
 use super::scene::{NOW, Scene};
-use super::views::{at, expired, name, opened, primary, report_of};
 use crate::command::{Command, SyncStep, Synchronize};
 use crate::decide::*;
 use crate::health::{DiskIo, DiskState, HealthReport};
@@ -230,7 +230,7 @@ fn a_standby_that_awaits_an_abandoned_timeline_is_restarted_once() {
         scene.apply(primary(3, 2, StartKind::Promotion, 3, parent, 0x2000));
         scene.apply(opened(3, 3, Some(0x2000)));
         scene.settled(at(1, 0x1000, &[]));
-        let upstream = super::views::followed(&scene.decide()).expect("it follows");
+        let upstream = super::fixtures::followed(&scene.decide()).expect("it follows");
         scene.local.follows(upstream, NOW);
         scene.local.history_seen = TimelineId(2);
         assert!(!stops(&scene), "it would target timeline 2 again");

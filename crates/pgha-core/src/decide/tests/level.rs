@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use super::fixtures::{name, report_of, serving_primary};
 use super::scene::{NOW, Scene};
-use super::views::{name, report_of, serving_primary};
 use crate::decide::*;
 use crate::report::MemberReport;
 use crate::settings::Preferred;

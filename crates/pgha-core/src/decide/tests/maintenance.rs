@@ -1,11 +1,11 @@
 //! Operator requests: stop, restart, re-clone, schedules, and which primary continues during a
 //! pause.
 
+use super::fixtures::{at, cluster, expired, followed, name, report_of, serving_primary};
 use super::scene::{NOW, Scene};
-use super::views::{at, cluster, expired, followed, name, report_of, serving_primary};
 use crate::decide::*;
 use crate::journal::Cause;
-use crate::order::{Change, Order, Scheduled};
+use crate::operation::{Change, Order, Scheduled};
 use crate::report::{MemberState, ReleaseNote, Role};
 use crate::{Command, Epoch, Level, MemberName, Mono, Nonce, Reason, StartKind};
 

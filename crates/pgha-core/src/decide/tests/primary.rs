@@ -1,7 +1,7 @@
 //! Becoming primary, and serving as one.
 
+use super::fixtures::{at, cluster, expired, held, name, primary};
 use super::scene::{NOW, Scene};
-use super::views::{at, cluster, expired, held, name, primary};
 use crate::decide::*;
 use crate::lease::Hold;
 use crate::report::SlotReport;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use super::fixtures::{at, expired, name, report_of};
 use super::scene::{NOW, Scene};
-use super::views::{at, expired, name, report_of};
 use crate::decide::*;
 use crate::lineage::Position;
 use crate::report::{MemberReport, Reading, Role};

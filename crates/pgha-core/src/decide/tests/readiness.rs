@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use super::fixtures::{at, expired, name};
 use super::scene::{NOW, Scene};
-use super::views::{at, expired, name};
 use crate::MemberName;
 use crate::decide::*;
 use crate::journal::Cause;

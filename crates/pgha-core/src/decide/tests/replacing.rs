@@ -1,8 +1,8 @@
 //! While its data is being replaced, a member neither starts PostgreSQL nor reports a WAL position,
 //! whatever happens to the cluster.
 
+use super::fixtures::{at, begins, cluster, expired, held, name, primary, report_of};
 use super::scene::{NOW, Scene};
-use super::views::{at, begins, cluster, expired, held, name, primary, report_of};
 use crate::decide::*;
 use crate::journal::LostRange;
 use crate::report::SlotReport;

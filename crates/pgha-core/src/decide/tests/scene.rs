@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::views::{cluster, create, expired, name, opened, primary, report_of};
+use super::fixtures::{cluster, create, expired, name, opened, primary, report_of};
 use crate::command::{Command, Primary, Revoke};
 use crate::decide::*;
 use crate::journal::Cause;

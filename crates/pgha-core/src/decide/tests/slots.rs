@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use super::fixtures::{name, report_of};
 use super::primary::{serving_with, slot};
 use super::scene::{NOW, Scene};
-use super::views::{name, report_of};
 use crate::Lsn;
 use crate::decide::*;
 use crate::report::{MemberReport, MemberState};

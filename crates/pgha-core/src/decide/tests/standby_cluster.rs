@@ -1,12 +1,12 @@
 //! A standby cluster: no member becomes primary, and data is checked against the source's timeline
 //! history.
 
+use super::fixtures::{IDENTIFIER, at, begins, expired, followed, held, name, report_of};
 use super::scene::{NOW, Scene};
-use super::views::{IDENTIFIER, at, begins, expired, followed, held, name, report_of};
 use crate::command::Command;
 use crate::decide::*;
 use crate::journal::Cause;
-use crate::order::{Change, Order};
+use crate::operation::{Change, Order};
 use crate::{
     ForkId, HeardSource, Level, Lsn, Phase, Reason, Source, SourceLine, StartKind,
     SystemIdentifier, TimelineId,
@@ -123,7 +123,8 @@ fn the_primary_stops_and_no_other_takes_its_place() {
     scene.settled(at(1, 0x1000, &[]));
     scene.stands(3, at(1, 0x1000, &[]), false);
     assert_eq!(scene.elects(), None);
-    let elected = super::views::primary(scene.state.epoch.0, 3, StartKind::Promotion, 9, 1, 0x1000);
+    let elected =
+        super::fixtures::primary(scene.state.epoch.0, 3, StartKind::Promotion, 9, 1, 0x1000);
     assert!(
         scene.state.apply(99, &elected).is_err(),
         "a standby cluster has no primary"

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use super::fixtures::{at, expired, held, name, primary, report_of};
 use super::scene::{NOW, Scene};
-use super::views::{at, expired, held, name, primary, report_of};
 use crate::decide::*;
 use crate::journal::Cause;
 use crate::lease::{Gap, Hold, LeaseTiming};

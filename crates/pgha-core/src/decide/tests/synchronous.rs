@@ -1,7 +1,7 @@
 //! Commits wait for standbys: which ones, who may be promoted, and when a primary opens (P2).
 
+use super::fixtures::{at, expired, held, name, report_of, serving_primary};
 use super::scene::{NOW, Scene};
-use super::views::{at, expired, held, name, report_of, serving_primary};
 use crate::command::{Command, SyncStep, Synchronize};
 use crate::decide::*;
 use crate::report::{MemberReport, Standbys};
@@ -293,7 +293,7 @@ fn sender(standby: u64, flushed: u64) -> Sender {
 fn restarted() -> Scene {
     let mut scene = synchronous(SyncMode::Strict);
     scene.revoke(expired());
-    scene.apply(super::views::primary(
+    scene.apply(super::fixtures::primary(
         2,
         1,
         StartKind::Promotion,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use super::fixtures::{at, followed, name, report_of, serving_primary};
 use super::scene::{NOW, Scene};
-use super::views::{at, followed, name, report_of, serving_primary};
 use crate::decide::*;
 use crate::report::{MemberReport, MemberState, SlotReport};
 use crate::{Epoch, Lsn, MemberName, Reason};

@@ -4,12 +4,12 @@ use proptest::prelude::*;
 
 use crate::command::{Command, Create, Opened, Primary, Recover, Revoke, SyncStep, Synchronize};
 use crate::journal::LostRange;
-use crate::notice::{About, Notice};
-use crate::order::{Change, Order, Scheduled};
+use crate::major_upgrade::{Seal, Stage, Step};
+use crate::notification::{About, Notice};
+use crate::operation::{Change, Order, Scheduled};
 use crate::settings::SettingsChange;
 use crate::state::*;
 use crate::sync::{Method, SyncSet};
-use crate::upgrade::{Seal, Stage, Step};
 use crate::{Addresses, MemberKind, RaftId, SourceLine, StoreId, Tags};
 
 /// The [`Draw::what`] of a major upgrade step.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use pgha_core::flaws::Damage;
+use pgha_core::integrity::Damage;
 use pgha_core::report::Trouble;
 use pgha_data::write_atomically;
 use serde::{Deserialize, Serialize};

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use pgha_core::flaws::{Damage, Flaws};
+use pgha_core::integrity::{Damage, Flaws};
 use pgha_core::report::{KeptBackups, MemberReport, Role, Trouble};
 use pgha_core::text::human_bytes;
 use pgha_data::FileError;

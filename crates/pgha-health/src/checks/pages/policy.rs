@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pgha_core::flaws::Damage;
+use pgha_core::integrity::Damage;
 
 use super::known::Known;
 

@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
+use pgha_core::major_upgrade::RowMethod;
 use pgha_core::text::single_line;
-use pgha_core::upgrade::RowMethod;
 use serde::Serialize;
 
 use super::objects::Difference;

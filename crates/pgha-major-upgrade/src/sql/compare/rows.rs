@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use pgha_core::major_upgrade::{RowCheck, RowMethod};
 use pgha_core::text::human_bytes;
-use pgha_core::upgrade::{RowCheck, RowMethod};
 use pgha_postgres::session::logical::{LONG, NAME, SHORT};
 use pgha_postgres::session::{Session, SessionError};
 use tokio::time::{Instant, sleep_until};

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use pgha_core::Mono;
 use pgha_core::decide::Tree;
-use pgha_core::room::Room;
+use pgha_core::free_space::Room;
 use pgha_data::forget_rewound;
 use pgha_guard::clock;
 

@@ -8,8 +8,8 @@ use pgha_core::command::{
     Adopted, Create, Opened, Primary, Recover, Revoke, SyncStep, Synchronize,
 };
 use pgha_core::journal::{Cause, Evidence, LostRange, Step};
-use pgha_core::notice::{About, Notice};
-use pgha_core::order::{Change, Order, Scheduled};
+use pgha_core::notification::{About, Notice};
+use pgha_core::operation::{Change, Order, Scheduled};
 use pgha_core::settings::{OnPrimaryCrash, SettingsChange};
 use pgha_core::sync::{Method, SyncSet};
 use pgha_core::{

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::fence::may_resume;
-use super::twins::is_outdated;
+use super::fencing::may_resume;
+use super::shadows::is_outdated;
 use super::{Data, Input, JobKind, Tree, clean_stop, is_mine};
 use crate::health::DiskState;
 use crate::journal::LostRange;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::Reports;
 use crate::decide::{Decision, Input};
-use crate::order::{Change, Order};
+use crate::operation::{Change, Order};
 use crate::report::{LeftOut, MemberReport};
 use crate::state::PrimaryRecord;
 use crate::{Command, Member, MemberName};

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::drill::Rehearsal;
 use crate::journal::Revoke;
-use crate::rehearsal::Rehearsal;
+use crate::major_upgrade::Step;
 use crate::settings::SettingsChange;
-use crate::upgrade::Step;
 use crate::{Epoch, Lsn, MemberName, RaftId, Source, Tags};
 
 /// An operation requested by an operator.

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::fixtures::{expired, held, name, primary, report_of};
 use super::scene::{NOW, Scene};
-use super::views::{expired, held, name, primary, report_of};
 use crate::command::Revoke;
 use crate::decide::*;
 use crate::journal::Cause;

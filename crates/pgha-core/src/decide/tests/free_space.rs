@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use super::fixtures::{at, expired, name, report_of};
 use super::primary::{serving_with, slot};
 use super::scene::{NOW, Scene};
-use super::views::{at, expired, name, report_of};
 use crate::decide::*;
+use crate::free_space::Room;
 use crate::report::{MemberReport, MemberState};
-use crate::room::Room;
 use crate::{Epoch, Lsn, StartKind};
 
 /// The primary n2 has crashed at 0x1000. n2 and n3 have answered with this free space, and n3 with

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::refusal::{Applied, Refusal};
 use super::{ClusterState, Phase};
-use crate::order::{Change, Event, Order, Removed};
+use crate::operation::{Change, Event, Order, Removed};
 use crate::{MemberName, RaftId, Tags};
 
 /// How many recent operations are kept, and separately how many changes of settings.

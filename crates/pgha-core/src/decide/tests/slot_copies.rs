@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::declared::{declare, kept, replica, user_slot};
+use super::declared_slots::{declare, kept, replica, user_slot};
+use super::fixtures::{name, report_of, serving_primary};
 use super::primary::serving_with;
 use super::scene::{NOW, Scene};
-use super::views::{name, report_of, serving_primary};
 use crate::decide::*;
 use crate::report::{MemberReport, MemberState, SlotReport};
 use crate::{Lsn, Reason, TimelineId};

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use super::fixtures::{name, report_of, serving_primary};
 use super::scene::Scene;
-use super::views::{name, report_of, serving_primary};
 use crate::decide::*;
-use crate::order::{Change, Order};
+use crate::operation::{Change, Order};
 use crate::report::{LeftOut, MemberReport};
 use crate::{Command, Level, Lsn};
 

@@ -2,9 +2,9 @@
 
 use super::local::{JobKind, StopMode};
 use super::{Data, Decision, Input, Tree, begin, stop};
+use crate::major_upgrade::{TwinReport, TwinState, Upgrade};
 use crate::report::{MemberState, Role};
 use crate::settings::SyncMode;
-use crate::upgrade::{TwinReport, TwinState, Upgrade};
 use crate::{MemberName, Reason};
 
 /// Whether the local data predates the cluster's cutover to another major version.

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::Two;
 use super::draw::{Draw, UPGRADE, command, draw};
-use crate::upgrade::Stage;
+use crate::major_upgrade::Stage;
 use crate::{ClusterState, SystemIdentifier, TimelineId, invariant};
 
 /// As (what, node, small): n1 serves on a timeline that the cluster assigned.

@@ -1,7 +1,7 @@
 //! The first data directory of a cluster: a new one, or data from before.
 
+use super::fixtures::{IDENTIFIER, begins, cluster, create, name, report_of};
 use super::scene::Scene;
-use super::views::{IDENTIFIER, begins, cluster, create, name, report_of};
 use crate::command::{Adopted, Command};
 use crate::decide::*;
 use crate::{ClusterState, Epoch, Level, StartKind, SystemIdentifier, TimelineId};

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use super::fixtures::{at, begins, expired, name, report_of};
 use super::scene::{NOW, Scene};
-use super::views::{at, begins, expired, name, report_of};
 use crate::decide::*;
 use crate::lineage::Position;
 use crate::{Epoch, Lsn, TimelineId};

@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
+use super::fixtures::{IDENTIFIER, at, begins, expired, name, opened, primary, report_of};
 use super::scene::{NOW, Scene};
-use super::views::{IDENTIFIER, at, begins, expired, name, opened, primary, report_of};
 use crate::command::Command;
 use crate::decide::*;
 use crate::journal::Cause;
-use crate::order::{Change, Order};
+use crate::major_upgrade::{
+    ComparisonRequest, RowCheck, RowMethod, Seal, Stage, Step, TwinReport, TwinState, TwinTask,
+    Upgrade, Verdict,
+};
+use crate::operation::{Change, Order};
 use crate::report::{Reading, ReleaseNote};
 use crate::settings::SyncMode;
 use crate::state::Synchronous;
 use crate::sync::{InForce, Method, SyncSet};
-use crate::upgrade::{
-    ComparisonRequest, RowCheck, RowMethod, Seal, Stage, Step, TwinReport, TwinState, TwinTask,
-    Upgrade, Verdict,
-};
 use crate::{Epoch, Level, Lsn, StartKind, SystemIdentifier};
 
 const NEW: SystemIdentifier = SystemIdentifier(88);

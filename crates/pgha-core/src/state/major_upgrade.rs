@@ -6,10 +6,10 @@ use super::{ClusterState, Phase, Revoked};
 use crate::command::Primary;
 use crate::journal::{self, Cause, JournalEntry};
 use crate::lineage::Lineage;
-use crate::order::{Change, Order};
-use crate::upgrade::{
+use crate::major_upgrade::{
     ComparisonRequest, Former, IN_PLACE_MAX_MS, LostRollback, Seal, Stage, Step, TwinTask, Upgrade,
 };
+use crate::operation::{Change, Order};
 use crate::{Epoch, Level, MemberName, SystemIdentifier};
 
 impl ClusterState {

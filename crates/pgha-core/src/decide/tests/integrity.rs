@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use super::fixtures::{at, expired, name, report_of};
 use super::primary::serving_with;
 use super::scene::{NOW, Scene};
-use super::views::{at, expired, name, report_of};
 use crate::decide::*;
-use crate::flaws::{Damage, Flaws};
+use crate::integrity::{Damage, Flaws};
 use crate::journal::Cause;
-use crate::order::Change;
+use crate::operation::Change;
 use crate::report::{MemberReport, MemberState, Reading};
 use crate::settings::SyncMode;
 use crate::{Command, Epoch, Level, Lsn, MemberName, Phase, StartKind};

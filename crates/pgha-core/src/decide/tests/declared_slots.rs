@@ -1,10 +1,10 @@
 //! Slots that the users declared.
 
+use super::fixtures::{name, report_of, serving_primary};
 use super::primary::{serving_with, slot};
 use super::scene::{NOW, Scene};
-use super::views::{name, report_of, serving_primary};
 use crate::decide::*;
-use crate::order::{Change, SlotMade};
+use crate::operation::{Change, SlotMade};
 use crate::report::{MemberReport, SlotReport};
 use crate::{Command, Epoch, Level, Lsn};
 
@@ -226,7 +226,7 @@ fn a_slot_moves_with_its_declaration() {
         else {
             panic!("{changed:?}")
         };
-        scene.apply(Command::Order(crate::order::Order {
+        scene.apply(Command::Order(crate::operation::Order {
             by: "ann".to_owned(),
             at: String::new(),
             change: Change::Settings(Box::new(change)),

@@ -2,7 +2,7 @@
 
 use super::ClusterState;
 use super::refusal::{Applied, Refusal};
-use crate::notice::Notice;
+use crate::notification::Notice;
 
 impl ClusterState {
     pub(super) fn notice(&mut self, index: u64, notice: &Notice) -> Applied {
@@ -28,7 +28,7 @@ impl ClusterState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::notice::{About, PROBLEMS_MAX};
+    use crate::notification::{About, PROBLEMS_MAX};
     use crate::{Command, Epoch};
 
     fn notice(about: About, text: &str) -> Command {

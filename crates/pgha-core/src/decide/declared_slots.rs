@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Action, Decision, Input, Probe, UserSlot, copies};
+use super::{Action, Decision, Input, Probe, UserSlot, slot_copies};
 use crate::ClusterState;
 use crate::report::{MemberReport, SlotReport, Trouble};
 use crate::settings::{DeclaredSlot, PARAMETER_PREFIX, SLOT_PREFIX, switch};
@@ -204,7 +204,7 @@ pub(super) fn on_replica(
     probe: &Probe,
     decision: &mut Decision,
 ) {
-    let copies = copies::are_kept(input, &primary.name, probe);
+    let copies = slot_copies::are_kept(input, &primary.name, probe);
     let declared = input.state.settings.declared_slots();
     let kept = declared.filter(|(_, slot)| copies || slot.is_physical());
     let keep = kept.filter_map(|(name, _)| {
@@ -228,7 +228,7 @@ pub(super) fn on_replica(
         decision.act(Action::KeepDeclared { keep, drop });
     }
     if copies {
-        copies::follow(input, primary, probe, decision);
+        slot_copies::follow(input, primary, probe, decision);
     }
 }
 

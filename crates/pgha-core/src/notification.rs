@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Epoch;
 use crate::journal::JournalEntry;
-use crate::order::Event;
+use crate::operation::Event;
 
 /// How many notifications are retained. Those of unresolved problems are never pruned.
 const KEPT_MAX: usize = 200;

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use super::Reports;
-use super::own_orders::order;
-use crate::decide::twins::{all_are, standbys, standbys_are, twin_of};
+use super::automatic::order;
+use crate::decide::shadows::{all_are, standbys, standbys_are, twin_of};
 use crate::decide::{Decision, Input};
 use crate::journal::Cause;
-use crate::order::Change;
+use crate::major_upgrade::{IN_PLACE_MAX_MS, Seal, Stage, Step, TwinState, Upgrade};
+use crate::operation::Change;
 use crate::state::{PrimaryRecord, Revoked};
-use crate::upgrade::{IN_PLACE_MAX_MS, Seal, Stage, Step, TwinState, Upgrade};
 use crate::{Lsn, Reason, TimelineId};
 
 /// Time for the checkpoints of the primary and the shadows.

@@ -1,8 +1,8 @@
 //! WAL that only a former primary has is reported, and kept until it is journaled.
 
+use super::fixtures::{at, begins, cluster, name};
 use super::follow::diverged;
 use super::scene::{NOW, Scene};
-use super::views::{at, begins, cluster, name};
 use crate::command::Command;
 use crate::decide::*;
 use crate::journal::LostRange;
