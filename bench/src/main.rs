@@ -5,10 +5,10 @@ mod demo;
 mod failover;
 mod figures;
 mod idle;
-mod modes;
 mod report;
 mod scale;
 mod soak;
+mod sync_modes;
 mod throughput;
 
 use std::path::PathBuf;

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::compare::Comparison;
 use crate::figures::{Better, Figure, Unit};
-use crate::{Plan, failover, idle, modes, scale, three_members, throughput};
+use crate::{Plan, failover, idle, scale, sync_modes, three_members, throughput};
 
 /// Everything measured in one run.
 #[derive(Debug, Serialize)]
@@ -225,7 +225,7 @@ pub(super) async fn measure(row: RowName, plan: &Plan) -> anyhow::Result<Vec<Fig
         RowName::Throughput => return throughput::measure().await,
         RowName::Connections => return idle::connections().await,
         RowName::Scale => return scale::measure(plan).await,
-        RowName::Modes => return modes::measure(plan.rounds).await,
+        RowName::Modes => return sync_modes::measure(plan.rounds).await,
         _ => {}
     }
     // Raise the limit before the members start, so that they inherit it.
