@@ -4,9 +4,9 @@
 //! Each scenario has its own cluster, because a fully upgraded cluster may not be able to roll
 //! back. A scenario is a sequence of steps, each checked separately.
 
-mod judge;
-mod plays;
+mod checks;
 mod rollout;
+mod scenarios;
 mod versions;
 
 use std::path::PathBuf;
@@ -17,11 +17,11 @@ use clap::{Parser, ValueEnum};
 
 use pgha_harness::binaries::Binaries;
 use pgha_harness::wait::unless_interrupted;
-use plays::{
+use rollout::{Rollout, Seen};
+use scenarios::{
     PRIMARY_FIRST, PRIMARY_FIRST_REVERSED, PRIMARY_LAST, PRIMARY_SECOND, PRIMARY_SECOND_REVERSED,
     REPLICAS_FIRST,
 };
-use rollout::{Rollout, Seen};
 
 /// Timeout for anything that a step waits for, even on a busy machine.
 const WITHIN: Duration = Duration::from_secs(90);

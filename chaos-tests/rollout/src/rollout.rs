@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 
 use super::WITHIN;
-use super::judge::{self, Logs, Ordered};
+use super::checks::{self, Logs, Ordered};
 use super::versions::{Version, Versions};
 use pgha_harness::binaries::Binaries;
 use pgha_harness::checker;
@@ -152,7 +152,7 @@ impl Rollout {
         self.rows_stay(&primary).await?;
         self.judge_changes(ordered).await?;
         wait::until("the same settings everywhere", WITHIN, || {
-            judge::the_same(&self.cluster, &present)
+            checks::the_same(&self.cluster, &present)
         })
         .await?;
         let errors = self.logs.new_errors(&self.cluster).join("\n");

@@ -12,7 +12,7 @@ use pgha_core::Level;
 use serde::Deserialize;
 
 use super::WITHIN;
-use super::judge::{self, Ordered};
+use super::checks::{self, Ordered};
 use super::rollout::Rollout;
 use super::versions::Version;
 use pgha_harness::member::Part;
@@ -161,7 +161,7 @@ impl Rollout {
         }
         let names = self.present();
         wait::until("the change on every member", WITHIN, || async {
-            let known = judge::the_same(&self.cluster, &names).await?;
+            let known = checks::the_same(&self.cluster, &names).await?;
             for (key, value) in &wanted {
                 let seen = known.values.get(*key);
                 anyhow::ensure!(seen == Some(value), "{key} is {seen:?}, not {value}");
