@@ -76,7 +76,7 @@ impl DataDirectory {
 
     fn without_postgres(path: &Path) -> Result<Self, FileError> {
         let mut entries = fs::read_dir(path).at("list", path)?;
-        let entry = entries.find(|entry| !entry.as_ref().is_ok_and(swap::inside::is_home));
+        let entry = entries.find(|entry| !entry.as_ref().is_ok_and(swap::mount_point::is_home));
         Ok(match entry.transpose().at("list", path)? {
             None => Self::Empty,
             Some(entry) => Self::NotPostgres {

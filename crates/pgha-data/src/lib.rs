@@ -1,6 +1,7 @@
 //! PostgreSQL on disk: its binaries, data directory, WAL and configuration. Nothing here queries a
 //! running server.
 
+pub mod compatibility;
 pub mod config;
 pub mod control;
 pub mod data_directory;
@@ -10,18 +11,17 @@ pub mod flush_test;
 pub mod installation;
 pub mod layout;
 pub mod marker;
-pub mod newer;
 pub mod pages;
 pub mod postmaster;
 pub mod private_postmaster;
-pub mod removal;
+pub mod removal_watch;
 pub mod restored;
 pub mod segment;
+pub mod shadow_directory;
 pub mod signal_files;
 pub mod swap;
 pub mod tablespaces;
 pub mod timeline;
-pub mod twin;
 pub mod wal_directory;
 pub mod wal_end;
 pub mod wal_records;
@@ -38,7 +38,7 @@ pub use marker::{JobKind, LeftoverError, Marker, MarkerError, MarkerGuard};
 pub use postmaster::{
     IGNORED_PID, dead_postmaster, end_consumers, recovery_activity, replayed_segment,
 };
-pub use removal::{left_recovery, removed};
+pub use removal_watch::{left_recovery, removed};
 pub use restored::{end_wal_at, put_former_back, put_restored_in_place, restored_dir};
 pub use segment::{WAL_PAGE_BYTES, commits_between, segment_name, wal_before, wal_between};
 pub use signal_files::{

@@ -1,6 +1,6 @@
 //! Replaces the data directory with a staged one, and moves the old one aside.
 
-pub mod inside;
+pub mod mount_point;
 
 use std::fs;
 use std::io;
@@ -22,8 +22,8 @@ const FIXED: &str = "it is a mount point in the data directory, and would stay w
 
 /// Fails if a re-clone could not replace the data directory.
 pub fn check_replaceable(data_dir: &Path) -> Result<(), FileError> {
-    let stands_alone = inside::place(data_dir, "staging").is_some();
-    match inside::fixed(data_dir).filter(|_| stands_alone) {
+    let stands_alone = mount_point::place(data_dir, "staging").is_some();
+    match mount_point::fixed(data_dir).filter(|_| stands_alone) {
         Some(path) => Err(io::Error::other(FIXED)).at("move", &path),
         None => Ok(()),
     }
@@ -32,7 +32,7 @@ pub fn check_replaceable(data_dir: &Path) -> Result<(), FileError> {
 /// The path for staged or previous data: next to the data directory, or inside it if it is a mount
 /// point.
 fn place(data_dir: &Path, what: &str) -> PathBuf {
-    inside::place(data_dir, what).unwrap_or_else(|| sibling(data_dir, what))
+    mount_point::place(data_dir, what).unwrap_or_else(|| sibling(data_dir, what))
 }
 
 /// Where data that predates pgha is kept after a clone replaces it, if the name is free.
@@ -50,7 +50,7 @@ pub fn staging_dir(data_dir: &Path) -> PathBuf {
 pub fn clear_staging(data_dir: &Path) -> Result<PathBuf, FileError> {
     let staging = staging_dir(data_dir);
     remove_tree(&staging)?;
-    remove_tree(&inside::arriving(data_dir))?;
+    remove_tree(&mount_point::arriving(data_dir))?;
     if let Some(parent) = staging.parent() {
         fs::create_dir_all(parent).at("create", parent)?;
     }
@@ -61,9 +61,9 @@ pub fn clear_staging(data_dir: &Path) -> Result<PathBuf, FileError> {
 /// because there is no data directory between the two renames. It must be gone before the old
 /// directory is deleted: that can be slow or fail, and the new one is already complete.
 pub fn swap_in(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
-    if let Some(staging) = inside::place(data_dir, "staging") {
+    if let Some(staging) = mount_point::place(data_dir, "staging") {
         let aside = |former: &Path| free_name(data_dir, former);
-        return inside::exchange(data_dir, &staging, aside);
+        return mount_point::exchange(data_dir, &staging, aside);
     }
     let aside = move_aside(data_dir)?;
     let staging = staging_dir(data_dir);
@@ -82,7 +82,7 @@ pub fn finish_swap(layout: &Layout, kind: JobKind) -> Result<bool, FileError> {
     if !marker.is_some_and(|marker| marker.staged && marker.kind == kind) {
         return Ok(false);
     }
-    if staging_dir(&layout.data_dir).exists() || inside::arriving(&layout.data_dir).exists() {
+    if staging_dir(&layout.data_dir).exists() || mount_point::arriving(&layout.data_dir).exists() {
         swap_in(&layout.data_dir)?;
     }
     // PostgreSQL has not started on the new directory yet, so a clone still has its backup label.

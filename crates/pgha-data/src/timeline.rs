@@ -4,8 +4,8 @@
 //! independently take the same number, with byte-identical files. So the cluster assigns the
 //! numbers, and before a promotion pgha blocks all numbers in between with empty files.
 
-mod departures;
 mod partial;
+mod switch_points;
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -15,8 +15,8 @@ use pgha_core::{Lsn, TimelineId};
 
 use crate::files::{At, FileError, names_in, read_if_present, sync_directory, write_atomically};
 
-pub use departures::departures;
 pub use partial::remove_partial_segments;
+pub use switch_points::departures;
 
 /// The most files that one promotion may write. A larger gap is a mistake of the caller, and must
 /// not fill the disk.

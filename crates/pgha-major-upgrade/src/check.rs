@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail, ensure};
 use pgha_core::major_upgrade::TwinTask;
 use pgha_core::settings::PARAMETER_PREFIX;
 use pgha_core::text::human_bytes;
-use pgha_data::{Installation, is_mount_point, twin};
+use pgha_data::{Installation, is_mount_point, shadow_directory};
 use pgha_node::context::Node;
 use pgha_node::postgres::room;
 use pgha_postgres::Session;
@@ -130,7 +130,7 @@ async fn examine(site: &Site<'_>, major: u32, found: &mut v1::VersionCheck) -> a
         "{} is a mount point, and cannot change places with its twin: move the data to a directory below it",
         data_dir.display()
     );
-    twin::check_exchange(data_dir).context(
+    shadow_directory::check_exchange(data_dir).context(
         "its file system cannot exchange two directories, as ext4, XFS, Btrfs and ZFS 2.2 can",
     )?;
     found.obstacles.extend(

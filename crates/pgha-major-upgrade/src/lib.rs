@@ -40,7 +40,7 @@ use std::time::Duration;
 use pgha_core::ClusterState;
 use pgha_core::major_upgrade::{TwinState, TwinTask, Upgrade};
 use pgha_core::settings::SyncMode;
-use pgha_data::twin;
+use pgha_data::shadow_directory;
 use pgha_node::context::Node;
 use pgha_postgres::shadow_processes::end_processes;
 use tokio::time::{sleep, timeout};
@@ -98,7 +98,8 @@ async fn keep(node: Arc<Node>) {
         };
         // A standby cluster never has a primary to wait for.
         let is_done = is_done || state.source.is_some();
-        let is_at_rest = is_done && twin::directories(&server.layout.data_dir).is_empty();
+        let is_at_rest =
+            is_done && shadow_directory::directories(&server.layout.data_dir).is_empty();
         tokio::select! {
             changed = states.changed() => if changed.is_err() { return },
             () = sleep(if state.upgrade.is_some() { SOON } else { AGAIN }), if !is_at_rest => {}

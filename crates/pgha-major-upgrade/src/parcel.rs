@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 
 use pgha_core::{Lsn, TimelineId};
 use pgha_data::files::{At, FileError, names_in, sync_directory};
-use pgha_data::twin::{bring_files, is_of_postgres};
+use pgha_data::shadow_directory::{bring_files, is_of_postgres};
 use serde::{Deserialize, Serialize};
 use tar::{Archive, Builder, EntryType, Header};
 

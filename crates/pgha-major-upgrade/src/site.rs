@@ -11,7 +11,7 @@ use pgha_core::major_upgrade::TwinTask;
 use pgha_core::text::human_bytes;
 use pgha_core::{ClusterState, SystemIdentifier};
 use pgha_data::files::on_disk;
-use pgha_data::{ControlData, Installation, Layout, twin, wal_directory};
+use pgha_data::{ControlData, Installation, Layout, shadow_directory, wal_directory};
 use pgha_node::context::{Joined, Node};
 use pgha_node::postgres::{LocalPostgres, own_copy};
 use pgha_node::rpc::progress::ProgressFn;
@@ -35,7 +35,7 @@ pub(crate) fn place(server: &LocalPostgres) -> Place {
 
 /// The path of the [`parcel`] of an in-place upgrade.
 pub(crate) fn parcel_of(server: &LocalPostgres) -> PathBuf {
-    twin::scratch(&server.layout.data_dir, "work").join("parcel")
+    shadow_directory::scratch(&server.layout.data_dir, "work").join("parcel")
 }
 
 /// The task that this member may start for its shadow instance.
@@ -107,12 +107,12 @@ impl<'a> Site<'a> {
     }
 
     pub(crate) fn directory(&self) -> PathBuf {
-        twin::directory(self.data_dir())
+        shadow_directory::directory(self.data_dir())
     }
 
     /// The directory of the clone until it is converted.
     pub(crate) fn copy_directory(&self) -> PathBuf {
-        twin::scratch(self.data_dir(), "copy")
+        shadow_directory::scratch(self.data_dir(), "copy")
     }
 
     /// A session with this member's own PostgreSQL.
@@ -128,7 +128,7 @@ impl<'a> Site<'a> {
     /// The control file of the shadow instance, if one of this version exists.
     pub(crate) fn control(&self, programs: &Installation) -> Option<ControlData> {
         let directory = self.directory();
-        twin::major_in(&directory).filter(|major| *major == programs.version.major)?;
+        shadow_directory::major_in(&directory).filter(|major| *major == programs.version.major)?;
         on_disk(|| ControlData::read(programs, &directory)).ok()
     }
 
@@ -144,12 +144,12 @@ impl<'a> Site<'a> {
 
     async fn clear_but(&self, kept: Option<&Path>) -> anyhow::Result<()> {
         end_processes(self.data_dir()).await?;
-        let mut directories = twin::directories(self.data_dir());
+        let mut directories = shadow_directory::directories(self.data_dir());
         directories.retain(|directory| Some(directory.as_path()) != kept);
         Ok(on_disk(|| {
             directories
                 .iter()
-                .try_for_each(|directory| twin::remove(directory))
+                .try_for_each(|directory| shadow_directory::remove(directory))
         })?)
     }
 
@@ -221,11 +221,14 @@ impl<'a> Site<'a> {
 
     /// Converts a stopped clone into the shadow instance, using the subscriber's catalog archive.
     pub(crate) async fn unpack(&self, stop: Stop) -> anyhow::Result<()> {
-        let (copy, new) = (self.copy_directory(), twin::scratch(self.data_dir(), "new"));
+        let (copy, new) = (
+            self.copy_directory(),
+            shadow_directory::scratch(self.data_dir(), "new"),
+        );
         on_disk(|| {
             let wal = wal_directory::of_copy(self.data_dir())?;
             parcel::unpack(&parcel_of(self.server), (&copy, stop), &new, wal.as_deref())?;
-            twin::put_in_place(&new, self.data_dir())
+            shadow_directory::put_in_place(&new, self.data_dir())
         })?;
         self.remove_copy().await
     }

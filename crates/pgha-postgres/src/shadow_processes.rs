@@ -7,7 +7,7 @@ use std::{fs, io};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::{Pid, getsid};
-use pgha_data::twin;
+use pgha_data::shadow_directory;
 use tokio::time::{Instant, sleep};
 
 const ENDS_WITHIN: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ pub async fn end_processes(data_dir: &Path) -> io::Result<()> {
             return Ok(());
         };
         if began.elapsed() > ENDS_WITHIN {
-            let twin = twin::directory(data_dir);
+            let twin = shadow_directory::directory(data_dir);
             let why = format!(
                 "process {first} in {} does not end: it is stuck in the kernel",
                 twin.display()
@@ -72,7 +72,7 @@ fn reap_orphans() {
 }
 
 fn processes(data_dir: &Path) -> Vec<Pid> {
-    let directories = twin::directories(data_dir);
+    let directories = shadow_directory::directories(data_dir);
     if directories.is_empty() {
         return Vec::new();
     }

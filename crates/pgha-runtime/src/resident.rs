@@ -18,7 +18,7 @@ use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 use nix::unistd::{SysconfVar, sysconf};
 use parking_lot::Mutex;
 use pgha_core::report::Residence;
-use pgha_data::config::sizes::Memory;
+use pgha_data::config::memory_tuning::Memory;
 
 use crate::beat;
 

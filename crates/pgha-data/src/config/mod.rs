@@ -15,12 +15,12 @@ pub mod hba_line;
 mod hba_lint;
 pub(crate) mod include;
 mod managed;
+pub mod memory_tuning;
 mod parameters;
 mod port_rules;
 mod quote;
-mod refused_lines;
+mod rejected_lines;
 pub mod server_rules;
-pub mod sizes;
 mod trial;
 
 pub use auto_conf::{FILE as ALTERED_FILE, altered};
@@ -43,7 +43,7 @@ pub use managed::{
 pub use parameters::{ParameterError, ParameterRefusal, ParameterTrust, UserParameters, is_shared};
 pub use port_rules::{ClientAuth, PROBE, PortRules, has_turn};
 pub use quote::{QuoteError, quote_identifier, quote_literal, quote_setting};
-pub use refused_lines::{
+pub use rejected_lines::{
     RefusedError, fingerprint, leave_out_refused, lines_left_out, refused_lines,
 };
 pub use trial::{CheckError, Trial, archives_by_file, check_parameters, try_start};

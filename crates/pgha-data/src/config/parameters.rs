@@ -1,8 +1,8 @@
 //! Validates `postgres.parameters.*`, the PostgreSQL settings that users may set. `pgha-core` lists
 //! the parameters reserved for pgha.
 
-mod own;
-mod relied_on;
+mod member;
+mod safety;
 #[cfg(test)]
 mod tests;
 
@@ -14,7 +14,7 @@ use pgha_core::settings::{ParameterNameError, parameter_name};
 use super::conf::whole_number;
 use super::quote::{QuoteError, quote_setting};
 
-pub use own::is_shared;
+pub use member::is_shared;
 
 /// The fewest WAL senders and slots: enough for the members, for clones of them (two each) and for
 /// others.

@@ -12,8 +12,8 @@ use tempfile::TempDir;
 use tokio::process::Command;
 
 use super::conf::megabytes;
+use super::memory_tuning::meminfo;
 use super::parameters::UserParameters;
-use super::sizes::meminfo;
 use super::{ManagedSettings, PostgresCommand, StartOptions, leave_out_refused, postgres_command};
 use crate::files::{At, FileError, on_disk};
 use crate::private_postmaster::PrivatePostmaster;

@@ -2,10 +2,10 @@
 //! from its files, whether it is stopped or running.
 
 mod access;
+mod adopted;
 mod initial;
-mod keep;
-mod kept;
 mod restored;
+mod settings;
 mod stored;
 
 use std::path::{Path, PathBuf};
@@ -16,10 +16,10 @@ use crate::files::{FileError, read_if_present, sibling};
 pub use crate::config::conf::{Given, read_conf};
 pub use crate::config::server_rules::{Rules, by_password, rules_behind_ports, rules_by_address};
 pub use access::{access_lines, read_access, with_names};
+pub use adopted::{Kept, KeptAccess, kept_access};
 pub use initial::{append_host_rule, migrate_initial_rules, store_initial_rules};
-pub use keep::{Changed, KeptSettings, standbys_waited_for};
-pub use kept::{Kept, KeptAccess, kept_access};
 pub use restored::forget_cluster;
+pub use settings::{Changed, KeptSettings, standbys_waited_for};
 pub use stored::{StoredSlot, stored_slots, stored_superusers};
 
 /// The file in the data directory with lines for `pg_hba.conf`, which follow those of

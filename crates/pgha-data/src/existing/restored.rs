@@ -4,8 +4,8 @@
 use std::fs;
 use std::path::Path;
 
-use super::keep::SLOT_LIMIT;
-use super::kept::BY_PGHA;
+use super::adopted::BY_PGHA;
+use super::settings::SLOT_LIMIT;
 use super::{Given, HBA_FILE, IDENT_FILE, read_conf};
 use crate::config::include::is_include;
 use crate::config::{FITTED, INCLUDE_FILE, Place, WRITTEN_BY, place_of, quote_setting};

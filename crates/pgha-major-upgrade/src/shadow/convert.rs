@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use pgha_data::config::{INCLUDE_FILE, quote_setting, refused_lines};
 use pgha_data::files::{At as _, on_disk, read_if_present};
-use pgha_data::{ControlData, Installation, twin, wal_directory, write_atomically};
+use pgha_data::{ControlData, Installation, shadow_directory, wal_directory, write_atomically};
 use pgha_postgres::session::startup_options;
 use pgha_postgres::{Session, SessionError};
 
@@ -99,7 +99,7 @@ impl Conversion<'_> {
         }
         // `pg_upgrade` tries to start the old cluster before it believes that a server is running,
         // so give it a dummy data directory.
-        let old = twin::scratch(self.data_dir, "stand-in");
+        let old = shadow_directory::scratch(self.data_dir, "stand-in");
         for folder in FOLDERS.map(|folder| old.join(folder)) {
             fs::create_dir_all(&folder).at("create", &folder)?;
         }
@@ -147,12 +147,12 @@ impl Conversion<'_> {
                 ),
             )?;
         }
-        Ok(twin::put_in_place(&new, self.data_dir)?)
+        Ok(shadow_directory::put_in_place(&new, self.data_dir)?)
     }
 
     /// Creates an empty cluster of the new version, with the configuration files of `like`.
     async fn make_new(&self, like: &Path) -> Result<PathBuf, TwinError> {
-        let new = twin::scratch(self.data_dir, "new");
+        let new = shadow_directory::scratch(self.data_dir, "new");
         let control = on_disk(|| ControlData::read(self.from, like))?;
         let mut initdb = program(self.to, "initdb", &self.work()?);
         initdb
@@ -180,7 +180,7 @@ impl Conversion<'_> {
             initdb.arg("--waldir").arg(wal);
         }
         run("initdb", initdb, None).await?;
-        on_disk(|| twin::bring_files(like, &new))?;
+        on_disk(|| shadow_directory::bring_files(like, &new))?;
         Ok(new)
     }
 
@@ -197,7 +197,7 @@ impl Conversion<'_> {
     }
 
     fn work(&self) -> Result<PathBuf, TwinError> {
-        let work = twin::scratch(self.data_dir, "work");
+        let work = shadow_directory::scratch(self.data_dir, "work");
         fs::create_dir_all(&work).at("create", &work)?;
         Ok(work)
     }

@@ -9,7 +9,7 @@ use pgha_core::decide::{Data, DataCluster};
 use pgha_core::lineage::Fork;
 use pgha_core::{ClusterState, Epoch, Lsn, Reason, SystemIdentifier, TimelineId};
 use pgha_data::control::ClusterState as ControlState;
-use pgha_data::twin::major_in;
+use pgha_data::shadow_directory::major_in;
 use pgha_data::{DataDirectory, Marker, WalTail, end_of_wal, rewound_to, timeline};
 
 use super::LocalPostgres;

@@ -13,8 +13,8 @@ use pgha_data::config::{
     CheckError, OwnNetworks, PortRules, UserParameters, WalBounds, archives_by_file,
     check_parameters,
 };
-use pgha_data::twin::major_in;
-use pgha_data::{Installation, InstallationError, Layout, newer};
+use pgha_data::shadow_directory::major_in;
+use pgha_data::{Installation, InstallationError, Layout, compatibility};
 use pgha_guard::GuardOptions;
 use pgha_postgres::session::sorting::Compared;
 use pgha_postgres::session::{Identified, SessionOptions};
@@ -46,7 +46,7 @@ pub fn find_programs(config: &PostgresConfig) -> Result<Installation, Installati
     let other = major_in(&config.data_dir).filter(|major| *major != newest.version.major);
     let found = other.and_then(|major| newest.of_major(major));
     let found = found.unwrap_or(newest);
-    newer::try_out(&found)?;
+    compatibility::try_out(&found)?;
     Ok(found)
 }
 
@@ -102,7 +102,7 @@ impl LocalPostgres {
                  postgresql{major}-server), or put its programs into the PATH of pgha"
             )
         })?;
-        newer::try_out(&found)?;
+        compatibility::try_out(&found)?;
         self.installations.lock().push(found.clone());
         Ok(found)
     }

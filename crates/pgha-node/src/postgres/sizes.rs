@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use pgha_core::ClusterState;
 use pgha_core::settings::Sizes;
 use pgha_data::config::ALTERED_FILE;
-use pgha_data::config::sizes::{DEFAULTS, Memory, set_in_files};
+use pgha_data::config::memory_tuning::{DEFAULTS, Memory, set_in_files};
 use pgha_data::files::on_disk;
 use pgha_proto::v1;
 

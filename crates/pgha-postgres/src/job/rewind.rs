@@ -126,7 +126,7 @@ fn refuse_unfinished(layout: &Layout) -> Result<(), JobError> {
     if layout.data_dir.join("backup_label").exists() {
         return refuse("the directory has a backup_label: it was never replayed to consistency");
     }
-    if let Some(kept) = swap::inside::kept(&layout.data_dir) {
+    if let Some(kept) = swap::mount_point::kept(&layout.data_dir) {
         // `pg_rewind` removes files that the source does not have.
         return refuse(&format!(
             "pg_rewind would delete the former data in {}, which is yours to delete",

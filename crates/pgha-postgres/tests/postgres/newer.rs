@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use pgha_data::{Installation, PROGRAMS, newer};
+use pgha_data::{Installation, PROGRAMS, compatibility};
 
 use crate::common::{self, installation};
 
@@ -27,7 +27,7 @@ fn try_out(changed: &str, by: &str) -> Result<(), String> {
         assert!(install.arg(draft).arg(path).status().unwrap().success());
     }
     let found = Installation::find(Some(directory.path())).unwrap();
-    newer::try_out(&found).map_err(|error| error.to_string())
+    compatibility::try_out(&found).map_err(|error| error.to_string())
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use pgha_core::Epoch;
 use pgha_data::existing::forget_cluster;
-use pgha_data::{Marker, rewound_to, twin};
+use pgha_data::{Marker, rewound_to, shadow_directory};
 use serde_json::Value;
 
 use compare::{RELEASES, difference, fixtures};
@@ -44,8 +44,14 @@ fn a_released_note_of_a_rewind_is_found() {
 #[test]
 fn the_old_data_of_a_released_major_upgrade_is_found() {
     let data = fixtures("0.3.0").join("member/postgres");
-    assert_eq!(twin::directories(&data), [twin::directory(&data)]);
-    assert_eq!(twin::major_in(&twin::directory(&data)), Some(15));
+    assert_eq!(
+        shadow_directory::directories(&data),
+        [shadow_directory::directory(&data)]
+    );
+    assert_eq!(
+        shadow_directory::major_in(&shadow_directory::directory(&data)),
+        Some(15)
+    );
 }
 
 #[test]

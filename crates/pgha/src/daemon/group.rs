@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use pgha_core::command::Create;
 use pgha_core::settings::{KEYS, Sizes};
 use pgha_core::{Command, Level, Secret, Settings};
-use pgha_data::config::sizes::Memory;
+use pgha_data::config::memory_tuning::Memory;
 use pgha_node::context::Context;
 use pgha_node::formation::Entry;
 use pgha_node::lease::{

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::cgroup;
 use super::conf::{Given, entry, whole_number};
-use super::refused_lines::each_line;
+use super::rejected_lines::each_line;
 
 /// The parameters that pgha tunes, with PostgreSQL's defaults.
 pub const DEFAULTS: [(&str, &str); 4] = [
