@@ -15,8 +15,8 @@ mod frame;
 mod guard;
 mod handle;
 mod message;
-mod own_process;
 mod process;
+mod process_settings;
 mod stop;
 mod take_over;
 pub mod tree;
@@ -31,10 +31,10 @@ pub use message::{
     PrimaryEpoch, Refusal, ReleaseNote, ReleaseOutcome, ReleaseRoute, RunningStandby, Secret,
     Start, StartRole,
 };
-pub use own_process::{
+pub use process::LivingProcess;
+pub use process_settings::{
     forbid_core_dumps, ignore_replacement, restore_core_dumps, return_large_blocks, run_soon,
 };
-pub use process::LivingProcess;
 pub use take_over::{CallError, Retire, SOCKET, TakeOver, TakenOver, take_over};
 pub use tree::{GuardLock, LockError, become_subreaper, lock_path_beside};
 pub use watchdog::stop_watchdog;

@@ -10,7 +10,7 @@ use pgha_core::Mono;
 
 use super::{Guard, Phase, Role};
 use crate::clock;
-use crate::guard::programs::Releasing;
+use crate::guard::children::Releasing;
 use crate::message::{EmptyCause, EmptyReport, Event, PostmasterStatus, ReleaseNote};
 use crate::process::{self, LivingProcess};
 

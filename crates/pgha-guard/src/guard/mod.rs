@@ -6,9 +6,9 @@
 //! neither the sidecar nor the release program, and it writes no log.
 
 mod channel;
+mod children;
+mod commands;
 mod emptying;
-mod orders;
-mod programs;
 mod setup;
 mod successor;
 mod suspension;
@@ -26,8 +26,8 @@ use pgha_core::{Epoch, Mono};
 use crate::board::LeaseBoard;
 use crate::clock;
 use crate::guard::channel::{Channel, Wake};
+use crate::guard::children::Releasing;
 use crate::guard::emptying::Emptying;
-use crate::guard::programs::Releasing;
 use crate::guard::setup::Options;
 use crate::guard::successor::{Retiring, SuccessorSocket};
 use crate::guard::suspension::SuspendedTree;

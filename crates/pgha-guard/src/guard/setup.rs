@@ -19,7 +19,7 @@ use crate::board::LeaseBoard;
 use crate::guard::Guard;
 use crate::guard::channel::{Channel, Wake};
 use crate::message::Event;
-use crate::own_process::run_soon;
+use crate::process_settings::run_soon;
 use crate::tree;
 
 pub(super) fn prepare(options: Options) -> Result<Guard, String> {

@@ -9,7 +9,7 @@ use pgha_core::Mono;
 use pgha_core::lease::Suspension;
 
 use super::Guard;
-use super::programs::Releasing;
+use super::children::Releasing;
 use crate::message::Event;
 use crate::stop::{self, Activity};
 use crate::{clock, process};

@@ -13,7 +13,7 @@ use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::unistd::setsid;
 
 use crate::board::LeaseBoard;
-use crate::own_process::restore_core_dumps;
+use crate::process_settings::restore_core_dumps;
 use crate::tree::{Scope, lock_path_beside};
 
 /// The guard could not be started.

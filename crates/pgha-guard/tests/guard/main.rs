@@ -4,8 +4,8 @@
 mod protocol;
 
 mod adopted;
+mod commands;
 mod fencing;
-mod orders;
 mod postgres;
 mod proc;
 mod releasing;

@@ -19,7 +19,7 @@ use crate::guard::{Guard, Phase};
 use crate::message::{
     Event, PostmasterSignal, PostmasterStatus, ReleaseNote, ReleaseOutcome, Start,
 };
-use crate::own_process::run_as_others;
+use crate::process_settings::run_as_others;
 use crate::tree::GuardLock;
 use crate::{clock, process};
 

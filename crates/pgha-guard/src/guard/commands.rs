@@ -6,7 +6,7 @@ use pgha_core::lease::TreeDeadlines;
 
 use super::successor::SuccessorSocket;
 use crate::clock;
-use crate::guard::{Guard, Phase, Primary, Role, programs};
+use crate::guard::{Guard, Phase, Primary, Role, children};
 use crate::message::{
     EmptyCause, Event, GuardCommand, PrimaryEpoch, Refusal, ReleaseRoute, Start, StartRole,
 };
@@ -171,7 +171,7 @@ impl Guard {
         }
         // Check the role as late as possible: taking the lock may have touched a slow disk.
         let role = self.role_of(&start.role)?;
-        let pid = programs::spawn(start, &lock).map_err(|error| Refusal::Spawn {
+        let pid = children::spawn(start, &lock).map_err(|error| Refusal::Spawn {
             program: start.program.clone(),
             error: error.to_string(),
         })?;
