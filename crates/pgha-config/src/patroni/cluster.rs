@@ -4,7 +4,7 @@ use pgha_core::settings::SLOT_PREFIX;
 use pgha_data::existing::standbys_waited_for;
 use pgha_input::yaml::Node;
 
-use super::theirs::{Theirs, take};
+use super::translator::{Theirs, take};
 use crate::resolver::parse_bool;
 
 const SLOTS: &str = "bootstrap.dcs.slots";

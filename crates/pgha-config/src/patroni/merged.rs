@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use pgha_input::yaml::{self, Node};
 use pgha_input::{CONFIG_BYTES_MAX, read_text};
 
-use super::theirs::{ROLES, first_section, take};
+use super::translator::{ROLES, first_section, take};
 use crate::resolver::parse_path;
 
 /// Patroni's copy of its dynamic configuration in the data directory. `bootstrap.dcs` holds only

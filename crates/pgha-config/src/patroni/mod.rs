@@ -6,14 +6,14 @@
 //! irrelevant to pgha. Patroni keeps member addresses in its DCS rather than in the file, so the
 //! peers come from flags.
 
+mod bootstrap;
 mod cluster;
 mod merged;
+mod node;
 mod own_keys;
 mod parameters;
-mod places;
 mod rules;
-mod start;
-mod theirs;
+mod translator;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ use crate::ignored::Weight;
 use crate::keys::FileValues;
 use crate::names::slot_form;
 use crate::resolver::GivenItems;
-use theirs::Theirs;
+use translator::Theirs;
 
 pub(super) use own_keys::refuse_moved_data;
 
@@ -161,11 +161,11 @@ fn translate_with(entries: Vec<(String, Node)>, before: Before<'_>) -> Content {
             format!("it has the cluster's current rules and settings, but cannot be read: {why}");
         file.refuse(merged::AGREED, why);
     }
-    places::translate(&mut file);
+    node::translate(&mut file);
     rules::translate(&mut file);
     cluster::translate(&mut file);
     parameters::translate(&mut file);
-    start::translate(&mut file);
+    bootstrap::translate(&mut file);
     file.content()
 }
 

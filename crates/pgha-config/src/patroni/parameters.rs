@@ -7,7 +7,7 @@ use pgha_data::config::{ParameterError, ParameterRefusal, ParameterTrust, UserPa
 use pgha_data::existing::read_conf;
 use pgha_input::yaml::Node;
 
-use super::theirs::Theirs;
+use super::translator::Theirs;
 use crate::ignored::Weight;
 
 const KEY: &str = "postgresql.parameters";

@@ -7,7 +7,7 @@ use pgha_data::config::check_shared_ident;
 use pgha_data::existing::{access_lines, read_access, rules_behind_ports, rules_by_address};
 
 use super::merged::AGREED;
-use super::theirs::Theirs;
+use super::translator::Theirs;
 use crate::resolver::parse_bool;
 
 const HBA: &str = "postgresql.pg_hba";

@@ -2,13 +2,13 @@
 
 mod access;
 mod addresses;
-mod any;
 mod file;
 mod patroni;
+mod properties;
 mod reference;
 mod refusals;
+mod rollout;
 mod secrets;
-mod upgrade;
 
 use std::ffi::OsString;
 use std::io::Write;

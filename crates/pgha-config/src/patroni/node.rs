@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use pgha_input::yaml::Node;
 use pgha_runtime::scripts;
 
-use super::theirs::Theirs;
+use super::translator::Theirs;
 use crate::NAME_FILE;
 use crate::ignored::{CLOSED_BY, Weight};
 use crate::keys::DATA_DIR;

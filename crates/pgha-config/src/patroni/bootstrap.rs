@@ -4,7 +4,7 @@ use std::path::Path;
 
 use pgha_input::yaml::Node;
 
-use super::theirs::Theirs;
+use super::translator::Theirs;
 use crate::ignored::{CLOSED_BY, Weight};
 use crate::postgres::parse_args;
 
