@@ -18,10 +18,10 @@ use tonic::Status;
 use crate::clock::{self, ENGINE_LEASE};
 use crate::core::leader_contact::{Doubt, LeaderContact, Presence};
 use crate::encoding::Outdated;
-use crate::machine::StateView;
 use crate::network::client::Links;
 use crate::network::identity::IdentityError;
 use crate::pace::{Pace, WRITE_BUSY};
+use crate::state_machine::StateView;
 use crate::store::Store;
 use crate::types::{Membership, Peer, Raft, Vote};
 

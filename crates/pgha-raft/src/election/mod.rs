@@ -2,8 +2,8 @@
 //! only once, so a frozen follower became leader whenever it resumed. Its election timer is
 //! therefore disabled, and one task on each member decides when to campaign.
 
-pub(crate) mod patience;
-mod pulse;
+mod heartbeat;
+pub(crate) mod timer;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,8 +18,8 @@ use tokio::time::{sleep, timeout};
 use crate::clock::{self, EXTRA_PATIENCE, HEARTBEAT, LEASE};
 use crate::core::leader_contact::Presence;
 use crate::core::{Core, term};
-use crate::election::patience::{Next, Patience};
-use crate::election::pulse::Pulse;
+use crate::election::heartbeat::Pulse;
+use crate::election::timer::{Next, Patience};
 use crate::network::codec::log_id_in;
 use crate::types::{Vote, log_id_out};
 

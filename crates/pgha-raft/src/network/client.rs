@@ -23,12 +23,12 @@ use tonic::{Request, Status};
 use super::acks::Acks;
 use super::codec::{self, AppendRequest, AppendResponse};
 use super::identity::{self, Me};
-use super::reach::Reach;
+use super::reachability::Reach;
 use crate::clock::{self, HEARTBEAT};
 use crate::encoding::Outdated;
-use crate::machine::StateView;
 use crate::network::channels::{Appends, Channels, unless_replaced};
 use crate::pace::Pace;
+use crate::state_machine::StateView;
 use crate::store::DiskTimes;
 use crate::types::{Peer, Snapshot, TypeConfig, Vote, log_id_out};
 

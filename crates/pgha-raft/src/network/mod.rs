@@ -5,4 +5,4 @@ pub(crate) mod channels;
 pub(crate) mod client;
 pub(crate) mod codec;
 pub(crate) mod identity;
-pub(crate) mod reach;
+pub(crate) mod reachability;

@@ -16,11 +16,11 @@ use tokio::task::JoinHandle;
 
 use crate::clock;
 use crate::core::{COMMAND_BYTES_MAX, Core, Leader, ProposeError, check_lead};
-use crate::machine::StateView;
 use crate::membership::{Changes, MembershipChange, MembershipError};
 use crate::network::identity::IdentityError;
 use crate::role::{Fatal, RoleView};
 use crate::service::RaftService;
+use crate::state_machine::StateView;
 use crate::store::Store;
 use crate::types::Peer;
 

@@ -13,7 +13,6 @@ use crate::core::Core;
 use crate::core::leader_contact::{Doubt, LeaderContact};
 use crate::election::Supervisor;
 use crate::encoding::StateError;
-use crate::machine::Machine;
 use crate::membership::Changes;
 use crate::network::channels::Channels;
 use crate::network::client::{Factory, Links};
@@ -22,6 +21,7 @@ use crate::node::RaftNode;
 use crate::ping;
 use crate::role::{self, Publisher};
 use crate::service::RaftService;
+use crate::state_machine::Machine;
 use crate::store::Store;
 use crate::types::{FormedMember, Peer, Raft};
 

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use super::Store;
 use super::disk::unless_absent;
 use super::error::StoreFailure;
-use super::slots::Slots;
+use super::slot_file::Slots;
 use super::times::{DiskTimes, Lane};
 
 const MAGIC: [u8; 8] = *b"pgha-tld";

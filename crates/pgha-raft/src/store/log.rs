@@ -15,7 +15,7 @@ use crate::clock;
 use crate::store::disk::{Change, Disk};
 use crate::store::error::{StoreError, StoreFailure};
 use crate::store::image::{HEAD_KEY, Head, Image};
-use crate::store::slots::Slots;
+use crate::store::slot_file::Slots;
 use crate::store::snapshot_file::{self, SnapshotFile};
 use crate::store::times::{DiskTimes, Lane};
 use crate::store::{Shared, Store};

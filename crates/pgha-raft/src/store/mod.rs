@@ -17,7 +17,7 @@ mod pieces;
 mod quarantine;
 mod record;
 mod sled_disk;
-mod slots;
+mod slot_file;
 mod snapshot_file;
 mod times;
 

@@ -23,7 +23,7 @@ use pgha_core::{Command, Generation, Level, StoreId};
 use super::error::StoreError;
 use super::flush_positions::FlushPositionsFile;
 use super::sled_disk::SledDisk;
-use super::slots::Slots;
+use super::slot_file::Slots;
 use super::snapshot_file::{self, SnapshotError, SnapshotFile};
 use super::{Store, quarantine};
 use crate::clock;

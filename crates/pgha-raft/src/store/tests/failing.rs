@@ -11,7 +11,7 @@ use openraft::testing::{StoreBuilder, Suite};
 use pgha_core::Epoch;
 use tempfile::TempDir;
 
-use crate::machine::Machine;
+use crate::state_machine::Machine;
 use crate::store::tests::{
     CHILD_DIR, append, blank, broken, log_id, place, run_and_kill, save_snapshot, say_acked,
 };

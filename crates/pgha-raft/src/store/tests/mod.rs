@@ -1,7 +1,7 @@
 //! Tests the store on a real file system: openraft's suite, killed processes, power loss, corrupt
 //! files, and full or failing disks.
 
-mod damage;
+mod corruption;
 mod failing;
 mod membership;
 mod opening;

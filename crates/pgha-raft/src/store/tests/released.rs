@@ -8,7 +8,7 @@ use pgha_core::{ClusterState, Generation};
 use serde_json::{Value, json};
 
 use super::{append, blank, place};
-use crate::machine::Machine;
+use crate::state_machine::Machine;
 use crate::store::{Store, StoreError, snapshot_file};
 use crate::tests::compare::{RELEASES, difference, fixtures};
 use crate::tests::copy;

@@ -14,7 +14,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use super::CHILD_DIR;
-use super::damage::seeded;
+use super::corruption::seeded;
 use crate::store::{Store, StoreError};
 use disk::{ModelDisk, Unsynced};
 use trace::{Call, Step};
