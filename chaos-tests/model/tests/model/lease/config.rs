@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use crate::rules::Rules;
 
-use super::knows::Tables;
 use super::properties::Seen;
+use super::view::Tables;
 
 /// Half a grant of the default lease: a grant expires after exactly two ticks, just after the
 /// lease.

@@ -5,16 +5,16 @@
 //! `pgha-core`.
 
 mod config;
+mod enabled;
 mod guard;
-mod knows;
 mod log;
-mod possible;
 mod primary;
 mod properties;
 mod reduce;
 #[cfg(test)]
 mod tests;
 mod traffic;
+mod view;
 mod world;
 
 use std::collections::BTreeSet;
@@ -28,9 +28,9 @@ use stateright::{Model, Property};
 use crate::rules::Rules;
 
 pub(crate) use config::LeaseModel;
-use knows::BEGIN;
 use primary::INITIAL;
 pub(crate) use properties::Fact;
+use view::BEGIN;
 use world::{Entry, Message, Node, Primary, State};
 
 /// What can happen next.

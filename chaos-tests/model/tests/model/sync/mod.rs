@@ -2,7 +2,7 @@
 //! walsender reloads, commits, confirmations, lost connections, reports, promotions, and former
 //! primaries that are not yet fenced.
 
-mod acts;
+mod actions;
 mod properties;
 mod rules;
 mod settle;
@@ -13,7 +13,7 @@ mod tests;
 use pgha_core::sync::Method;
 use stateright::{Model, Property};
 
-use acts::Action;
+use actions::Action;
 use properties::{RECEIVER, Set};
 pub(crate) use rules::Rules;
 use state::State;

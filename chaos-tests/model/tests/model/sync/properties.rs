@@ -11,7 +11,7 @@ use pgha_core::sync::{Method, SyncSet};
 use stateright::Property;
 
 use super::SyncModel;
-use super::acts::Action;
+use super::actions::Action;
 use super::state::{Change, State};
 
 /// No acknowledged write is missing on an open primary or on any member eligible for promotion.

@@ -4,7 +4,7 @@ use pgha_core::RaftId;
 
 use crate::rules::Rules;
 
-use super::knows::RIVAL;
+use super::view::RIVAL;
 use super::world::{Entry, State};
 use super::{Action, LeaseModel};
 
