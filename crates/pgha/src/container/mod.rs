@@ -3,10 +3,10 @@
 
 mod access;
 mod arguments;
+mod compat;
 mod directories;
 mod existing;
 mod links;
-mod older;
 pub(crate) mod secret;
 mod variables;
 mod volume;
@@ -25,7 +25,7 @@ use anyhow::{Context as _, bail};
 use pgha_runtime::environment::hidden;
 
 use arguments::Asked;
-use older::Older;
+use compat::Older;
 use variables::Variables;
 
 /// The variable with lines for `pg_hba.conf`.
@@ -49,7 +49,7 @@ pub(crate) fn main(command: &[OsString]) -> ExitCode {
             .to_str()
             .and_then(|name| name.strip_prefix(OWN_PROGRAM))
     {
-        return older::tools::run(program, arguments);
+        return compat::tools::run(program, arguments);
     }
     let served = match arguments::parse(command) {
         Ok(Asked::Program(program)) => return run(&program),
@@ -74,7 +74,7 @@ fn run(command: &[OsString]) -> ExitCode {
 /// Prepares the volume and the environment, then replaces this process with the sidecar.
 fn serve(command: &[OsString], given: Vec<(String, String)>) -> anyhow::Result<Infallible> {
     let mut variables = Variables::of_this_process()?;
-    variables.read_files(older::names_in_files(&variables))?;
+    variables.read_files(compat::names_in_files(&variables))?;
     variables.set_data(&volume::find(&variables)?);
     let own = std::env::current_exe().context("cannot find pgha")?;
     let is_root = nix::unistd::geteuid().is_root();

@@ -13,7 +13,7 @@ use pgha_node::formation::Outcome;
 use pgha_node::membership::take_back;
 use pgha_raft::{Binding, RaftNode};
 
-use super::leave;
+use super::retire_store;
 
 /// How long PostgreSQL may take to stop on a removed member.
 const LAST_STOP_MAX: Duration = Duration::from_secs(10);
@@ -59,7 +59,7 @@ pub(super) async fn differs(raft: &RaftNode, context: &Context, raft_id: RaftId)
             }
             context.gate.close();
             let removed = Outcome::Removed(raft_id);
-            leave::leave_as(removed, config.raft_dir(), leave::STARTING_MAX).await;
+            retire_store::leave_as(removed, config.raft_dir(), retire_store::STARTING_MAX).await;
         }
         let own = known.members.iter().find(|(_, m)| m.raft_id == raft_id);
         if let Some((name, member)) = own {

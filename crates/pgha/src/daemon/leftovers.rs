@@ -15,7 +15,7 @@ use pgha_node::rundir;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::end::is_asked;
+use super::shutdown::is_asked;
 
 const EMPTY_MAX: Duration = Duration::from_secs(10);
 

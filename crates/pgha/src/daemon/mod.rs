@@ -2,17 +2,17 @@
 //! directory from disturbing the cluster.
 
 mod claim;
-mod end;
 mod features;
 mod group;
 mod identity;
-mod leave;
 mod leftovers;
+mod liveness;
+mod peer_quorum;
 mod ports;
-mod quorum_without_me;
 mod replace;
-mod standstill;
-mod tell;
+mod retire_store;
+mod shutdown;
+mod stall;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -88,16 +88,16 @@ async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
     let started = clock::now();
     // Install signal handlers first. Without them a shutdown request kills this process, and an
     // earlier sidecar's PostgreSQL may be slow to stop.
-    let (shutdown, hurry) = end::signals()?;
+    let (shutdown, hurry) = shutdown::signals()?;
     let replacement = replace::requests()?;
-    let reload = end::hangups()?;
+    let reload = shutdown::hangups()?;
     pgha_disk::make_room_to_start(&config);
     let held = rundir::prepare(&config)?;
     pooler::stop_orphans(&config).await;
     let mut claimed = Claimed::claim(&config).await?;
     let leftovers = claimed.leftovers.clone();
     let context = Arc::new(claimed.context(config, started)?);
-    tokio::spawn(end::reload(reload, Arc::clone(&context)));
+    tokio::spawn(shutdown::reload(reload, Arc::clone(&context)));
     let outcome = take_part(&context, claimed, shutdown, hurry, replacement).await;
     // However early this process exits, the next one must not find a half-stopped PostgreSQL.
     let left = leftovers.leave().await;
@@ -122,8 +122,11 @@ async fn take_part(
     let features = Features::new(context);
     let pooler_fence = claimed.bound.ports.pooler_fence();
     let front = Front::open(context, &features, claimed.bound)?;
-    tokio::spawn(tell::service_manager(Arc::clone(context), shutdown.clone()));
-    tokio::spawn(tell::watchdog(Arc::clone(context)));
+    tokio::spawn(liveness::service_manager(
+        Arc::clone(context),
+        shutdown.clone(),
+    ));
+    tokio::spawn(liveness::watchdog(Arc::clone(context)));
     tracing::info!(
         name = %config.name, cluster = config.cluster, listen = %config.listeners.grpc,
         "the sidecar is up"
@@ -137,12 +140,13 @@ async fn take_part(
     }
     let outcome = tokio::select! {
         outcome = context.formation.run(&context.node.waiting) => outcome?,
-        () = end::ended(shutdown.clone()) => {
+        () = shutdown::ended(shutdown.clone()) => {
             front.clients.dismiss().await;
             return Ok(());
         }
     };
-    let entry = leave::leave_as(outcome, config.raft_dir(), leave::STARTING_MAX).await;
+    let entry =
+        retire_store::leave_as(outcome, config.raft_dir(), retire_store::STARTING_MAX).await;
     note_name(&config.data_dir, &config.name);
     let group = Group::start(&claimed.store, &front.raft, entry).await?;
     let waits = |reason, text: &str| context.node.waiting.send_replace((reason, text.to_owned()));
@@ -153,16 +157,18 @@ async fn take_part(
     tokio::spawn(group::found(own_raft(), own_context()));
     tokio::spawn(follow_members(own_raft(), own_context()));
     tokio::spawn(take_back::watch(own_raft(), own_context()));
-    let stands_still = standstill::watch(own_raft(), binding.raft_id, own_context());
+    let stands_still = stall::watch(own_raft(), binding.raft_id, own_context());
     tokio::spawn(stands_still);
     let lease = Lease::start(context, &claimed.store, &group, &front.lease)?;
     let holder = || lease.holder.clone();
-    let next = leave::leave_when_ruled_out(own_raft(), binding.generation, own_context(), holder());
+    let next =
+        retire_store::leave_when_ruled_out(own_raft(), binding.generation, own_context(), holder());
     tokio::spawn(next);
-    let asked = leave::leave_when_replaced(own_raft(), own_context(), holder(), entry.is_known);
+    let asked =
+        retire_store::leave_when_replaced(own_raft(), own_context(), holder(), entry.is_known);
     tokio::spawn(asked);
     let own_store = Arc::new(OwnStore::new(own_raft(), context.node.nonce));
-    let proved = leave::leave_when_rolled_back(own_store.proof(), own_context(), holder());
+    let proved = retire_store::leave_when_rolled_back(own_store.proof(), own_context(), holder());
     tokio::spawn(proved);
     front.clients.belong_to(&binding.cluster_id);
     waits(
@@ -180,10 +186,10 @@ async fn take_part(
     secret::watch(context);
     let callbacks = Callbacks::start(&context.node);
     let _given_back_at_the_end = virtual_ip::start(&routing)?;
-    tokio::spawn(end::pass_on(hurry, agent.events()));
+    tokio::spawn(shutdown::pass_on(hurry, agent.events()));
     tokio::spawn(replace::watch(replacement, Arc::clone(context)));
     let own = identity::differs(raft, context, binding.raft_id);
-    let end = end::end(raft, agent, &context.gate, shutdown, own).await;
+    let end = shutdown::end(raft, agent, &context.gate, shutdown, own).await;
     front.clients.dismiss().await;
     if let Some(callbacks) = callbacks {
         callbacks.end().await;

@@ -17,8 +17,8 @@ use pgha_runtime::restart;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_stream::StreamExt as _;
 
-use super::end::is_asked;
-use super::quorum_without_me::quorum_without_me;
+use super::peer_quorum::quorum_without_me;
+use super::shutdown::is_asked;
 
 /// How long to wait for this member to stream after a handover, or to finish cloning.
 const FOLLOWS_MAX: Duration = Duration::from_secs(600);

@@ -8,8 +8,8 @@ use std::time::Duration;
 use pgha_core::{Epoch, MemberName};
 use pgha_proxy::{Origins, ReadOnlyAddress, ReadOnlyTarget, Route, Routes};
 
-use super::look::{Health, Seen};
-use super::names::Place;
+use super::probe::{Health, Seen};
+use super::resolver::Place;
 
 /// After this many consecutive unanswered polls, a host counts as lost and its sessions are closed.
 const SILENT_LOOKS: u32 = 2;

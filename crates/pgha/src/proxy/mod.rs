@@ -16,8 +16,8 @@
 mod args;
 mod cluster;
 mod endpoints;
-mod look;
-mod names;
+mod probe;
+mod resolver;
 mod socket;
 mod variables;
 mod watch;
@@ -49,7 +49,7 @@ use crate::EXIT_USAGE;
 use crate::service_manager::ServiceManager;
 use cluster::Cluster;
 use endpoints::Endpoint;
-use names::Names;
+use resolver::Names;
 use watch::watch;
 
 pub(crate) use args::ProxyArgs;

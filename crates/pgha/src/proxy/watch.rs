@@ -11,8 +11,8 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::cluster::Cluster;
-use super::look::{Lookout, Seen};
-use super::names::{Names, Place};
+use super::probe::{Lookout, Seen};
+use super::resolver::{Names, Place};
 use crate::service_manager::ServiceManager;
 
 /// Interval between polls of a member. New connections do not wait for it, because members forward

@@ -3,8 +3,8 @@
 mod answers;
 mod check;
 mod debian;
+mod directories;
 mod peers;
-mod places;
 mod plan;
 mod system;
 
@@ -134,7 +134,7 @@ fn prepare(args: SetupArgs) -> anyhow::Result<Plan> {
     }
     let others_lack_it = !is_given && running.is_none();
     let in_the_way = debian::in_the_way(&debian::clusters(), &checked)?;
-    let places = places::to_prepare(&data_dir, &checked, &account)?;
+    let places = directories::to_prepare(&data_dir, &checked, &account)?;
     let spares_memory = system::take_memory(&account);
     if secrets.is_some() {
         config.set("secret_file", vec![secret_path.display().to_string()]);

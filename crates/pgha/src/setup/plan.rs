@@ -10,7 +10,7 @@ use pgha_tls::Secrets;
 
 use super::check::Checked;
 use super::debian::Cluster;
-use super::places::Place;
+use super::directories::Place;
 use super::{CONFIG, system};
 
 /// Everything that the steps need. Nothing was changed so far.

@@ -8,7 +8,7 @@ use std::process::{Command, ExitCode, ExitStatus};
 
 use super::ctl::{Ctl, Status};
 use super::node::PORT;
-use super::orders;
+use super::startup_tasks;
 
 /// The exit code of `pg_ctl status` when no server is running.
 const EXIT_NOT_RUNNING: u8 = 3;
@@ -20,7 +20,7 @@ pub(in crate::container) fn run(program: &str, arguments: &[OsString]) -> ExitCo
     let words: Vec<&str> = words.iter().map(|word| &**word).collect();
     let own = Ctl::own(PORT);
     match program {
-        orders::PROGRAM => orders::run(),
+        startup_tasks::PROGRAM => startup_tasks::run(),
         "pg_ctl" => pg_ctl(&own, &words),
         "repmgr" => match words[..] {
             ["cluster", "show", ..] => shown(own.show(&["status"])),

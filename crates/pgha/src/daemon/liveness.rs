@@ -10,7 +10,7 @@ use pgha_node::context::Context;
 use sd_notify::NotifyState;
 use tokio::sync::watch;
 
-use super::end::ended;
+use super::shutdown::ended;
 use crate::service_manager::{ServiceManager, status_line};
 
 /// How often to report. The service manager's watchdog timeout must exceed `agent_stall_ms` plus

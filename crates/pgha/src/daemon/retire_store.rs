@@ -13,7 +13,7 @@ use pgha_raft::{RaftNode, Store};
 use pgha_runtime::restart;
 use tokio::sync::watch;
 
-use super::end;
+use super::shutdown;
 
 /// Timeout for moving the store while PostgreSQL may be running: a slow disk must not keep it
 /// alive.
@@ -72,7 +72,7 @@ pub(super) async fn leave_as(outcome: Outcome, raft_dir: PathBuf, within: Durati
         Ok(Ok(Ok(moved_to))) => {
             let moved_to = moved_to.display();
             tracing::warn!("the Raft store was moved to {moved_to}, nothing was deleted");
-            if end::is_asked() {
+            if shutdown::is_asked() {
                 restart::exit(0);
             }
             restart::again();

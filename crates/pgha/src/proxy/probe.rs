@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::names::Place;
+use super::resolver::Place;
 
 /// Timeout for all health checks of a member together, and for connecting to its application port.
 const ANSWER_MAX: Duration = Duration::from_secs(1);

@@ -3,12 +3,12 @@
 //! has a submodule.
 
 mod backends;
+mod bootstrap;
 mod ctl;
-mod first;
 mod names;
 mod node;
-mod orders;
 mod postdock;
+mod startup_tasks;
 pub(super) mod tools;
 
 use std::collections::BTreeMap;

@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 
 use super::Older;
 use super::node::{PORT, at_port};
-use super::orders::Orders;
+use super::startup_tasks::Orders;
 use crate::container::variables::{Place, Variables};
 
 /// A file that the sidecar writes once it is a member.
