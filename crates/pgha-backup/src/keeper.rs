@@ -10,7 +10,7 @@ use pgha_core::{ClusterState, TimelineId};
 use pgha_node::context::{Event, Joined, Node};
 use pgha_pgbackrest::archive::{gap, note_archived, note_no_archive, note_timeline, sent};
 use pgha_pgbackrest::{Backup, Kind};
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use tokio::time::Instant;
 
 use crate::{BACKUP_RUNS, Backups, copy, in_place, list, now, proof};
@@ -35,7 +35,7 @@ pub(crate) async fn run(node: Arc<Node>, backups: Arc<Backups>) {
             }
         }
         tokio::select! {
-            () = beat::next(LOOK) => {}
+            () = tick::next(LOOK) => {}
             () = backups.news.notified() => {}
         }
     }

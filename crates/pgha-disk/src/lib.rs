@@ -26,7 +26,7 @@ use std::time::Duration;
 use pgha_core::free_space::{Keeper, Room};
 use pgha_core::report::{Disk, Facts};
 use pgha_node::context::{Event, Node};
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use tokio::sync::watch;
 
 use places::{Measured, Places};
@@ -72,7 +72,7 @@ async fn measure(node: Arc<Node>, measures: watch::Sender<Measured>) {
         let spare = measured.disks.iter().map(|disk| disk.spare_bytes).min();
         let until_full = Duration::from_secs_f64(spare.unwrap_or_default() as f64 / RATE_MAX);
         measures.send_replace(measured);
-        beat::next(until_full.clamp(LOOK_MIN, LOOK_MAX)).await;
+        tick::next(until_full.clamp(LOOK_MIN, LOOK_MAX)).await;
     }
 }
 
@@ -86,7 +86,7 @@ fn watch_repository(node: &Node) -> watch::Receiver<Option<(u64, Disk)>> {
                 let directories = vec![repository.clone()];
                 let looked = tokio::task::spawn_blocking(|| places::disks(directories).pop());
                 tells.send_replace(looked.await.unwrap_or_default());
-                beat::next(LOOK_MAX).await;
+                tick::next(LOOK_MAX).await;
             }
         });
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::report::{Disk, Facts, Trouble};
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use tokio::sync::watch;
 
 use crate::access::certificate_end;
@@ -21,7 +21,7 @@ pub async fn watch(node: Arc<Node>, of_disks: watch::Receiver<Facts>) {
     tokio::spawn(probe_store(Arc::clone(&node)));
     let mut told = Facts::default();
     loop {
-        beat::next(LOOK).await;
+        tick::next(LOOK).await;
         let of = Arc::clone(&node);
         // A hung disk blocks only this task.
         let looked = tokio::task::spawn_blocking(move || certificates(&of).collect::<Vec<_>>());
@@ -39,7 +39,7 @@ pub async fn watch(node: Arc<Node>, of_disks: watch::Receiver<Facts>) {
 async fn probe_store(node: Arc<Node>) {
     while let Some(joined) = node.joined() {
         joined.raft.store().probe();
-        beat::next(LOOK).await;
+        tick::next(LOOK).await;
     }
 }
 

@@ -12,7 +12,7 @@ use pgha_core::{ClusterState, Command, MemberName, StartKind};
 use pgha_node::context::{Joined, Node, PROPOSE_MAX};
 use pgha_node::findings::PAGES;
 use pgha_node::operations::describe;
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use tokio::time::Instant;
 
 use crate::{ProblemSource, Problems, leading};
@@ -29,7 +29,7 @@ pub(crate) async fn run(node: Arc<Node>, problems: impl ProblemSource) {
     let mut seen = ProblemTimers::default();
     let mut examined: Option<(Instant, Problems)> = None;
     loop {
-        beat::next(LOOK).await;
+        tick::next(LOOK).await;
         let Some(joined) = node.joined() else {
             continue;
         };

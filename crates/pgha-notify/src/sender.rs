@@ -9,7 +9,7 @@ use pgha_core::notification::{NoticeKind, Notices};
 use pgha_core::{Command, Reason};
 use pgha_node::context::{Joined, Node, PROPOSE_MAX};
 use pgha_notify_targets::{Message, SendError, Stage, Target};
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -27,7 +27,7 @@ pub(crate) async fn run(node: Arc<Node>, target: Target, changes: watch::Receive
     // The target's delivery position when it last refused a message.
     let mut refused_at = None;
     while !changes.has_changed().unwrap_or(true) {
-        beat::next(LOOK).await;
+        tick::next(LOOK).await;
         if Instant::now() < next {
             continue;
         }

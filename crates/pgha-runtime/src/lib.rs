@@ -6,11 +6,11 @@
     reason = "the sidecar alone uses this, and most names say all there is to say"
 )]
 
-pub mod beat;
 pub mod environment;
 pub mod logging;
 pub mod net;
 pub mod resident;
 pub mod restart;
 pub mod scripts;
+pub mod tick;
 pub mod watched_files;

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use pgha_core::report::Residence;
 use pgha_data::config::memory_tuning::Memory;
 
-use crate::beat;
+use crate::tick;
 
 /// How often the used pages are sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
@@ -92,7 +92,7 @@ fn keep_copying(budget: u64) -> io::Result<()> {
     }
     let (mut seen, mut copied) = (BTreeSet::new(), 0);
     loop {
-        thread::sleep(beat::until_next(SAMPLE_INTERVAL));
+        thread::sleep(tick::until_next(SAMPLE_INTERVAL));
         let used = mappings.iter().map(|mapping| pages.take_used(mapping));
         for address in used.collect::<io::Result<Vec<_>>>()?.concat() {
             if seen.insert(address) {

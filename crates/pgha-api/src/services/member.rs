@@ -15,7 +15,7 @@ use pgha_node::rpc::{Answer, ReplyStream};
 use pgha_node::{release, store_rollback};
 use pgha_proto::v1;
 use pgha_proto::v1::member_server::Member;
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use pgha_tls::{ProvenNames, SecretError, Secrets};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -203,7 +203,7 @@ impl Member for MemberService {
                     return;
                 }
                 let lease = state.borrow().state.settings.lease().lease();
-                let rest = beat::until_next((lease / BEATS_PER_LEASE).min(BEAT_MAX));
+                let rest = tick::until_next((lease / BEATS_PER_LEASE).min(BEAT_MAX));
                 let changed = tokio::time::timeout(rest, published.changed()).await;
                 if matches!(changed, Ok(Err(_))) {
                     return;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use pgha_node::postgres::{STATEMENT_MAX, opened_here};
 use pgha_postgres::{Session, SessionError};
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use tokio::time::Instant;
 
 use super::{NAMED_MAX, warning_about};
@@ -26,7 +26,7 @@ pub(super) async fn watch(
     let (mut interval, mut next_scan) = (POLL_INTERVAL, Instant::now());
     let mut suspects = Vec::new();
     loop {
-        beat::next(POLL_INTERVAL).await;
+        tick::next(POLL_INTERVAL).await;
         if !is_synchronous_primary(monitor) {
             (interval, next_scan) = (POLL_INTERVAL, Instant::now());
             clear(monitor);

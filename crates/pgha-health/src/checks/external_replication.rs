@@ -10,7 +10,7 @@ use pgha_core::settings::switch;
 use pgha_core::{ClusterState, Epoch, MemberName, StartKind};
 use pgha_node::postgres::{STATEMENT_MAX, opened_here};
 use pgha_postgres::{Session, SessionError};
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 
 use super::{GLANCE, note_event, warning_about};
 use crate::sql::durability::{ConsumerSlot, ExternalReplication, Subscription};
@@ -31,7 +31,7 @@ pub(super) async fn watch(
 ) -> Result<Infallible, SessionError> {
     let mut reported = Epoch::NONE;
     loop {
-        beat::next(GLANCE).await;
+        tick::next(GLANCE).await;
         let Some(joined) = monitor.node.joined() else {
             continue;
         };

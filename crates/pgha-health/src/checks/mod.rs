@@ -19,7 +19,7 @@ use pgha_node::context::wall_clock;
 use pgha_node::operations::own_orders::note_order;
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::{Session, SessionError};
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use tokio::time::Instant;
 
 use crate::{HealthMonitor, sql};
@@ -80,15 +80,15 @@ async fn look_on(
             vacuum_due = Instant::now() + VACUUM_LOOK;
         }
         if glance.in_recovery {
-            beat::next(GLANCE).await;
+            tick::next(GLANCE).await;
             continue;
         }
         let max =
             Some(Duration::from_millis(settings.lock_queue_max_ms)).filter(|max| !max.is_zero());
-        let next_glance = Instant::now() + beat::until_next(GLANCE);
+        let next_glance = Instant::now() + tick::until_next(GLANCE);
         while Instant::now() < next_glance {
             queues.look(monitor, session, max).await?;
-            beat::next(max.map_or(GLANCE, |_| LOCKS_LOOK)).await;
+            tick::next(max.map_or(GLANCE, |_| LOCKS_LOOK)).await;
         }
     }
 }

@@ -13,7 +13,7 @@ use pgha_node::context::{Joined, Published};
 use pgha_node::postgres::{CLIENTS_FIRST, LocalPostgres, STATEMENT_MAX};
 use pgha_postgres::session::sorting::{Indexes, Occasion};
 use pgha_postgres::{Session, SessionError};
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use tokio::time::{Instant, sleep};
 
 use super::some_of;
@@ -107,7 +107,7 @@ pub(super) async fn watch(monitor: Arc<HealthMonitor>, server: Arc<LocalPostgres
 /// Returns once a comparison at a start or in an election has failed.
 async fn until_unchecked(server: &LocalPostgres) {
     loop {
-        beat::next(super::GLANCE).await;
+        tick::next(super::GLANCE).await;
         if server.collations_unchecked().is_some() {
             return;
         }

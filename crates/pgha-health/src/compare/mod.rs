@@ -17,7 +17,7 @@ use pgha_node::context::Joined;
 use pgha_node::findings::DIFFERS;
 use pgha_postgres::Session;
 use pgha_proto::v1;
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -119,7 +119,7 @@ async fn compare_continuously(monitor: Arc<HealthMonitor>) {
             .node
             .troubles
             .note(DIFFERS, problem(joined, &monitor.node.config.name, &known));
-        beat::next(POLL_INTERVAL).await;
+        tick::next(POLL_INTERVAL).await;
     }
 }
 

@@ -12,7 +12,7 @@ use pgha_node::context::Event;
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::Session;
 use pgha_proto::v1;
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -70,7 +70,7 @@ pub(super) async fn watch(
             .checks
             .unlogged
             .send_replace(unlogged(&server.inventory));
-        beat::next(POLL_INTERVAL).await;
+        tick::next(POLL_INTERVAL).await;
     }
 }
 

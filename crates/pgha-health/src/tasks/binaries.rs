@@ -14,7 +14,7 @@ use pgha_data::postmaster::running_postmaster;
 use pgha_node::context::{Binaries, Event};
 use pgha_node::postgres::LocalPostgres;
 use pgha_postgres::Session;
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use tokio::sync::watch;
 
 use crate::HealthMonitor;
@@ -36,7 +36,7 @@ pub(super) async fn watch(
     let mut installed = None;
     loop {
         tokio::select! {
-            () = beat::next(POLL_INTERVAL) => {}
+            () = tick::next(POLL_INTERVAL) => {}
             () = monitor.checks.binaries_due.notified() => {}
         }
         let Some(session) = session.borrow().clone() else {

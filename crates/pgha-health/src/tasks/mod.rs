@@ -11,7 +11,7 @@ use std::time::Duration;
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::Session;
 use pgha_proxy::Visits;
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
@@ -55,13 +55,13 @@ async fn keep_session(
             latest.send_replace(Some(Arc::clone(&session)));
             let rights = async {
                 while !session.has_lost_rights(STATEMENT_MAX).await {
-                    beat::next(LOOK).await;
+                    tick::next(LOOK).await;
                 }
             };
             let log = async {
                 while let Err(error) = tell_log(&session, visits).await {
                     tracing::debug!(%error, "PostgreSQL's log does not get the clients");
-                    beat::next(LOOK).await;
+                    tick::next(LOOK).await;
                 }
             };
             tokio::select! {
@@ -88,7 +88,7 @@ async fn tell_log(session: &Session, visits: &Visits) -> anyhow::Result<()> {
             clients = is_wanted.then_some(receiver);
         }
         let Some(clients) = &mut clients else {
-            beat::next(LOOK).await;
+            tick::next(LOOK).await;
             continue;
         };
         let mut together = Vec::new();

@@ -16,7 +16,7 @@ use pgha_node::context::Event;
 use pgha_node::findings::TAKEOVER;
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX, SYNCS_SINCE};
 use pgha_postgres::Session;
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -68,7 +68,7 @@ pub(super) async fn watch(
         fitted: BTreeMap::new(),
     };
     loop {
-        beat::next(LOOK).await;
+        tick::next(LOOK).await;
         watch.look().await;
     }
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use pgha_core::health::DiskIo;
 use pgha_data::flush_test::{FlushTest, is_disk_failure};
 use pgha_guard::clock;
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 
 /// Handle to the disk-testing thread, which exits once this is dropped.
 pub struct DiskMonitor(Arc<Mutex<Shared>>);
@@ -54,7 +54,7 @@ fn run(shared: &Weak<Mutex<Shared>>, data_dir: &Path, interval: Duration) {
             test = FlushTest::default();
             shared.lock().io = DiskIo::default();
         }
-        std::thread::sleep(beat::until_next(interval));
+        std::thread::sleep(tick::until_next(interval));
     }
 }
 

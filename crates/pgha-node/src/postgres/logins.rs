@@ -9,7 +9,7 @@ use pgha_core::Mono;
 use pgha_core::health::Health;
 use pgha_guard::clock;
 use pgha_postgres::session::{LoginAnswer, log_in, try_login};
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -55,7 +55,7 @@ impl LoginProbe {
         let task = tokio::spawn(async move {
             let (mut fails, mut full) = (false, None);
             for round in 1_u64.. {
-                beat::next(Health::interval(server.config.primary_hang)).await;
+                tick::next(Health::interval(server.config.primary_hang)).await;
                 let is_full = fails || round % FULL_EVERY == 0;
                 if !is_full && !each_round.load(Ordering::Relaxed) {
                     continue;

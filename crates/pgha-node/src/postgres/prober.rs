@@ -12,7 +12,7 @@ use pgha_data::files::on_disk;
 use pgha_data::{WalTail, left_recovery, removed, timeline};
 use pgha_guard::clock;
 use pgha_postgres::{Session, SessionError};
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
@@ -300,7 +300,7 @@ impl Run {
             if let Some(timeline) = primary {
                 self.follow_flush(&session, timeline).await;
             } else if !detached.looks_for(DETACHED_INTERVAL, &session).await {
-                self.pause(beat::until_next(interval)).await;
+                self.pause(tick::until_next(interval)).await;
             }
         }
     }

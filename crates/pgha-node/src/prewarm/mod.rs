@@ -15,7 +15,7 @@ use pgha_core::report::{MemberState, Trouble};
 use pgha_core::{ClusterState, Epoch, MemberName};
 use pgha_postgres::Session;
 use pgha_proto::v1;
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -51,7 +51,7 @@ pub async fn keep(context: Arc<Context>) {
     let mut primary = Primary::default();
     let (mut since, mut took) = (Instant::now(), Duration::ZERO);
     loop {
-        beat::next(LOOK).await;
+        tick::next(LOOK).await;
         let view = joined.raft.state().borrow().clone();
         let every = Duration::from_millis(view.state.settings.prewarm_every_ms);
         let Some(record) = view.state.primary().filter(|_| !every.is_zero()) else {

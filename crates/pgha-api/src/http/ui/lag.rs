@@ -7,7 +7,7 @@ use std::time::Duration;
 use pgha_core::Mono;
 use pgha_guard::clock;
 use pgha_proto::json::status::{Member, Status};
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use serde::Serialize;
 
 use super::Page;
@@ -32,7 +32,7 @@ pub(super) async fn follow(page: Arc<Page>) {
     loop {
         let status = page.status().await;
         page.lag().note(clock::now(), &status);
-        beat::next(LOOK_EVERY).await;
+        tick::next(LOOK_EVERY).await;
     }
 }
 

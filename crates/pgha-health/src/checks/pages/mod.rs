@@ -21,7 +21,7 @@ use pgha_node::context::Event;
 use pgha_node::findings::PAGES;
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX, room};
 use pgha_postgres::SessionError;
-use pgha_runtime::beat;
+use pgha_runtime::tick;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -88,7 +88,7 @@ impl Pages {
             let pause = if self.slow.is_some() {
                 Duration::ZERO
             } else {
-                beat::until_next(LOOK)
+                tick::until_next(LOOK)
             };
             if let Ok(Some(listener)) = timeout(pause, orders.recv()).await {
                 let result = self.read_all(Some(&listener)).await;
