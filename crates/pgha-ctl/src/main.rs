@@ -3,11 +3,11 @@
 mod cli;
 mod command;
 mod confirm;
+mod credentials;
 mod endpoint;
 mod error;
 mod metrics;
 mod output;
-mod proof;
 mod session;
 
 use std::process::ExitCode;
@@ -23,9 +23,9 @@ use cli::{
     SettingsCommand,
 };
 use command::{
-    apply, backup, bundle, change, check, doctor, dsn, events, history, major, member, operate,
-    pool, quorum, rehearse, restart, restore, secret, settings, standby_cluster, status, top,
-    topology, upgrade, wait, watch,
+    apply, backup, bundle, change, check, doctor, dsn, events, failover_drill, history,
+    major_upgrade, member, operate, pool, quorum, restart, restore, rollout, secret, settings,
+    standby_cluster, status, top, topology, wait, watch,
 };
 use error::{CtlError, EXIT_DONE, Result, with_way_out};
 use output::{Output, note, write_out};
@@ -46,7 +46,10 @@ async fn main() -> ExitCode {
     };
     let (shows_more, is_order) = (command.that_shows_more(), command.is_order());
     let is_check = matches!(command, Command::Check(_));
-    let done = match command.asks_members().then(|| proof::present(&cli.proof)) {
+    let done = match command
+        .asks_members()
+        .then(|| credentials::present(&cli.proof))
+    {
         None | Some(Ok(())) => run(&session, &cli.proof, command).await,
         Some(Err(error)) => Err(error),
     };
@@ -102,7 +105,7 @@ async fn run(session: &Session, proof: &ProofArgs, command: Command) -> Result {
             QuorumCommand::Show => quorum::show(session).await,
             QuorumCommand::Recover(args) => quorum::recover(session, args).await,
         },
-        Command::Rehearse(args) => rehearse::run(session, &args).await,
+        Command::Rehearse(args) => failover_drill::run(session, &args).await,
         Command::CommitStatusSql => write_out(include_str!("commit_status.sql")),
         Command::Pool => pool::run(session).await,
         Command::History => history::run(session).await,
@@ -120,8 +123,8 @@ async fn run(session: &Session, proof: &ProofArgs, command: Command) -> Result {
         Command::Check(args) => check::run(session, &args).await,
         Command::Psql(args) => dsn::psql(session, args).await,
         Command::Upgrade(args) => match args.of {
-            Some(UpgradeOf::Postgres(args)) => major::run(session, args).await,
-            None => upgrade::run(session).await,
+            Some(UpgradeOf::Postgres(args)) => major_upgrade::run(session, args).await,
+            None => rollout::run(session).await,
         },
         Command::Dsn(args) => dsn::run(session, &args).await,
         Command::Member { command } => member::run(session, command).await,

@@ -1,9 +1,9 @@
 //! The command line.
 
-mod foreign;
-mod look;
+mod aliases;
+mod credentials;
+mod inspect;
 pub(crate) mod operate;
-mod proof;
 mod settings;
 mod time;
 pub(crate) mod upgrade;
@@ -15,16 +15,18 @@ use clap_complete::Shell;
 
 use crate::endpoint::Endpoint;
 use crate::output::Output;
-use foreign::Typed;
+use aliases::Typed;
 use operate::{
     BackupCommand, DemoteArgs, MemberCommand, NameArgs, NamesArgs, OneMember, PauseArgs, PlanArgs,
     PromoteArgs, RestartArgs, RestoreArgs, StopArgs, WorkCommand,
 };
 
-pub(crate) use look::{
+pub(crate) use credentials::{
+    IdentityCommand, NewIdentityArgs, ProofArgs, RotateArgs, SecretCommand,
+};
+pub(crate) use inspect::{
     BundleArgs, CheckArgs, DsnArgs, EventsArgs, Notation, PsqlArgs, StatusArgs, TargetArgs, TopArgs,
 };
-pub(crate) use proof::{IdentityCommand, NewIdentityArgs, ProofArgs, RotateArgs, SecretCommand};
 pub(crate) use settings::{ApplyArgs, EditArgs, FileArgs, SetArgs, SettingsCommand, parse_pair};
 
 const EXIT_CODES: &str = "\

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 
-use super::look::size;
+use super::inspect::size;
 use super::time::parse_span;
 
 /// A rollout of a new version.

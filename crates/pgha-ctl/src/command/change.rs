@@ -12,9 +12,9 @@ use tonic::{Response, Status, Streaming};
 
 use crate::cli::{FailoverArgs, SwitchoverArgs, WaitArgs};
 use crate::confirm::Permission;
+use crate::credentials::by;
 use crate::error::{CtlError, Result};
 use crate::output::note;
-use crate::proof::by;
 use crate::session::{Contact, Session, change_failed, too_late};
 
 /// The member enforces the deadline itself. This allows time for its last message to arrive.

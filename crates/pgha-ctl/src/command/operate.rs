@@ -16,9 +16,9 @@ use crate::cli::operate::{
 };
 use crate::cli::{DryRun, WaitArgs};
 use crate::confirm::Permission;
+use crate::credentials::by;
 use crate::error::{CtlError, Result};
 use crate::output::note;
-use crate::proof::by;
 use crate::session::{Contact, Session};
 
 /// Default timeout for cloning or restarting a replica.

@@ -17,10 +17,10 @@ use serde::Serialize;
 use super::change;
 use crate::cli::{NewIdentityArgs, ProofArgs, RotateArgs};
 use crate::confirm::Permission;
+use crate::credentials::by;
 use crate::error::{CtlError, Result};
-use crate::proof::by;
 use crate::session::Session;
-use crate::{output, proof};
+use crate::{credentials, output};
 
 /// Rotation only writes files, which is quick even on a slow disk.
 const ROTATION_MAX: Duration = Duration::from_secs(120);
@@ -119,7 +119,7 @@ struct Written {
 
 /// Issues an identity and writes it to a file, without contacting a member.
 pub(crate) fn new_identity(session: &Session, proof: &ProofArgs, args: NewIdentityArgs) -> Result {
-    let secret = proof::secret(proof)?.ok_or_else(|| {
+    let secret = credentials::secret(proof)?.ok_or_else(|| {
         let text = "an identity is made from the cluster's secret: give --secret-file FILE, the file that the members have";
         CtlError::Usage(text.to_owned())
     })?;

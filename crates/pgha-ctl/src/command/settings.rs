@@ -17,9 +17,9 @@ use tonic::Code;
 use super::events;
 use crate::cli::{ApplyArgs, EditArgs, SetArgs};
 use crate::confirm::Permission;
+use crate::credentials::by;
 use crate::error::{CtlError, Result};
 use crate::output;
-use crate::proof::by;
 use crate::session::{Answer, Client, Failure, Session, change_failed, is_for_later, too_late};
 
 /// Enough attempts to outlast an election.

@@ -1,8 +1,8 @@
 //! `pgha-ctl top`: a live view of the cluster.
 
 mod draw;
-mod picture;
 mod screen;
+mod snapshot;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,8 +17,8 @@ use crate::error::Result;
 use crate::metrics::Metrics;
 use crate::output::Output;
 use crate::session::{Contact, Session};
-use picture::{Picture, Transactions};
 use screen::Screen;
+use snapshot::{Picture, Transactions};
 
 /// The data from one poll of the members.
 #[derive(Clone, Debug)]

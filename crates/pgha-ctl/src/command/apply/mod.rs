@@ -14,9 +14,9 @@ use tonic::Code;
 use super::{operate, settings, status};
 use crate::cli::{DryRun, FileArgs};
 use crate::confirm::Permission;
+use crate::credentials::by;
 use crate::error::{CtlError, Result};
 use crate::output::note;
-use crate::proof::by;
 use crate::session::{Session, change_failed, too_late};
 use file::{Pairs, Wanted};
 

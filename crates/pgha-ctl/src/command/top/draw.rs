@@ -3,7 +3,7 @@
 use comfy_table::{ContentArrangement, Table, presets};
 use pgha_proto::v1::HistoryEntry;
 
-use super::picture::{Picture, Row};
+use super::snapshot::{Picture, Row};
 use crate::output;
 use crate::output::{human_bytes, on_one_line};
 
@@ -146,7 +146,7 @@ mod tests {
 
     use tokio::time::Instant;
 
-    use super::super::picture::tests::look;
+    use super::super::snapshot::tests::look;
     use super::*;
 
     fn picture() -> Picture {

@@ -41,7 +41,7 @@ struct Report {
 pub(crate) async fn run(session: &Session, args: PostgresArgs) -> Result {
     let session = &session.beyond(&session.contact().await?);
     match (args.to, args.word) {
-        (_, None) if args.minor => super::minor::run(session, &args).await,
+        (_, None) if args.minor => super::minor_upgrade::run(session, &args).await,
         (_, Some(_)) if args.minor => Err(CtlError::Usage(
             "--minor does not go with back, compare, accept or cancel".to_owned(),
         )),

@@ -7,9 +7,9 @@ use pgha_proto::v1;
 use super::change::warn_before_handover;
 use crate::cli::RehearseArgs;
 use crate::confirm::Permission;
+use crate::credentials::by;
 use crate::error::{CtlError, Result};
 use crate::output::{self, note};
-use crate::proof::by;
 use crate::session::{Session, change_failed};
 
 pub(crate) async fn run(session: &Session, args: &RehearseArgs) -> Result {
