@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use pgha_core::Lsn;
 
+use crate::client_group::{Notes, Witnesses, ticks};
 use crate::sql::{END_OF_WAL, Session, Target, end_of_wal};
-use crate::witnesses::{Notes, Witnesses, ticks};
 
 const EVERY: Duration = Duration::from_millis(300);
 const PATIENCE: Duration = Duration::from_secs(2);

@@ -11,9 +11,9 @@ use rand::{Rng, SeedableRng};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Row, Statement};
 
+use crate::client_group::{Notes, Witnesses, ticks};
 use crate::load::{Attempt, Outcome};
 use crate::sql::{END_OF_WAL, Session, Target, end_of_wal};
-use crate::witnesses::{Notes, Witnesses, ticks};
 
 /// Keys of one round.
 pub const KEYS: i32 = 8;

@@ -18,7 +18,7 @@ use super::versions::Version;
 use pgha_harness::member::Part;
 use pgha_harness::scratch::Footprint;
 use pgha_harness::status::Status;
-use pgha_harness::{ctl, refusal, wait};
+use pgha_harness::{ctl, startup_failure, wait};
 
 use InitialRole::{OneReplica, OtherReplica, Primary};
 use Version::{New, Old};
@@ -338,7 +338,7 @@ impl Rollout {
             let before = files(&directories)?;
             let arguments = [&["run".to_owned()], &member.flags[..]].concat();
             let old = &rollout.versions.programs(Old).pgha;
-            let refused = refusal::run(&rollout.cluster.account, old, &arguments).await?;
+            let refused = startup_failure::run(&rollout.cluster.account, old, &arguments).await?;
             refused.ends_with(1, &["newer version of pgha", "Nothing was changed"])?;
             before.is_still(&files(&directories)?)?;
             rollout.start(&name)

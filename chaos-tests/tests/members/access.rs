@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use pgha_harness::account::Account;
 use pgha_harness::binaries::Binaries;
 use pgha_harness::scratch::Scratch;
-use pgha_harness::secrecy;
+use pgha_harness::secret_leaks;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 use pgha_proto::v1;
 use pgha_proto::v1::admin_client::AdminClient;
@@ -136,16 +136,16 @@ async fn the_secret_lets_in_and_is_shown_nowhere() -> anyhow::Result<()> {
     let account = Account::detect()?;
     let files = Scratch::new(&account)?;
     let secret = new_secret(files.path(), "secret", &account)?;
-    let options = secrecy::talkative(ClusterOptions::new(3)).flag(FLAG, &shown(&secret));
+    let options = secret_leaks::talkative(ClusterOptions::new(3)).flag(FLAG, &shown(&secret));
     let mut cluster = Cluster::prepare(options)?;
-    let processes = secrecy::watch(cluster.scratch.path());
+    let processes = secret_leaks::watch(cluster.scratch.path());
     cluster.restart_fallen()?;
     cluster.wait_healthy(WITHIN).await?;
     strangers_get(&cluster, Some(Code::Unauthenticated)).await?;
     replication_is_encrypted(&cluster, true).await?;
     replicas_ask_the_primary_for_a_proof(&cluster).await?;
     identities_get_what_their_role_has(&cluster, &secret, files.path()).await?;
-    secrecy::only_postgresql_dumps_core(&cluster)?;
+    secret_leaks::only_postgresql_dumps_core(&cluster)?;
     a_copy_is_made_whatever_people_set(&cluster, files.path()).await?;
 
     let old = std::fs::read(&secret)?;
@@ -157,7 +157,7 @@ async fn the_secret_lets_in_and_is_shown_nowhere() -> anyhow::Result<()> {
     let new = std::fs::read_to_string(&secret)?;
     let old = String::from_utf8(old)?;
     assert_ne!(new, old);
-    for place in secrecy::places(&cluster, processes).await? {
+    for place in secret_leaks::places(&cluster, processes).await? {
         place.lacks(new.trim())?;
         place.lacks(old.trim())?;
     }

@@ -6,8 +6,8 @@ use std::os::unix::fs::chown;
 use std::path::Path;
 
 use pgha_harness::plain;
-use pgha_harness::refusal::Scene;
 use pgha_harness::skip;
+use pgha_harness::startup_failure::Scene;
 
 use crate::steps::{others, shown};
 

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use anyhow::Context;
 use pgha_harness::account::Account;
 use pgha_harness::binaries::Binaries;
-use pgha_harness::refusal;
 use pgha_harness::scratch::Scratch;
+use pgha_harness::startup_failure;
 use pgha_harness::{Cluster, ClusterOptions, skip};
 
 use crate::steps::WITHIN;
@@ -49,7 +49,7 @@ impl Desk {
             }
         }
         arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
-        let refusal = refusal::run(&self.account, &self.pgha, &arguments).await?;
+        let refusal = startup_failure::run(&self.account, &self.pgha, &arguments).await?;
         refusal
             .refused(2, words)
             .with_context(|| format!("{flags:?}"))?;
@@ -170,7 +170,7 @@ async fn check_config_says_the_same() -> anyhow::Result<()> {
         &path,
     ];
     let arguments = arguments.map(str::to_owned);
-    let refusal = refusal::run(&desk.account, &desk.pgha, &arguments).await?;
+    let refusal = startup_failure::run(&desk.account, &desk.pgha, &arguments).await?;
     refusal.refused(2, &["hba", "sure"])
 }
 
@@ -189,7 +189,7 @@ async fn root_is_refused() -> anyhow::Result<()> {
         "--data-dir",
         &directory,
     ];
-    let refusal = refusal::run_as_caller(&desk.pgha, &arguments.map(str::to_owned)).await?;
+    let refusal = startup_failure::run_as_caller(&desk.pgha, &arguments.map(str::to_owned)).await?;
     refusal.refused(2, &["root", "setpriv"])?;
     desk.untouched()
 }

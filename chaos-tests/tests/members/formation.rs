@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Context;
 use pgha_harness::cluster::FORMED_WITHIN;
 use pgha_harness::member::{Member, Part};
-use pgha_harness::secrecy;
+use pgha_harness::secret_leaks;
 use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 
 use crate::steps::{is_whole, set, shown, status_of, until_logged, until_rows, until_told};
@@ -39,7 +39,7 @@ async fn waits_for(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_in_reverse_order_with_one_late() -> anyhow::Result<()> {
-    let options = secrecy::talkative(ClusterOptions::new(3));
+    let options = secret_leaks::talkative(ClusterOptions::new(3));
     // A client that came early waits for `initdb`, too, which takes seconds on a busy disk.
     let options = options.initial("proxy.hold_ms", ENDED_WITHIN.as_millis());
     let mut cluster = Cluster::prepare(options)?;
@@ -60,7 +60,7 @@ async fn three_members_in_reverse_order_with_one_late() -> anyhow::Result<()> {
         member.formed_nothing()?;
     }
     // The replication secret is generated during formation.
-    let processes = secrecy::watch(cluster.scratch.path());
+    let processes = secret_leaks::watch(cluster.scratch.path());
     cluster.members[0].start()?;
     early.await?.context("held until there is a primary")?;
     cluster.wait_healthy(FORMED_WITHIN).await?;
@@ -93,8 +93,8 @@ async fn three_members_in_reverse_order_with_one_late() -> anyhow::Result<()> {
             assert!(!process.command.contains("password="), "{process:?}");
         }
     }
-    let secret = secrecy::replication_secret(&cluster)?;
-    for place in secrecy::places(&cluster, processes).await? {
+    let secret = secret_leaks::replication_secret(&cluster)?;
+    for place in secret_leaks::places(&cluster, processes).await? {
         place.lacks(&secret)?;
     }
     cluster.finish();

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use pgha_harness::ctl::{Answer, Ctl};
 use pgha_harness::member::Part;
 use pgha_harness::sql::Target;
-use pgha_harness::{Cluster, ClusterOptions, refusal, skip, wait};
+use pgha_harness::{Cluster, ClusterOptions, skip, startup_failure, wait};
 use serde_json::Value;
 
 use crate::access::{FLAG, new_secret};
@@ -464,7 +464,7 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
         "--pg-bin-dir",
         &from,
     ];
-    let answer = refusal::run_in(
+    let answer = startup_failure::run_in(
         &cluster.account,
         None,
         &cluster.binaries.pgha,

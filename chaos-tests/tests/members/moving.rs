@@ -5,7 +5,7 @@ use anyhow::{Context, ensure};
 use pgha_harness::ctl::Answer;
 use pgha_harness::plain::Plain;
 use pgha_harness::sql::Target;
-use pgha_harness::{Cluster, ClusterOptions, refusal};
+use pgha_harness::{Cluster, ClusterOptions, startup_failure};
 
 use crate::steps::until_value;
 
@@ -30,7 +30,7 @@ fn dsn(server: &Target) -> String {
 async fn pgha(cluster: &Cluster, command: &[String], more: &[&str]) -> anyhow::Result<Answer> {
     let more = more.iter().map(|word| (*word).to_owned());
     let arguments: Vec<_> = command.iter().cloned().chain(more).collect();
-    refusal::run_in(&cluster.account, None, &cluster.binaries.pgha, &arguments).await
+    startup_failure::run_in(&cluster.account, None, &cluster.binaries.pgha, &arguments).await
 }
 
 async fn plain_servers(cluster: &mut Cluster) -> anyhow::Result<Vec<Plain>> {

@@ -1,7 +1,7 @@
 //! PostgreSQL parameters: in a member's local configuration, per member or role in the cluster's
 //! settings, and their automatic reversal.
 
-use pgha_harness::refusal::Scene;
+use pgha_harness::startup_failure::Scene;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 

@@ -15,7 +15,7 @@ use pgha_harness::netns::{Cut, Network};
 use pgha_harness::sql::Target;
 use pgha_harness::status::{MemberStatus, Status};
 use pgha_harness::{Cluster, http, skip, trial, wait};
-use pgha_harness::{ctl::Answer, refusal};
+use pgha_harness::{ctl::Answer, startup_failure};
 use tokio_postgres::types::FromSqlOwned;
 
 /// Long enough for whatever has to happen, on a machine that is busy with other tests.
@@ -71,7 +71,7 @@ pub(crate) fn read_write_ports(cluster: &Cluster) -> String {
 pub(crate) async fn run_as(cluster: &Cluster, member: &Member) -> anyhow::Result<Answer> {
     let arguments = [vec!["run".to_owned()], member.flags.clone()].concat();
     let (namespace, pgha) = (member.namespace.as_ref(), &cluster.binaries.pgha);
-    refusal::run_in(&cluster.account, namespace, pgha, &arguments).await
+    startup_failure::run_in(&cluster.account, namespace, pgha, &arguments).await
 }
 
 fn order(settings: &[impl AsRef<str>]) -> Vec<&str> {

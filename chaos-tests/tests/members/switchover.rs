@@ -7,12 +7,12 @@ use std::os::unix::fs::PermissionsExt;
 use anyhow::Context as _;
 use nix::sys::signal::Signal;
 use pgha_harness::account::Account;
+use pgha_harness::client_group::Storm;
 use pgha_harness::interface::Seen;
 use pgha_harness::load::Record;
 use pgha_harness::member::Part;
 use pgha_harness::sql::Target;
 use pgha_harness::trial::judge;
-use pgha_harness::witnesses::Storm;
 use pgha_harness::{Cluster, ClusterOptions, process, wait};
 use serde_json::Value;
 

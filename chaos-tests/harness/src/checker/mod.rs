@@ -5,10 +5,10 @@
 //! every acknowledged row must be there or, with asynchronous replication, inside a range that the
 //! journal reports as lost; and no row may be there that no client sent.
 
-mod linear;
+mod linearizability;
 pub mod reads;
 pub mod registers;
-pub mod servers;
+pub mod split_brain;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

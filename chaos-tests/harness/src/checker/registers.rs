@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::linear::{self, Objection, Step};
+use super::linearizability::{self, Objection, Step};
 use crate::reader::Read;
 use crate::registers::{Asked, Operation, Told};
 
@@ -44,7 +44,7 @@ pub fn judge(
             steps.extend(step);
         }
         judgement.judged += steps.len();
-        match linear::explain(0, steps) {
+        match linearizability::explain(0, steps) {
             Ok(()) => {}
             Err(Objection::TooMany(length)) => judgement.doubts.push(format!(
                 "{length} overlapping operations on register {key} have too many orders"

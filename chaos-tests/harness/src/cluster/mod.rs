@@ -1,6 +1,6 @@
 //! A cluster under test: its setup, access to its members by name, and adding members.
 
-mod look;
+mod access;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -6,7 +6,7 @@
 
 mod accepts;
 mod help;
-mod seen;
+mod observed;
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use crate::binaries::Binaries;
 use crate::ctl::Answer;
 
-pub use seen::Seen;
+pub use observed::Seen;
 
 /// If set, adds new interface items to the list, for a release. Existing lines never change.
 const UPDATE_VARIABLE: &str = "PGHA_UPDATE_GOLDEN";

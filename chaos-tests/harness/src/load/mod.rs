@@ -8,9 +8,9 @@ use anyhow::Context;
 use pgha_core::Lsn;
 use tokio_postgres::Statement;
 
+use crate::client_group::{Notes, Witnesses, ticks};
 use crate::sql::{ConnectError, END_OF_WAL, Session, Target, end_of_wal};
 use crate::wait;
-use crate::witnesses::{Notes, Witnesses, ticks};
 
 pub use record::{Attempt, Gap, Outcome, Record};
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use tokio::sync::{mpsc, watch};
 
-use crate::mix::link::{Driver, Failure, Link};
+use crate::mix::session::{Driver, Failure, Link};
 use crate::mix::{Class, Doing, Stage};
 use crate::sql::Target;
 

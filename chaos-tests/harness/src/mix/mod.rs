@@ -2,7 +2,7 @@
 //! expected outcome for each kind.
 
 mod client;
-mod link;
+mod session;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::trial::Companion;
 use crate::wait;
 
 pub use client::Fate;
-pub use link::Driver;
+pub use session::Driver;
 
 /// Clients of each class: 12 classes make 48, two insert loads make 50.
 const CLIENTS_PER_CLASS: usize = 4;

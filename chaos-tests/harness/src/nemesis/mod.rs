@@ -3,31 +3,31 @@
 //! The schedule is repeatable, but its outcome need not be: "the primary" is resolved at injection
 //! time.
 
-mod hands;
+mod inject;
 mod kind;
-mod place;
 mod schedule;
+mod target;
 
 use std::time::Instant;
 
 use anyhow::Context;
 
 use crate::cluster::Cluster;
-use hands::Held;
+use inject::Held;
 
-pub use hands::NoEffect;
+pub use inject::NoEffect;
 pub use kind::Kind;
-pub use place::{Lay, Place};
 pub use schedule::{Dose, Entry, Schedule};
+pub use target::{Lay, Place};
 
 /// Prepares a healthy cluster for the schedule before any client runs, and restores the original
 /// primary. Returns the roles that were prepared for.
 pub async fn prepare(cluster: &mut Cluster, schedule: &Schedule) -> anyhow::Result<Lay> {
     let lay = Lay::of(cluster).await?;
     for entry in &schedule.entries {
-        hands::prepare(cluster, *entry, &lay.names_at(entry.place)).await?;
+        inject::prepare(cluster, *entry, &lay.names_at(entry.place)).await?;
     }
-    hands::switch_to(cluster, &lay.primary).await?;
+    inject::switch_to(cluster, &lay.primary).await?;
     Ok(lay)
 }
 
@@ -65,7 +65,7 @@ impl Blow {
         let hit = now.open.as_ref().filter(|(name, _)| victims.contains(name));
         let served = hit.map(|(_, epoch)| *epoch);
         let struck = Instant::now();
-        let held = hands::begin(cluster, entry, &victims)
+        let held = inject::begin(cluster, entry, &victims)
             .await
             .with_context(|| format!("{} of {victims:?}", entry.kind.name()))?;
         Ok(Self {
@@ -99,7 +99,7 @@ impl Blow {
         }
         let held = std::mem::replace(&mut self.held, Held::Nothing);
         self.ending = Some(Instant::now());
-        let outcome = hands::end(cluster, held, alone).await;
+        let outcome = inject::end(cluster, held, alone).await;
         self.ended = Some(Instant::now());
         self.proved = outcome.is_ok();
         self.idle = outcome.as_ref().is_err_and(anyhow::Error::is::<NoEffect>);

@@ -2,19 +2,19 @@
 //! everything is healed, the cluster must converge, and the clients' history is checked against the
 //! data.
 
+mod check;
 mod consequences;
-mod crew;
-mod judge;
-mod late;
-mod own_word;
+mod late_acks;
+mod self_checks;
 mod verdict;
+mod workload;
 
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use crew::Crew;
 use pgha_core::Epoch;
 use pgha_core::invariant::{self, Violation};
+use workload::Crew;
 
 use crate::cluster::Cluster;
 use crate::continuity::Continuity;
@@ -60,7 +60,7 @@ pub async fn run(
     let journal = cluster.history().await?;
     let known = journal.iter().map(|entry| entry.epoch).max();
     let freezes = schedule.entries.iter().any(|entry| entry.kind.freezes());
-    let before = own_word::Before::look(cluster);
+    let before = self_checks::Before::look(cluster);
     let crew = Crew::begin(cluster, number, freezes).await?;
     crew.advance(ROWS, SERVICE_WITHIN).await?;
     let continuity = match schedule.kind.is_ridden_out() {
@@ -85,12 +85,12 @@ pub async fn run(
         ending.wrong.push(format!("no convergence: {error:#}"));
     }
     if ending == Ending::default() {
-        match own_word::broken(cluster).await {
+        match self_checks::broken(cluster).await {
             Ok(broken) => ending.wrong.extend(broken),
             Err(error) => ending.missed.push(format!("{error:#}")),
         }
     }
-    let mut outcome = judge::judge(cluster, &told, &played.blows, known, began).await?;
+    let mut outcome = check::judge(cluster, &told, &played.blows, known, began).await?;
     outcome.wrong.splice(0..0, ending.wrong);
     outcome.wrong.extend(before.crashes(cluster));
     if schedule.kind.changes_no_primary() {

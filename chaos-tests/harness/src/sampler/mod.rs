@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::client_group::{Notes, Witnesses, ticks};
 use crate::cluster::Cluster;
 use crate::http;
 use crate::netns::Namespace;
-use crate::witnesses::{Notes, Witnesses, ticks};
 
 pub use writes::{Lane, Pace, TABLE, two_starts};
 

@@ -9,8 +9,8 @@ use tokio::task::{AbortHandle, JoinError, JoinHandle, JoinSet};
 use tokio::time::{sleep_until, timeout_at};
 
 use super::{Desk, EVERY, Seen, Server, Via, Write};
+use crate::client_group::ticks;
 use crate::sql::{ConnectError, Session, Target};
-use crate::witnesses::ticks;
 
 /// The table of all samples. Each row records the server that accepted it.
 pub const TABLE: &str = "CREATE TABLE IF NOT EXISTS pgha_sample (\

@@ -8,7 +8,7 @@
 use std::time::{Duration, Instant};
 
 use super::Blows;
-use crate::checker::servers::Excuse;
+use crate::checker::split_brain::Excuse;
 use crate::load::Attempt;
 use crate::nemesis::{Blow, Kind};
 use crate::status::HistoryEntry;

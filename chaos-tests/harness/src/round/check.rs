@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use super::crew::{REGISTERS, Told};
 use super::verdict::{Evidence, Outcome};
-use super::{Blows, LAG_MAX, consequences, late, ms};
-use crate::checker::{self, servers};
+use super::workload::{REGISTERS, Told};
+use super::{Blows, LAG_MAX, consequences, late_acks, ms};
+use crate::checker::{self, split_brain};
 use crate::cluster::Cluster;
 use crate::load::Attempt;
 use crate::nemesis::Kind;
@@ -27,8 +27,8 @@ pub(super) async fn judge(
     known: Option<u64>,
     began: Instant,
 ) -> anyhow::Result<Outcome> {
-    let (wrong, excused) = servers::judge(&told.seen, &late::excuses(blows, told.origin));
-    let (all, _) = servers::judge(&told.seen, &[]);
+    let (wrong, excused) = split_brain::judge(&told.seen, &late_acks::excuses(blows, told.origin));
+    let (all, _) = split_brain::judge(&told.seen, &[]);
     let since = began.saturating_duration_since(told.origin);
     let mut outcome = Outcome {
         uncovered: all.into_iter().filter(|one| !wrong.contains(one)).collect(),
@@ -50,7 +50,7 @@ pub(super) async fn judge(
             outcome.wrong.extend(two_starts);
             let unmoved = consequences::without_consequence(blows, &journal);
             outcome.wrong.extend(unmoved);
-            let late = late::acknowledged(&told.attempts, blows, &journal, told.origin);
+            let late = late_acks::acknowledged(&told.attempts, blows, &journal, told.origin);
             outcome.wrong.extend(late);
             journal.retain(|entry| Some(entry.epoch) > known);
             rows(&mut outcome, told, &present, &journal, &destroyed(blows));
@@ -155,7 +155,7 @@ fn old_timeline(attempts: &[Attempt]) -> Vec<String> {
     let done = |row: &Attempt| Some((u64::from(row.timeline?), row.sent, row.ended));
     let acknowledged = attempts.iter().filter(|row| row.is_acknowledged());
     let acts = acknowledged.filter_map(done);
-    servers::goes_back("the timeline behind the ports", acts.collect())
+    split_brain::goes_back("the timeline behind the ports", acts.collect())
 }
 
 /// The longest time without an acknowledgement to any load, from the first fault on.
