@@ -2,9 +2,9 @@
 
 use pgha_postgres::Session;
 
-use crate::site::ANSWER_MAX;
 use crate::sql::compare::{Report, Schema, SchemaComparison};
 use crate::sql::{self, Globals, Pairing};
+use crate::work_dir::ANSWER_MAX;
 
 pub(crate) struct SavedCatalogs {
     pairing: Pairing,

@@ -16,8 +16,8 @@ use tokio::time::Instant;
 
 use crate::policy::{backrest_obstacle, needed_parameters};
 use crate::shadow;
-use crate::site::{ANSWER_MAX, Site, place, task};
 use crate::sql::{self, Prevents, STATISTICS_DELAY};
+use crate::work_dir::{ANSWER_MAX, Site, place, task};
 
 /// Locks the shadow instance's directories, unless they are in use or may hold data that is still
 /// needed.

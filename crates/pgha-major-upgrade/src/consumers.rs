@@ -13,9 +13,9 @@ use pgha_core::Lsn;
 use pgha_core::major_upgrade::TwinState;
 use pgha_postgres::Session;
 
-use crate::door::Door;
-use crate::duty::{Duty, Lasting};
 use crate::sql::{self, Consumer};
+use crate::tunnel::Door;
+use crate::worker::{Duty, Lasting};
 
 /// If a consumer lags by more samples, its slot advances in larger steps.
 const MARKS_MAX: usize = 10_000;
@@ -123,7 +123,8 @@ pub(crate) async fn has_slots(consumers: &[Consumer], twin: &Session) -> anyhow:
         )));
     }
     if own.len() > consumers.len() {
-        sql::feed::drop_slots_that(twin, |name| has(&own, name) && !has(consumers, name)).await?;
+        sql::publish::drop_slots_that(twin, |name| has(&own, name) && !has(consumers, name))
+            .await?;
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! In-place major upgrade, for data that logical replication cannot handle. Each shadow instance is
 //! a physical standby until the primary has stopped. While clients wait, the subscriber runs
-//! `pg_upgrade` on its shadow, and the others reproduce the result from its [`parcel`]. The live
+//! `pg_upgrade` on its shadow, and the others reproduce the result from its [`catalog_archive`]. The live
 //! data stays untouched, and resumes service if the upgrade fails.
 
 use std::convert::Infallible;
@@ -14,16 +14,16 @@ use pgha_data::{ControlData, Installation};
 use pgha_postgres::{CHECKPOINT_TIMEOUT, Session};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::catalog_archive::{self, Before, Stop};
 use crate::catalogs::SavedCatalogs;
-use crate::door::{self, Behind, Door};
-use crate::duty::{Duty, Lasting, lasting};
-use crate::lead::pass_primary;
-use crate::parcel::{self, Before, Stop};
-use crate::seal::{own_end, replays, sealed};
+use crate::cutover::{own_end, replays, sealed};
 use crate::shadow::{Role, Twin};
-use crate::site::{ANSWER_MAX, Site, parcel_of};
 use crate::sql::{self, Prevents};
 use crate::standby;
+use crate::subscriber::pass_primary;
+use crate::tunnel::{self, Behind, Door};
+use crate::work_dir::{ANSWER_MAX, Site, parcel_of};
+use crate::worker::{Duty, Lasting, lasting};
 
 /// Rows of each table that are read for its first statistics, in units of 300.
 const ROUGH: u32 = 5;
@@ -192,8 +192,13 @@ async fn repeat(
     programs: &Installation,
 ) -> anyhow::Result<(Door, Session)> {
     let (site, parcel) = (duty.site, parcel_of(duty.site.server));
-    door::fetch_parcel(site.node, &duty.upgrade.lead, &parcel).await?;
-    let stop = stop_at(site, &session, on_disk(|| parcel::stop_of(&parcel))?.end).await?;
+    tunnel::fetch_parcel(site.node, &duty.upgrade.lead, &parcel).await?;
+    let stop = stop_at(
+        site,
+        &session,
+        on_disk(|| catalog_archive::stop_of(&parcel))?.end,
+    )
+    .await?;
     twin.stop().await?;
     site.unpack(stop).await?;
     let (door, source) = duty.enter(Behind::Twin).await?;

@@ -6,33 +6,33 @@
     reason = "only the sidecar uses this crate, and most names explain themselves"
 )]
 
-mod carrier;
+mod catalog_archive;
+mod catalog_sync;
 mod catalogs;
 mod check;
+mod cleanup;
 mod consumers;
-mod door;
-mod duty;
+mod cutover;
 mod in_place;
-mod lead;
 pub mod migration;
 pub mod operation;
-mod parcel;
 mod plans;
 mod policy;
 mod rehearse;
 mod relay;
 mod replies;
 mod rollback_trial;
-mod seal;
 mod service;
 mod shadow;
-mod site;
 mod sql;
 mod standby;
 mod status;
 mod stream;
-mod tidy;
+mod subscriber;
+mod tunnel;
 mod verify;
+mod work_dir;
+mod worker;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,10 +45,10 @@ use pgha_node::context::Node;
 use pgha_postgres::shadow_processes::end_processes;
 use tokio::time::{sleep, timeout};
 
-use duty::{Duty, Lasting, UPGRADE, is_lasting};
+use cleanup::Tidy;
 use shadow::Twin;
-use site::Site;
-use tidy::Tidy;
+use work_dir::Site;
+use worker::{Duty, Lasting, UPGRADE, is_lasting};
 
 pub use service::UpgradeService;
 
@@ -86,7 +86,7 @@ async fn keep(node: Arc<Node>) {
         let state = states.borrow_and_update().state.clone();
         node.troubles
             .note("rollback", status::lost_rollback(&state, &node.config.name));
-        let task = site::task(joined, &state);
+        let task = work_dir::task(joined, &state);
         let site = Site::reserve(&node).filter(|_| task != TwinTask::Wait);
         let is_done = match (site, state.upgrade.clone()) {
             (Some(site), Some(upgrade)) if task != TwinTask::Remove => {
@@ -151,7 +151,7 @@ async fn run(duty: &Duty<'_>, task: TwinTask, twin: &mut Option<Twin>) {
             // The request that ran the rehearsal has released the directories.
             _ if duty.upgrade.rehearsal => break rehearse::OVER.to_owned(),
             _ if duty.upgrade.in_place => in_place::run(duty, task, twin).await,
-            TwinTask::Lead => lead::run(duty, twin).await,
+            TwinTask::Lead => subscriber::run(duty, twin).await,
             _ => standby::run(duty, twin).await,
         };
         if let Err(error) = outcome {

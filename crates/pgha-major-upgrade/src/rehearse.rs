@@ -20,14 +20,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::catalogs::SavedCatalogs;
 use crate::check::{fits, free_site, of_primary, programs};
-use crate::door::{Behind, Door};
-use crate::duty::Duty;
 use crate::in_place::analyze_roughly;
-use crate::lead::Lead;
 use crate::plans::Plans;
 use crate::replies::{comparison, millis};
 use crate::shadow::{self, Role, Statement, Twin};
-use crate::site::{ANSWER_MAX, Site};
+use crate::subscriber::Lead;
+use crate::tunnel::{Behind, Door};
+use crate::work_dir::{ANSWER_MAX, Site};
+use crate::worker::Duty;
 use crate::{policy, rollback_trial, sql};
 
 /// What the subscriber reports to end a rehearsal.

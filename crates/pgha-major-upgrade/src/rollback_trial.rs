@@ -12,11 +12,11 @@ use pgha_postgres::session::logical::Database;
 use pgha_proto::v1;
 use tokio::time::sleep;
 
-use crate::door::{Behind, Door};
 use crate::replies::limited;
 use crate::shadow::{Role, Twin};
-use crate::site::{ANSWER_MAX, Site, limits_of_subscriber, place};
 use crate::sql::{self, TrialRows};
+use crate::tunnel::{Behind, Door};
+use crate::work_dir::{ANSWER_MAX, Site, limits_of_subscriber, place};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -39,7 +39,7 @@ pub(crate) async fn run(
     )
     .await?;
     sql::subscribe::pin_worker_settings(&old.session().await?).await?;
-    sql::feed::drop_slots_that(new, |_| true).await?;
+    sql::publish::drop_slots_that(new, |_| true).await?;
     let door = Door::open(
         site.node,
         site.server,
@@ -79,9 +79,11 @@ async fn try_database(
     let slot = database.slot_for(major);
     sql::trial::reindex_empty_tables(&subscriber).await?;
     sql::trial::publish_for_trial(source).await?;
-    sql::feed::make_feed(source, database, major).await?;
-    door.streams
-        .remove_columns(&slot, sql::feed::published_generated_columns(source).await?);
+    sql::publish::make_feed(source, database, major).await?;
+    door.streams.remove_columns(
+        &slot,
+        sql::publish::published_generated_columns(source).await?,
+    );
     sql::subscribe::subscribe(
         &subscriber,
         0,
@@ -105,5 +107,5 @@ async fn try_database(
     trial.tables += rows.compare(source, &subscriber).await? as u64;
     trial.problems.append(&mut rows.problems);
     sql::subscribe::unsubscribe(&subscriber).await?;
-    Ok(sql::feed::drop_slots_that(source, |name| name == slot).await?)
+    Ok(sql::publish::drop_slots_that(source, |name| name == slot).await?)
 }

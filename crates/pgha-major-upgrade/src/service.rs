@@ -17,11 +17,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::check::check;
-use crate::door;
 use crate::operation::row_check;
 use crate::rehearse::{RehearsalOptions, rehearse};
 use crate::replies::{COMPARISONS, send_progress, send_result};
 use crate::status::status;
+use crate::tunnel;
 
 /// Buffered progress messages: more than an operator reads while one is in transit.
 const PROGRESS_MAX: usize = 256;
@@ -151,6 +151,6 @@ impl Upgrade for UpgradeService {
             .check_sender(sender.names(), first.identity.as_ref())?;
         let server = self.node.server.as_ref();
         let server = server.ok_or_else(|| Status::failed_precondition("a witness has no data"))?;
-        door::serve(server, &first.arguments, requests).await
+        tunnel::serve(server, &first.arguments, requests).await
     }
 }

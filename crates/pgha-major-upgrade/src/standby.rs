@@ -16,11 +16,11 @@ use pgha_postgres::session::logical::NAME;
 use pgha_postgres::{CHECKPOINT_TIMEOUT, Session};
 use tokio::time::{Instant, sleep};
 
-use crate::door::{self, Behind, Door};
-use crate::duty::{Duty, handover, lasting};
 use crate::policy::WAL_AHEAD;
 use crate::shadow::{Role, Twin};
 use crate::sql;
+use crate::tunnel::{self, Behind, Door};
+use crate::worker::{Duty, handover, lasting};
 
 const LOOK: Duration = Duration::from_millis(100);
 const LOOK_AT_THE_END: Duration = Duration::from_millis(3);
@@ -37,7 +37,7 @@ pub(crate) fn is_standby_slot(name: &str) -> bool {
 pub(crate) async fn role(duty: &Duty<'_>, door: &Door, source: &Session) -> anyhow::Result<Role> {
     let own = duty.own_report().context("it is no member")?;
     let slot = format!("{NAME}_for_{}", own.raft_id);
-    sql::feed::make_twin_slot(source, &slot).await?;
+    sql::publish::make_twin_slot(source, &slot).await?;
     Ok(Role::Standby(Some((door.primary_conninfo()?, Some(slot)))))
 }
 
@@ -52,7 +52,7 @@ pub(crate) async fn copy_through(
     let own = own_copy(site.server, &site.state())?;
     let job = JobOptions {
         host: door.options.socket_dir.display().to_string(),
-        port: door::PORT,
+        port: tunnel::PORT,
         user: OWN_ROLE.to_owned(),
         require_tls: false,
         ..own.job
@@ -92,7 +92,7 @@ pub(crate) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
         Err(error) => return give_up(duty, error).await,
     };
     let session = twin.session().await?;
-    sql::feed::drop_slots_that(&session, |_| true).await?;
+    sql::publish::drop_slots_that(&session, |_| true).await?;
     duty.has(site.identifier(&programs));
     loop {
         tokio::select! {

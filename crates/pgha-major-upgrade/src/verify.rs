@@ -13,13 +13,13 @@ use pgha_proto::v1;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep};
 
-use crate::carrier::Carrier;
-use crate::door::Door;
-use crate::duty::{Duty, Lasting, is_lasting};
+use crate::catalog_sync::Carrier;
 use crate::replies::{COMPARISONS, UpgradeReplies, comparison, send_progress, send_result};
-use crate::site::ANSWER_MAX;
 use crate::sql::compare::{Report, RowComparison};
 use crate::sql::{self, Prevents};
+use crate::tunnel::Door;
+use crate::work_dir::ANSWER_MAX;
+use crate::worker::{Duty, Lasting, is_lasting};
 
 /// The name of the problem while a rollback would be refused.
 pub(crate) const ROLLBACK_BLOCKED: &str = "rollback path";

@@ -63,7 +63,7 @@ pub(super) async fn copy(from: (&Session, &Dsn), to: (&Session, &Dsn)) -> anyhow
     .await?;
     // PostgreSQL 16 and earlier have no `transaction_timeout`.
     let mut text = text.replacen("SET transaction_timeout = 0;\n", "", 1);
-    if sql::moving::skips_triggers(to.0).await? {
+    if sql::migration::skips_triggers(to.0).await? {
         text.insert_str(0, "SET session_replication_role = replica;\n");
     }
     fs::write(&script, text)?;

@@ -98,18 +98,18 @@ impl Move {
         let name = &self.database.name;
         let target = self.target().await?;
         let is_whole = match &target {
-            Some(target) => sql::moving::has_all_it_confirmed(target).await?,
+            Some(target) => sql::migration::has_all_it_confirmed(target).await?,
             None => None,
         };
         match (target, is_whole) {
             (target, _) if step.cancel => {
                 if let Some(target) = target {
-                    sql::moving::cancel_subscription(&target, &self.source).await?;
+                    sql::migration::cancel_subscription(&target, &self.source).await?;
                 }
-                if sql::moving::has_stopped_writes(&self.source).await? {
-                    sql::moving::stop_writes(&self.source, false).await?;
+                if sql::migration::has_stopped_writes(&self.source).await? {
+                    sql::migration::stop_writes(&self.source, false).await?;
                 }
-                sql::moving::remove_feed(&self.source, &self.database, &say_at_times).await?;
+                sql::migration::remove_feed(&self.source, &self.database, &say_at_times).await?;
                 Ok(Outcome::new(
                     "cancelled",
                     format!("the source is as it was; drop what the target has of database {name}"),
@@ -125,7 +125,7 @@ impl Move {
             }
             (target, _) => {
                 self.check(target.as_ref(), step).await?;
-                let passwords = sql::moving::doubtful_passwords(&self.source).await?;
+                let passwords = sql::migration::doubtful_passwords(&self.source).await?;
                 passwords
                     .into_iter()
                     .chain(sql::obstacles::warnings_here(&self.source).await?)
@@ -140,7 +140,7 @@ impl Move {
                 match self.begin().await {
                     Ok(target) => self.follow(&target).await,
                     Err(error) => {
-                        sql::moving::remove_feed(&self.source, &self.database, &say_at_times)
+                        sql::migration::remove_feed(&self.source, &self.database, &say_at_times)
                             .await?;
                         Err(error.context("the source is as it was"))
                     }
@@ -156,7 +156,7 @@ impl Move {
             sql::snapshot::next_transaction_id(&self.source).await?,
             sql::snapshot::next_transaction_id(&self.server).await?,
         );
-        let columns = sql::moving::transaction_id_columns(&self.source)
+        let columns = sql::migration::transaction_id_columns(&self.source)
             .await?
             .filter(|_| target < source + margin);
         Ok(columns.map(|columns| {
@@ -166,7 +166,7 @@ impl Move {
 
     async fn check(&self, target: Option<&Session>, step: &Step) -> anyhow::Result<()> {
         let mut obstacles = sql::obstacles::obstacles_here(&self.source, true).await?;
-        obstacles.extend(sql::moving::move_obstacles(&self.source, &self.server).await?);
+        obstacles.extend(sql::migration::move_obstacles(&self.source, &self.server).await?);
         obstacles.extend(
             sql::identity::keyless_without_statistics(
                 &self.source,
@@ -186,7 +186,7 @@ impl Move {
             obstacles.push(format!("the source has wal_level = {level}: set it to logical, or rds.logical_replication to 1, and restart it"));
         }
         if let Some(target) = target
-            && sql::moving::has_tables(target).await?
+            && sql::migration::has_tables(target).await?
         {
             obstacles.push(format!(
                 "database {} of the target has tables: drop it there",
@@ -208,11 +208,11 @@ impl Move {
             database.name
         ));
         // An earlier try may have been interrupted.
-        sql::moving::remove_feed(source, database, &say_at_times).await?;
-        sql::feed::guard_schema(source, self.pairing.dialect).await?;
-        sql::feed::freeze_schemas(source, database, &say_at_times).await?;
+        sql::migration::remove_feed(source, database, &say_at_times).await?;
+        sql::publish::guard_schema(source, self.pairing.dialect).await?;
+        sql::publish::freeze_schemas(source, database, &say_at_times).await?;
         let (baseline, refused) =
-            sql::move_globals::copy_globals(source, &self.server, &self.pairing).await?;
+            sql::migration_globals::copy_globals(source, &self.server, &self.pairing).await?;
         for difference in refused {
             say(format!("warning: {difference}"));
         }
@@ -226,17 +226,17 @@ impl Move {
                 database.name
             )
         })?;
-        sql::move_globals::store_baseline(source, &baseline).await?;
-        sql::moving::empty_tables(&target).await?;
-        sql::feed::publish_all(source, &say_at_times).await?;
-        sql::feed::make_feed(source, database, 0).await?;
-        sql::feed::drop_slots_that(source, |name| name == database.first_slot()).await?;
+        sql::migration_globals::store_baseline(source, &baseline).await?;
+        sql::migration::empty_tables(&target).await?;
+        sql::publish::publish_all(source, &say_at_times).await?;
+        sql::publish::make_feed(source, database, 0).await?;
+        sql::publish::drop_slots_that(source, |name| name == database.first_slot()).await?;
         let conninfo = self
             .from
             .conninfo()?
             .with("options", &sender_options(source.version().major, false))?
             .with("password", &self.from.password().unwrap_or_default())?;
-        sql::moving::subscribe_and_copy(&target, &conninfo, &database.slot_of_move()).await?;
+        sql::migration::subscribe_and_copy(&target, &conninfo, &database.slot_of_move()).await?;
         Ok(target)
     }
 
@@ -261,7 +261,8 @@ impl Move {
                 }
             }
             let left =
-                sql::moving::unconfirmed(&self.source, &self.database.slot_of_move(), end).await?;
+                sql::migration::unconfirmed(&self.source, &self.database.slot_of_move(), end)
+                    .await?;
             match (waiting, left.context("the source has lost its slot, as in a failover: --cancel, drop the database on the target, and begin again")?) {
                 (0, 0) => return Ok(()),
                 (0, left) => say_at_times(format!("{} of WAL are left", human_bytes(left))),
@@ -293,13 +294,13 @@ impl Move {
         if report.is_equal() {
             let carried = self.cut_over(target, &verifier, step.row_check()).await;
             if !carried.as_ref().is_ok_and(Report::is_equal) {
-                sql::moving::stop_writes(source, false).await?;
+                sql::migration::stop_writes(source, false).await?;
             }
             report = carried.context("the source takes writes again")?;
         }
         let summary = report.summary();
         let outcome = if report.is_equal() {
-            sql::moving::remove_feed(source, &self.database, &say_at_times).await?;
+            sql::migration::remove_feed(source, &self.database, &say_at_times).await?;
             self.lower_transaction_ids(0)
                 .await?
                 .into_iter()
@@ -328,7 +329,7 @@ impl Move {
         rows: RowCheck,
     ) -> anyhow::Result<Report> {
         let source = &self.source;
-        sql::moving::stop_writes(source, true).await?;
+        sql::migration::stop_writes(source, true).await?;
         self.drain(target).await?;
         let mut report = verifier.compare_catalogs().await?;
         if report.is_equal() {
@@ -340,9 +341,9 @@ impl Move {
             // A session can override the read-only default, and the comparison may have taken long.
             self.drain(target).await?;
             Sequences::of(target).await?.carry(source, target).await?;
-            sql::moving::refresh_views(target, source).await?;
+            sql::migration::refresh_views(target, source).await?;
             ensure!(
-                sql::moving::has_all_it_confirmed(target).await? == Some(true),
+                sql::migration::has_all_it_confirmed(target).await? == Some(true),
                 "the target has changed its primary"
             );
             sql::subscribe::unsubscribe(target).await?;
@@ -360,7 +361,7 @@ impl Move {
         }
         let last = tokio::time::timeout(
             LAST_CHANGES_MAX,
-            self.catch_up(target, sql::moving::last_commit(source).await?),
+            self.catch_up(target, sql::migration::last_commit(source).await?),
         );
         last.await
             .context("the target does not get the last changes")?

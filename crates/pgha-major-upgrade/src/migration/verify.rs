@@ -31,7 +31,7 @@ pub(super) async fn copied_schema(
         .any(|it| it.object == PUBLIC)
     {
         // If the role lacks permission, the schema is reported as not compared.
-        let _refused = sql::moving::copy_public_schema(target, source).await;
+        let _refused = sql::migration::copy_public_schema(target, source).await;
     }
     let (own, lost): (Vec<_>, Vec<_>) = schema
         .run(source, target)
@@ -65,7 +65,7 @@ impl<'a> Verifier<'a> {
         pairing: &'a Pairing,
         say: &'a Progress,
     ) -> anyhow::Result<Self> {
-        let baseline = sql::move_globals::stored_baseline(source).await?;
+        let baseline = sql::migration_globals::stored_baseline(source).await?;
         Ok(Self {
             source,
             target,
@@ -81,7 +81,7 @@ impl<'a> Verifier<'a> {
         let (source, target, mut report) = (self.source, self.target, Report::default());
         match &self.baseline {
             Some(baseline) => {
-                for fact in sql::move_globals::reconcile_globals(
+                for fact in sql::migration_globals::reconcile_globals(
                     source,
                     target,
                     (self.pairing, baseline),

@@ -260,7 +260,7 @@ impl Twin {
         directory: &Path,
         (position, epoch): (Lsn, u64),
     ) -> Result<(), TwinError> {
-        sql::feed::drop_slots_that(&self.session().await?, |_| true).await?;
+        sql::publish::drop_slots_that(&self.session().await?, |_| true).await?;
         self.stop().await?;
         let control = on_disk(|| ControlData::read(programs, directory))?;
         let mut reset = program(programs, "pg_resetwal", directory);

@@ -7,8 +7,8 @@ use pgha_postgres::session::{Session, SessionError};
 use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
 
-use super::feed::{KEYLESS, PUBLISHED};
 use super::names;
+use super::publish::{KEYLESS, PUBLISHED};
 
 /// An idle session reports its statistics within 10 s.
 pub(crate) const STATISTICS_DELAY: Duration = Duration::from_secs(11);

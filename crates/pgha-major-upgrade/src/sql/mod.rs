@@ -1,24 +1,24 @@
 //! Logical replication of all databases to a server of another major version (manual, chapter
 //! "Logical Replication").
 //!
-//! PostgreSQL replicates table rows. [`feed`] prepares the source and blocks schema changes, and
+//! PostgreSQL replicates table rows. [`publish`] prepares the source and blocks schema changes, and
 //! [`subscribe`] sets up the subscriber. [`sequences`] and [`globals`] copy sequences and roles,
 //! [`consumers`] the users' slots, and [`obstacles`] reports what cannot be replicated. [`compare`]
-//! checks the result. [`moving`] does the same for a logical migration of one database to or from
+//! checks the result. [`migration`] does the same for a logical migration of one database to or from
 //! an external server.
 
 pub(crate) mod baseline;
 pub(crate) mod compare;
 pub(crate) mod consumers;
 pub(crate) mod facts;
-pub(crate) mod feed;
 pub(crate) mod globals;
 pub(crate) mod identity;
 pub(crate) mod limits;
-pub(crate) mod move_globals;
-pub(crate) mod moving;
+pub(crate) mod migration;
+pub(crate) mod migration_globals;
 mod names;
 pub(crate) mod obstacles;
+pub(crate) mod publish;
 pub(crate) mod search_path;
 pub(crate) mod sequences;
 pub(crate) mod snapshot;
@@ -32,10 +32,10 @@ use pgha_postgres::session::{Session, SessionError};
 pub(crate) use baseline::Baseline;
 pub(crate) use consumers::Consumer;
 pub(crate) use facts::{Globals, RoleNames};
-pub(crate) use feed::GeneratedColumns;
 pub(crate) use globals::Pairing;
 pub(crate) use identity::STATISTICS_DELAY;
 pub(crate) use obstacles::Prevents;
+pub(crate) use publish::GeneratedColumns;
 pub(crate) use sequences::Sequences;
 pub(crate) use subscribe::sender_options;
 pub(crate) use trial::TrialRows;

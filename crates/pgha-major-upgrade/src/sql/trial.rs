@@ -6,7 +6,7 @@ use pgha_postgres::session::{Session, SessionError};
 use tokio_postgres::error::SqlState;
 
 use super::compare::{Table, unquote};
-use super::{PINNED, feed, identity};
+use super::{PINNED, identity, publish};
 use crate::sql::compare::rows;
 
 /// This many rows of each table are written.
@@ -81,7 +81,7 @@ pub(crate) async fn publish_for_trial(session: &Session) -> Result<(), SessionEr
     session
         .query(&format!("CREATE SCHEMA IF NOT EXISTS {NAME}"), SHORT)
         .await?;
-    feed::publish_all(session, &drop).await
+    publish::publish_all(session, &drop).await
 }
 
 /// Rebuilds the indexes of a database whose files were emptied.

@@ -5,7 +5,7 @@ use pgha_data::config::{Conninfo, quote_identifier, quote_literal};
 use pgha_postgres::session::logical::{Database, LONG, NAME, SHORT};
 use pgha_postgres::session::{Session, SessionError};
 
-use super::feed::{self, PUBLISHED};
+use super::publish::{self, PUBLISHED};
 use super::subscribe::{self, OWN};
 use super::{globals, names};
 
@@ -146,10 +146,10 @@ pub(crate) async fn remove_feed(
     database: &Database,
     say: &(dyn Fn(String) + Sync),
 ) -> Result<(), SessionError> {
-    feed::unpublish(session).await?;
+    publish::unpublish(session).await?;
     let own = [database.first_slot(), database.slot_of_move()];
-    feed::drop_slots_that(session, |name| own.iter().any(|own| own == name)).await?;
-    feed::remove_guard(session, say).await
+    publish::drop_slots_that(session, |name| own.iter().any(|own| own == name)).await?;
+    publish::remove_guard(session, say).await
 }
 
 // Methods for the target of a migration.
@@ -213,7 +213,7 @@ pub(crate) async fn cancel_subscription(
     );
     let prefixes = session.rows(&sql, SHORT).await?.first_column();
     subscribe::unsubscribe(session).await?;
-    feed::drop_slots_that(source, |name| {
+    publish::drop_slots_that(source, |name| {
         prefixes.iter().any(|it| name.starts_with(it))
     })
     .await

@@ -10,12 +10,12 @@ use pgha_data::{Installation, commits_between};
 use pgha_postgres::Session;
 use tokio::time::sleep;
 
-use crate::carrier::Carrier;
+use crate::catalog_sync::Carrier;
 use crate::consumers::has_slots;
-use crate::duty::Duty;
 use crate::shadow::Twin;
-use crate::site::ANSWER_MAX;
 use crate::sql::{self, Consumer};
+use crate::work_dir::ANSWER_MAX;
+use crate::worker::Duty;
 
 const LOOK: Duration = Duration::from_millis(2);
 /// Short because clients wait while the WAL of a lagging consumer is read.

@@ -13,10 +13,10 @@ use pgha_core::{ClusterState, MemberName, Phase, SystemIdentifier};
 use pgha_node::context::Event;
 use pgha_postgres::{Session, SessionError};
 
-use crate::door::{Behind, Door};
 use crate::policy;
 use crate::shadow::{Twin, TwinError};
-use crate::site::Site;
+use crate::tunnel::{Behind, Door};
+use crate::work_dir::Site;
 
 /// Poll interval for a shadow instance that is preparing for cutover.
 const LOOK: Duration = Duration::from_millis(250);

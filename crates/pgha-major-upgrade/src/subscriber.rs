@@ -13,17 +13,17 @@ use pgha_postgres::{CHECKPOINT_TIMEOUT, Session};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::carrier::Carrier;
+use crate::catalog_sync::Carrier;
 use crate::consumers::{Marks, Seen};
-use crate::door::{Behind, Door};
-use crate::duty::{Duty, Lasting, handover, is_lasting, lasting};
+use crate::cutover::seal;
 use crate::policy::{head_start, ids_are_ahead};
-use crate::seal::seal;
 use crate::shadow::{Role, Twin};
-use crate::site::ANSWER_MAX;
 use crate::sql::{self, Prevents};
 use crate::standby::is_standby_slot;
+use crate::tunnel::{Behind, Door};
 use crate::verify::Verifier;
+use crate::work_dir::ANSWER_MAX;
+use crate::worker::{Duty, Lasting, handover, is_lasting, lasting};
 
 /// Interval between checks of roles and large objects.
 const CARRY: Duration = Duration::from_secs(2);
@@ -159,9 +159,10 @@ impl<'a> Lead<'a> {
     async fn start(&self, primary: &Session) -> anyhow::Result<Twin> {
         for (database, slot) in self.databases.iter().zip(self.slots()) {
             let there = primary.visit(&database.name, ANSWER_MAX).await?;
-            self.door
-                .streams
-                .remove_columns(&slot, sql::feed::published_generated_columns(&there).await?);
+            self.door.streams.remove_columns(
+                &slot,
+                sql::publish::published_generated_columns(&there).await?,
+            );
         }
         let role = Role::Subscriber(self.databases.len());
         let twin = self.duty.site.start(&self.programs, &role, primary).await?;
@@ -171,7 +172,7 @@ impl<'a> Lead<'a> {
         let consumers = sql::consumers::consumers(&session).await?;
         let is_kept =
             |name: &str| is_standby_slot(name) || consumers.iter().any(|it| it.slot == name);
-        sql::feed::drop_slots_that(&session, |name| !is_kept(name)).await?;
+        sql::publish::drop_slots_that(&session, |name| !is_kept(name)).await?;
         Ok(twin)
     }
 
@@ -202,9 +203,9 @@ impl<'a> Lead<'a> {
     ) -> anyhow::Result<Lsn> {
         let duty = self.duty;
         say("it prepares the primary".to_owned());
-        sql::feed::drop_slots_that(primary, is_own_slot).await?;
+        sql::publish::drop_slots_that(primary, is_own_slot).await?;
         for database in primary.databases().await? {
-            sql::feed::guard_schema(
+            sql::publish::guard_schema(
                 &primary.visit(&database.name, ANSWER_MAX).await?,
                 duty.site.pairing(duty.upgrade.other).dialect,
             )
@@ -214,21 +215,21 @@ impl<'a> Lead<'a> {
             .databases
             .first()
             .context("no database admits sessions")?;
-        sql::feed::freeze_schemas(primary, first, say).await?;
+        sql::publish::freeze_schemas(primary, first, say).await?;
         let mut obstacles = sql::obstacles::obstacles(primary).await?.into_iter();
         if let Some(obstacle) = obstacles.find(|obstacle| obstacle.prevents != Prevents::InPlace) {
             return Err(Lasting(obstacle.text).into());
         }
         for database in &self.databases {
             let there = primary.visit(&database.name, ANSWER_MAX).await?;
-            sql::feed::publish_all(&there, say).await?;
+            sql::publish::publish_all(&there, say).await?;
             say(format!(
                 "it waits for the transactions that write, to make the slot of database {}",
                 database.name
             ));
-            sql::feed::make_feed(&there, database, duty.upgrade.other).await?;
+            sql::publish::make_feed(&there, database, duty.upgrade.other).await?;
         }
-        sql::feed::drop_slots_that(primary, |name| name == first.first_slot()).await?;
+        sql::publish::drop_slots_that(primary, |name| name == first.first_slot()).await?;
         pass_primary(duty, primary).await
     }
 
@@ -271,7 +272,7 @@ impl<'a> Lead<'a> {
             .into());
         }
         // The primary has these slots from its time as a shadow instance.
-        sql::feed::drop_slots_that(primary, is_standby_slot).await?;
+        sql::publish::drop_slots_that(primary, is_standby_slot).await?;
         for database in &self.databases {
             sql::subscribe::unsubscribe(&primary.visit(&database.name, ANSWER_MAX).await?).await?;
         }
@@ -361,7 +362,7 @@ impl<'a> Lead<'a> {
                 if primary.is_closed() {
                     primary = self.door.session().await?;
                 }
-                if let Some(slot) = sql::feed::lost_slot(&primary, &slots).await? {
+                if let Some(slot) = sql::publish::lost_slot(&primary, &slots).await? {
                     let why = format!(
                         "the primary has dropped the slot {slot}, or its WAL: see max_slot_wal_keep_size, and its room"
                     );

@@ -10,8 +10,8 @@ use pgha_node::postgres::CLIENTS_FIRST;
 use pgha_postgres::session::logical::is_own_slot;
 use tokio::time::sleep;
 
-use crate::site::Site;
 use crate::sql;
+use crate::work_dir::Site;
 
 /// The cleanup state. PostgreSQL is also checked once per epoch, because a failover or restore may
 /// revive removed objects.
@@ -83,8 +83,8 @@ impl Tidy {
                     return Ok(false);
                 }
                 let session = site.own_session().await?;
-                if ends.is_some() || sql::feed::is_fed(&session).await? {
-                    sql::feed::remove_feeds(&session, say).await?;
+                if ends.is_some() || sql::publish::is_fed(&session).await? {
+                    sql::publish::remove_feeds(&session, say).await?;
                 }
                 // An in-place upgrade had time for rough statistics only.
                 if ends.is_some_and(|upgrade| upgrade.in_place && upgrade.serves > upgrade.other) {
@@ -94,7 +94,7 @@ impl Tidy {
             }
             // This member may have been the primary, and its slots would retain WAL permanently.
             Some((_, MemberState::Streaming)) => {
-                sql::feed::drop_slots_that(&site.own_session().await?, is_own_slot).await?;
+                sql::publish::drop_slots_that(&site.own_session().await?, is_own_slot).await?;
             }
             _ => return Ok(false),
         }

@@ -7,11 +7,11 @@ use pgha_postgres::session::logical::Database;
 use pgha_postgres::{CHECKPOINT_TIMEOUT, Session, SessionOptions};
 
 use crate::consumers::{Marks, Seen};
-use crate::duty::{Duty, Lasting};
 use crate::shadow::Twin;
-use crate::site::ANSWER_MAX;
 use crate::sql::compare::{Report, SchemaComparison};
 use crate::sql::{self, Consumer, Pairing, RoleNames, Sequences};
+use crate::work_dir::ANSWER_MAX;
+use crate::worker::{Duty, Lasting};
 
 /// Limits the load and the memory of a comparison of many databases.
 const DATABASES_AT_ONCE: usize = 4;
@@ -48,7 +48,7 @@ impl Carrier {
             let twin = twin.visit(name, ANSWER_MAX).await?;
             // The shadow's publication serves the rollback path, and may need other options under
             // this version.
-            sql::feed::publish_all(&twin, &drop).await?;
+            sql::publish::publish_all(&twin, &drop).await?;
             pairs.push(Pair {
                 own: own.visit(name, ANSWER_MAX).await?,
                 sequences: Sequences::of(&twin).await?,
@@ -240,7 +240,7 @@ impl Carrier {
         self.carry_all(duty).await?;
         // The rollback path has to be complete before the first client writes.
         for pair in self.pairs.iter().filter(|_| duty.upgrade.former.is_none()) {
-            sql::feed::make_feed(&pair.twin, &pair.database, duty.upgrade.serves).await?;
+            sql::publish::make_feed(&pair.twin, &pair.database, duty.upgrade.serves).await?;
         }
         Ok(self.first()?.twin.checkpoint(CHECKPOINT_TIMEOUT).await?)
     }

@@ -20,7 +20,7 @@ use pgha_postgres::job::{self, CloneOptions};
 use pgha_postgres::shadow_processes::end_processes;
 use tokio::sync::MutexGuard;
 
-use crate::parcel::{self, Stop};
+use crate::catalog_archive::{self, Stop};
 use crate::shadow::{self, Conversion, Origin, Place, Role, Twin};
 use crate::sql::{self, Pairing};
 
@@ -33,7 +33,7 @@ pub(crate) fn place(server: &LocalPostgres) -> Place {
     }
 }
 
-/// The path of the [`parcel`] of an in-place upgrade.
+/// The path of the [`catalog_archive`] of an in-place upgrade.
 pub(crate) fn parcel_of(server: &LocalPostgres) -> PathBuf {
     shadow_directory::scratch(&server.layout.data_dir, "work").join("parcel")
 }
@@ -227,7 +227,7 @@ impl<'a> Site<'a> {
         );
         on_disk(|| {
             let wal = wal_directory::of_copy(self.data_dir())?;
-            parcel::unpack(&parcel_of(self.server), (&copy, stop), &new, wal.as_deref())?;
+            catalog_archive::unpack(&parcel_of(self.server), (&copy, stop), &new, wal.as_deref())?;
             shadow_directory::put_in_place(&new, self.data_dir())
         })?;
         self.remove_copy().await

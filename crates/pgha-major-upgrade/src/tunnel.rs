@@ -23,9 +23,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 use crate::relay::{Relay, Streams};
-use crate::site::{ANSWER_MAX, parcel_of, place};
 use crate::sql::sender_options;
-use crate::{parcel, shadow};
+use crate::work_dir::{ANSWER_MAX, parcel_of, place};
+use crate::{catalog_archive, shadow};
 
 /// The port in the name of the tunnel's socket, which is next to the shadow instance's.
 pub(crate) const PORT: u16 = 3;
@@ -171,7 +171,7 @@ async fn pass(
 
 /// Downloads the subscriber's catalog archive. Truncation is detected when the archive is read.
 pub(crate) async fn fetch_parcel(node: &Node, lead: &MemberName, to: &Path) -> anyhow::Result<()> {
-    let file = tokio::fs::File::from_std(parcel::begin(to)?);
+    let file = tokio::fs::File::from_std(catalog_archive::begin(to)?);
     let (sender, receiver) = mpsc::channel(1);
     let answers = reach(node, (lead, PARCEL), &sender, receiver).await?;
     receive(answers, file).await;
