@@ -100,7 +100,7 @@ mod tests {
     use pgha_core::{Addresses, Member, MemberKind, Nonce, RaftId};
 
     use super::*;
-    use crate::rig::promotion;
+    use crate::fixtures::promotion;
 
     fn primary(name: &str, end: u64) -> MemberReport {
         let member = Member::new(

@@ -12,6 +12,8 @@ pub mod agent;
 pub mod context;
 pub mod facts;
 pub mod findings;
+#[cfg(test)]
+mod fixtures;
 pub mod formation;
 pub mod hba_reload;
 pub mod lag;
@@ -23,8 +25,6 @@ pub mod peers;
 pub mod postgres;
 pub mod prewarm;
 pub mod release;
-#[cfg(test)]
-mod rig;
 pub mod rpc;
 pub mod rundir;
 #[cfg(test)]

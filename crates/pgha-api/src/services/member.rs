@@ -10,7 +10,7 @@ use pgha_guard::clock;
 use pgha_health::doctor::examine;
 use pgha_node::access::{SecretFile, Sender};
 use pgha_node::context::{Context, Joined};
-use pgha_node::membership::take_back;
+use pgha_node::membership::admission;
 use pgha_node::rpc::{Answer, ReplyStream};
 use pgha_node::{release, store_rollback};
 use pgha_proto::v1;
@@ -146,7 +146,7 @@ impl Member for MemberService {
         let request = request.into_inner();
         let member = request.member.as_ref();
         member.map_or(Ok(()), |member| names.check(&member.name))?;
-        let reply = take_back::answer(&self.context, joined, request).await;
+        let reply = admission::answer(&self.context, joined, request).await;
         Ok(Response::new(reply))
     }
 

@@ -16,7 +16,7 @@ use pgha_core::Settings;
 use pgha_core::report::{OwnOrder, Trouble};
 use pgha_core::text::single_line;
 use pgha_node::context::wall_clock;
-use pgha_node::operations::own_orders::note_order;
+use pgha_node::operations::local_operations::note_order;
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::tick;

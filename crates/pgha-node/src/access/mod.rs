@@ -1,9 +1,9 @@
 //! Authentication and authorization on this member's gRPC port.
 
-mod calls;
-pub mod closing;
-mod own;
-mod ports;
+mod credentials;
+mod listener;
+mod permissions;
+pub mod require_secret;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use pgha_core::MemberName;
 use pgha_tls::{Caller, Dialer, Keyring, OwnCertificate, ProvenNames, Role};
 use tonic::{Request, Status};
 
-use calls::Needs;
+use permissions::Needs;
 
-pub use calls::{Checked, needed_for};
-pub use closing::follow;
-pub use own::{SecretFile, certificate_end};
-pub use ports::{Link, serve_this_host, take};
+pub use credentials::{SecretFile, certificate_end};
+pub use listener::{Link, serve_this_host, take};
+pub use permissions::{Checked, needed_for};
+pub use require_secret::follow;
 
 /// The cluster's secret, and whether callers must authenticate.
 #[derive(Debug, Default)]
@@ -47,11 +47,11 @@ impl Access {
         let own = config
             .tls
             .as_ref()
-            .map(|files| own::follow(files, &config.name));
+            .map(|files| credentials::follow(files, &config.name));
         let own = own.transpose()?;
         let keyring = Keyring::of(secrets, config.name.as_str(), own.clone())?;
         let keyring = Arc::new(keyring);
-        let is_open = is_member && !closing::is_closed(&config.data_dir);
+        let is_open = is_member && !require_secret::is_closed(&config.data_dir);
         let is_open = Arc::new(AtomicBool::new(is_open));
         pgha_tls::present(Dialer::Member {
             keyring: Arc::clone(&keyring),
@@ -107,7 +107,7 @@ impl Access {
                 "the identity {name} was revoked: ask an admin for another one"
             )));
         }
-        match calls::needs(path) {
+        match permissions::needs(path) {
             None => Err(Status::unimplemented(format!(
                 "{path} is not known here: the program of this member is older"
             ))),

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use pgha_core::{Addresses, ClusterState, Member, MemberKind, RaftId};
 use tonic::Code;
 
-use super::calls::CALLS;
+use super::permissions::CALLS;
 use super::*;
 
 const PROTOS: [&str; 8] = [

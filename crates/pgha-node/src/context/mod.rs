@@ -1,7 +1,7 @@
 //! The member state shared by all services.
 
 mod agent;
-mod measured;
+mod latency;
 mod node;
 
 use std::sync::{Arc, OnceLock};

@@ -14,7 +14,7 @@ use super::Formation;
 use super::discover::Found;
 use super::join::Refusal;
 use super::wire::hello;
-use crate::access::closing;
+use crate::access::require_secret;
 use crate::peers::{ANSWER_MAX, Doors, ask_peers};
 use crate::store_rollback::WentBack;
 
@@ -173,7 +173,7 @@ impl Formation {
     async fn wait(&self, waiting: &watch::Sender<(Reason, String)>, refusal: Refusal) {
         let Refusal { reason, mut text } = refusal;
         for address in self.me().peers.values().chain(self.doors().values()) {
-            if let Some(why) = closing::of(address) {
+            if let Some(why) = require_secret::of(address) {
                 text = format!("{text}; {address}: {why}");
             }
         }

@@ -26,7 +26,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{Grants, HolderHandle, HolderShared, LeaseService, MembershipId};
-use crate::rig::{PATIENCE, grants, holder};
+use crate::fixtures::{PATIENCE, grants, holder};
 use crate::single_member::Lone;
 use crate::wake::Wake;
 

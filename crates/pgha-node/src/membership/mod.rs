@@ -1,7 +1,7 @@
 //! Membership changes in a running cluster: reconciles the Raft membership with the replicated
 //! state, and admits members that are new, have lost their store or have changed addresses.
 
-mod follow;
-pub mod take_back;
+pub mod admission;
+mod reconcile;
 
-pub use follow::{follow_members, leave_the_lead};
+pub use reconcile::{follow_members, leave_the_lead};

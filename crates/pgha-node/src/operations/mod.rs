@@ -3,7 +3,7 @@
 
 pub mod describe;
 pub mod explain;
-pub mod own_orders;
+pub mod local_operations;
 pub mod primary_change;
 mod switchover;
 pub mod target;

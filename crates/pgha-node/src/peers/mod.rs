@@ -17,7 +17,7 @@ use pgha_runtime::net;
 use tokio::task::JoinHandle;
 use tonic::{Response, Status};
 
-use crate::access::closing;
+use crate::access::require_secret;
 use crate::store_rollback::{OwnStore, Written};
 use crate::wake::Wake;
 use watch::{Table, Target, Watch, written_to};
@@ -157,7 +157,7 @@ pub async fn ask_peers(peers: &Doors, request: &v1::HelloRequest, within: Durati
             answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
         };
         let answer = answer.await;
-        closing::note(address, &answer);
+        require_secret::note(address, &answer);
         (name.clone(), answer.ok().map(Response::into_inner))
     });
     futures_util::future::join_all(asks)

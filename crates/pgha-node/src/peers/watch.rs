@@ -15,7 +15,7 @@ use pgha_proto::{Parties, v1};
 use pgha_raft::RaftNode;
 use pgha_runtime::net;
 
-use crate::access::closing;
+use crate::access::require_secret;
 use crate::store_rollback::{self, OwnStore, Written};
 use crate::wake::Wake;
 
@@ -124,7 +124,7 @@ impl Watch {
         // TCP, TLS and the call take one round trip each.
         let within = OPEN_MAX + self.raft.round_trip(self.target.raft_id) * 4;
         let reports = tokio::time::timeout(within, client.watch(request)).await?;
-        closing::note(&self.target.address, &reports);
+        require_secret::note(&self.target.address, &reports);
         let reports = reports?;
         let mut reports = reports.into_inner();
         while let Some(report) = tokio::time::timeout(SILENT_MAX, reports.message()).await?? {
@@ -166,7 +166,8 @@ impl Watch {
         let answer = status.filter(|status| std::error::Error::source(*status).is_none());
         let address = &self.target.address;
         let answer = answer.map(|status| format!("{address} answers: {}", status.message()));
-        let answer = closing::of(address).map_or(answer, |why| Some(format!("{address}: {why}")));
+        let answer =
+            require_secret::of(address).map_or(answer, |why| Some(format!("{address}: {why}")));
         let mut table = self.table.lock();
         table.entry(self.name.clone()).or_default().answer = answer;
     }

@@ -52,7 +52,7 @@ mod tests {
     use pgha_core::sync::{InForce, Method, SyncSet};
 
     use super::*;
-    use crate::rig::{PATIENCE, promotion};
+    use crate::fixtures::{PATIENCE, promotion};
 
     fn view(opened: bool) -> Arc<StateView> {
         let mut view = StateView::default();

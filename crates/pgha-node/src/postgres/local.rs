@@ -216,7 +216,7 @@ impl LocalPostgres {
         };
         Self {
             layout,
-            ..Self::new(&crate::rig::config(), installation)
+            ..Self::new(&crate::fixtures::config(), installation)
         }
     }
 }

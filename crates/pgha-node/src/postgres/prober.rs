@@ -17,12 +17,12 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::LocalPostgres;
-use super::answers::{
+use super::logins::{LoginProbe, Shut};
+use super::probe_results::{
     Detached, PROBE_INTERVAL, PROBE_MAX, end_strangers, lag, translate, worth_telling,
 };
-use super::copies::SYNCS_SINCE;
-use super::logins::{LoginProbe, Shut};
 use super::recovery::Recovery;
+use super::slot_copies::SYNCS_SINCE;
 use crate::lease::HolderShared;
 
 /// Probe interval for a streaming standby. Only its WAL position may change, and an election

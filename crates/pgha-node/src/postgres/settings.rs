@@ -10,9 +10,9 @@ use pgha_core::{ClusterState, MemberName, Source, TimelineId};
 use pgha_data::config::{self, CheckError, ParameterTrust, Trial, UserParameters};
 use pgha_data::files::on_disk;
 
-use super::copies::SYNCS_SINCE;
-use super::scoped::with_scoped;
-use super::{ExclusiveSession, STATEMENT_MAX, declared, host_and_port};
+use super::scoped_parameters::with_scoped;
+use super::slot_copies::SYNCS_SINCE;
+use super::{ExclusiveSession, STATEMENT_MAX, declared_slots, host_and_port};
 
 /// The longest time before changes reach the backup repository.
 const ARCHIVE_TIMEOUT: &str = "5min";
@@ -46,7 +46,7 @@ impl ExclusiveSession {
         self.settings.version = Some(self.server.installation().version);
         self.settings.certificate = on_disk(|| self.server.certificate());
         self.settings.require_tls = self.server.requires_tls(state);
-        let mut given = declared::parameters(state, self.server.installation().version.major);
+        let mut given = declared_slots::parameters(state, self.server.installation().version.major);
         self.settings.wal_bounds = *self.server.known.wal_bounds.lock();
         let is_given = state.settings.postgres_parameters.contains_key(KEEP);
         if self.settings.wal_bounds.without_slot.is_some() && !is_given {

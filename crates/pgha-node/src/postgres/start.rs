@@ -24,7 +24,7 @@ use pgha_data::{
 use pgha_guard::{AdoptError, Adopted, Refusal, Start, StartRole, clock};
 use pgha_postgres::Session;
 
-use super::copies::take_over;
+use super::slot_copies::take_over;
 use super::{LocalPostgres, Worker};
 
 /// Variables that PostgreSQL gets from the sidecar's environment; nothing else, as there may be

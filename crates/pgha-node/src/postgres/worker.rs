@@ -15,7 +15,7 @@ use pgha_postgres::session::{OWN_ROLE, SessionFilter, SlotSpec};
 use pgha_postgres::{Session, SessionError};
 use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard, watch};
 
-use super::comparing::Comparing;
+use super::slot_comparison::Comparing;
 use super::{LocalPostgres, STATEMENT_MAX};
 
 const CONNECT_MAX: Duration = Duration::from_secs(2);

@@ -2,7 +2,7 @@
 //! of its buffered pages and of the tables due for vacuum. Replicas fetch it and read those pages.
 //! A new primary has lost its statistics counters, and analyzes those tables.
 
-mod note;
+mod snapshot;
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -132,7 +132,7 @@ impl Primary {
 async fn count_anew(session: &Session, path: &Path) -> anyhow::Result<()> {
     let path = path.to_owned();
     let mut count = 0;
-    for (database, tables) in spawn_blocking(move || note::tables(&path)).await? {
+    for (database, tables) in spawn_blocking(move || snapshot::tables(&path)).await? {
         count += session.count_anew(database, &tables, STATEMENT_MAX).await?;
     }
     if count > 0 {
@@ -159,7 +159,7 @@ async fn warm(
     let path = path(server);
     fetch(joined, primary, &path).await?;
     let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
-    let data = note::Data {
+    let data = snapshot::Data {
         directory: server.layout.data_dir.clone(),
         major: session.version().major,
         format: session.page_format(STATEMENT_MAX).await?,

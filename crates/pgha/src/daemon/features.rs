@@ -7,7 +7,7 @@ use pgha_api::Features;
 use pgha_api::services::tell_what_cannot_be_copied;
 use pgha_health::{HealthMonitor, doctor, drill};
 use pgha_node::context::Context;
-use pgha_node::operations::own_orders;
+use pgha_node::operations::local_operations;
 use pgha_node::{facts, hba_reload, prewarm};
 use pgha_notify::{ProblemSource, Problems};
 use pgha_proxy::PoolerFence;
@@ -32,7 +32,7 @@ pub(super) fn start(
         features.notify_targets.clone(),
         Doctor(Arc::clone(health)),
     )?;
-    own_orders::begin(node);
+    local_operations::begin(node);
     tokio::spawn(facts::watch(Arc::clone(node), pgha_disk::start(node)));
     tokio::spawn(hba_reload::watch_rules(Arc::clone(node)));
     tokio::spawn(prewarm::keep(Arc::clone(context)));

@@ -10,7 +10,7 @@ use pgha_core::membership::may_leave;
 use pgha_core::{Addresses, ClusterState, Level, Member, MemberKind, RaftId};
 use pgha_node::context::Context;
 use pgha_node::formation::Outcome;
-use pgha_node::membership::take_back;
+use pgha_node::membership::admission;
 use pgha_raft::{Binding, RaftNode};
 
 use super::retire_store;
@@ -69,7 +69,7 @@ pub(super) async fn differs(raft: &RaftNode, context: &Context, raft_id: RaftId)
                 return format!("{name} is known to the others with {what}");
             }
             if is_moved {
-                take_back::tell(context, &known).await;
+                admission::tell(context, &known).await;
             }
         }
         if state.changed().await.is_err() {

@@ -27,7 +27,7 @@ use pgha_node::access::{self, SecretFile};
 use pgha_node::agent::Agent;
 use pgha_node::context::{Context, Joined};
 use pgha_node::formation::join::note_name;
-use pgha_node::membership::{follow_members, take_back};
+use pgha_node::membership::{admission, follow_members};
 use pgha_node::postgres::Running;
 use pgha_node::rundir;
 use pgha_node::store_rollback::OwnStore;
@@ -156,7 +156,7 @@ async fn take_part(
     access::follow(&context.node.access, raft, &config.data_dir);
     tokio::spawn(group::found(own_raft(), own_context()));
     tokio::spawn(follow_members(own_raft(), own_context()));
-    tokio::spawn(take_back::watch(own_raft(), own_context()));
+    tokio::spawn(admission::watch(own_raft(), own_context()));
     let stands_still = stall::watch(own_raft(), binding.raft_id, own_context());
     tokio::spawn(stands_still);
     let lease = Lease::start(context, &claimed.store, &group, &front.lease)?;

@@ -49,7 +49,7 @@ impl AdminService {
         let server = self.context.node.server.as_deref();
         let changed = settings::resolve(server, &state, &request).await?;
         if changed.require_secret && !state.settings.require_secret {
-            access::closing::check(&self.context.node.access, &state).await?;
+            access::require_secret::check(&self.context.node.access, &state).await?;
         }
         let restarts =
             settings::try_on_members(&self.features.health, &state.settings, &changed).await?;

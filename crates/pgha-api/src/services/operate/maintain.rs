@@ -10,7 +10,7 @@ use pgha_core::{ClusterState, MemberName, Reason};
 use pgha_health::state::Verifying;
 use pgha_health::{HealthMonitor, checks, tasks};
 use pgha_node::context::{Context, Event, Joined, Published, wall_clock};
-use pgha_node::operations::{own_orders, signed, within_ms};
+use pgha_node::operations::{local_operations, signed, within_ms};
 use pgha_node::postgres::LocalPostgres;
 use pgha_node::rpc::progress::{Progressing, Sender, events, outcome, progress};
 use pgha_node::rpc::{Answer, RefusalCode, Refused};
@@ -137,7 +137,7 @@ pub(super) async fn own(
         text: format!("PostgreSQL of {name} {does}"),
     };
     tracing::info!(by = order.by, "an operator ordered: {}", order.text);
-    own_orders::note_order(&context.node, order).await;
+    local_operations::note_order(&context.node, order).await;
     tokio::spawn(async move {
         let ended = timeout(within, work).await;
         let (kind, text) = ended.unwrap_or_else(|_| {

@@ -13,8 +13,8 @@ use pgha_raft::StateView;
 
 use self::rig::{EPOCH, Rig};
 use super::Event;
+use crate::fixtures::{PATIENCE, promotion};
 use crate::postgres::{CLIENTS_FIRST, ProbeReport};
-use crate::rig::{PATIENCE, promotion};
 
 /// A deadline that never passes.
 const LATER: Mono = Mono::NEVER;

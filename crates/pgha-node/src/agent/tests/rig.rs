@@ -12,8 +12,8 @@ use tokio::sync::{Mutex, MutexGuard, watch};
 use crate::access::Access;
 use crate::agent::{Agent, Event};
 use crate::context::{Context, Joined};
+use crate::fixtures::{PATIENCE, config, grants, holder};
 use crate::formation::Formation;
-use crate::rig::{PATIENCE, config, grants, holder};
 use crate::single_member::Lone;
 use crate::store_rollback::OwnStore;
 

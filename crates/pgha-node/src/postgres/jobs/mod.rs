@@ -1,8 +1,8 @@
 //! Jobs: work that takes longer than one iteration of the agent's loop. Each can be restarted after
 //! an interruption at any point.
 
+mod promotion;
 mod replace;
-mod settle;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -66,8 +66,8 @@ pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDo
     anyhow::ensure!(!context.cancel.is_cancelled(), "it was cancelled");
     match kind {
         JobKind::Initialize => initialize(&context).await,
-        JobKind::DetachAndReadEnd => settle::settle(&context).await,
-        JobKind::Promote { epoch } => settle::promote(&context, epoch).await,
+        JobKind::DetachAndReadEnd => promotion::settle(&context).await,
+        JobKind::Promote { epoch } => promotion::promote(&context, epoch).await,
         JobKind::Clone { from, epoch } => replace::clone(&context, &from, epoch).await,
         JobKind::Rewind { from, epoch } => replace::rewind(&context, &from, epoch).await,
         JobKind::Exchange => replace::exchange(&context).await,

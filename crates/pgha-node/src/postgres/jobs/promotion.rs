@@ -20,7 +20,7 @@ use pgha_runtime::scripts::Occasion;
 
 use super::JobContext;
 use crate::postgres::worker::slots;
-use crate::postgres::{ExclusiveSession, STATEMENT_MAX, declared};
+use crate::postgres::{ExclusiveSession, STATEMENT_MAX, declared_slots};
 
 const CUT_MAX: Duration = Duration::from_secs(5);
 /// How long replay of `pg_wal` may stall before the job is abandoned and restarted.
@@ -188,7 +188,7 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
     let fork_row_lsn = session
         .create_fork_row(record.timeline, &fork.fork_id, PROMOTE_MAX)
         .await?;
-    if let Some(to) = declared::begins_after(&context.state, record) {
+    if let Some(to) = declared_slots::begins_after(&context.state, record) {
         session.skip_wal_to(to, PROMOTE_MAX).await?;
     }
     let opened = Opened {

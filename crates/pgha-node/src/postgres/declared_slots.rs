@@ -13,7 +13,7 @@ use pgha_core::{ClusterState, Lsn};
 use pgha_postgres::Session;
 use pgha_postgres::session::SlotSpec;
 
-use super::copies::SYNCS_SINCE;
+use super::slot_copies::SYNCS_SINCE;
 use super::{STATEMENT_MAX, Worker};
 
 /// PostgreSQL's default for `max_replication_slots`.
