@@ -12,10 +12,10 @@ use pgha_node::context::Node;
 use tokio::sync::watch;
 
 use crate::leftovers;
-use crate::places::{self, DATA, Measured, STORE, TEMPORARY, bytes_below, has_postgres, holds};
 use crate::policy::space::{Cleanup, Level};
 use crate::preload::Preload;
 use crate::trend::{Trend, about};
+use crate::volumes::{self, DATA, Measured, STORE, TEMPORARY, bytes_below, has_postgres, holds};
 
 /// Finding the largest consumers reads every directory, and every change of the text is logged.
 const TEXT_LASTS: Duration = Duration::from_secs(300);
@@ -159,8 +159,8 @@ fn describe(node: &Node, disk: &Disk, level: Level) -> Trouble {
 fn takes(node: &Node, disk: &Disk, aside: &[PathBuf]) -> Vec<(u64, String)> {
     let mut takes = Vec::new();
     let mut add = |what: &str, bytes| takes.push((bytes, what.to_owned()));
-    let directories = places::directories(node).into_iter();
-    let directories = directories.chain(places::repository(node));
+    let directories = volumes::directories(node).into_iter();
+    let directories = directories.chain(volumes::repository(node));
     for (what, path) in directories.filter(|(what, _)| holds(disk, what)) {
         match what.as_str() {
             DATA => {

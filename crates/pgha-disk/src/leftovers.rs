@@ -10,7 +10,7 @@ use pgha_data::swap::{asides, discard_asides};
 use pgha_node::context::Node;
 use pgha_raft::Store;
 
-use crate::places::{DATA, STORE, holds};
+use crate::volumes::{DATA, STORE, holds};
 
 /// The log may take the disk's size divided by this, and the rotated log as much again.
 const LOG_PART: u64 = 50;

@@ -10,14 +10,14 @@
 )]
 
 mod alarm;
-mod ballast;
 mod leftovers;
 pub mod old_wal;
-mod places;
 mod policy;
 mod preload;
+mod reserve_file;
 pub mod sql;
 mod trend;
+mod volumes;
 mod wal;
 
 use std::sync::Arc;
@@ -29,9 +29,9 @@ use pgha_node::context::{Event, Node};
 use pgha_runtime::tick;
 use tokio::sync::watch;
 
-use places::{Measured, Places};
+use volumes::{Measured, Places};
 
-pub use ballast::make_room_to_start;
+pub use reserve_file::make_room_to_start;
 
 /// No disk fills faster than this many bytes per second, unless a process only allocates space.
 const RATE_MAX: f64 = 2e9;
@@ -80,11 +80,11 @@ async fn measure(node: Arc<Node>, measures: watch::Sender<Measured>) {
 /// maintained even if it hangs.
 fn watch_repository(node: &Node) -> watch::Receiver<Option<(u64, Disk)>> {
     let (tells, told) = watch::channel(None);
-    if let Some(repository) = places::repository(node) {
+    if let Some(repository) = volumes::repository(node) {
         tokio::spawn(async move {
             loop {
                 let directories = vec![repository.clone()];
-                let looked = tokio::task::spawn_blocking(|| places::disks(directories).pop());
+                let looked = tokio::task::spawn_blocking(|| volumes::disks(directories).pop());
                 tells.send_replace(looked.await.unwrap_or_default());
                 tick::next(LOOK_MAX).await;
             }

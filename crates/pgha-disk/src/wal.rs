@@ -19,11 +19,11 @@ use pgha_postgres::{CHECKPOINT_TIMEOUT, Session};
 use tokio::sync::watch;
 
 use crate::old_wal::remove_old_wal;
-use crate::places::Measured;
 use crate::policy::wal::{
     Retention, first_at_risk, must_delete_wal, outruns_checkpoints, should_checkpoint, slot_cutoff,
 };
 use crate::sql::{self, KeptWal};
+use crate::volumes::Measured;
 
 const TROUBLE: &str = "kept WAL";
 /// PostgreSQL's default for `max_wal_size`.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pgha_core::free_space::Room;
 use pgha_core::report::Disk;
 
-use crate::places::has_postgres;
+use crate::volumes::has_postgres;
 
 const GIB: u64 = 1 << 30;
 
@@ -63,7 +63,7 @@ impl Cleanup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::places::DATA;
+    use crate::volumes::DATA;
 
     /// A disk of 100 GiB.
     fn disk(spare_gib: u64) -> Disk {

@@ -14,7 +14,7 @@ use pgha_data::segment_number;
 use pgha_node::context::Node;
 use pgha_reserve::free_space;
 
-use crate::ballast::Ballast;
+use crate::reserve_file::Ballast;
 
 pub(crate) const DATA: &str = "data";
 pub(crate) const WAL: &str = "WAL";
