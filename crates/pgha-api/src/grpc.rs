@@ -10,7 +10,7 @@ use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use pgha_backup::BackupService;
-use pgha_health::drill::ReadinessService;
+use pgha_health::failover_drill::ReadinessService;
 use pgha_major_upgrade::UpgradeService;
 use pgha_node::access::{self, Checked, Link};
 use pgha_node::context::Context;

@@ -8,13 +8,13 @@
 )]
 
 pub mod checks;
-pub mod compare;
 pub mod doctor;
-pub mod drill;
+pub mod drift;
+pub mod failover_drill;
 pub mod metrics;
+pub mod probe;
 pub mod sql;
 pub mod state;
-pub mod survey;
 pub mod tasks;
 
 use std::sync::Arc;

@@ -1,12 +1,12 @@
 //! Health checks for problems that later return wrong rows or block clients: collation mismatches,
 //! corrupt pages, vacuum blockers (wraparound) and lock queues (decision 0043).
 
+mod collation;
 mod commit_status;
 mod external_replication;
 mod locks;
-mod pages;
-mod sorting;
-mod vacuum;
+mod scrub;
+mod wraparound;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use crate::{HealthMonitor, sql};
 
-pub use sorting::accept as accept_sorting;
+pub use collation::accept as accept_sorting;
 
 const GLANCE: Duration = Duration::from_secs(2);
 /// Used while `lock_queue_max` is set. A cancellation is late by at most two intervals.
@@ -36,8 +36,8 @@ const NAMED_MAX: usize = 10;
 /// Starts the collation check and the scrub, which run until the process exits.
 pub(crate) fn start(monitor: &Arc<HealthMonitor>) {
     if let Some(server) = &monitor.node.server {
-        tokio::spawn(sorting::watch(Arc::clone(monitor), Arc::clone(server)));
-        pages::start(monitor, server);
+        tokio::spawn(collation::watch(Arc::clone(monitor), Arc::clone(server)));
+        scrub::start(monitor, server);
     }
 }
 
@@ -54,7 +54,7 @@ pub(crate) async fn watch_sessions(monitor: &HealthMonitor, session: &Session) {
         monitor.checks.checksum_failures.fetch_add(1, Relaxed);
     }
     locks::Queues::default().tell(monitor);
-    vacuum::tell(monitor, &[], None);
+    wraparound::tell(monitor, &[], None);
     external_replication::clear(monitor);
     commit_status::clear(monitor);
 }
@@ -66,7 +66,7 @@ async fn look_on(
     let mut queues = locks::Queues::default();
     let mut vacuum_due = Instant::now();
     loop {
-        let glance = sql::glance::glance(session, STATEMENT_MAX).await?;
+        let glance = sql::precheck::glance(session, STATEMENT_MAX).await?;
         let checks = &monitor.checks;
         checks
             .checksum_failures
@@ -76,7 +76,7 @@ async fn look_on(
         }
         let settings = settings(monitor);
         if Instant::now() >= vacuum_due {
-            vacuum::look(monitor, session, &glance, &settings).await?;
+            wraparound::look(monitor, session, &glance, &settings).await?;
             vacuum_due = Instant::now() + VACUUM_LOOK;
         }
         if glance.in_recovery {

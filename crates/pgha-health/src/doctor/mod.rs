@@ -2,8 +2,8 @@
 
 pub mod examine;
 mod hiccups;
+mod invariants;
 mod links;
-mod promises;
 mod reports;
 mod takeover;
 mod timing;

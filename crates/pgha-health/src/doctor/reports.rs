@@ -11,7 +11,7 @@ use pgha_node::status;
 use pgha_proto::v1;
 use pgha_raft::StateView;
 
-use super::{Findings, Verdict, hiccups, level, promises};
+use super::{Findings, Verdict, hiccups, invariants, level};
 
 /// Long enough for operators to see the warning.
 const LOSS_WARNS_FOR: SignedDuration = SignedDuration::from_hours(24);
@@ -69,13 +69,13 @@ pub(super) fn look(joined: &Joined, findings: &mut Findings) {
         None => "one primary serves writes".to_owned(),
     };
     findings.check("primary", Some(&good), absent);
-    let told_max = promises::gate_told_max(state);
+    let told_max = invariants::gate_told_max(state);
     let reports = state
         .members
         .keys()
         .filter_map(|name| seen.report_within(name, told_max));
     let reports: Vec<_> = reports.collect();
-    promises::add(findings, state, role.voters.iter(), &reports);
+    invariants::add(findings, state, role.voters.iter(), &reports);
     for (name, known) in &state.members {
         if state.is_ruled_out(known) {
             let (check, reason) = (format!("member {name}"), Reason::RuledOut);

@@ -8,7 +8,7 @@ use pgha_proto::v1;
 
 use super::{Findings, Verdict, examine};
 use crate::HealthMonitor;
-use crate::compare::unlogged_tables;
+use crate::drift::unlogged_tables;
 
 /// What the members answered.
 pub(super) struct Takeover {

@@ -1,9 +1,9 @@
 //! The queries of the health checks.
 
+pub mod drill;
 pub mod durability;
-pub mod glance;
 pub mod horizon;
 pub mod inventory;
 pub mod lock_queues;
+pub mod precheck;
 pub mod relations;
-pub mod survey;

@@ -15,7 +15,7 @@ use pgha_runtime::tick;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::{HealthMonitor, checks, compare};
+use crate::{HealthMonitor, checks, drift};
 
 pub use takeover::refused_lines;
 
@@ -24,7 +24,7 @@ pub use takeover::refused_lines;
 pub fn start(monitor: &Arc<HealthMonitor>, visits: Option<Arc<Visits>>) {
     let (latest, session) = watch::channel(None);
     tokio::spawn(binaries::watch(Arc::clone(monitor), session.clone()));
-    compare::start(monitor, session.clone());
+    drift::start(monitor, session.clone());
     tokio::spawn(takeover::watch(Arc::clone(monitor), session));
     tokio::spawn(keep_session(Arc::clone(monitor), visits, latest));
     checks::start(monitor);

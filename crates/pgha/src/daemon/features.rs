@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use pgha_api::Features;
 use pgha_api::services::tell_what_cannot_be_copied;
-use pgha_health::{HealthMonitor, doctor, drill};
+use pgha_health::{HealthMonitor, doctor, failover_drill};
 use pgha_node::context::Context;
 use pgha_node::operations::local_operations;
 use pgha_node::{facts, hba_reload, prewarm};
@@ -42,7 +42,7 @@ pub(super) fn start(
     if let Some(backups) = &features.backups {
         pgha_backup::start(node, backups)?;
     }
-    drill::rehearse_when_due(health);
+    failover_drill::rehearse_when_due(health);
     Ok(routing)
 }
 

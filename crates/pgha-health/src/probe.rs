@@ -36,7 +36,7 @@ pub async fn answer(
     request: &v1::SurveyRequest,
 ) -> anyhow::Result<v1::SurveyReply> {
     if let Some(read) = request.read_profile {
-        return crate::compare::answer(monitor, read).await;
+        return crate::drift::answer(monitor, read).await;
     }
     let server = monitor
         .node
@@ -45,7 +45,7 @@ pub async fn answer(
         .context("a witness has no data")?;
     let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
     let programs = match monitor.gate.is_open() {
-        true => sql::survey::programs(&session, request.lasting, STATEMENT_MAX).await?,
+        true => sql::drill::programs(&session, request.lasting, STATEMENT_MAX).await?,
         false => Vec::new(),
     };
     let log = server.log_path();
@@ -55,13 +55,13 @@ pub async fn answer(
         ..v1::SurveyReply::default()
     };
     if let Some(from) = request.log_from.filter(|from| *from <= reply.log_end)
-        && sql::survey::logs_failures(&session, STATEMENT_MAX).await?
+        && sql::drill::logs_failures(&session, STATEMENT_MAX).await?
     {
         let counted = tokio::task::spawn_blocking(move || failed_since(&log, from));
         reply.failed_statements = counted.await?.ok();
     }
     if request.libraries {
-        reply.broken_libraries = sql::survey::broken_libraries(&session, STATEMENT_MAX).await?;
+        reply.broken_libraries = sql::drill::broken_libraries(&session, STATEMENT_MAX).await?;
     }
     Ok(reply)
 }

@@ -1,7 +1,7 @@
 //! Detects configuration drift between members, to show in advance what a failover or switchover
 //! would break (decision 0049).
 
-mod own;
+mod local;
 mod profile;
 
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use crate::HealthMonitor;
 use crate::checks::{note_event, some_of};
 
-pub(crate) use own::answer;
+pub(crate) use local::answer;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
@@ -34,7 +34,7 @@ const DIFFERENCES_SHOWN: usize = 12;
 
 /// Starts the comparison tasks, which run until the process exits.
 pub(crate) fn start(monitor: &Arc<HealthMonitor>, session: watch::Receiver<Option<Arc<Session>>>) {
-    tokio::spawn(own::watch(Arc::clone(monitor), session));
+    tokio::spawn(local::watch(Arc::clone(monitor), session));
     tokio::spawn(compare_continuously(Arc::clone(monitor)));
     tokio::spawn(log_handovers(Arc::clone(monitor)));
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pgha_core::integrity::Damage;
 
-use super::known::Known;
+use super::state::Known;
 
 /// Minimum backoff after a scrub that failed or did not explain the checksum failures. The backoff
 /// is ten times the scrub's duration.

@@ -1,10 +1,10 @@
 //! Serves `Readiness`: failover drills, and the primary's prewarm snapshot.
 
-mod due;
 mod obstacle;
 mod policy;
-mod rehearse;
 mod report;
+mod runner;
+mod schedule;
 
 use std::sync::Arc;
 
@@ -18,9 +18,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use crate::{HealthMonitor, compare, survey};
+use crate::{HealthMonitor, drift, probe};
 
-pub use due::rehearse_when_due;
+pub use schedule::rehearse_when_due;
 
 /// Buffered progress messages: more than an operator reads while one is in transit.
 const PROGRESS_MAX: usize = 256;
@@ -63,7 +63,7 @@ impl Readiness for ReadinessService {
         tokio::spawn(async move {
             // A caller that does not read must not block the drill.
             let say = |text| drop(sender.try_send(Ok(v1::RehearseReply { text, report: None })));
-            let last = rehearse::run(&monitor, &request.by, &say).await;
+            let last = runner::run(&monitor, &request.by, &say).await;
             let _gone = sender.send(last.map(|report| reply(Some(&report)))).await;
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
@@ -81,7 +81,7 @@ impl Readiness for ReadinessService {
         &self,
         _request: Request<v1::UnloggedTablesRequest>,
     ) -> Answer<v1::UnloggedTablesReply> {
-        let warning = compare::unlogged_tables(&self.0, true).await;
+        let warning = drift::unlogged_tables(&self.0, true).await;
         let warning = warning.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
         Ok(Response::new(v1::UnloggedTablesReply { warning }))
     }
@@ -98,7 +98,7 @@ impl Readiness for ReadinessService {
 
     async fn survey(&self, request: Request<v1::SurveyRequest>) -> Answer<v1::SurveyReply> {
         let (_, request) = self.0.node.accept(request)?;
-        let reply = survey::answer(&self.0, &request).await;
+        let reply = probe::answer(&self.0, &request).await;
         let reply = reply.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
         Ok(Response::new(reply))
     }

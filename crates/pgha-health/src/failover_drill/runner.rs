@@ -23,7 +23,7 @@ use tonic::Status;
 use super::policy::may_continue;
 use super::{obstacle, report};
 use crate::doctor::examine;
-use crate::{HealthMonitor, compare, survey};
+use crate::{HealthMonitor, drift, probe};
 
 const LOOK: Duration = Duration::from_millis(250);
 /// Time for the former primary to stream again.
@@ -152,7 +152,7 @@ impl Run<'_> {
     async fn difference(&self, name: &MemberName) -> anyhow::Result<Option<String>> {
         let (primary, mut profiles) = (&self.report.primary, BTreeMap::new());
         for member in [primary, name] {
-            let profile = compare::profile_of(self.monitor, member, true).await?;
+            let profile = drift::profile_of(self.monitor, member, true).await?;
             profiles.insert(member.clone(), profile);
         }
         match &differences(name, &profiles, Some(primary))[..] {
@@ -315,7 +315,7 @@ impl Run<'_> {
         name: &MemberName,
         request: v1::SurveyRequest,
     ) -> anyhow::Result<v1::SurveyReply> {
-        let asked = timeout(SURVEY_MAX, survey::ask(self.monitor, name, request)).await;
+        let asked = timeout(SURVEY_MAX, probe::ask(self.monitor, name, request)).await;
         asked.with_context(|| format!("{name} does not answer"))?
     }
 }

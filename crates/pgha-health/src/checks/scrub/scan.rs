@@ -14,7 +14,7 @@ use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
 use pgha_postgres::Session;
 use tokio::task::spawn_blocking;
 
-use super::known::DamagedFile;
+use super::state::DamagedFile;
 use crate::sql;
 
 const STEP_PAGES: u32 = 128;

@@ -12,8 +12,8 @@ use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::{Session, SessionError};
 
 use super::{note_event, some_of};
-use crate::sql::glance::Glance;
 use crate::sql::horizon::{Holder, Unfrozen};
+use crate::sql::precheck::Glance;
 use crate::{HealthMonitor, sql};
 
 const NAME: &str = "vacuum";

@@ -7,8 +7,8 @@ use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use super::known::Missing;
-use super::pass::connect;
+use super::scan::connect;
+use super::state::Missing;
 use crate::sql;
 
 /// A scan of the catalog visits every database, so the interval grows with its duration.

@@ -2,9 +2,9 @@
 //! request or suspicion. The core decides how to respond to a corrupt page.
 
 mod inventory;
-mod known;
-mod pass;
 mod policy;
+mod scan;
+mod state;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,9 +29,9 @@ use super::{note_event, settings};
 use crate::HealthMonitor;
 use crate::state::Verifying;
 use inventory::Inventory;
-use known::Known;
-use pass::{Finding, Pass};
 use policy::{Evidence, RETRY_MAX, ScrubResult};
+use scan::{Finding, Pass};
+use state::Known;
 
 const LOOK: Duration = Duration::from_secs(1);
 const TELL: Duration = Duration::from_secs(2);
@@ -159,7 +159,7 @@ impl Pages {
         if let Some(format) = self.format {
             return Ok(format);
         }
-        let session = pass::connect(&self.server).await?;
+        let session = scan::connect(&self.server).await?;
         Ok(*self
             .format
             .insert(session.page_format(STATEMENT_MAX).await?))
@@ -205,7 +205,7 @@ impl Pages {
         let mut changed = BTreeSet::new();
         for (path, damage) in &self.known.files {
             let file = RelationFile::parse(path).context("no file of a relation")?;
-            let checked = pass::check(&self.server, &file, format, (damage.first, 1)).await;
+            let checked = scan::check(&self.server, &file, format, (damage.first, 1)).await;
             changed.extend(
                 checked
                     .is_ok_and(|it| it.damaged.is_empty())
@@ -399,7 +399,7 @@ impl Pages {
     async fn lacks_room(&self) -> bool {
         let has = async {
             anyhow::Ok(
-                pass::connect(&self.server)
+                scan::connect(&self.server)
                     .await?
                     .data_bytes(STATEMENT_MAX)
                     .await?,

@@ -10,8 +10,8 @@ use pgha_postgres::Session;
 use tokio::time::{Instant, sleep};
 
 use super::policy::{OVERDUE_AFTER, QUIET_PERIOD, check_quiet, is_due};
-use super::rehearse;
-use crate::{HealthMonitor, compare, sql};
+use super::runner;
+use crate::{HealthMonitor, drift, sql};
 
 const NAME: &str = "rehearsal";
 
@@ -27,7 +27,7 @@ async fn keep(monitor: Arc<HealthMonitor>) {
     let mut waits_since = None;
     loop {
         let view = joined.raft.state().borrow().clone();
-        if !monitor.gate.is_open() || !is_due(&view.state, rehearse::now()) {
+        if !monitor.gate.is_open() || !is_due(&view.state, runner::now()) {
             waits_since = None;
             monitor.node.troubles.warn(NAME, None);
             sleep(QUIET_PERIOD / 10).await;
@@ -70,12 +70,12 @@ async fn rehearse_if_quiet(monitor: &HealthMonitor, writes_max: u64) -> anyhow::
     sleep(QUIET_PERIOD).await;
     let written = transactions(monitor).await?.saturating_sub(before?);
     check_quiet(written, writes_max)?;
-    if let Some(unlogged) = compare::unlogged_tables(monitor, true).await? {
+    if let Some(unlogged) = drift::unlogged_tables(monitor, true).await? {
         bail!(unlogged);
     }
     let view = monitor.node.require_joined()?.raft.state().borrow().clone();
-    if monitor.gate.open_epoch() == epoch && is_due(&view.state, rehearse::now()) {
-        let ran = rehearse::run(monitor, "pgha", &|_| {}).await;
+    if monitor.gate.open_epoch() == epoch && is_due(&view.state, runner::now()) {
+        let ran = runner::run(monitor, "pgha", &|_| {}).await;
         ran.map_err(|status| anyhow::anyhow!("{}", status.message()))?;
     }
     Ok(())
@@ -88,5 +88,5 @@ async fn transactions(monitor: &HealthMonitor) -> anyhow::Result<u64> {
         .as_ref()
         .context("a witness has no data")?;
     let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
-    Ok(sql::survey::transactions(&session, STATEMENT_MAX).await?)
+    Ok(sql::drill::transactions(&session, STATEMENT_MAX).await?)
 }
