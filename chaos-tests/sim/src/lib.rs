@@ -1,9 +1,8 @@
 //! A deterministic simulator that runs the real decision logic against a model of everything else.
 //! A seed determines a run.
 
-pub mod chronicle;
+pub mod checkers;
 pub mod faults;
-pub mod judges;
 pub(crate) mod kinds;
 pub mod model;
 pub mod mutant;
@@ -11,3 +10,4 @@ pub mod run;
 pub mod script;
 pub mod shrink;
 pub mod time;
+pub mod transcript;

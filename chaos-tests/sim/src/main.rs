@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
-use pgha_sim::judges::coverage;
+use pgha_sim::checkers::coverage;
 use pgha_sim::model::Options;
 use pgha_sim::mutant::Mutant;
 use pgha_sim::run::{Outcome, Summary, run_many, run_with};

@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use crate::checkers::failure::Failure;
+use crate::checkers::simulation::Trial;
 use crate::faults::profile::Planned;
-use crate::judges::failure::Failure;
-use crate::judges::trial::Trial;
 use crate::model::{Options, Shape};
 use crate::mutant::Mutant;
 
-pub use crate::judges::coverage::Summary;
+pub use crate::checkers::coverage::Summary;
 
 /// The result of one seed.
 #[derive(Clone, Debug)]

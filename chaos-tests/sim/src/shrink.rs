@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use crate::checkers::failure::Failure;
 use crate::faults::fault::Fault;
-use crate::judges::failure::Failure;
 use crate::model::Options;
 use crate::mutant::Mutant;
 use crate::run::{run, run_with};

@@ -3,9 +3,9 @@
 use std::io::Write;
 use std::num::NonZeroUsize;
 
+use pgha_sim::checkers::coverage::{EVENTFUL, shortcomings, table};
+use pgha_sim::checkers::failure::Failure;
 use pgha_sim::faults::profile::Profile;
-use pgha_sim::judges::coverage::{EVENTFUL, shortcomings, table};
-use pgha_sim::judges::failure::Failure;
 use pgha_sim::model::Options;
 use pgha_sim::mutant::Mutant;
 use pgha_sim::run::{Summary, run, run_many, run_with};

@@ -12,7 +12,7 @@ use rand::Rng;
 
 use crate::model::World;
 use crate::model::event::NodeEvent;
-use crate::model::versions::NEWEST;
+use crate::model::rollout::NEWEST;
 use crate::mutant::Mutant;
 use crate::time::{MS, SECOND};
 

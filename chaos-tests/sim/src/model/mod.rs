@@ -2,19 +2,19 @@
 //! fault injection for all of them.
 
 pub mod agent;
-mod begin;
-pub mod claim;
 pub mod clients;
 mod dispatch;
 pub mod event;
 pub mod executor;
-pub mod flaws;
 pub mod grants;
 pub mod guard;
 pub mod health;
+pub mod history;
+pub mod inject;
+pub mod integrity;
 pub mod job;
 pub mod lease;
-pub mod line;
+pub mod leftovers;
 pub mod network;
 pub mod node;
 pub mod observation;
@@ -25,15 +25,15 @@ pub mod raft;
 pub(crate) mod reader;
 pub mod receiver;
 pub(crate) mod replace;
+pub(crate) mod rollout;
 pub(crate) mod settle;
+mod setup;
+pub mod shadow;
 pub mod sidecar;
 pub mod start;
-pub mod strike;
 pub(crate) mod synchronous;
 pub mod tree;
-pub mod twin;
 pub(crate) mod users;
-pub(crate) mod versions;
 pub mod wal;
 
 use std::cell::RefCell;
@@ -47,11 +47,11 @@ use rand::rngs::StdRng;
 use crate::faults::fault::Mend;
 use crate::faults::profile::{Planned, Profile};
 use crate::model::event::{Event, Layer, NodeEvent, Queue};
-use crate::model::line::Line;
+use crate::model::history::Line;
+use crate::model::inject::broken_member::Minority;
 use crate::model::node::Node;
 use crate::model::observation::{Observation, Observer};
 use crate::model::raft::Raft;
-use crate::model::strike::broken_member::Minority;
 use crate::mutant::Mutant;
 use crate::time::{MS, Nanos, SECOND};
 

@@ -5,13 +5,13 @@ use pgha_core::{
     ClusterState, Epoch, Generation, Level, Lsn, MemberKind, MemberName, Mono, RaftId,
 };
 
-use crate::model::claim::Claim;
 use crate::model::event::Event;
+use crate::model::leftovers::Claim;
 use crate::model::raft::Tail;
+use crate::model::shadow::Twin;
 use crate::model::sidecar::Sidecar;
 use crate::model::synchronous::Told;
 use crate::model::tree::{Guard, Postgres};
-use crate::model::twin::Twin;
 use crate::model::wal::DataDirectory;
 use crate::time::{Clock, Nanos};
 
@@ -73,7 +73,7 @@ pub struct Node {
     /// The free space on the data disk, as set by a script.
     pub room: Room,
     /// Injected integrity problems.
-    pub flaws: super::flaws::TrueFlaws,
+    pub flaws: super::integrity::TrueFlaws,
     /// Events that wait until the data disk accepts writes again.
     pub waiting_for_disk: Vec<Event>,
     /// It stays powered off until an operator has recovered the cluster without it.

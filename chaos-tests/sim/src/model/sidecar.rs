@@ -10,7 +10,7 @@ use pgha_core::{Epoch, MemberName, Mono, RaftId, TimelineId};
 
 use crate::model::event::ReleaseSecret;
 use crate::model::raft::Facts;
-use crate::model::twin::TwinWork;
+use crate::model::shadow::TwinWork;
 use crate::model::wal::DeclaredAt;
 use crate::time::Nanos;
 

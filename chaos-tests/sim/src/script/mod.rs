@@ -4,9 +4,9 @@
 //! are directives, and the indented lines below a directive are its output. Running a script
 //! returns the same text with the output of this run.
 
-mod damage;
+mod inject;
+mod operator;
 mod parse;
-mod people;
 mod play;
 
 use pgha_core::free_space::Room;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use pgha_core::decide::JobKind;
 use pgha_core::{Level, MemberKind};
 
+use crate::checkers::simulation::Trial;
 use crate::faults::fault::Mend;
-use crate::judges::trial::Trial;
 use crate::model::Shape;
 use crate::model::event::NodeEvent;
 use crate::model::node::Node;

@@ -1,8 +1,8 @@
 //! The guard: proves that the process tree is empty, and releases its epoch.
 
+mod commands;
 mod deadlines;
-mod gone;
-mod orders;
+mod failure;
 
 use pgha_core::decide::StopMode;
 use pgha_core::{Epoch, Mono};

@@ -1,7 +1,7 @@
 //! Operators: operations sent to the Raft leader, accepted losses, and manual promotions that
 //! bypass pgha.
 
-pub(crate) mod orders;
+pub(crate) mod operations;
 mod upgrade;
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use crate::faults::fault::Fault;
 use crate::model::World;
 use crate::model::event::NodeEvent;
 use crate::model::observation::Observation;
-use crate::model::operator::orders::{as_order, ordered};
+use crate::model::operator::operations::{as_order, ordered};
 use crate::model::wal::RecordKind;
 use crate::time::{MS, Nanos, SECOND};
 

@@ -5,9 +5,9 @@ use pgha_core::invariant::MissingWrite;
 use pgha_core::lineage::Lineage;
 use pgha_core::{Epoch, Lsn, MemberKind, StartKind, TimelineId, invariant};
 
-use crate::judges::Judges;
-use crate::judges::commits::entry_of;
-use crate::judges::failure::Failure;
+use crate::checkers::Judges;
+use crate::checkers::commits::entry_of;
+use crate::checkers::failure::Failure;
 use crate::model::World;
 use crate::model::event::Session;
 use crate::model::node::Node;

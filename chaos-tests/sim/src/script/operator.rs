@@ -9,7 +9,7 @@ use pgha_core::operation::Change;
 use pgha_core::{Command, Tags};
 
 use crate::model::World;
-use crate::model::operator::orders::ordered;
+use crate::model::operator::operations::ordered;
 use crate::script::play::{Stage, Told};
 use crate::script::{Order, Who};
 

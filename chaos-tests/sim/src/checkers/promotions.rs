@@ -5,8 +5,8 @@ use pgha_core::invariant::{StartView, Violation};
 use pgha_core::journal::JournalEntry;
 use pgha_core::{Epoch, Lsn, StartKind, TimelineId, invariant};
 
-use crate::judges::Judges;
-use crate::judges::leases::{deadlines, held_epoch};
+use crate::checkers::Judges;
+use crate::checkers::leases::{deadlines, held_epoch};
 use crate::model::World;
 use crate::time::MS;
 

@@ -8,7 +8,7 @@ use pgha_core::journal::Cause;
 use pgha_core::lease::{Deadlines, Hold};
 use pgha_core::state::PrimaryRecord;
 
-use crate::judges::Judges;
+use crate::checkers::Judges;
 use crate::model::World;
 use crate::model::node::Node;
 use crate::time::{MS, Nanos};

@@ -10,7 +10,7 @@ use pgha_core::report::MemberReport;
 use pgha_core::state::Fitness;
 use pgha_core::{Phase, StartKind};
 
-use crate::judges::Judges;
+use crate::checkers::Judges;
 use crate::model::World;
 use crate::model::reader::HELD;
 

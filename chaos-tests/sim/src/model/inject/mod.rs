@@ -1,9 +1,9 @@
 //! Injects and heals faults.
 
 pub mod broken_member;
-pub mod death;
+pub mod crash;
+pub mod heal;
 mod hiccup;
-pub mod mend;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

@@ -7,9 +7,9 @@ use pgha_core::invariant::{self, LossBound, MissingWrite};
 use pgha_core::journal::{Cause, JournalEntry};
 use pgha_core::{Epoch, Lsn, Reason, Settings, StartKind};
 
-use crate::judges::Judges;
-use crate::judges::coverage::{HELPED, HELPED_UNEXCUSED};
-use crate::judges::flush_positions::QuorumTold;
+use crate::checkers::Judges;
+use crate::checkers::coverage::{HELPED, HELPED_UNEXCUSED};
+use crate::checkers::flush_positions::QuorumTold;
 use crate::model::World;
 use crate::model::node::Node;
 use crate::time::Nanos;

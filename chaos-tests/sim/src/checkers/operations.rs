@@ -7,8 +7,8 @@ use pgha_core::command::Primary;
 use pgha_core::decide::{Action, JobKind};
 use pgha_core::{ClusterState, Phase};
 
-use crate::judges::Judges;
-use crate::judges::failure::Failure;
+use crate::checkers::Judges;
+use crate::checkers::failure::Failure;
 use crate::kinds::Kind;
 use crate::model::World;
 use crate::time::{Nanos, SECOND};

@@ -16,13 +16,13 @@ use super::{Options, Shape, World};
 use crate::faults::profile;
 use crate::faults::profile::Profile;
 use crate::model::event::{Event, NodeEvent, Queue};
-use crate::model::line::Line;
+use crate::model::history::Line;
 use crate::model::node::{Disk, Node};
 use crate::model::observation::Observer;
 use crate::model::raft::{Entry, Raft};
 use crate::model::tree::Guard;
 use crate::model::wal::{DataDirectory, RecordKind};
-use crate::model::{synchronous, users, versions};
+use crate::model::{rollout, synchronous, users};
 use crate::mutant::Mutant;
 use crate::time::{Clock, MS, SECOND};
 
@@ -57,11 +57,11 @@ impl World {
         for (node, knows) in world
             .nodes
             .iter_mut()
-            .zip(versions::drawn(seed, shape.data + shape.witnesses))
+            .zip(rollout::drawn(seed, shape.data + shape.witnesses))
         {
             let profile = &world.profile;
             node.knows = match profile.synchronous || profile.users || profile.upgrades {
-                true => versions::NEWEST,
+                true => rollout::NEWEST,
                 false => knows,
             };
         }
@@ -270,7 +270,7 @@ fn node(index: usize, witness: bool, rho_times: i64, rng: &mut StdRng) -> Node {
         data_disk_stalls: false,
         health: super::health::HealthFaults::default(),
         room: pgha_core::free_space::Room::Enough,
-        flaws: super::flaws::TrueFlaws::default(),
+        flaws: super::integrity::TrueFlaws::default(),
         waiting_for_disk: Vec::new(),
         lost: false,
     }

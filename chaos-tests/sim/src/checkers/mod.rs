@@ -7,30 +7,30 @@
 mod commits;
 pub mod coverage;
 pub mod failure;
-mod flaws;
 mod flush_positions;
+mod healthy;
+mod integrity;
 mod leases;
 mod loss_bound;
-mod orders;
+mod major_upgrade;
+mod operations;
 mod promotion_choice;
 mod promotions;
 mod reads;
 mod recovery;
-pub mod trial;
-mod versions;
-mod whole;
+pub mod simulation;
 mod writes;
 
 use std::collections::BTreeMap;
 
 use pgha_core::invariant::{self, Violation};
 
-use crate::judges::failure::Failure;
-use crate::judges::flush_positions::HeardPositions;
-use crate::judges::orders::Orders;
-use crate::judges::reads::Reads;
-use crate::judges::recovery::Recovery;
-use crate::judges::writes::Acknowledged;
+use crate::checkers::failure::Failure;
+use crate::checkers::flush_positions::HeardPositions;
+use crate::checkers::operations::Orders;
+use crate::checkers::reads::Reads;
+use crate::checkers::recovery::Recovery;
+use crate::checkers::writes::Acknowledged;
 use crate::model::World;
 use crate::model::observation::{Observation, Observer};
 use promotions::Openings;
@@ -52,7 +52,7 @@ struct Judges {
     orders: Orders,
     /// The number of clones and rewinds that the permanently broken member has started.
     copies: u64,
-    twins: versions::TwinEnds,
+    twins: major_upgrade::TwinEnds,
 }
 
 impl Observer for Judges {

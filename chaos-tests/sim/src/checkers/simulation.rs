@@ -4,12 +4,12 @@ use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use crate::judges::Judges;
-use crate::judges::coverage::{CHANGES_MIN, EVENTFUL};
-use crate::judges::failure::Failure;
-use crate::judges::leases::gates;
-use crate::judges::recovery::Next;
-use crate::judges::whole::missing;
+use crate::checkers::Judges;
+use crate::checkers::coverage::{CHANGES_MIN, EVENTFUL};
+use crate::checkers::failure::Failure;
+use crate::checkers::healthy::missing;
+use crate::checkers::leases::gates;
+use crate::checkers::recovery::Next;
 use crate::model::event::Event;
 use crate::model::{Options, Shape, World};
 use crate::time::Nanos;

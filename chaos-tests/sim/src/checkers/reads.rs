@@ -6,9 +6,9 @@ use std::time::Duration;
 use pgha_core::decide::READ_ON_MAX;
 use pgha_core::{Nonce, invariant};
 
+use crate::checkers::Judges;
+use crate::checkers::leases::gates;
 use crate::faults::fault::Trouble;
-use crate::judges::Judges;
-use crate::judges::leases::gates;
 use crate::model::World;
 use crate::model::wal::Record;
 use crate::time::{MS, Nanos};

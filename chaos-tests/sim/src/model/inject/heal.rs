@@ -161,7 +161,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::judges::trial::Trial;
+    use crate::checkers::simulation::Trial;
     use crate::model::Options;
     use crate::run::shape_of;
 

@@ -3,7 +3,7 @@
 //! swap at cutover.
 
 mod follower;
-mod lead;
+mod subscriber;
 
 use pgha_core::decide::{Data, JobDone};
 use pgha_core::major_upgrade::{TwinReport, TwinState, TwinTask, Upgrade, Verdict};

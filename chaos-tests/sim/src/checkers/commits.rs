@@ -5,8 +5,8 @@ use pgha_core::command::Primary;
 use pgha_core::journal::JournalEntry;
 use pgha_core::{ClusterState, Command, Epoch, Level, Phase, invariant};
 
-use crate::judges::Judges;
-use crate::judges::failure::Failure;
+use crate::checkers::Judges;
+use crate::checkers::failure::Failure;
 use crate::kinds::Kind;
 use crate::model::World;
 use crate::model::raft::Entry;

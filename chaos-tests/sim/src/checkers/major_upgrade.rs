@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use pgha_core::report::{MemberReport, Reading};
 use pgha_core::{ClusterState, Epoch, Lsn, SystemIdentifier, invariant};
 
-use crate::judges::Judges;
+use crate::checkers::Judges;
 use crate::model::World;
 use crate::model::wal::{DataDirectory, Record};
 

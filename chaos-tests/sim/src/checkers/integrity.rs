@@ -6,7 +6,7 @@ use pgha_core::invariant::flaw_heeded;
 use pgha_core::operation::Change;
 use pgha_core::{Command, MemberName};
 
-use crate::judges::Judges;
+use crate::checkers::Judges;
 use crate::model::World;
 
 impl Judges {

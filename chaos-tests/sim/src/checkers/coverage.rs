@@ -9,8 +9,8 @@ use pgha_core::lease::RenewalRefusal;
 use pgha_core::operation::Change;
 use pgha_core::state::Refusal;
 
+use crate::checkers::failure::Failure;
 use crate::faults::fault::{Fault, Trouble};
-use crate::judges::failure::Failure;
 use crate::kinds::Kind;
 
 /// Coverage is enforced only for at least this many runs.

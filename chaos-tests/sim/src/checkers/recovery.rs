@@ -8,11 +8,11 @@ use pgha_core::invariant;
 use pgha_core::lineage::Position;
 use pgha_core::state::Fitness;
 
-use crate::judges::Judges;
-use crate::judges::coverage::HOPELESS;
-use crate::judges::failure::Failure;
-use crate::judges::whole::missing;
-use crate::judges::whole::{may_be_restless, was_cut_off};
+use crate::checkers::Judges;
+use crate::checkers::coverage::HOPELESS;
+use crate::checkers::failure::Failure;
+use crate::checkers::healthy::missing;
+use crate::checkers::healthy::{may_be_restless, was_cut_off};
 use crate::model::World;
 use crate::model::node::Node;
 use crate::time::{MS, Nanos, SECOND};
