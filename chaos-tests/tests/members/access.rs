@@ -19,7 +19,7 @@ use rcgen::string::Ia5String;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
 use tonic::Code;
 
-use crate::steps::{
+use crate::helpers::{
     WITHIN, others, primary_first, refuses, set, shown, start_load, told, until_logged,
 };
 

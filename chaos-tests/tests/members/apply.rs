@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::process::Command;
 
 use crate::access::{FLAG, new_secret};
-use crate::steps::{WITHIN, others, shown, until_value};
+use crate::helpers::{WITHIN, others, shown, until_value};
 
 const PAGE: &str = include_str!("../../../docs/reference/apply.md");
 

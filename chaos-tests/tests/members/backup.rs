@@ -9,7 +9,7 @@ use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, http, plain, wait};
 
 use crate::access::{FLAG, new_secret};
-use crate::steps::{
+use crate::helpers::{
     WITHIN, lacks, lose, set, shown, third, told, until_logged, until_told, until_value,
 };
 use crate::synchronous::receive;

@@ -9,7 +9,7 @@ use pgha_harness::plain;
 use pgha_harness::skip;
 use pgha_harness::startup_failure::Scene;
 
-use crate::steps::{others, shown};
+use crate::helpers::{others, shown};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_port_is_taken() -> anyhow::Result<()> {

@@ -17,7 +17,7 @@ use tokio::net::TcpSocket;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Config, NoTls};
 
-use crate::steps::{WITHIN, primary_first, set};
+use crate::helpers::{WITHIN, primary_first, set};
 
 const PASSWORD: &str = "the same";
 /// Each round has its own rules; `PGHA_ROUNDS` overrides the number.

@@ -10,7 +10,7 @@ use pgha_harness::scratch::Scratch;
 use pgha_harness::startup_failure;
 use pgha_harness::{Cluster, ClusterOptions, skip};
 
-use crate::steps::WITHIN;
+use crate::helpers::WITHIN;
 
 struct Desk {
     account: Account,

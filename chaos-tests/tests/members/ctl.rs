@@ -8,7 +8,7 @@ use pgha_harness::status::HistoryEntry;
 use pgha_harness::status::Status;
 use pgha_harness::{Cluster, Member, http, wait};
 
-use crate::steps::{
+use crate::helpers::{
     WITHIN, ends_whole, others, refuses, set, told, until_fenced, until_no_quorum, until_told,
     until_value,
 };

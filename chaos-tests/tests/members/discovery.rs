@@ -10,7 +10,7 @@ use pgha_harness::options::Addresses;
 use pgha_harness::status::{MemberStatus, Status};
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
-use crate::steps::{WITHIN, run_as, shown};
+use crate::helpers::{WITHIN, run_as, shown};
 
 const NAME: &str = "db";
 /// Added to each host's index when all addresses change.

@@ -15,7 +15,7 @@ use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, http, plain, process, skip, wait};
 use tokio_postgres::error::SqlState;
 
-use crate::steps::{WITHIN, lacks, primary_first, shown, until_logged, until_told, until_value};
+use crate::helpers::{WITHIN, lacks, primary_first, shown, until_logged, until_told, until_value};
 
 const MEBIBYTES: u32 = 400;
 const BACK_WITHIN: Duration = Duration::from_secs(10);

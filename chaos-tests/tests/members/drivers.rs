@@ -14,7 +14,7 @@ use clients::{Clients, Driver, PYTHON, Ports, obstacle, python_with_wheels};
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, skip, wait};
 
-use crate::steps::lose;
+use crate::helpers::lose;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/connect.md");
 const WITHIN: Duration = Duration::from_secs(240);

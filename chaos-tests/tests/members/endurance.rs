@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::Context;
 use pgha_harness::{Cluster, ClusterOptions, process, wait};
 
-use crate::steps::WITHIN;
+use crate::helpers::WITHIN;
 
 const SETTINGS: usize = 500;
 const SWITCHOVERS: usize = 200;

@@ -11,7 +11,7 @@ use pgha_harness::trial::Fault;
 use pgha_harness::trial::{self, Alone, survive};
 use pgha_harness::{Cluster, ClusterOptions, checker, netns, wait};
 
-use crate::steps::{
+use crate::helpers::{
     WITHIN, cut_streams, ends_whole, is_whole, judge_load, others, primary_first, start_load,
     until_value,
 };

@@ -8,7 +8,7 @@ use pgha_harness::member::{Member, Part};
 use pgha_harness::secret_leaks;
 use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 
-use crate::steps::{is_whole, set, shown, status_of, until_logged, until_rows, until_told};
+use crate::helpers::{is_whole, set, shown, status_of, until_logged, until_rows, until_told};
 
 /// How long to wait before asserting that nothing happened.
 const QUIET: Duration = Duration::from_secs(3);

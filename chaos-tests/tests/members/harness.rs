@@ -19,7 +19,7 @@ use pgha_harness::sql::{Target, Tls};
 use pgha_harness::trial::Companion;
 use pgha_harness::{checker, skip, wait};
 
-use crate::steps::{WITHIN, start_load};
+use crate::helpers::{WITHIN, start_load};
 
 struct Bench {
     server: Plain,

@@ -12,7 +12,7 @@ use pgha_harness::process::Process;
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, checker, netns, skip, wait};
 
-use crate::steps::{WITHIN, is_whole, others, set};
+use crate::helpers::{WITHIN, is_whole, others, set};
 
 /// More than twice the default lease.
 const OUTAGE: Duration = Duration::from_secs(4);

@@ -6,7 +6,7 @@ use pgha_harness::member::Part;
 use pgha_harness::options::{Addresses, Ports};
 use pgha_harness::{Cluster, ClusterOptions, process, wait};
 
-use crate::steps::{
+use crate::helpers::{
     WITHIN, judge_load, lose, others, primary_first, start_load, status_of, told, until_logged,
     until_rows, until_told,
 };

@@ -11,7 +11,7 @@ use pgha_harness::member::Part;
 use pgha_harness::nemesis::{Dose, Entry, Kind, Place, Schedule};
 use pgha_harness::{Cluster, ClusterOptions, netns, round, skip, trial, wait};
 
-use crate::steps::{WITHIN, is_whole, judge_load, start_load, status_of};
+use crate::helpers::{WITHIN, is_whole, judge_load, start_load, status_of};
 
 const STALL: Duration = Duration::from_secs(5);
 const BUSY: Duration = Duration::from_secs(10);

@@ -19,7 +19,7 @@ use pgha_harness::{Cluster, ClusterOptions, skip, startup_failure, wait};
 use serde_json::Value;
 
 use crate::access::{FLAG, new_secret};
-use crate::steps::{
+use crate::helpers::{
     WITHIN, lacks, lose, others, shown, told, until_logged, until_told, until_value,
 };
 

@@ -5,7 +5,9 @@ use pgha_harness::startup_failure::Scene;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
-use crate::steps::{WITHIN, others, primary_first, refuses, set, told, until_detail, until_value};
+use crate::helpers::{
+    WITHIN, others, primary_first, refuses, set, told, until_detail, until_value,
+};
 
 const FLAG: &str = "--pg-parameters";
 

@@ -11,7 +11,7 @@ use pgha_harness::plain::HaProxy;
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, http, skip, wait};
 
-use crate::steps::{WITHIN, set, until_value};
+use crate::helpers::{WITHIN, set, until_value};
 
 /// Less than the ten seconds during which a standby may be suspected of a manual promotion.
 const SOON: Duration = Duration::from_secs(5);

@@ -11,7 +11,7 @@ use pgha_harness::options::Ports;
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
-use crate::steps::{WITHIN, lacks, lose, set, until_logged};
+use crate::helpers::{WITHIN, lacks, lose, set, until_logged};
 
 /// PgBouncer's path on Debian.
 const PROGRAM: &str = "/usr/sbin/pgbouncer";

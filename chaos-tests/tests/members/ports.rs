@@ -14,7 +14,7 @@ use pgha_harness::sql::{ConnectError, Session, Target};
 use pgha_harness::{Cluster, ClusterOptions, plain, process, wait};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::steps::{
+use crate::helpers::{
     WITHIN, ends_whole, others, primary_first, set, until_no_quorum, until_told, until_value,
 };
 

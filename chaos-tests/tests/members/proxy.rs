@@ -11,7 +11,7 @@ use pgha_harness::member::{Member, Part};
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, checker, http, netns, process, skip, wait};
 
-use crate::steps::{WITHIN, start_load};
+use crate::helpers::{WITHIN, start_load};
 
 /// Where the process listens: read-write, read-only, HTTP.
 type Doors = [SocketAddr; 3];

@@ -12,7 +12,7 @@ use pgha_harness::interface::Seen;
 use pgha_harness::member::Part;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
-use crate::steps::{
+use crate::helpers::{
     WITHIN, is_whole, others, primary_first, raft_ids, status_of, until_fenced, until_value,
 };
 

@@ -9,7 +9,7 @@ use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
-use crate::steps::{
+use crate::helpers::{
     WITHIN, lacks, lose, metric_of, others, set, told, until_logged, until_rows, until_value,
 };
 

@@ -8,7 +8,7 @@ use pgha_harness::member::Part;
 use pgha_harness::netns::{self, Cut};
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
-use crate::steps::{
+use crate::helpers::{
     WITHIN, is_whole, judge_load, others, primary_first, raft_ids, set, start_load, status_of,
 };
 

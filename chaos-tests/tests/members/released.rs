@@ -8,7 +8,7 @@ use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
 use crate::backup::{PROGRAM, backs_up};
-use crate::steps::{WITHIN, lacks, shown, until_logged, until_told, until_value};
+use crate::helpers::{WITHIN, lacks, shown, until_logged, until_told, until_value};
 
 fn fixture(release: &str, name: &str) -> anyhow::Result<String> {
     let path = format!("../fixtures/{release}/member/{name}");

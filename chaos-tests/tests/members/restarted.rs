@@ -12,7 +12,7 @@ use pgha_harness::sql::Session;
 use pgha_harness::{Cluster, ClusterOptions, process, trial, wait};
 
 use crate::access;
-use crate::steps::{
+use crate::helpers::{
     WITHIN, is_whole, judge_load, others, primary_first, start_load, until_logged, until_told,
 };
 

@@ -7,7 +7,7 @@ use anyhow::ensure;
 use futures_util::future::try_join_all;
 use pgha_harness::{Cluster, ClusterOptions};
 
-use crate::steps::{WITHIN, metric_of, set, told, until_told, until_value};
+use crate::helpers::{WITHIN, metric_of, set, told, until_told, until_value};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_schema_change_with_a_queue_is_named_and_cancelled_by_rule() -> anyhow::Result<()> {

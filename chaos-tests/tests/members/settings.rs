@@ -4,7 +4,7 @@ use pgha_harness::member::Part;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
-use crate::steps::{WITHIN, refuses, set, told, until_rows, until_told, until_value};
+use crate::helpers::{WITHIN, refuses, set, told, until_rows, until_told, until_value};
 
 const CONNECTIONS: &str = "137";
 const SHOW: &str = "SHOW max_connections";

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use pgha_harness::{Cluster, ClusterOptions};
 
-use crate::steps::{WITHIN, primary_first, set, told, until_told, until_value};
+use crate::helpers::{WITHIN, primary_first, set, told, until_told, until_value};
 
 const BUFFERS: &str = "SELECT pg_size_bytes(current_setting('shared_buffers')) / 1024 / 1024";
 
@@ -58,7 +58,7 @@ async fn a_new_cluster_fits_what_is_set_nowhere() -> anyhow::Result<()> {
     }
     let file = cluster.scratch.path().join("settings");
     std::fs::write(&file, "postgres.parameters.maintenance_work_mem=33MB\n")?;
-    let apply = ["settings", "apply", "--yes", &crate::steps::shown(&file)];
+    let apply = ["settings", "apply", "--yes", &crate::helpers::shown(&file)];
     told(&cluster.ctl(), &apply, &["nothing changed"]).await?;
     told(
         &cluster.ctl(),

@@ -6,7 +6,7 @@ use pgha_harness::member::Part;
 use pgha_harness::status::MemberStatus;
 use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 
-use crate::steps::{
+use crate::helpers::{
     WITHIN, lose, others, primary_first, set, until_detail, until_member, until_state, until_told,
     until_value,
 };

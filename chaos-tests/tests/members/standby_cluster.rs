@@ -7,7 +7,7 @@ use anyhow::ensure;
 use pgha_harness::member::Part;
 use pgha_harness::{Cluster, ClusterOptions, http, wait};
 
-use crate::steps::{WITHIN, lose, read_write_ports, until_rows, until_value};
+use crate::helpers::{WITHIN, lose, read_write_ports, until_rows, until_value};
 
 const MANUAL: &str = include_str!("../../../docs/standby-cluster.md");
 

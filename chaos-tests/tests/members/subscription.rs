@@ -13,7 +13,7 @@ use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, skip, wait};
 
 use crate::access::{self, new_secret};
-use crate::steps::{WITHIN, lose, others, primary_first, set, shown, until_value};
+use crate::helpers::{WITHIN, lose, others, primary_first, set, shown, until_value};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_subscription_outlives_its_primary() -> anyhow::Result<()> {

@@ -17,7 +17,7 @@ use pgha_harness::{Cluster, ClusterOptions, process, wait};
 use serde_json::Value;
 
 use crate::access;
-use crate::steps::{
+use crate::helpers::{
     WITHIN, ends_whole, is_whole, others, primary_first, shown, start_load, third, told,
     until_member, until_state, until_value,
 };

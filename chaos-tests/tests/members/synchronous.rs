@@ -13,7 +13,7 @@ use pgha_harness::process::{self, signal};
 use pgha_harness::{Cluster, ClusterOptions, wait};
 use tokio::time::timeout;
 
-use crate::steps::{
+use crate::helpers::{
     WITHIN, judge_load, lose, others, primary_first, read_write_ports, refuses, set, start_load,
     told, until_told, until_value,
 };

@@ -9,7 +9,7 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
-use crate::steps::{WITHIN, lose, set, shown, told, until_told, until_value};
+use crate::helpers::{WITHIN, lose, set, shown, told, until_told, until_value};
 
 const FILL: &str = "CREATE UNLOGGED TABLE staging AS SELECT generate_series(1, 1000)";
 const COUNT: &str = "SELECT count(*) FROM staging";

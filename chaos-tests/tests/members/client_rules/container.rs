@@ -6,7 +6,7 @@ use anyhow::ensure;
 use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 use tokio_postgres::{Config, NoTls};
 
-use crate::steps::{WITHIN, shown};
+use crate::helpers::{WITHIN, shown};
 
 const PASSWORD: &str = "in a container";
 

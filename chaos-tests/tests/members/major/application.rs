@@ -7,7 +7,7 @@ use super::{
     VERSION, expect, follow_paused, order, single, until_following, until_nothing_is_left,
     until_problem, until_stage,
 };
-use crate::steps::{WITHIN, until_value};
+use crate::helpers::{WITHIN, until_value};
 
 /// What a framework sends at each start. Only the first run changes something.
 const REPEATED: &str = "CREATE TABLE IF NOT EXISTS t (i int PRIMARY KEY, twice int GENERATED ALWAYS AS (i * 2) STORED, note text)

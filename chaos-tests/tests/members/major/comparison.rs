@@ -7,7 +7,7 @@ use super::{
     VERSION, expect, follow_paused, order, single, until_following, until_nothing_is_left,
     until_problem, until_stage,
 };
-use crate::steps::{WITHIN, shown, until_told, until_value};
+use crate::helpers::{WITHIN, shown, until_told, until_value};
 
 /// The versions print the views, the rule, the check and the names `json` and `system_user`
 /// differently, and differ in the identity columns of partitions.

@@ -17,7 +17,7 @@ use rand::{Rng as _, SeedableRng as _};
 use serde_json::Value;
 
 use super::{VERSION, follow_paused, single, until_following};
-use crate::steps::WITHIN;
+use crate::helpers::WITHIN;
 
 const TABLES: usize = 4;
 /// Types, and a value for the number `n`.

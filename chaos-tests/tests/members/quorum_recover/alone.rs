@@ -8,7 +8,7 @@ use pgha_harness::process::Process;
 use pgha_harness::{Cluster, checker, wait};
 
 use super::{all_are_back, patient, recover};
-use crate::steps::{
+use crate::helpers::{
     WITHIN, lose, primary_first, raft_ids, start_load, status_of, told, until_fenced,
 };
 

@@ -9,7 +9,7 @@ use pgha_harness::netns::{self, Cut};
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
 use super::{all_are_back, patient, recover, ruled_out};
-use crate::steps::{
+use crate::helpers::{
     WITHIN, is_whole, others, primary_first, raft_ids, status_of, until_fenced, until_rows,
 };
 

@@ -7,7 +7,7 @@ use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
 use super::subscribes;
-use crate::steps::{WITHIN, lose, primary_first, set, until_told, until_value};
+use crate::helpers::{WITHIN, lose, primary_first, set, until_told, until_value};
 
 /// Sends a signal to the WAL senders of the members.
 async fn signal_senders(primary: &Target, signal: &str) -> anyhow::Result<()> {

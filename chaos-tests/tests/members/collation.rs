@@ -8,8 +8,8 @@ use pgha_harness::member::Part;
 use pgha_harness::plain::Plain;
 use pgha_harness::{Cluster, ClusterOptions, process, wait};
 
-use crate::existing::as_before;
-use crate::steps::{WITHIN, metric_of, shown, told, until_member, until_told, until_value};
+use crate::adopt::as_before;
+use crate::helpers::{WITHIN, metric_of, shown, told, until_member, until_told, until_value};
 
 const KEYS: &str =
     "SELECT CASE n % 2 WHEN 0 THEN 'a' ELSE 'B' END || n FROM generate_series(1, 3000) AS n";

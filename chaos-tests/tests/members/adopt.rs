@@ -9,7 +9,7 @@ use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions};
 use serde_json::Value;
 
-use crate::steps::{WITHIN, run_as, until_value};
+use crate::helpers::{WITHIN, run_as, until_value};
 
 /// Returns the target with the password from before the adoption.
 pub(crate) fn as_before(target: Target) -> Target {

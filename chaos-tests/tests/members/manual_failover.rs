@@ -14,7 +14,7 @@ use pgha_proto::v1;
 use pgha_proto::v1::admin_client::AdminClient;
 use tonic::Code;
 
-use crate::steps::{
+use crate::helpers::{
     WITHIN, cut_streams, ends_whole, is_whole, judge_load, primary_first, start_load, status_of,
     told, until_member, until_no_quorum, until_rows, until_state,
 };

@@ -14,7 +14,7 @@ use pgha_harness::sql::Target;
 use pgha_harness::status::HistoryEntry;
 use pgha_harness::{Cluster, ClusterOptions, trial, wait};
 
-use crate::steps::{WITHIN, cut_streams, is_whole, lose, primary_first, until_rows, until_value};
+use crate::helpers::{WITHIN, cut_streams, is_whole, lose, primary_first, until_rows, until_value};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// Counts the rows that exist only on the abandoned timeline.

@@ -11,7 +11,7 @@ use anyhow::Context;
 use pgha_harness::member::Part;
 use pgha_harness::{Cluster, ClusterOptions};
 
-use crate::steps::{
+use crate::helpers::{
     WITHIN, lose, others, primary_first, refuses, shown, third, until_detail, until_member,
     until_rows, until_told, until_value,
 };

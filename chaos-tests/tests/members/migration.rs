@@ -7,7 +7,7 @@ use pgha_harness::plain::Plain;
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, startup_failure};
 
-use crate::steps::until_value;
+use crate::helpers::until_value;
 
 const SCHEMA: &str = "SET password_encryption = md5; CREATE ROLE clerk LOGIN PASSWORD 'x'; \
      CREATE TABLE books (n serial PRIMARY KEY); CREATE TABLE keyless (n int); \

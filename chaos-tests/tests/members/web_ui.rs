@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::timeout;
 
-use crate::steps::{lacks, set};
+use crate::helpers::{lacks, set};
 
 /// Chromium's path on Debian.
 const PROGRAM: &str = "/usr/bin/chromium";

@@ -8,7 +8,7 @@ use pgha_harness::member::Part;
 use pgha_harness::{Cluster, wait};
 
 use crate::backup::{PROGRAM, backed_up};
-use crate::steps::{WITHIN, lacks, metric_of, primary_first, told, until_told, until_value};
+use crate::helpers::{WITHIN, lacks, metric_of, primary_first, told, until_told, until_value};
 
 const SUM: &str = "SELECT sum(n) FROM kept";
 const RIGHT: i64 = 50_005_000;

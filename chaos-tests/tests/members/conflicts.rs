@@ -12,7 +12,7 @@ use pgha_harness::scratch::Footprint;
 use pgha_harness::scratch::{self, SmallDisk};
 use pgha_harness::{Cluster, ClusterOptions, skip};
 
-use crate::steps::{WITHIN, primary_first, run_as, shown};
+use crate::helpers::{WITHIN, primary_first, run_as, shown};
 
 /// How long to wait before asserting that nothing happened.
 const QUIET: Duration = Duration::from_secs(2);

@@ -11,8 +11,8 @@ use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, process, wait};
 use serde_json::Value;
 
-use crate::existing::{as_before, login, plan};
-use crate::steps::{WITHIN, lacks, run_as, until_state, until_value};
+use crate::adopt::{as_before, login, plan};
+use crate::helpers::{WITHIN, lacks, run_as, until_state, until_value};
 
 /// First in `pg_hba.conf`, so that it precedes the lines that each manager writes.
 const RULE: &str = "host all guest all reject\n";
