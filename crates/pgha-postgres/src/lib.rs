@@ -1,7 +1,6 @@
 //! Drives a PostgreSQL server: initdb, probes, promotion, streaming, base backups and pg_rewind.
 //! [`pgha_data`] handles its files, and the guard spawns the postmaster.
 
-pub mod copies;
 mod dsn;
 mod initdb;
 pub mod job;
@@ -9,6 +8,7 @@ pub mod pooler_rules;
 mod remote;
 pub mod session;
 pub mod shadow_processes;
+pub mod slot_sync;
 mod source;
 
 use std::time::Duration;

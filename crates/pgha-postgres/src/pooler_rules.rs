@@ -11,7 +11,7 @@ use pgha_core::alias_address::Clients;
 use pgha_data::config::hba_line::{Field, HbaLine, elements};
 use pgha_data::config::{ClientAuth, OwnNetworks, quote_literal};
 
-use crate::session::answer::Row;
+use crate::session::response::Row;
 use crate::session::{Session, SessionError};
 
 /// The first PgBouncer version that forwards replication connections.

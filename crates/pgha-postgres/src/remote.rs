@@ -1,6 +1,6 @@
 //! Sessions with the PostgreSQL of another member, or of another cluster.
 
-mod shown;
+mod certificate_check;
 mod tls;
 
 use std::time::Duration;
@@ -10,10 +10,10 @@ use tokio_postgres::config::{ChannelBinding, SslMode};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls};
 
-pub use shown::turns_members_away;
+pub use certificate_check::turns_members_away;
 
 use crate::Dsn;
-use crate::session::answer::{Rows, split};
+use crate::session::response::{Rows, split};
 use crate::session::{DATABASES, Session, SessionError, remote_options, within};
 
 /// Whether a connection is encrypted.

@@ -11,7 +11,7 @@ use pgha_core::{Reason, StartKind};
 use pgha_data::config::quote_identifier;
 use pgha_node::context::{Joined, Published};
 use pgha_node::postgres::{CLIENTS_FIRST, LocalPostgres, STATEMENT_MAX};
-use pgha_postgres::session::sorting::{Indexes, Occasion};
+use pgha_postgres::session::collation::{Indexes, Occasion};
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::tick;
 use tokio::time::{Instant, sleep};

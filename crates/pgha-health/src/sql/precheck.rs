@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pgha_postgres::session::sorting::{NOTE, OF_DATABASES};
+use pgha_postgres::session::collation::{NOTE, OF_DATABASES};
 use pgha_postgres::session::{Session, SessionError};
 
 /// What [`Session::glance`] returns.

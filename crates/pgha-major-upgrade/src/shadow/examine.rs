@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use pgha_postgres::session::answer::split;
 use pgha_postgres::session::logical::LONG;
+use pgha_postgres::session::response::split;
 use pgha_postgres::{Session, SessionError, SessionOptions};
 use serde_json::Value;
 use tokio_postgres::error::SqlState;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pgha_core::report::Trouble;
 use pgha_guard::clock;
-use pgha_postgres::session::sorting::Occasion;
+use pgha_postgres::session::collation::Occasion;
 use pgha_postgres::{Session, SessionError};
 use tokio::time::timeout;
 

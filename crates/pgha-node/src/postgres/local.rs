@@ -16,7 +16,7 @@ use pgha_data::config::{
 use pgha_data::shadow_directory::major_in;
 use pgha_data::{Installation, InstallationError, Layout, compatibility};
 use pgha_guard::GuardOptions;
-use pgha_postgres::session::sorting::Compared;
+use pgha_postgres::session::collation::Compared;
 use pgha_postgres::session::{Identified, SessionOptions};
 use pgha_runtime::scripts::Occasion;
 use tokio::sync::Notify;

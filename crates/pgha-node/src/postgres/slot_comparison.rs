@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use pgha_core::ClusterState;
 use pgha_core::decide::Upstream;
 use pgha_postgres::SessionError;
-use pgha_postgres::copies::{LogicalPosition, SlotSource};
+use pgha_postgres::slot_sync::{LogicalPosition, SlotSource};
 
 use super::{LocalPostgres, STATEMENT_MAX, host_and_port};
 

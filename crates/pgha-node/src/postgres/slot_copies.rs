@@ -7,7 +7,7 @@ use std::time::Duration;
 use pgha_core::ClusterState;
 use pgha_core::decide::{Compared, Copies, Upstream};
 use pgha_core::settings::DeclaredSlot;
-use pgha_postgres::copies::{LogicalPosition, SlotFile, install};
+use pgha_postgres::slot_sync::{LogicalPosition, SlotFile, install};
 use pgha_postgres::{Session, SessionError};
 
 use super::{ExclusiveSession, LocalPostgres, STATEMENT_MAX, Worker};

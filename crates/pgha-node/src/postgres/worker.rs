@@ -10,8 +10,8 @@ use pgha_core::report::LeftOut;
 use pgha_core::sync::SyncSet;
 use pgha_core::{ClusterState, Lsn, MemberName, Source};
 use pgha_data::config::{ManagedSettings, UserParameters};
-use pgha_postgres::copies::SlotFile;
 use pgha_postgres::session::{OWN_ROLE, SessionFilter, SlotSpec};
+use pgha_postgres::slot_sync::SlotFile;
 use pgha_postgres::{Session, SessionError};
 use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard, watch};
 

@@ -1,7 +1,7 @@
 //! Long-running work on the data directory. Each clone or rewind is one tracked job, protected by a
 //! marker file (P8).
 
-mod clone;
+mod base_backup;
 mod error;
 mod output;
 mod process;
@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-pub use clone::{CloneOptions, RestoredCopy, ask_copied, ask_major, clone};
+pub use base_backup::{CloneOptions, RestoredCopy, ask_copied, ask_major, clone};
 pub use error::JobError;
 pub(crate) use process::{Run, run};
 pub use rewind::{RewindOptions, rewind};

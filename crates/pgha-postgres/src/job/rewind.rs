@@ -2,7 +2,7 @@
 
 use pgha_core::TimelineId;
 
-use super::clone::end_leftover;
+use super::base_backup::end_leftover;
 use super::output::diverged;
 use super::process::{Run, run};
 use super::{Job, JobError, JobOptions, JobOutcome};

@@ -5,24 +5,24 @@
 //! timeout, which cancels the query but keeps the session.
 
 mod actions;
-pub mod answer;
 mod clients;
+pub mod collation;
 pub mod connect;
 mod fork;
-mod hot;
 mod identify;
 pub mod logical;
 mod login_probe;
 pub mod objects;
+mod prewarm;
 mod probe;
 mod promote;
 mod receiver;
 pub mod reload;
 pub mod replication;
+pub mod response;
 mod roles;
 mod scram;
 mod slots;
-pub mod sorting;
 mod statistics;
 
 use std::collections::BTreeSet;
@@ -35,16 +35,16 @@ use tokio::task::JoinHandle;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-use answer::{Rows, split};
+use response::{Rows, split};
 
 pub use actions::SessionFilter;
-pub use answer::SessionError;
-pub use answer::within;
 pub use clients::CLIENTS_FILE;
 pub use connect::{DATABASES, remote_options, startup_options};
 pub(crate) use fork::{FORK_ROWS, parse_fork_row};
 pub use fork::{ForkRowError, fork_row_name};
 pub use identify::{Identified, Identity};
+pub use response::SessionError;
+pub use response::within;
 
 pub use login_probe::{LoginAnswer, asks_for_password, log_in, try_login};
 pub(crate) use probe::timeline_of_walfile;

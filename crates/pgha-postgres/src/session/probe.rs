@@ -6,8 +6,8 @@ use std::time::Duration;
 use pgha_core::{Lsn, SystemIdentifier, TimelineId};
 use tokio::time::Instant;
 
-use super::answer::Row;
 use super::identify::Progress;
+use super::response::Row;
 use super::{Session, SessionError};
 
 /// One observation of a PostgreSQL.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use pgha_core::report::WaitingValue;
 use tokio::time::Instant;
 
-use super::answer::Row;
+use super::response::Row;
 use super::{Session, SessionError};
 use pgha_data::FileError;
 use pgha_data::config::{

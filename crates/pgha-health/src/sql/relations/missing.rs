@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use pgha_data::pages::{PageFormat, RelationFile, RequiredFile};
-use pgha_postgres::session::answer::Rows;
+use pgha_postgres::session::response::Rows;
 use pgha_postgres::session::{Session, SessionError};
 use tokio::task::spawn_blocking;
 use tokio_postgres::error::SqlState;

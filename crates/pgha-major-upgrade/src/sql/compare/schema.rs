@@ -1,7 +1,7 @@
 //! Compares the schema of one database on two servers.
 
-use pgha_postgres::session::answer::Row;
 use pgha_postgres::session::logical::{LONG, NAME};
+use pgha_postgres::session::response::Row;
 use pgha_postgres::session::{Session, SessionError, SessionOptions};
 use tokio::try_join;
 

@@ -2,9 +2,9 @@
 
 use pgha_data::config::{quote_identifier, quote_literal};
 
+use super::declared::{Database, Extension, Schema};
 use super::step::{LOOK_MAX, Step, Steps, parameters, step};
-use super::wanted::{Database, Extension, Schema};
-use crate::session::answer::Rows;
+use crate::session::response::Rows;
 use crate::{Session, SessionError};
 
 /// Finds a catalog row by name. A `None` session stands for a database that does not exist yet.

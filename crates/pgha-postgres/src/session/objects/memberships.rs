@@ -5,8 +5,8 @@
 
 use pgha_data::config::{quote_identifier, quote_literal};
 
+use super::declared::Role;
 use super::step::{LOOK_MAX, Steps, step};
-use super::wanted::Role;
 use crate::Session;
 
 const OPTIONS_SINCE: u32 = 16;

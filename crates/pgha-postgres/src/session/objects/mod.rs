@@ -2,21 +2,21 @@
 //! difference is read from the catalogs, so it is idempotent.
 
 mod database;
+mod declared;
 mod memberships;
 mod privileges;
 mod role;
 mod step;
-mod wanted;
 
 use std::time::Duration;
 
 use pgha_data::config::quote_identifier;
 
 use crate::{Session, SessionError};
+use declared::{Database, Level};
 use step::{LOOK_MAX, Steps};
-use wanted::{Database, Level};
 
-pub use wanted::Objects;
+pub use declared::Objects;
 
 /// Generous, because creating a database copies its template, and an extension may fill tables.
 const STEP_MAX: Duration = Duration::from_secs(600);

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use pgha_data::config::quote_literal;
 
+use super::declared::Level;
 use super::step::{LOOK_MAX, Steps, step};
-use super::wanted::Level;
-use crate::session::answer::Rows;
+use crate::session::response::Rows;
 use crate::{Session, SessionError};
 
 /// Grants what the level includes, and revokes the role's other direct privileges. The session is

@@ -2,9 +2,9 @@
 
 use pgha_data::config::{quote_identifier, quote_literal};
 
+use super::declared::Role;
 use super::memberships::memberships;
 use super::step::{LOOK_MAX, Step, Steps, parameters, step};
-use super::wanted::Role;
 use crate::session::scram::{is_verifier_of, verifier};
 use crate::{Session, SessionError};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pgha_data::config::{quote_identifier, quote_literal};
 
-use super::wanted::Parameters;
+use super::declared::Parameters;
 use crate::{Session, SessionError};
 
 /// Timeout for catalog queries.

@@ -13,7 +13,7 @@ mod server;
 
 use std::time::{Duration, Instant};
 
-use crate::session::answer::Row;
+use crate::session::response::Row;
 use crate::session::{Session, SessionError, SessionOptions};
 
 /// Timeout for a statement or a login. Server-side timeouts stop whatever a dead sidecar left

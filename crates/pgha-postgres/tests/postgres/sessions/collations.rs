@@ -1,6 +1,6 @@
 //! Which indexes depend on a collation, and what happens if amcheck cannot read them.
 
-use pgha_postgres::session::sorting::Occasion;
+use pgha_postgres::session::collation::Occasion;
 
 use crate::common::{self, LIMIT, Node, execute};
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::collations::INDEX_COLLATIONS;
+use super::fingerprint::INDEX_COLLATIONS;
 use crate::session::{Session, SessionError};
 use pgha_data::config::quote_identifier;
 

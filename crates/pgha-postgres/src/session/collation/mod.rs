@@ -5,7 +5,7 @@
 //! data. They reach every replica, backup and disk snapshot, and each host compares its own results
 //! with them (decision 0043).
 
-mod collations;
+mod fingerprint;
 mod indexes;
 mod versions;
 
@@ -16,8 +16,8 @@ use pgha_data::config::quote_literal;
 use serde::{Deserialize, Serialize};
 
 use super::{Session, SessionError};
-pub use collations::OF_DATABASES;
-use collations::{MISSING, Place};
+pub use fingerprint::OF_DATABASES;
+use fingerprint::{MISSING, Place};
 use indexes::Budget;
 pub use indexes::Indexes;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_postgres::error::SqlState;
 
-use super::collations::{INDEX_COLLATIONS, Place};
+use super::fingerprint::{INDEX_COLLATIONS, Place};
 use crate::session::{Session, SessionError};
 
 /// amcheck's time budget per index and in total, while clients wait.

@@ -15,7 +15,7 @@ use pgha_data::existing::StoredSlot;
 use pgha_data::files::{At, FileError, write_atomically};
 
 use crate::remote::{Login, Remote, Tls};
-use crate::session::answer::Rows;
+use crate::session::response::Rows;
 use crate::session::{SessionError, within};
 
 pub use crate::session::LogicalPosition;
