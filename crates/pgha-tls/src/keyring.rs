@@ -17,9 +17,9 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::authority::{Authority, Caller};
-use crate::own::{MemberByAuthority, OwnCertificate};
 use crate::secret::{ClusterSecret, Secrets};
 use crate::trust::{Trusted, roots};
+use crate::user_ca::{MemberByAuthority, OwnCertificate};
 use crate::verify::{ALWAYS, AnyCaller, AnyMember};
 use crate::{Latest, SetupError};
 

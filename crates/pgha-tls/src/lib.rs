@@ -6,12 +6,12 @@ mod certificate;
 mod dialer;
 mod https;
 mod keyring;
-mod own;
 mod secret;
 mod tcp;
 #[cfg(test)]
 mod test_authority;
 mod trust;
+mod user_ca;
 mod verify;
 
 use std::sync::Arc;
@@ -26,9 +26,9 @@ pub use dialer::{
 };
 pub use https::{Answered, Https, ServerCertificate};
 pub use keyring::{Greeted, Keyring};
-pub use own::{OwnCertificate, OwnFiles, issuer_and_names, validity};
 pub use secret::{ClusterSecret, SecretError, Secrets};
 pub use trust::ProvenNames;
+pub use user_ca::{OwnCertificate, OwnFiles, issuer_and_names, validity};
 pub use verify::to_any_server;
 
 /// A value that can be replaced while in use. Readers keep the version that they have.
