@@ -9,7 +9,7 @@
 
 pub mod callbacks;
 mod log;
-mod noter;
+mod recorder;
 mod sender;
 
 use std::collections::BTreeMap;
@@ -95,7 +95,7 @@ pub fn start(
     let _ = read(node, &targets, &path, &name);
     let (shared, changes) = (Arc::clone(node), targets.subscribe());
     files.follow(move || read(&shared, &targets, &path, &name))?;
-    tokio::spawn(noter::run(Arc::clone(node), problems));
+    tokio::spawn(recorder::run(Arc::clone(node), problems));
     tokio::spawn(run(Arc::clone(node), changes));
     Ok(())
 }
