@@ -12,7 +12,7 @@ use pgha_core::sync::Method;
 use pgha_guard::clock;
 
 use super::HttpState;
-use super::asked::Asked;
+use super::query::Asked;
 
 /// Whether a check succeeds.
 type Good = fn(&Question<'_>) -> bool;

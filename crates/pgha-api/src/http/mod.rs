@@ -1,12 +1,12 @@
 //! The read-only HTTP API: health checks, metrics, Patroni-compatible endpoints and the web UI.
 
-mod asked;
 mod checks;
 mod cluster;
 mod history;
 pub mod metrics;
 mod node;
 mod paths;
+mod query;
 mod serve;
 mod settings;
 #[cfg(test)]

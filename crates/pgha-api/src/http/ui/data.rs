@@ -14,8 +14,8 @@ use tonic::{Request, Response};
 
 use super::Page;
 use super::checks::Checked;
+use super::findings::{Trouble, meaning, troubles};
 use super::lag::Steps;
-use super::troubles::{Trouble, meaning, troubles};
 use crate::http::settings::redact;
 
 /// The newest changes of primary; `pgha-ctl history` has all.

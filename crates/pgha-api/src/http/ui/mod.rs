@@ -3,10 +3,10 @@
 
 mod checks;
 mod data;
+mod findings;
 mod lag;
 #[cfg(test)]
 mod tests;
-mod troubles;
 
 use std::sync::Arc;
 

@@ -2,8 +2,8 @@
 //! answers. The Raft leader commits cluster-wide operations, and each member maintains its own
 //! PostgreSQL.
 
+mod cluster;
 mod maintain;
-mod order;
 mod preflight;
 mod rotate;
 mod standby_cluster;
@@ -65,7 +65,7 @@ pub(crate) async fn order_by_leader(
     }
     let joined = node.require_joined()?;
     check_level(joined)?;
-    let text = order::carry_out(joined, request).await?;
+    let text = cluster::carry_out(joined, request).await?;
     Ok(Response::new(v1::OrderReply { text }))
 }
 

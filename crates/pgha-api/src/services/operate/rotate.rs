@@ -1,7 +1,7 @@
 //! Rotates the cluster's secret online. All members accept both secrets, then all use the new one,
 //! then all drop the old one. No step begins before every member has finished the previous one.
 
-mod survey;
+mod probe;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::{OperateService, known};
-use survey::{Stage, Step, Survey, survey};
+use probe::{Stage, Step, Survey, survey};
 
 const PROGRESS_MAX: usize = 32;
 /// Limit for one member to write the file.
