@@ -18,8 +18,8 @@ use pgha_pgbackrest::Target;
 use tokio::time::{Instant, sleep};
 
 use crate::Backups;
-use crate::copy::archive_all;
-use crate::line::Start;
+use crate::create::archive_all;
+use crate::history::Start;
 use crate::recovery::{Purpose, Recovery, Running, Stop};
 
 const LOOK: Duration = Duration::from_millis(200);

@@ -20,8 +20,8 @@ use pgha_pgbackrest::Target;
 use pgha_runtime::restart;
 use serde::{Deserialize, Serialize};
 
-use crate::copy::archive_all;
-use crate::line::{Line, Start};
+use crate::create::archive_all;
+use crate::history::{Line, Start};
 use crate::list::ANSWER_MAX;
 use crate::recovery::{PORT, Purpose, Recovery, Stop};
 use crate::{Backups, Tell};

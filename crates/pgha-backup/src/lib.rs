@@ -9,21 +9,21 @@
     reason = "only the sidecar uses this crate, and most names explain themselves"
 )]
 
-mod bring_back;
 mod catch_up;
-mod copy;
+mod create;
+mod fetch;
+mod history;
 mod in_place;
-mod keeper;
-mod line;
 mod list;
-mod moment;
-mod place;
-mod proof;
+mod pitr_target;
 mod receive;
 mod recovery;
 mod remote;
 mod replay;
+mod repository;
 mod restore;
+mod restore_test;
+mod scheduler;
 mod service;
 mod sql;
 
@@ -52,16 +52,16 @@ use tokio::time::Instant;
 
 use recovery::Running;
 
-pub use bring_back::copies;
 pub use catch_up::catch_up;
-pub use copy::{OfReplica, copy, copy_here};
+pub use create::{OfReplica, copy, copy_here};
+pub use fetch::copies;
 pub use in_place::{give_up, place, restore_beside};
 pub use list::{check, list};
-pub use place::begin_anew;
-pub use proof::prove;
 pub use receive::{ReceiveArgs, main as receive};
 pub use remote::{RemoteArgs, main as connect_remote, serve as serve_remote};
+pub use repository::begin_anew;
 pub use restore::{RestoreArgs, main as restore};
+pub use restore_test::prove;
 pub use service::BackupService;
 
 const BACKUP_RUNS: &str = "a backup runs";
@@ -156,7 +156,7 @@ impl Backups {
             stanza: config.cluster.clone(),
         };
         let known = Known {
-            proof: proof::last(&own.directory),
+            proof: restore_test::last(&own.directory),
             restored: in_place::noted(&own.directory).map(|note| note.restored()),
             credentials: own.credentials.clone(),
             ..Known::default()
@@ -233,15 +233,15 @@ impl Backups {
         }
         let asked = asked.and_then(|stanza| {
             let trouble = stanza.trouble.clone();
-            match trouble.or_else(|| place::of_another(self, &stanza)) {
+            match trouble.or_else(|| repository::of_another(self, &stanza)) {
                 Some(trouble) => Err(trouble),
                 None => Ok(stanza),
             }
         });
-        let asked = asked.map_err(|why| place::with_way_out(self, why));
+        let asked = asked.map_err(|why| repository::with_way_out(self, why));
         let mut known = self.known();
         known.unreadable = match &asked {
-            Ok(stanza) if !stanza.exists => place::lost(self),
+            Ok(stanza) if !stanza.exists => repository::lost(self),
             Ok(_) => None,
             Err(why) => Some(why.clone()),
         };
@@ -353,8 +353,8 @@ pub fn start(node: &Arc<Node>, backups: &Arc<Backups>) -> anyhow::Result<()> {
     written.with_context(|| format!("{} cannot be written", backups.config.directory.display()))?;
     remote::listen(node)?;
     if node.server.is_some() {
-        tokio::spawn(place::watch(Arc::clone(node), Arc::clone(backups)));
-        tokio::spawn(keeper::run(Arc::clone(node), Arc::clone(backups)));
+        tokio::spawn(repository::watch(Arc::clone(node), Arc::clone(backups)));
+        tokio::spawn(scheduler::run(Arc::clone(node), Arc::clone(backups)));
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use pgha_pgbackrest::Backup;
 use pgha_pgbackrest::archive::{failing, gap};
 use pgha_proto::v1;
 
-use crate::{Backups, now, place};
+use crate::{Backups, now, repository};
 
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(30);
 
@@ -83,8 +83,8 @@ pub async fn list(backups: &Backups, joined: &Joined) -> Result<v1::ListBackupsR
 pub async fn check(backups: &Backups) -> Result<String, String> {
     // A repository that was just repaired may lack the cluster's stanza.
     if !backups.ask(ANSWER_MAX).await?.exists {
-        place::lost(backups).map_or(Ok(()), Err)?;
-        place::make(backups).await?;
+        repository::lost(backups).map_or(Ok(()), Err)?;
+        repository::make(backups).await?;
     }
     backups.changed.notify_one();
     let checked = backups.tool.run("check", &[], |_| {}).await;

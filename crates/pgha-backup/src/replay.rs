@@ -15,7 +15,7 @@ use pgha_postgres::Session;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
-use crate::line::Line;
+use crate::history::Line;
 use crate::recovery::{ANSWER_MAX, End, PORT, Purpose, Recovery, Running, Stop, TELL};
 use crate::sql;
 

@@ -15,7 +15,7 @@ use pgha_data::existing::forget_cluster;
 use pgha_node::postgres::find_programs;
 use pgha_pgbackrest::{Backup, Pgbackrest, Target, find_program};
 
-use crate::line::{Start, last_before};
+use crate::history::{Start, last_before};
 use crate::list::ANSWER_MAX;
 use crate::recovery::{Purpose, Recovery};
 use crate::{conf, run_to_the_end};

@@ -19,9 +19,9 @@ use pgha_postgres::job::RestoredCopy;
 use tokio::time::Instant;
 
 use crate::Backups;
-use crate::copy::archive_all;
-use crate::line::Start;
-use crate::moment::{self, Moment};
+use crate::create::archive_all;
+use crate::history::Start;
+use crate::pitr_target::{self, Moment};
 use crate::recovery::{Purpose, Recovery, Stop, TELL};
 
 const TABLESPACES: &str = ".tablespaces-";
@@ -109,10 +109,10 @@ impl Recovery {
         }
         self.restore(&start, tell).await?;
         let moment = match target {
-            Target::Time(time) => moment::find(self, &start, Some(*time)).await?,
+            Target::Time(time) => pitr_target::find(self, &start, Some(*time)).await?,
             Target::Backup(_) => Moment::at(Stop::Consistent),
             Target::Lsn(lsn) => Moment::at(Stop::After(*lsn)),
-            Target::Latest | Target::Name(_) => moment::find(self, &start, None).await?,
+            Target::Latest | Target::Name(_) => pitr_target::find(self, &start, None).await?,
         };
         Ok((start, moment))
     }
@@ -130,7 +130,7 @@ impl Recovery {
         if is_copied {
             self.restore(&last, tell).await?;
         }
-        let at = moment::restore_point(self, &last, name, tell).await?;
+        let at = pitr_target::restore_point(self, &last, name, tell).await?;
         let moment = Moment::at(Stop::After(at));
         if is_copied && last.backup.end <= at {
             return Ok((last, moment));

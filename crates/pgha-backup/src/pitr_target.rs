@@ -15,7 +15,7 @@ use pgha_data::{ControlData, TimedRecord, WalFiles, segment_name, segment_number
 use pgha_node::rpc::progress::ProgressFn;
 use tokio::time::Instant;
 
-use crate::line::Start;
+use crate::history::Start;
 use crate::recovery::{Purpose, Recovery, Stop, TELL};
 
 const FETCHED_WITHIN: Duration = Duration::from_secs(600);

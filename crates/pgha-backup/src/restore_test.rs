@@ -11,9 +11,9 @@ use pgha_proto::v1;
 use pgha_proto::v1::run_backup_request::What;
 use tokio::time::Instant;
 
-use crate::line::Start;
+use crate::history::Start;
 use crate::recovery::{Purpose, Recovery, Stop};
-use crate::{Backups, Tell, Work, copy, now};
+use crate::{Backups, Tell, Work, create, now};
 
 const FILE: &str = "proof.json";
 
@@ -44,12 +44,12 @@ pub(crate) async fn prove_somewhere(
     backups: &Arc<Backups>,
     tell: Tell,
 ) -> Result<String, String> {
-    if let Some(name) = copy::spare(node) {
+    if let Some(name) = create::spare(node) {
         let request = v1::RunBackupRequest {
             what: What::Proof.into(),
             ..v1::RunBackupRequest::default()
         };
-        let proven = copy::run_on(node, &name, request, &tell).await;
+        let proven = create::run_on(node, &name, request, &tell).await;
         return proven.map_err(|why| format!("{name}: {why}"));
     }
     prove(node, backups, tell).await

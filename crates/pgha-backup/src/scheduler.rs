@@ -13,7 +13,7 @@ use pgha_pgbackrest::{Backup, Kind};
 use pgha_runtime::tick;
 use tokio::time::Instant;
 
-use crate::{BACKUP_RUNS, Backups, copy, in_place, list, now, proof};
+use crate::{BACKUP_RUNS, Backups, create, in_place, list, now, restore_test};
 
 const LOOK: Duration = Duration::from_secs(1);
 /// Delay after a failed backup, or a restore test that could not start.
@@ -147,13 +147,14 @@ fn begin_due(
         let (node, backups) = (Arc::clone(node), Arc::clone(backups));
         tokio::spawn(async move {
             // The outcome is logged and reported to all members.
-            let _ = copy(&node, &backups, work, Some(kind), Box::new(|_| {})).await;
+            let _ = create::copy(&node, &backups, work, Some(kind), Box::new(|_| {})).await;
         });
-    } else if !unproven && proof::is_due(backups, &kept, reports) {
+    } else if !unproven && restore_test::is_due(backups, &kept, reports) {
         let (node, backups) = (Arc::clone(node), Arc::clone(backups));
         tokio::spawn(async move {
             // A failed restore test is recorded, and the next one follows the schedule.
-            if let Err(why) = proof::prove_somewhere(&node, &backups, Box::new(|_| {})).await {
+            if let Err(why) = restore_test::prove_somewhere(&node, &backups, Box::new(|_| {})).await
+            {
                 tracing::warn!(why, "the trial of a restore has failed");
                 backups.known().unproven = Some(Instant::now());
             }
