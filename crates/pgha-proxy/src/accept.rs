@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::entry;
+use crate::handshake;
 use crate::preamble::PortKind;
 use crate::runtime::{Seat, Worker};
 use crate::shared::{Room, Shared};
@@ -92,7 +92,7 @@ fn place(
     if index == 0 {
         handle.spawn(async move {
             let _counted = (seat, room);
-            entry::serve(stream, peer, port, shared, worker).await;
+            handshake::serve(stream, peer, port, shared, worker).await;
         });
         return;
     }
@@ -101,7 +101,7 @@ fn place(
     handle.spawn(async move {
         let _counted = (seat, room);
         match detached.and_then(TcpStream::from_std) {
-            Ok(client) => entry::serve(client, peer, port, shared, worker).await,
+            Ok(client) => handshake::serve(client, peer, port, shared, worker).await,
             Err(error) => tracing::warn!(%error, %peer, "cannot watch an accepted connection"),
         }
     });

@@ -15,8 +15,9 @@
 mod accept;
 mod admission;
 mod balance;
-mod entry;
+mod client_map;
 mod gate;
+mod handshake;
 mod limits;
 mod pooler_fence;
 mod ports;
@@ -30,9 +31,9 @@ mod shared;
 mod socket;
 mod stats;
 mod unreachable;
-mod visits;
 
 pub use admission::{AdmissionRefused, ReadOnlyAdmission};
+pub use client_map::Visits;
 pub use gate::{BootClock, Clock, Gate, GateRefused};
 pub use limits::{Limits, raise_file_limit};
 pub use pooler_fence::PoolerFence;
@@ -42,4 +43,3 @@ pub use protocol::{FirstPacket, ProtocolError, error_response, parse_first_packe
 pub use routes::{ReadOnlyAddress, ReadOnlyTarget, Route, Routes};
 pub use shared::Wiring;
 pub use stats::Stats;
-pub use visits::Visits;

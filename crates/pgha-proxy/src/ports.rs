@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::accept::accept_loop;
+use crate::client_map::Visits;
 use crate::limits::Limits;
 use crate::pooler_fence::PoolerFence;
 use crate::preamble::PortKind;
@@ -17,7 +18,6 @@ use crate::runtime::ProxyRuntime;
 use crate::shared::{Shared, Wiring, supervise};
 use crate::socket;
 use crate::stats::Stats;
-use crate::visits::Visits;
 
 /// How often a stopping port checks whether its sessions have ended.
 const STOP_CHECK: Duration = Duration::from_millis(10);

@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admission::ReadOnlyAdmission;
 use crate::balance::Balancer;
+use crate::client_map::Visits;
 use crate::gate::{BootClock, Cell, Gate, Pass};
 use crate::limits::{Limits, StartupLimit};
 use crate::pooler_fence::PoolerFence;
@@ -24,7 +25,6 @@ use crate::routes::{Route, Routes};
 use crate::runtime::ProxyRuntime;
 use crate::stats::Stats;
 use crate::unreachable::Unreachable;
-use crate::visits::Visits;
 
 /// The minimum interval between messages throttled by [`Seldom`].
 const SAID_EVERY: Duration = Duration::from_secs(60);

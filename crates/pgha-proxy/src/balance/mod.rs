@@ -1,6 +1,6 @@
 //! Load balancing of read-only sessions across the replicas.
 
-mod home;
+mod affinity;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::routes::{ReadOnlyAddress, ReadOnlyTarget};
-use home::Homes;
+use affinity::Homes;
 
 /// For how long a target that failed comes last.
 const AVOID_FOR: Duration = Duration::from_secs(2);

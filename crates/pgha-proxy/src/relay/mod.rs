@@ -22,11 +22,11 @@ use tokio::time::{Sleep, sleep};
 pub(crate) use view::Visibility;
 
 use crate::balance::LoadTicket;
+use crate::client_map::Visit;
 use crate::gate::{Cell, Login, Pass};
 use crate::runtime::{Registration, Worker};
 use crate::socket::bound_silence;
 use crate::stats::count;
-use crate::visits::Visit;
 use end::{End, LINGER};
 use flow::{Flow, Step};
 

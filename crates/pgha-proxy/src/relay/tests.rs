@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::view::{Frames, Visibility};
 
-mod last_words;
+mod final_messages;
 
 fn message(kind: u8, content: &[u8]) -> Vec<u8> {
     let mut bytes = vec![kind];

@@ -4,9 +4,9 @@
 mod attempt;
 mod cancel;
 mod first_bytes;
-mod introduced;
+mod hold;
 mod plan;
-mod reach;
+mod proxy_header;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -91,7 +91,7 @@ async fn admit(
         } => {
             count(&stats.refused_total);
             tracing::debug!(%why, "connection refused");
-            reach::refuse(
+            hold::refuse(
                 &mut entry.client,
                 packet,
                 (sqlstate, &why),
@@ -162,7 +162,7 @@ impl Entry {
         let mut declined = None;
         // GSSAPI, then TLS, then plain: no client has more to offer.
         for _ in 0..3 {
-            let reached = reach::reach(self, packet, declined.take()).await?;
+            let reached = hold::reach(self, packet, declined.take()).await?;
             if !is_declined(packet, &reached.answer) {
                 let visibility = visibility(packet, self.client.kept(), size);
                 return Ok((reached, visibility));

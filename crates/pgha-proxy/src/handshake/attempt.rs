@@ -8,8 +8,8 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until};
 
 use super::first_bytes::{Client, write_all};
-use super::introduced;
 use super::plan::{Address, Candidate};
+use super::proxy_header;
 use crate::balance::LoadTicket;
 use crate::gate::Pass;
 use crate::preamble::Origins;
@@ -97,7 +97,7 @@ async fn try_candidate(
         Address::Sidecar(_, preamble) => (preamble_of(preamble, client, &origins), None),
         Address::Member(port, _) => {
             let client = client.origin.filter(|_| origins.introduces);
-            let header = client.map(|client| introduced::write(client, *port));
+            let header = client.map(|client| proxy_header::write(client, *port));
             (header.unwrap_or_default(), None)
         }
     };

@@ -9,7 +9,7 @@ use pgha_core::alias_address::POOLED;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
-use super::{End, introduced};
+use super::{End, proxy_header};
 use crate::gate::Pass;
 use crate::limits::Limits;
 use crate::protocol::{FIRST_BYTES_MAX, FirstPacket, ProtocolError, parse_first_packet};
@@ -80,13 +80,13 @@ impl Client {
     /// Consumes a PROXY header, if any, and takes the client's address from it. Returns true while
     /// the header is incomplete.
     fn awaits_introduction(&mut self) -> Result<bool, Unread> {
-        if !introduced::is_header(&self.kept) {
+        if !proxy_header::is_header(&self.kept) {
             return Ok(false);
         }
         if !self.owes_header {
             return Err(Unread::Introduced(self.peer.ip()));
         }
-        let Some((client, size)) = introduced::read(&self.kept).map_err(Unread::Header)? else {
+        let Some((client, size)) = proxy_header::read(&self.kept).map_err(Unread::Header)? else {
             return Ok(true);
         };
         self.owes_header = false;
