@@ -33,7 +33,7 @@ macro_rules! kinds {
 kinds! {
     Action {
         Adopt HoldLease DropLease OpenGate DrainGate CloseGate StartStandby StartAttached StartPrimary Assume
-        Stop Follow Begin CancelJob Abandon KeepSlots AdvanceSlots KeepDeclared CompareCopies GiveTurn Repair OrderFetch PausePools
+        Stop Follow Begin CancelJob Abandon KeepSlots AdvanceSlots KeepDeclared CompareCopies GiveTurn Repair RequestFetch PausePools
         Release Propose TransferLeadership Synchronize ReconnectStandbys
     }
     JobKind { Initialize DetachAndReadEnd Promote Clone Rewind Exchange Checkpoint }
@@ -48,7 +48,7 @@ kinds! {
     }
     Change {
         Admit Remove Tag Stop Start Pause Resume Schedule Unschedule Switchover Failover BeginScheduled SlotMade Settings
-        RotateSecret RevokeIdentity RestoreIdentity DemoteCluster PromoteCluster Upgrade Rehearsal
+        RotateSecret RevokeIdentity RestoreIdentity DemoteCluster PromoteCluster Upgrade Drill
     }
     Maintenance { Restart Reinit }
     StartKind { Initial Promotion Restart Reinstatement }

@@ -1,8 +1,8 @@
 //! The transcript of a run: its main events, as text that does not depend on random delays.
 
 use pgha_core::command::SyncStep;
-use pgha_core::decide::Why;
-use pgha_core::major_upgrade::Step;
+use pgha_core::decide::Rationale;
+use pgha_core::major_upgrade::UpgradeStep;
 use pgha_core::operation::Change;
 use pgha_core::state::Refusal;
 use pgha_core::{Command, MemberName};
@@ -84,7 +84,7 @@ impl World {
                 SyncStep::Done => "commits wait so".to_owned(),
                 SyncStep::Off => "commits wait for no standby".to_owned(),
             },
-            Command::Order(order) => match &order.change {
+            Command::Operation(order) => match &order.change {
                 Change::Upgrade(step) => upgrade_step(step),
                 change => format!("an operator orders {change:?}"),
             },
@@ -92,10 +92,10 @@ impl World {
             Command::LostCommits { epoch, commits, .. } => {
                 format!("{commits} commits are not in epoch {epoch}")
             }
-            Command::Source { line, .. } => {
-                format!("the source is on timeline {}", line.timeline)
+            Command::Source { history, .. } => {
+                format!("the source is on timeline {}", history.timeline)
             }
-            Command::Notice(notice) => format!("people hear of {:?}", notice.about),
+            Command::Notification(notice) => format!("people hear of {:?}", notice.about),
             Command::Notified { target, upto } => format!("{target} heard up to {upto}"),
             Command::Unconfirmed { epoch, commits } => {
                 format!("{commits} commits of epoch {epoch} have no standby")
@@ -108,7 +108,7 @@ impl World {
     }
 
     /// Appends the member's own status and its view of the cluster's, if they changed.
-    pub(crate) fn chronicle_why(&mut self, node: usize, before: &Why) {
+    pub(crate) fn chronicle_why(&mut self, node: usize, before: &Rationale) {
         let Some(sidecar) = &self.nodes[node].sidecar else {
             return;
         };
@@ -119,22 +119,26 @@ impl World {
                 .map_or_else(String::new, |reason| format!(" ({})", reason.code()));
             self.chronicle(node, || format!("{}{reason}", now.state));
         }
-        let about = |why: &Why| why.cluster.as_ref().map(|(reason, _)| *reason);
+        let about = |why: &Rationale| why.cluster.as_ref().map(|(reason, _)| *reason);
         if let (Some(reason), true) = (about(&now), about(&now) != about(before)) {
             self.chronicle(node, || format!("the cluster waits ({})", reason.code()));
         }
     }
 }
 
-fn upgrade_step(step: &Step) -> String {
+fn upgrade_step(step: &UpgradeStep) -> String {
     match step {
-        Step::Begin { to, lead, .. } => format!("PostgreSQL {to} is to take over on {lead}"),
-        Step::Switch { epoch, .. } => format!("epoch {epoch} is to end for the twins"),
-        Step::Exchange { to, .. } => format!("the twins of PostgreSQL {to} are the cluster's data"),
-        Step::Back { .. } => "the former version is to take over again".to_owned(),
-        Step::Accept { .. } => "the new version is accepted".to_owned(),
-        Step::Stay { why, .. } => format!("the way back is not taken: {why}"),
-        Step::End { why, .. } => format!("the twins are given up: {why}"),
-        Step::Done { why, .. } => format!("the change of version is over: {why}"),
+        UpgradeStep::Begin { to, subscriber, .. } => {
+            format!("PostgreSQL {to} is to take over on {subscriber}")
+        }
+        UpgradeStep::Cutover { epoch, .. } => format!("epoch {epoch} is to end for the twins"),
+        UpgradeStep::Exchange { to, .. } => {
+            format!("the twins of PostgreSQL {to} are the cluster's data")
+        }
+        UpgradeStep::Rollback { .. } => "the former version is to take over again".to_owned(),
+        UpgradeStep::Accept { .. } => "the new version is accepted".to_owned(),
+        UpgradeStep::Stay { why, .. } => format!("the way back is not taken: {why}"),
+        UpgradeStep::End { why, .. } => format!("the twins are given up: {why}"),
+        UpgradeStep::Done { why, .. } => format!("the change of version is over: {why}"),
     }
 }

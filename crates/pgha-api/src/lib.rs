@@ -46,5 +46,5 @@ fn begun(name: &str) -> pgha_core::report::MemberReport {
     use pgha_core::{Addresses, Member, MemberKind, Nonce, RaftId};
     let addresses = Addresses::default();
     let member = Member::new(MemberKind::Data, RaftId(1), "s1".into(), addresses);
-    pgha_core::report::MemberReport::begun(name.into(), &member, Nonce(1))
+    pgha_core::report::MemberReport::initial(name.into(), &member, Nonce(1))
 }

@@ -183,7 +183,7 @@ fn is_fit(report: &MemberReport, end: Option<Lsn>) -> bool {
         && report.state == MemberState::Streaming
         && lag_of(report, end).is_some_and(|lag| lag < LAG_MAX)
         && backup
-            .is_some_and(|backup| backup.runs.is_none() && !backup.troubles.contains_key("place"))
+            .is_some_and(|backup| backup.runs.is_none() && !backup.findings.contains_key("place"))
 }
 
 async fn ask(node: &Node, name: &MemberName, kind: Kind, tell: &Tell) -> Result<String, String> {

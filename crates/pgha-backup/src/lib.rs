@@ -39,7 +39,7 @@ use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
 use parking_lot::{Mutex, MutexGuard};
 use pgha_config::{BackupConfig, Config};
-use pgha_core::report::{BackupReport, KeptBackups, Proof, Restored};
+use pgha_core::report::{BackupReport, BackupSummary, RestoreTest, Restored};
 use pgha_core::{ClusterState, SystemIdentifier, TimelineId};
 use pgha_node::context::Node;
 use pgha_node::rpc::progress::ProgressFn;
@@ -115,7 +115,7 @@ struct Known {
     failed: Option<(String, Instant)>,
     /// A description of the running job.
     runs: Option<String>,
-    proof: Option<Proof>,
+    proof: Option<RestoreTest>,
     /// When a restore test last failed to start.
     unproven: Option<Instant>,
     restored: Option<Restored>,
@@ -259,7 +259,7 @@ impl Backups {
     /// archiving.
     fn report(&self, leads: bool) -> BackupReport {
         let sent = pgha_pgbackrest::archive::sent(&self.config.directory);
-        let troubles = list::troubles(self, leads);
+        let findings = list::troubles(self, leads);
         let known = self.known();
         let kept = known.stanza.as_ref().filter(|_| leads);
         BackupReport {
@@ -267,24 +267,24 @@ impl Backups {
             archived_at: sent.map(|(_, at)| at),
             kept: kept.map(|stanza| summary(&stanza.backups)),
             runs: known.runs.clone(),
-            proof: known.proof.clone(),
+            restore_test: known.proof.clone(),
             restored: known.restored.clone(),
-            troubles,
+            findings,
         }
     }
 }
 
-fn summary(backups: &[Backup]) -> KeptBackups {
+fn summary(backups: &[Backup]) -> BackupSummary {
     let seconds = |at: i64| u64::try_from(at).unwrap_or_default();
     let newest = backups.last();
-    KeptBackups {
+    BackupSummary {
         count: backups.len() as u64,
         oldest: backups.first().map_or(0, |backup| seconds(backup.ended)),
         started: newest.map_or(0, |backup| seconds(backup.started)),
         ended: newest.map_or(0, |backup| seconds(backup.ended)),
         bytes: newest.map_or(0, |backup| backup.bytes),
         stored_bytes: backups.iter().map(|backup| backup.stored_bytes).sum(),
-        damaged: newest.filter(|it| it.has_errors).map(|it| it.label.clone()),
+        corrupt: newest.filter(|it| it.has_errors).map(|it| it.label.clone()),
         sound: backups
             .iter()
             .rfind(|it| !it.has_errors)

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pgha_core::report::{BackupReport, Restored, Trouble};
+use pgha_core::report::{BackupReport, Finding, Restored};
 use pgha_node::context::{Joined, Node};
 use pgha_pgbackrest::Backup;
 use pgha_pgbackrest::archive::{failing, gap};
@@ -35,10 +35,10 @@ pub async fn list(backups: &Backups, joined: &Joined) -> Result<v1::ListBackupsR
         .find(|(name, _)| Some(*name) == primary.as_ref());
     let proofs = known
         .iter()
-        .filter_map(|(name, backup)| Some((name, backup.proof.as_ref()?)));
+        .filter_map(|(name, backup)| Some((name, backup.restore_test.as_ref()?)));
     let proof = proofs.max_by_key(|(_, proof)| proof.at);
     let troubles = known.iter().flat_map(|(name, backup)| {
-        let each = backup.troubles.values();
+        let each = backup.findings.values();
         each.map(move |(text, way_out)| format!("{name}: {text}; {way_out}"))
     });
     let restored = known
@@ -196,13 +196,13 @@ pub(crate) fn tell_troubles(
     before: Option<&BackupReport>,
     now: &BTreeMap<String, (String, String)>,
 ) {
-    for (name, (text, way_out)) in now {
-        let (text, way_out) = (text.clone(), way_out.clone());
-        let trouble = Trouble { text, way_out };
+    for (name, (text, hint)) in now {
+        let (text, hint) = (text.clone(), hint.clone());
+        let trouble = Finding { text, hint };
         let name = format!("backup {name}");
         node.troubles.note(&name, Some(trouble));
     }
-    let before = before.iter().flat_map(|report| report.troubles.keys());
+    let before = before.iter().flat_map(|report| report.findings.keys());
     for name in before.filter(|name| !now.contains_key(*name)) {
         node.troubles.note(&format!("backup {name}"), None);
     }

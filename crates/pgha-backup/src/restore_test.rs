@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use pgha_core::report::{MemberReport, Proof};
+use pgha_core::report::{MemberReport, RestoreTest};
 use pgha_node::context::Node;
 use pgha_pgbackrest::{Backup, Target};
 use pgha_proto::v1;
@@ -18,7 +18,7 @@ use crate::{Backups, Tell, Work, create, now};
 const FILE: &str = "proof.json";
 
 /// The result of the last restore test on this member, including one from before a restart.
-pub(crate) fn last(directory: &Path) -> Option<Proof> {
+pub(crate) fn last(directory: &Path) -> Option<RestoreTest> {
     let text = std::fs::read(directory.join(FILE)).ok()?;
     serde_json::from_slice(&text).ok()
 }
@@ -28,7 +28,7 @@ pub(crate) fn last(directory: &Path) -> Option<Proof> {
 pub(crate) fn is_due(backups: &Backups, kept: &[Backup], reports: &[&MemberReport]) -> bool {
     let proofs = reports
         .iter()
-        .filter_map(|report| report.backup.as_ref()?.proof.as_ref());
+        .filter_map(|report| report.backup.as_ref()?.restore_test.as_ref());
     let last = proofs.map(|proof| proof.at).max();
     let last = last.and_then(|at| i64::try_from(at).ok());
     let Some(since) = last.or_else(|| Some(kept.first()?.ended)) else {
@@ -67,7 +67,7 @@ pub async fn prove(node: &Arc<Node>, backups: &Arc<Backups>, tell: Tell) -> Resu
     let outcome = try_it(node, backups, &start, &work, &tell).await;
     let label = start.backup.label;
     let seconds = began.elapsed().as_secs();
-    let proof = Proof {
+    let proof = RestoreTest {
         at: u64::try_from(now()).unwrap_or_default(),
         seconds,
         failed: outcome.as_ref().err().cloned(),

@@ -30,7 +30,7 @@ pub(crate) async fn run(node: Arc<Node>, backups: Arc<Backups>) {
             let report = backups.report(leads);
             if told.as_ref() != Some(&report) && node.send(Event::Backup(Box::new(report.clone())))
             {
-                list::tell_troubles(&node, told.as_ref(), &report.troubles);
+                list::tell_troubles(&node, told.as_ref(), &report.findings);
                 told = Some(report);
             }
         }

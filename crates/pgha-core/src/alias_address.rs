@@ -17,11 +17,11 @@ use nested::{HostName, Nested};
 /// The alias of a pooler's clients. The member that runs the pooler has already checked their real
 /// addresses.
 pub const POOLED: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 63, 0, 1));
-/// The number of host bits in one [`Turn`].
-const TURN_BITS: u32 = 22;
+/// The number of host bits in one [`AliasRange`].
+const RANGE_BITS: u32 = 22;
 /// All ones is the broadcast address of the last range.
-const BITS_MAX: u32 = TURN_BITS - 1;
-const TURN_MASK: u32 = u32::MAX << TURN_BITS;
+const BITS_MAX: u32 = RANGE_BITS - 1;
+const RANGE_MASK: u32 = u32::MAX << RANGE_BITS;
 /// The network ordinal of a client whose address the forwarding member did not report.
 const UNKNOWN: u32 = 0;
 
@@ -38,7 +38,7 @@ pub enum Clients {
 
 impl Clients {
     /// Whether the client at `address` matches. Host names are not resolved here, and never match.
-    pub fn has(&self, address: IpAddr) -> bool {
+    pub fn contains(&self, address: IpAddr) -> bool {
         match self {
             Self::All => true,
             Self::In(networks) => networks.iter().any(|network| network.contains(&address)),
@@ -49,7 +49,7 @@ impl Clients {
 
 /// The address at which to reach PostgreSQL from an alias. Always IPv4, even if PostgreSQL's own
 /// address is not.
-pub fn reach(postgres: SocketAddr) -> SocketAddr {
+pub fn connect_address(postgres: SocketAddr) -> SocketAddr {
     match postgres.is_ipv4() {
         true => postgres,
         false => (Ipv4Addr::LOCALHOST, postgres.port()).into(),
@@ -59,9 +59,9 @@ pub fn reach(postgres: SocketAddr) -> SocketAddr {
 /// One of three ranges of alias addresses. New rules use another range, so that no address changes
 /// its meaning while PostgreSQL reloads them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct Turn(u8);
+pub struct AliasRange(u8);
 
-impl Turn {
+impl AliasRange {
     /// The next range in the rotation.
     #[must_use]
     pub fn next(self) -> Self {
@@ -69,15 +69,17 @@ impl Turn {
     }
 
     /// The range that contains an alias address.
-    pub fn of(address: Ipv4Addr) -> Option<Self> {
-        let turns = [Self(0), Self(1), Self(2)];
-        turns.into_iter().find(|turn| turn.network().has(address))
+    pub fn containing(address: Ipv4Addr) -> Option<Self> {
+        let ranges = [Self(0), Self(1), Self(2)];
+        ranges
+            .into_iter()
+            .find(|range| range.network().contains(address))
     }
 
     /// All of its addresses.
     pub fn network(self) -> Block {
         let first = Ipv4Addr::new(127, 64 * (self.0 + 1), 0, 0);
-        Block(first, Ipv4Addr::from_bits(TURN_MASK))
+        Block(first, Ipv4Addr::from_bits(RANGE_MASK))
     }
 }
 
@@ -87,7 +89,7 @@ pub struct Block(pub Ipv4Addr, pub Ipv4Addr);
 
 impl Block {
     /// Whether `address` is in the block.
-    pub fn has(self, address: Ipv4Addr) -> bool {
+    pub fn contains(self, address: Ipv4Addr) -> bool {
         address.to_bits() & self.1.to_bits() == self.0.to_bits()
     }
 }
@@ -95,15 +97,15 @@ impl Block {
 /// Rules have more networks and names than there are addresses for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{networks} networks and {names} names of hosts are too many together: write fewer names")]
-pub struct TooMany {
+pub struct TooManyRules {
     networks: usize,
     names: usize,
 }
 
 /// Maps clients to alias addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StandIns {
-    turn: Turn,
+pub struct AliasMap {
+    range: AliasRange,
     networks: Nested<IpNet>,
     names: Nested<HostName>,
     /// The width of the network ordinal in an alias address. The host name ordinal takes the bits
@@ -111,12 +113,12 @@ pub struct StandIns {
     network_bits: u32,
 }
 
-impl StandIns {
+impl AliasMap {
     /// Assigns aliases to all groups of clients that these rules distinguish.
     pub fn new<'a>(
-        turn: Turn,
+        range: AliasRange,
         rules: impl IntoIterator<Item = &'a Clients>,
-    ) -> Result<Self, TooMany> {
+    ) -> Result<Self, TooManyRules> {
         // Distinguish clients that match no rule from clients whose address is unknown.
         let mut networks = vec![Ipv4Net::default().into(), Ipv6Net::default().into()];
         let mut names = Vec::new();
@@ -124,19 +126,19 @@ impl StandIns {
             match clients {
                 Clients::All => {}
                 Clients::In(those) => networks.extend(those.iter().map(IpNet::trunc)),
-                Clients::Named(name) => names.push(HostName::meant(name)),
+                Clients::Named(name) => names.push(HostName::pattern(name)),
             }
         }
         let (networks, names) = (Nested::new(networks), Nested::new(names));
         let network_bits = bits_for(networks.len());
         if network_bits + bits_for(names.len()) > BITS_MAX {
-            return Err(TooMany {
+            return Err(TooManyRules {
                 networks: networks.len(),
                 names: names.len(),
             });
         }
         Ok(Self {
-            turn,
+            range,
             networks,
             names,
             network_bits,
@@ -144,47 +146,48 @@ impl StandIns {
     }
 
     /// The range that the addresses belong to.
-    pub const fn turn(&self) -> Turn {
-        self.turn
+    pub const fn range(&self) -> AliasRange {
+        self.range
     }
 
     /// Whether any rule matches by host name.
-    pub fn need_names(&self) -> bool {
+    pub fn needs_host_names(&self) -> bool {
         self.names.len() > 0
     }
 
     /// The alias for a client. `client` is `None` if its address is unknown, and `name` is its
     /// verified host name.
-    pub fn of(&self, client: Option<IpAddr>, name: Option<&str>) -> Ipv4Addr {
-        let network = client.and_then(|client| self.networks.around(&client.to_canonical().into()));
-        let name = name.and_then(|name| self.names.around(&HostName::of(name)));
-        let place = |at: Option<usize>| at.map_or(UNKNOWN, place);
-        self.address(place(name) << self.network_bits | place(network))
+    pub fn alias_for(&self, client: Option<IpAddr>, name: Option<&str>) -> Ipv4Addr {
+        let network =
+            client.and_then(|client| self.networks.enclosing(&client.to_canonical().into()));
+        let name = name.and_then(|name| self.names.enclosing(&HostName::exact(name)));
+        let number = |at: Option<usize>| at.map_or(UNKNOWN, ordinal);
+        self.address(number(name) << self.network_bits | number(network))
     }
 
     /// The alias blocks for `clients`, which must have been passed to [`Self::new`].
-    pub fn written(&self, clients: &Clients) -> Vec<Block> {
+    pub fn blocks_for(&self, clients: &Clients) -> Vec<Block> {
         let blocks = |at: Option<Range<usize>>, bits: u32, shift: u32| {
-            let places = at.map_or(0..0, |at| place(at.start)..place(at.end));
+            let ordinals = at.map_or(0..0, |at| ordinal(at.start)..ordinal(at.end));
             let field = !(u32::MAX << bits) << shift;
-            aligned(places).map(move |(first, size)| {
-                let mask = TURN_MASK | field & !((size - 1) << shift);
+            aligned_blocks(ordinals).map(move |(first, size)| {
+                let mask = RANGE_MASK | field & !((size - 1) << shift);
                 Block(self.address(first << shift), Ipv4Addr::from_bits(mask))
             })
         };
         match clients {
-            Clients::All => vec![self.turn.network()],
+            Clients::All => vec![self.range.network()],
             Clients::In(networks) => {
-                let places = networks
+                let ordinals = networks
                     .iter()
-                    .map(|net| self.networks.inside(&net.trunc()));
-                places
+                    .map(|net| self.networks.subtree(&net.trunc()));
+                ordinals
                     .flat_map(|at| blocks(at, self.network_bits, 0))
                     .collect()
             }
             Clients::Named(name) => {
-                let at = self.names.inside(&HostName::meant(name));
-                let bits = TURN_BITS - self.network_bits;
+                let at = self.names.subtree(&HostName::pattern(name));
+                let bits = RANGE_BITS - self.network_bits;
                 blocks(at, bits, self.network_bits).collect()
             }
         }
@@ -195,17 +198,17 @@ impl StandIns {
         let field = !(u32::MAX << self.network_bits);
         Block(
             self.address(UNKNOWN),
-            Ipv4Addr::from_bits(TURN_MASK | field),
+            Ipv4Addr::from_bits(RANGE_MASK | field),
         )
     }
 
-    fn address(&self, place: u32) -> Ipv4Addr {
-        Ipv4Addr::from_bits(self.turn.network().0.to_bits() | place)
+    fn address(&self, number: u32) -> Ipv4Addr {
+        Ipv4Addr::from_bits(self.range.network().0.to_bits() | number)
     }
 }
 
 /// Converts an index to an ordinal. Ordinals start at 1, because 0 means unknown.
-fn place(at: usize) -> u32 {
+fn ordinal(at: usize) -> u32 {
     u32::try_from(at + 1).unwrap_or(u32::MAX)
 }
 
@@ -215,7 +218,7 @@ fn bits_for(count: usize) -> u32 {
 }
 
 /// Splits a range into blocks. Each has a power-of-two size and begins at a multiple of it.
-fn aligned(mut numbers: Range<u32>) -> impl Iterator<Item = (u32, u32)> {
+fn aligned_blocks(mut numbers: Range<u32>) -> impl Iterator<Item = (u32, u32)> {
     std::iter::from_fn(move || {
         let left = numbers
             .end

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::journal::{Cause, Evidence, LostRange, Step};
-use crate::notification::Notice;
-use crate::operation::{Change, Order};
+use crate::journal::{Cause, Evidence, LostRange, TimedStep};
+use crate::notification::Notification;
+use crate::operation::{Change, Operation};
 use crate::settings::{SettingError, SettingsChange};
 use crate::sync::SyncSet;
 use crate::{
     ClusterId, Epoch, ForkId, Generation, Level, Lsn, Member, MemberName, Nonce, RaftId, Secret,
-    Settings, SourceLine, StartKind, SystemIdentifier, TimelineId,
+    Settings, SourceHistory, StartKind, SystemIdentifier, TimelineId,
 };
 
 pub use crate::journal::Revoke;
@@ -88,7 +88,8 @@ pub enum Command {
         knows: Level,
     },
     /// An operation requested by an operator.
-    Order(Order),
+    #[serde(rename = "order")]
+    Operation(Operation),
     /// Continues with one member after a permanent loss of quorum. Written by rewriting that
     /// member's store, never proposed.
     Recover(Recover),
@@ -127,15 +128,17 @@ pub enum Command {
         /// See [`crate::Source::index`].
         index: u64,
         /// The timeline history.
-        line: SourceLine,
+        #[serde(rename = "line")]
+        history: SourceHistory,
     },
     /// Queues a notification for operators.
-    Notice(Notice),
+    #[serde(rename = "notice")]
+    Notification(Notification),
     /// Records that a target has received the notifications up to a Raft index.
     Notified {
         /// Its name.
         target: String,
-        /// See [`crate::notification::Notices::sent`].
+        /// See [`crate::notification::Notifications::sent`].
         upto: u64,
     },
 }
@@ -193,7 +196,7 @@ impl Create {
             Some(_) => Level::SECOND,
             None => Level::FIRST,
         };
-        let newest = self.settings.newest();
+        let newest = self.settings.highest_level_key();
         newest.map_or(least, |(level, _)| level.max(least))
     }
 }
@@ -240,7 +243,7 @@ pub struct Primary {
     /// The WAL that this change is known to lose.
     pub lost: Option<LostRange>,
     /// Times since the fault was seen.
-    pub steps: Vec<Step>,
+    pub steps: Vec<TimedStep>,
     /// For a reinstatement: the opening of the revoked epoch, if the Revoke was committed first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub late_opening: Option<Box<Opened>>,
@@ -285,8 +288,8 @@ pub struct Recover {
     /// The member that continues alone and becomes primary.
     pub survivor: MemberName,
     /// The last flush LSN that the old epoch's primary reported to the survivor.
-    #[serde(default)]
-    pub told: Option<Lsn>,
+    #[serde(rename = "told", default)]
+    pub reported_flush: Option<Lsn>,
     /// Wall clock of the survivor, RFC 3339; for display only.
     pub at: String,
 }
@@ -303,7 +306,7 @@ pub struct Opened {
     /// End of the record that stored the fork id. Promotions only.
     pub fork_row_lsn: Option<Lsn>,
     /// Times since the fault was seen.
-    pub steps: Vec<Step>,
+    pub steps: Vec<TimedStep>,
 }
 
 impl Command {
@@ -311,7 +314,7 @@ impl Command {
     pub fn revoke(&self) -> Option<&Revoke> {
         match self {
             Self::Revoke(revoke) => Some(revoke),
-            Self::Order(order) => match &order.change {
+            Self::Operation(order) => match &order.change {
                 Change::Failover(revoke) => Some(revoke),
                 _ => None,
             },
@@ -322,11 +325,11 @@ impl Command {
     /// The lowest feature level at which members may be sent the command.
     pub fn level(&self) -> Level {
         match self {
-            Self::Order(Order {
+            Self::Operation(Operation {
                 change: Change::Upgrade(step),
                 ..
             }) => step.level(),
-            Self::Order(order) if matches!(order.change, Change::Rehearsal(_)) => Level::THIRD,
+            Self::Operation(order) if matches!(order.change, Change::Drill(_)) => Level::THIRD,
             Self::Revoke(Revoke {
                 cause: Cause::Expired { why: Some(_), .. },
                 ..
@@ -341,9 +344,9 @@ impl Command {
             | Self::Synchronize(_)
             | Self::Unconfirmed { .. }
             | Self::Source { .. }
-            | Self::Notice(_)
+            | Self::Notification(_)
             | Self::Notified { .. }
-            | Self::Order(_) => Level::SECOND,
+            | Self::Operation(_) => Level::SECOND,
             Self::Create(create) => create.level(),
             Self::PutMember { knows, .. } => *knows,
             Self::Bootstrap { .. }
@@ -359,7 +362,7 @@ impl Command {
     }
 }
 
-impl Order {
+impl Operation {
     /// Converts the operation to a command that every member supports. Below the second feature
     /// level, a change of primary does not record who requested it.
     pub fn into_command(self, level: Level) -> Command {
@@ -374,7 +377,7 @@ impl Order {
                 deadline_ms,
             },
             Change::Failover(revoke) if level < Level::SECOND => Command::Revoke(*revoke),
-            change => Command::Order(Self { change, ..self }),
+            change => Command::Operation(Self { change, ..self }),
         }
     }
 }

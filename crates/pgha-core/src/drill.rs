@@ -10,7 +10,7 @@ use crate::{MemberName, Nonce};
 /// The report of one failover drill.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Rehearsal {
+pub struct DrillReport {
     /// When it began, in seconds since 1970.
     pub at: u64,
     /// The primary at the start. Its sidecar runs the drill.
@@ -38,13 +38,13 @@ pub struct Switchover {
     /// them.
     pub failed_statements: Option<u64>,
     /// The applications that did not reconnect.
-    pub missing: Vec<Program>,
+    pub missing: Vec<Application>,
 }
 
 /// The sessions of one application on one host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Program {
+pub struct Application {
     /// Its `application_name`.
     pub name: String,
     /// Its role.
@@ -57,7 +57,7 @@ pub struct Program {
     pub was_idle: bool,
 }
 
-impl Program {
+impl Application {
     fn is_local(&self) -> bool {
         self.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
     }
@@ -65,25 +65,25 @@ impl Program {
     /// The applications in `before` that are not connected to the new primary. An application
     /// appears at the loopback address on its own host and at another address elsewhere, so each
     /// connected one matches at most one earlier entry.
-    pub fn missing(before: &[Self], there: &[Self]) -> Vec<Self> {
+    pub fn missing(before: &[Self], after: &[Self]) -> Vec<Self> {
         let fits: [fn(&Self, &Self) -> bool; 3] = [
             |one, other| one.host == other.host && !one.is_local(),
             |one, other| one.is_local() != other.is_local(),
             |one, other| one.host == other.host,
         ];
-        let (mut missing, mut there) = (before.to_vec(), there.to_vec());
+        let (mut missing, mut after) = (before.to_vec(), after.to_vec());
         for fits in fits {
             missing.retain(|one| {
                 let is_it = |it: &Self| (&it.name, &it.user) == (&one.name, &one.user);
-                let found = there.iter().position(|it| is_it(it) && fits(one, it));
-                found.map(|place| there.remove(place)).is_none()
+                let found = after.iter().position(|it| is_it(it) && fits(one, it));
+                found.map(|index| after.remove(index)).is_none()
             });
         }
         missing
     }
 }
 
-impl std::fmt::Display for Program {
+impl std::fmt::Display for Application {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { user, host, .. } = self;
         match self.name.as_str() {
@@ -93,10 +93,10 @@ impl std::fmt::Display for Program {
     }
 }
 
-impl Rehearsal {
+impl DrillReport {
     /// Marks the drill as aborted if the sidecar that ran it is gone. `sidecar` is the current
     /// nonce of the drill's primary, if it answers.
-    pub fn beside(mut self, sidecar: Option<Nonce>) -> Self {
+    pub fn fail_if_orphaned(mut self, sidecar: Option<Nonce>) -> Self {
         if self.runs_in.take_if(|it| Some(*it) != sidecar).is_some() {
             self.stopped = Some(format!("it has ended with the sidecar of {}", self.primary));
         }
@@ -109,7 +109,9 @@ impl Rehearsal {
         let unfit = unfit.map(|(name, why)| format!("{name} could not lead: {why}"));
         let missing = self.switchovers.iter().flat_map(|switchover| {
             let busy = switchover.missing.iter().filter(|it| !it.was_idle);
-            busy.map(|program| format!("{program} did not connect again to {}", switchover.to))
+            busy.map(|application| {
+                format!("{application} did not connect again to {}", switchover.to)
+            })
         });
         unfit.chain(missing).chain(self.stopped.clone()).collect()
     }
@@ -120,7 +122,7 @@ impl Rehearsal {
     }
 
     /// A one-line summary.
-    pub fn sentence(&self) -> String {
+    pub fn summary(&self) -> String {
         if self.runs_in.is_some() {
             return format!("{} begins a rehearsal of the failover", self.primary);
         }
@@ -156,18 +158,18 @@ impl Rehearsal {
 mod tests {
     use super::*;
 
-    fn missing(before: &[&str], there: &[&str]) -> Vec<String> {
-        let at = |host: &&str| Program {
+    fn missing(before: &[&str], after: &[&str]) -> Vec<String> {
+        let at = |host: &&str| Application {
             host: (*host).to_owned(),
-            ..Program::default()
+            ..Application::default()
         };
-        let [before, there] = [before, there].map(|all| all.iter().map(at).collect::<Vec<_>>());
-        let missing = Program::missing(&before, &there);
+        let [before, after] = [before, after].map(|all| all.iter().map(at).collect::<Vec<_>>());
+        let missing = Application::missing(&before, &after);
         missing.into_iter().map(|it| it.host).collect()
     }
 
     #[test]
-    fn a_program_that_came_back_does_not_hide_its_like_on_another_host() {
+    fn a_reconnected_application_does_not_mask_one_on_another_host() {
         let (local, n1, n2, far) = ("127.0.0.1", "10.0.0.1", "10.0.0.2", "10.0.0.9");
         assert!(missing(&[local, n2, far], &[far, local, n1]).is_empty());
         assert!(missing(&[local], &[local]).is_empty());
@@ -176,15 +178,15 @@ mod tests {
     }
 
     #[test]
-    fn a_rehearsal_fails_with_its_sidecar() {
-        let running = Rehearsal {
+    fn a_drill_fails_when_its_sidecar_exits() {
+        let running = DrillReport {
             runs_in: Some(Nonce(1)),
-            ..Rehearsal::default()
+            ..DrillReport::default()
         };
-        assert_eq!(running.clone().beside(Some(Nonce(1))), running);
+        assert_eq!(running.clone().fail_if_orphaned(Some(Nonce(1))), running);
         for sidecar in [None, Some(Nonce(2))] {
-            let ended = running.clone().beside(sidecar);
-            assert!(ended.sentence().contains("failed: it has ended with"));
+            let ended = running.clone().fail_if_orphaned(sidecar);
+            assert!(ended.summary().contains("failed: it has ended with"));
         }
     }
 }

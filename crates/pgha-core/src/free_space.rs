@@ -6,12 +6,12 @@ const MIB: u64 = 1 << 20;
 
 /// PostgreSQL leaves this much free in addition to one WAL file, for the Raft store and a
 /// checkpoint's files.
-pub const LAST_BYTES: u64 = 4 * MIB;
+pub const MIN_FREE_BYTES: u64 = 4 * MIB;
 
 /// The free space on the fullest disk of a member's PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Room {
+pub enum FreeSpace {
     /// Tables can grow. Members of earlier releases count as this.
     #[default]
     Enough,
@@ -21,7 +21,7 @@ pub enum Room {
     Exhausted,
 }
 
-impl Room {
+impl FreeSpace {
     /// Whether tables can grow.
     pub const fn is_enough(&self) -> bool {
         matches!(self, Self::Enough)
@@ -33,41 +33,41 @@ impl Room {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reserve {
     /// The minimum free-space reserve, in bytes.
-    pub floor_min: u64,
+    pub free_min: u64,
     /// The maximum free-space reserve, in bytes.
-    pub floor_max: u64,
+    pub free_max: u64,
 }
 
 impl Reserve {
     /// The free-space reserve is the disk size divided by this, within the limits.
-    pub const FLOOR_PART: u64 = 64;
+    pub const DISK_DIVISOR: u64 = 64;
     /// The free-space reserve never exceeds the disk size divided by this, so that a small disk
     /// stays usable.
-    pub const FLOOR_PART_MAX: u64 = 8;
+    pub const DISK_DIVISOR_MIN: u64 = 8;
     /// A reserve that scales with the size of the disk.
     pub const AUTO: Self = Self {
-        floor_min: 64 * MIB,
-        floor_max: 512 * MIB,
+        free_min: 64 * MIB,
+        free_max: 512 * MIB,
     };
 
     /// A reserve of this size, both halves together.
     pub const fn fixed(bytes: u64) -> Self {
         Self {
-            floor_min: bytes / 2,
-            floor_max: bytes / 2,
+            free_min: bytes / 2,
+            free_max: bytes / 2,
         }
     }
 
     /// The free-space reserve for a disk of `total` bytes.
-    pub fn floor(self, total: u64) -> u64 {
-        let floor = (total / Self::FLOOR_PART).clamp(self.floor_min, self.floor_max);
-        floor.min(total / Self::FLOOR_PART_MAX)
+    pub fn free_bytes(self, total: u64) -> u64 {
+        let reserve = (total / Self::DISK_DIVISOR).clamp(self.free_min, self.free_max);
+        reserve.min(total / Self::DISK_DIVISOR_MIN)
     }
 }
 
 /// What retains WAL on a disk. pgha drops the earlier variants first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Keeper {
+pub enum WalRetainer {
     /// An unreachable or stopped member. It re-clones, and loses nothing.
     AbsentMember,
     /// The archive. Backups have a gap until the next full one.
@@ -81,7 +81,7 @@ pub enum Keeper {
 /// The space for WAL on its disk. The sum of `used` and `spare` stays constant while WAL grows, and
 /// so do the limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct WalRoom {
+pub struct WalSpace {
     /// Bytes used by WAL files.
     pub used: u64,
     /// Free bytes above the reserve.
@@ -92,7 +92,7 @@ pub struct WalRoom {
     pub is_urgent: bool,
 }
 
-impl WalRoom {
+impl WalSpace {
     /// Normal operation briefly retains a few segments, and dropping them would free almost
     /// nothing.
     const KEPT_SEGMENTS_MIN: u64 = 4;
@@ -104,34 +104,34 @@ impl WalRoom {
 
     /// How many bytes of WAL this retainer may keep, in whole segments. `None` if this disk imposes
     /// no limit.
-    pub fn limit(self, keeper: Keeper) -> Option<u64> {
-        let eighths = match keeper {
-            Keeper::AbsentMember => 4,
-            Keeper::Archive => 5,
-            Keeper::IdleSlot => 6,
+    pub fn limit(self, retainer: WalRetainer) -> Option<u64> {
+        let eighths = match retainer {
+            WalRetainer::AbsentMember => 4,
+            WalRetainer::Archive => 5,
+            WalRetainer::IdleSlot => 6,
             // Given time, a reader frees the WAL itself.
-            Keeper::SlowReader if self.is_urgent => 6,
-            Keeper::SlowReader => return None,
+            WalRetainer::SlowReader if self.is_urgent => 6,
+            WalRetainer::SlowReader => return None,
         };
         let segments = (self.size() / 8 * eighths).checked_div(self.segment)?;
         Some(segments.max(Self::KEPT_SEGMENTS_MIN) * self.segment)
     }
 
     /// The `max_wal_size` that fits this space, if `usual` is too large.
-    pub fn between_checkpoints(self, usual: u64) -> Option<u64> {
+    pub fn max_wal_size(self, usual: u64) -> Option<u64> {
         // With fewer segments, PostgreSQL deletes and recreates them instead of recycling them.
-        let bytes = self.part(4).max(Self::KEPT_SEGMENTS_MIN * self.segment);
+        let bytes = self.fraction(4).max(Self::KEPT_SEGMENTS_MIN * self.segment);
         (bytes < usual).then_some(bytes)
     }
 
     /// The `wal_keep_size` that fits this space, if `usual` is too large.
-    pub fn kept_without_slot(self, usual: u64) -> Option<u64> {
-        Some(self.part(8)).filter(|bytes| *bytes < usual)
+    pub fn wal_keep_size(self, usual: u64) -> Option<u64> {
+        Some(self.fraction(8)).filter(|bytes| *bytes < usual)
     }
 
     /// A fraction of the space, rounded down to a power of two so that PostgreSQL seldom has to
     /// reload.
-    fn part(self, divisor: u64) -> u64 {
+    fn fraction(self, divisor: u64) -> u64 {
         let power = (self.size() / divisor).checked_ilog2();
         power.map_or(0, |power| 1 << power)
     }
@@ -143,8 +143,8 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    fn room(used: u64, spare: u64) -> WalRoom {
-        WalRoom {
+    fn wal_space(used: u64, spare: u64) -> WalSpace {
+        WalSpace {
             used,
             spare,
             segment: 16 * MIB,
@@ -153,42 +153,44 @@ mod tests {
     }
 
     #[test]
-    fn the_floor_follows_the_disk() {
-        let floors = [100 * MIB, 600 * MIB, 10 * GIB, 1000 * GIB];
-        let floors = floors.map(|total| Reserve::AUTO.floor(total) / MIB);
-        assert_eq!(floors, [12, 64, 160, 512]);
-        assert_eq!(Reserve::fixed(8 * GIB).floor(100 * GIB), 4 * GIB);
-        assert_eq!(Reserve::fixed(0).floor(100 * GIB), 0);
+    fn the_reserve_scales_with_the_disk() {
+        let reserves = [100 * MIB, 600 * MIB, 10 * GIB, 1000 * GIB];
+        let reserves = reserves.map(|total| Reserve::AUTO.free_bytes(total) / MIB);
+        assert_eq!(reserves, [12, 64, 160, 512]);
+        assert_eq!(Reserve::fixed(8 * GIB).free_bytes(100 * GIB), 4 * GIB);
+        assert_eq!(Reserve::fixed(0).free_bytes(100 * GIB), 0);
     }
 
     #[test]
-    fn keepers_are_given_up_in_order_and_before_the_disk_is_full() {
-        let keepers = [Keeper::AbsentMember, Keeper::Archive, Keeper::IdleSlot];
-        let limits = |room: WalRoom| keepers.map(|keeper| room.limit(keeper).expect("one") / MIB);
-        assert_eq!(limits(room(GIB, 7 * GIB)), [4096, 5120, 6144]);
-        assert_eq!(limits(room(7 * GIB, GIB)), [4096, 5120, 6144]);
-        assert_eq!(limits(room(32 * MIB, 0)), [64, 64, 64]);
+    fn retainers_are_dropped_in_sequence_before_the_disk_is_full() {
+        let retainers = [
+            WalRetainer::AbsentMember,
+            WalRetainer::Archive,
+            WalRetainer::IdleSlot,
+        ];
+        let limits =
+            |space: WalSpace| retainers.map(|retainer| space.limit(retainer).expect("one") / MIB);
+        assert_eq!(limits(wal_space(GIB, 7 * GIB)), [4096, 5120, 6144]);
+        assert_eq!(limits(wal_space(7 * GIB, GIB)), [4096, 5120, 6144]);
+        assert_eq!(limits(wal_space(32 * MIB, 0)), [64, 64, 64]);
     }
 
     #[test]
-    fn a_reader_is_given_up_only_for_the_last_of_the_reserve() {
-        let full = room(GIB, 0);
-        assert_eq!(full.limit(Keeper::SlowReader), None);
-        let urgent = WalRoom {
+    fn a_slow_reader_is_dropped_only_when_the_reserve_is_nearly_gone() {
+        let full = wal_space(GIB, 0);
+        assert_eq!(full.limit(WalRetainer::SlowReader), None);
+        let urgent = WalSpace {
             is_urgent: true,
             ..full
         };
-        assert_eq!(urgent.limit(Keeper::SlowReader), Some(768 * MIB));
+        assert_eq!(urgent.limit(WalRetainer::SlowReader), Some(768 * MIB));
     }
 
     #[test]
-    fn postgresql_keeps_less_where_there_is_less() {
+    fn wal_settings_shrink_with_free_space() {
         let kept = |spare| {
-            let room = room(0, spare);
-            let kept = [
-                room.between_checkpoints(GIB),
-                room.kept_without_slot(128 * MIB),
-            ];
+            let space = wal_space(0, spare);
+            let kept = [space.max_wal_size(GIB), space.wal_keep_size(128 * MIB)];
             kept.map(|bytes| bytes.map(|bytes| bytes / MIB))
         };
         assert_eq!(kept(4 * GIB), [None, None]);

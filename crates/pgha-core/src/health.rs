@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Lsn, Mono};
 
 /// The agent ticks at least once a second. After a longer gap the sidecar was paused.
-const GAP: Duration = Duration::from_millis(1500);
+const TICK_GAP_MAX: Duration = Duration::from_millis(1500);
 /// A start or a shutdown of PostgreSQL flushes about this many files, one after the other.
 const FLUSHES: u32 = 30;
 /// A longer flush was a stall, and does not predict the next one.
@@ -82,7 +82,7 @@ impl Streak {
 pub struct Health {
     /// `primary_hang_ms`.
     timeout: Duration,
-    ticked: Option<Mono>,
+    last_tick: Option<Mono>,
     running_since: Mono,
     flush_time: Duration,
     io_stalls: bool,
@@ -111,7 +111,7 @@ impl Health {
     pub const fn new(timeout: Duration) -> Self {
         Self {
             timeout,
-            ticked: None,
+            last_tick: None,
             running_since: Mono::ZERO,
             flush_time: Duration::ZERO,
             io_stalls: false,
@@ -132,7 +132,10 @@ impl Health {
 
     /// Evaluates the observations so far. Call this before each decision.
     pub fn tick(&mut self, now: Mono, suspended: bool, io: &DiskIo) {
-        let paused = self.ticked.replace(now).is_some_and(|at| now > at + GAP);
+        let paused = self
+            .last_tick
+            .replace(now)
+            .is_some_and(|at| now > at + TICK_GAP_MAX);
         if paused || suspended {
             self.running_since = now;
             (self.wal_waits, self.logins) = (None, None);
@@ -151,7 +154,7 @@ impl Health {
         if self.io_stalls || wal_waited >= Some(self.timeout / 2) {
             self.unsteady_until = now + self.timeout;
         }
-        let io_hangs = pending.filter(|(since, _)| now >= self.awake(*since) + self.timeout);
+        let io_hangs = pending.filter(|(since, _)| now >= self.wait_start(*since) + self.timeout);
         self.disk_problem = io_hangs.map(|(_, problem)| problem.clone()).or_else(|| {
             (wal_waited >= Some(self.timeout)).then(|| "pending WAL is not flushed".to_owned())
         });
@@ -176,7 +179,7 @@ impl Health {
 
     /// The time from which a wait that began at `since` counts: not before the end of the last
     /// pause or suspension.
-    pub fn awake(&self, since: Mono) -> Mono {
+    pub fn wait_start(&self, since: Mono) -> Mono {
         since.max(self.running_since)
     }
 
@@ -188,18 +191,18 @@ impl Health {
             true => since.max(self.explained_at),
             false => since,
         };
-        now.since(self.awake(since)) > self.timeout
+        now.since(self.wait_start(since)) > self.timeout
     }
 
     /// Notes a primary's flush position, and whether any process waits for it to advance.
-    pub(crate) fn sees_wal(&mut self, flush: Lsn, is_awaited: bool, at: Mono) {
+    pub(crate) fn record_wal_flush(&mut self, flush: Lsn, is_awaited: bool, at: Mono) {
         let before = self.wal_waits.filter(|(_, stood_at)| *stood_at == flush);
         let streak = Streak::extend(before.map(|(streak, _)| streak), at);
         self.wal_waits = is_awaited.then_some((streak, flush));
     }
 
     /// Notes the result of a test login: the system error, if it failed with one.
-    pub fn sees_login(&mut self, error: Option<String>, at: Mono) {
+    pub fn record_login(&mut self, error: Option<String>, at: Mono) {
         let streak = Streak::extend(self.logins.take().map(|(streak, _)| streak), at);
         self.logins = error.map(|error| (streak, error));
     }
@@ -211,7 +214,7 @@ impl Health {
 
     /// Records that recovery or a promotion has advanced. `step` describes how, unless the replay
     /// position shows it.
-    pub fn advances(&mut self, step: Option<String>, at: Mono) {
+    pub fn record_progress(&mut self, step: Option<String>, at: Mono) {
         self.progress = Some((at, step));
     }
 
@@ -243,7 +246,7 @@ impl Health {
 
     /// Returns true if recovery has advanced in the last `limit`.
     pub(crate) fn has_advanced_within(&self, limit: Duration, now: Mono) -> bool {
-        let at = self.progress.as_ref().map(|(at, _)| self.awake(*at));
+        let at = self.progress.as_ref().map(|(at, _)| self.wait_start(*at));
         at.is_some_and(|at| now < at + limit)
     }
 

@@ -11,16 +11,20 @@ use std::time::Duration;
 use crate::{Epoch, Generation, Lsn, MemberName, RaftId};
 
 pub use data::{
-    flaw_heeded, new_enough, one_history, one_line_read, promoted, started_whole, synchronous_kept,
-    synchronous_kept_by,
+    check_complete_data, check_integrity, check_promotion, check_read_freshness,
+    check_read_history, check_shared_history, check_synchronous_writes,
+    check_synchronous_writes_on,
 };
 pub use epochs::{
-    GateView, StartView, no_endless_wait, obeyed, one_gate, one_promise, order, quorum, role_kept,
-    sessions_kept, start,
+    GateView, StartView, check_command_epoch, check_monotonic, check_one_gate, check_one_lease,
+    check_primary_stable, check_sessions_kept, check_start, check_voters, check_wait_bounded,
 };
-pub use loss::{LossBound, MissingWrite, kept_in_place, loss_bounded, loss_reported};
+pub use loss::{
+    LossBound, MissingWrite, check_loss_bounded, check_loss_reported, check_no_loss_in_place,
+};
 pub use major_upgrade::{
-    each_commit_once, given_up_unused, replica_kept, twin_spared, versions_equal,
+    check_each_commit_once, check_replica_kept, check_retired_data_unused, check_shadow_preserved,
+    check_versions_equal,
 };
 
 /// A violated invariant.
@@ -78,7 +82,7 @@ pub enum Violation {
     },
     /// P6.
     #[error("P6 epochs and timelines: {0}")]
-    Order(String),
+    Ordering(String),
     /// P6.
     #[error("P6 start: {member} became primary of epoch {epoch}: {why}")]
     Start {
@@ -93,7 +97,7 @@ pub enum Violation {
     #[error(
         "P6 order: an order of epoch {ordered} stopped the PostgreSQL of {member} that one of epoch {runs_by} had begun"
     )]
-    OldOrder {
+    StaleCommand {
         /// Whose PostgreSQL it is.
         member: MemberName,
         /// The epoch of the stop command.
@@ -113,7 +117,7 @@ pub enum Violation {
     #[error(
         "P7 forks: {receiver} at {at} attached to {upstream}, whose history differs before that"
     )]
-    Mixed {
+    MixedHistories {
         /// The member that receives WAL.
         receiver: MemberName,
         /// The receiver's WAL position.
@@ -205,7 +209,7 @@ pub enum Violation {
     },
     /// P12.
     #[error("P12 reads: load balancers are led to {member}, whose data is {age:?} old")]
-    OldRead {
+    StaleRead {
         /// The member.
         member: MemberName,
         /// The time since the member last received any of the primary's writes.
@@ -213,7 +217,7 @@ pub enum Violation {
     },
     /// P13.
     #[error("P13 flaws: {member} {does}")]
-    FlawServed {
+    IntegrityIgnored {
         /// The member.
         member: MemberName,
         /// What the member does despite an integrity problem.
@@ -233,7 +237,7 @@ pub enum Violation {
     },
     /// P14.
     #[error("P14 version: {member} {does} with data that the cluster has given up")]
-    GivenUpUsed {
+    RetiredDataUsed {
         /// The member.
         member: MemberName,
         /// What it does.
@@ -241,7 +245,7 @@ pub enum Violation {
     },
     /// P14.
     #[error("P14 version: {member} {does} its twin, which holds the cluster's data")]
-    DataTakenForTwin {
+    DataTakenForShadow {
         /// The member.
         member: MemberName,
         /// What it does.

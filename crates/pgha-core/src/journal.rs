@@ -86,7 +86,7 @@ impl Cause {
     }
 
     /// Whether an operator requested the change.
-    pub const fn is_ordered(&self) -> bool {
+    pub const fn is_manual(&self) -> bool {
         matches!(
             self,
             Self::Switchover
@@ -165,7 +165,7 @@ impl fmt::Display for Cause {
 
 /// A step of a change of primary, with the time from the fault to its end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step {
+pub struct TimedStep {
     /// One of seen, fenced, released, sealed, revoked, reported, committed, leased, promoted,
     /// routed.
     pub name: String,
@@ -185,7 +185,7 @@ pub struct Revoke {
     /// Wall clock of the Raft leader, RFC 3339; for display only.
     pub at: String,
     /// What happened before, with times since the fault was seen.
-    pub steps: Vec<Step>,
+    pub steps: Vec<TimedStep>,
 }
 
 /// How PostgreSQL becomes the primary of an epoch.
@@ -236,7 +236,7 @@ impl LostRange {
     }
 
     /// Whether all of `other` lies in it.
-    pub const fn holds(&self, other: &Self) -> bool {
+    pub const fn contains(&self, other: &Self) -> bool {
         other.bytes() == 0 || (self.from.0 <= other.from.0 && other.to.0 <= self.to.0)
     }
 
@@ -244,9 +244,9 @@ impl LostRange {
     /// later. The sizes are not summed, because two members may have lost the same LSN range on
     /// different timelines.
     #[must_use]
-    pub fn with(self, other: Self) -> Self {
+    pub fn union(self, other: Self) -> Self {
         let is_final = self.is_final || other.is_final;
-        let range = if self.holds(&other) {
+        let range = if self.contains(&other) {
             self
         } else {
             Self {
@@ -294,7 +294,7 @@ pub struct JournalEntry {
     /// The reports that the choice was made from.
     pub evidence: Vec<Evidence>,
     /// The steps of the change, with their times.
-    pub steps: Vec<Step>,
+    pub steps: Vec<TimedStep>,
     /// Whether the gate opened.
     pub opened: bool,
 }
@@ -302,7 +302,7 @@ pub struct JournalEntry {
 impl JournalEntry {
     /// Creates the entry of a new epoch that has no primary yet. `at` is the Raft leader's wall
     /// clock.
-    pub const fn begun(epoch: Epoch, cause: Cause, at: String) -> Self {
+    pub const fn new(epoch: Epoch, cause: Cause, at: String) -> Self {
         Self {
             epoch,
             cause,
@@ -324,13 +324,13 @@ impl JournalEntry {
     }
 
     /// Whether the entry only records an in-place restart that never came to serve.
-    pub fn is_futile(&self) -> bool {
+    pub fn is_failed_restart(&self) -> bool {
         self.kind == Some(StartKind::Restart) && !self.opened && self.lost.is_none()
     }
 
     /// Whether `next` is another failed restart of the same member. This entry is then not needed
     /// to know which members may have served.
     pub fn is_repeated_by(&self, next: &Self) -> bool {
-        self.is_futile() && next.is_futile() && self.primary == next.primary
+        self.is_failed_restart() && next.is_failed_restart() && self.primary == next.primary
     }
 }

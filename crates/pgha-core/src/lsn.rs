@@ -65,7 +65,7 @@ mod tests {
     use proptest::prelude::*;
 
     /// An independent implementation of PostgreSQL's `pg_lsn_in`.
-    fn as_postgresql_reads(text: &str) -> Option<u64> {
+    fn parse_like_postgresql(text: &str) -> Option<u64> {
         let part = |part: &str| {
             let digits: Option<Vec<_>> = part.chars().map(|digit| digit.to_digit(16)).collect();
             let digits = digits.filter(|digits| (1..=8).contains(&digits.len()))?;
@@ -99,7 +99,7 @@ mod tests {
         #[test]
         fn any_text_is_read_as_postgresql_reads_it_or_refused(text in any_text()) {
             let read = text.parse::<Lsn>();
-            prop_assert_eq!(read.clone().ok(), as_postgresql_reads(&text).map(Lsn));
+            prop_assert_eq!(read.clone().ok(), parse_like_postgresql(&text).map(Lsn));
             if let Ok(lsn) = read {
                 prop_assert_eq!(lsn.to_string().parse::<Lsn>(), Ok(lsn));
             }

@@ -3,7 +3,7 @@
 //! Each data member keeps a **shadow instance** beside its data: the same rows under the other
 //! version. The shadow of one member, the **subscriber**, follows the primary by logical
 //! replication, and the other shadows are its standbys. Once the primary has stopped and the
-//! subscriber has proved that its shadow has every commit (a [`Seal`]), one entry makes the shadows
+//! subscriber has proved that its shadow has every commit (a [`CutoverProof`]), one entry makes the shadows
 //! the cluster's data. The former data directories then become the shadows and follow in the same
 //! way, which allows a rollback.
 
@@ -13,7 +13,7 @@ use crate::lineage::Lineage;
 use crate::{Epoch, Level, Lsn, MemberName, SystemIdentifier, TimelineId};
 
 /// How long clients wait, and the cluster with them, while `pg_upgrade` converts the data in place.
-pub const IN_PLACE_MAX_MS: u64 = 600_000;
+pub const IN_PLACE_TIMEOUT_MS: u64 = 600_000;
 
 /// A major upgrade in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +27,8 @@ pub struct Upgrade {
     /// The only member with the slots that feed the subscriber.
     pub primary: MemberName,
     /// The member whose shadow applies the primary's changes.
-    pub lead: MemberName,
+    #[serde(rename = "lead")]
+    pub subscriber: MemberName,
     /// The shadows are physical standbys of the primary, and are converted while clients wait.
     pub in_place: bool,
     /// The current stage.
@@ -35,7 +36,7 @@ pub struct Upgrade {
     /// The number of failed cutover attempts.
     pub tries: u32,
     /// Describes the shadows if they are the data that served before.
-    pub former: Option<Former>,
+    pub former: Option<FormerData>,
     /// The comparison that must succeed before the cutover. `None` for in-place upgrades and below
     /// feature level 9.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -56,7 +57,7 @@ pub struct ComparisonRequest {
 
 /// The subscriber's answer to a [`ComparisonRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Verdict {
+pub struct ComparisonResult {
     /// See [`ComparisonRequest::index`].
     pub request: u64,
     /// False if the versions differ, or could not be compared.
@@ -158,7 +159,7 @@ pub enum Stage {
 
 /// The data that served before.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Former {
+pub struct FormerData {
     /// Its system identifier.
     pub system_identifier: SystemIdentifier,
     /// Its timelines.
@@ -171,7 +172,7 @@ pub struct Former {
 
 /// The subscriber's proof that its shadow has stopped with every commit of the primary (P14).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seal {
+pub struct CutoverProof {
     /// Raft index of the Revoke that it answers.
     pub revoke: u64,
     /// The shadow has every commit of the cluster's data before this position.
@@ -185,7 +186,7 @@ pub struct Seal {
 /// One step of a major upgrade. All but the first name the [`Upgrade::index`] that they apply to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Step {
+pub enum UpgradeStep {
     /// An operator starts the upgrade.
     Begin {
         /// The epoch whose primary was checked.
@@ -194,8 +195,9 @@ pub enum Step {
         from: u32,
         /// The target major version.
         to: u32,
-        /// See [`Upgrade::lead`].
-        lead: MemberName,
+        /// See [`Upgrade::subscriber`].
+        #[serde(rename = "lead")]
+        subscriber: MemberName,
         /// See [`Upgrade::in_place`].
         in_place: bool,
         /// See [`Upgrade::comparison`].
@@ -206,7 +208,8 @@ pub enum Step {
         rehearsal: bool,
     },
     /// The shadows are ready, so the primary is asked to stop for the cutover.
-    Switch {
+    #[serde(rename = "switch")]
+    Cutover {
         /// See [`Upgrade::index`].
         index: u64,
         /// The epoch that is to end.
@@ -224,12 +227,14 @@ pub enum Step {
         /// The major version of the shadows.
         to: u32,
         /// The subscriber's proof.
-        seal: Seal,
+        #[serde(rename = "seal")]
+        proof: CutoverProof,
         /// How long the cluster waited for the proof, in milliseconds.
         waited_ms: u64,
     },
     /// An operator requests a rollback.
-    Back {
+    #[serde(rename = "back")]
+    Rollback {
         /// See [`Upgrade::index`].
         index: u64,
         /// See [`Upgrade::comparison`].
@@ -264,7 +269,7 @@ pub enum Step {
     },
 }
 
-impl Step {
+impl UpgradeStep {
     /// The lowest feature level that understands it.
     pub const fn level(&self) -> Level {
         match self {
@@ -272,8 +277,8 @@ impl Step {
             | Self::Begin {
                 rehearsal: true, ..
             }
-            | Self::Back { rows: Some(_), .. }
-            | Self::Switch {
+            | Self::Rollback { rows: Some(_), .. }
+            | Self::Cutover {
                 compared: Some(_), ..
             }
             | Self::Accept { .. } => Level::FOURTH,
@@ -284,24 +289,24 @@ impl Step {
 
 /// What a member reports about its shadow instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TwinReport {
+pub struct ShadowReport {
     /// The [`Upgrade::index`] that it is about.
     pub index: u64,
     /// The shadow's state.
-    pub state: TwinState,
+    pub state: ShadowState,
     /// Its system identifier, once it has one.
     pub system_identifier: Option<SystemIdentifier>,
     /// A description of the state, for operators.
     pub text: String,
     /// The result of the subscriber's last comparison.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub verdict: Option<Verdict>,
+    pub verdict: Option<ComparisonResult>,
 }
 
 /// The state of a shadow instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum TwinState {
+pub enum ShadowState {
     /// Being cloned or converted, or catching up.
     Building,
     /// Caught up and replicating.
@@ -311,19 +316,21 @@ pub enum TwinState {
     /// A standby shadow whose subscriber has stopped, with its end of WAL.
     Holds(Lsn),
     /// The subscriber's shadow has stopped with every commit.
-    Sealed(Seal),
+    #[serde(rename = "sealed")]
+    Proven(CutoverProof),
     /// The subscriber cannot produce a cutover proof for the Revoke at this Raft index.
-    Unsealed(u64),
+    #[serde(rename = "unsealed")]
+    Unproven(u64),
     /// Unable to replicate.
     Failed,
     /// Deleted. On the primary, so is everything that fed it.
     Gone,
 }
 
-impl TwinState {
+impl ShadowState {
     /// Whether the cutover waits for a standby shadow in this state. In any other state it cannot
     /// catch up without a primary.
-    pub const fn keeps_up(self) -> bool {
+    pub const fn is_caught_up(self) -> bool {
         matches!(self, Self::Following | Self::Ready(_) | Self::Holds(_))
     }
 }
@@ -335,14 +342,17 @@ impl Upgrade {
     }
 
     /// The subscriber's verdict, if it answers the current request.
-    pub fn verdict<'a>(&self, lead: &'a TwinReport) -> Option<&'a Verdict> {
+    pub fn verdict<'a>(&self, subscriber: &'a ShadowReport) -> Option<&'a ComparisonResult> {
         let request = self.comparison?.index;
-        lead.verdict.as_ref().filter(|it| it.request == request)
+        subscriber
+            .verdict
+            .as_ref()
+            .filter(|it| it.request == request)
     }
 
     /// Returns true if the comparison allows the cutover (P14).
-    pub fn is_verified(&self, lead: &TwinReport) -> bool {
-        self.comparison.is_none() || self.verdict(lead).is_some_and(|it| it.equal)
+    pub fn is_verified(&self, subscriber: &ShadowReport) -> bool {
+        self.comparison.is_none() || self.verdict(subscriber).is_some_and(|it| it.equal)
     }
 
     /// Returns true for a rollback that does not compare the rows.
@@ -351,18 +361,18 @@ impl Upgrade {
     }
 
     /// Whether the members should keep shadows.
-    pub fn has_twins(&self) -> bool {
+    pub fn has_shadows(&self) -> bool {
         self.is_live() && (self.stage != Stage::Switched || self.former.is_some())
     }
 }
 
 /// What a member may do with its shadow directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TwinTask {
+pub enum ShadowTask {
     /// Start nothing, because the directory may hold the cluster's data, now or soon.
     Wait,
     /// Build and run the shadow that applies the primary's changes.
-    Lead,
+    Subscriber,
     /// Build and run a standby of the subscriber's shadow.
     Follow,
     /// Delete the shadow.

@@ -126,7 +126,7 @@ impl Member {
     }
 
     /// Why the member must not be promoted automatically, if an operator configured that.
-    pub fn kept_from_leading(&self) -> Option<&'static str> {
+    pub fn no_failover_reason(&self) -> Option<&'static str> {
         let tags = &self.tags;
         let why = [
             (self.excluded, "it is excluded"),
@@ -141,7 +141,7 @@ impl Member {
 
     /// Whether the member can be a synchronous standby. A cascading replica cannot, because the
     /// primary gets no feedback from it.
-    pub const fn counts(&self) -> bool {
+    pub const fn can_be_sync_standby(&self) -> bool {
         let tags = &self.tags;
         let is_near = tags.replicate_from.is_none() && tags.apply_delay_ms == 0;
         is_near && !tags.no_sync && !tags.drained && !tags.stopped
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_of_members_are_told_by_their_names() {
+    fn member_slots_are_recognized_by_name() {
         let member = MemberName::from("db-1.example");
         assert!(is_member_slot(&slot_name(TimelineId(12), &member)));
         for users in [

@@ -15,7 +15,7 @@ use crate::{ClusterState, Level, Member, MemberName, RaftId};
 /// More voters make every entry slower and nothing safer.
 pub const VOTERS_MAX: usize = 7;
 /// A member that has not answered for this long counts as unreachable.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The Raft membership, while no change is in progress.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +42,7 @@ pub struct Presence {
 
 /// One change of the Raft membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum MembershipStep {
     /// A new member follows without a vote.
     AddLearner(RaftId),
     /// A learner gets a vote.
@@ -69,17 +69,17 @@ pub enum Step {
 
 /// The change for the next member that needs one. Members are visited round-robin by name, starting
 /// after `passed`, so that a failing change does not starve the others.
-pub fn next(
+pub fn next_change(
     state: &ClusterState,
     group: &Group<'_>,
     presence: impl Fn(RaftId) -> Presence,
     passed: Option<&MemberName>,
-) -> Option<(MemberName, Step)> {
+) -> Option<(MemberName, MembershipStep)> {
     if !state.is_created() {
         // The entry that names the members is still to come.
         return None;
     }
-    let (steps, learners) = arrivals(state, group);
+    let (steps, learners) = plan_joins(state, group);
     // Skip unreachable learners, which would be promoted repeatedly to no effect.
     let ready = learners.iter().filter(|(_, id)| {
         let presence = presence(*id);
@@ -91,22 +91,28 @@ pub fn next(
         steps.extend(
             ready
                 .into_iter()
-                .map(|(name, id)| (name, Step::Promote(id))),
+                .map(|(name, id)| (name, MembershipStep::Promote(id))),
         );
         steps.sort_by(|(left, _), (right, _)| left.cmp(right));
     } else if steps.is_empty() {
-        steps.extend(vote(state, group, &presence, &ready, learners.is_empty()));
+        steps.extend(plan_voter_change(
+            state,
+            group,
+            &presence,
+            &ready,
+            learners.is_empty(),
+        ));
     }
     let next = steps
         .iter()
         .find(|(name, _)| passed.is_none_or(|passed| name > passed));
     next.or_else(|| steps.first())
         .cloned()
-        .or_else(|| departure(state, group))
+        .or_else(|| plan_removal(state, group))
 }
 
 /// Whether any reachable learner is still due to become a voter.
-pub fn votes_are_missing(
+pub fn has_pending_voters(
     state: &ClusterState,
     voters: &BTreeSet<RaftId>,
     answers: impl Fn(&MemberName) -> bool,
@@ -120,12 +126,12 @@ pub fn votes_are_missing(
     match (state.level < Level::SECOND, learners) {
         (_, 0) => false,
         (true, _) => true,
-        (false, _) => replaces || is_worth_a_vote(voters.len(), learners),
+        (false, _) => replaces || should_promote_learners(voters.len(), learners),
     }
 }
 
 /// Whether promoting learners yields an odd number of voters within the limit.
-pub fn is_worth_a_vote(voters: usize, learners: usize) -> bool {
+pub fn should_promote_learners(voters: usize, learners: usize) -> bool {
     let missing = if voters.is_multiple_of(2) { 1 } else { 2 };
     learners >= missing && voters + missing <= VOTERS_MAX
 }
@@ -143,7 +149,10 @@ pub fn may_leave<'a>(
 /// The removal of the longest-unreachable member, once it exceeds `member_ttl_ms` and while a
 /// majority answers. Removes one member at a time and keeps at least three: a scaled-down service
 /// must not keep dead voters, and an outage must not dissolve the cluster.
-pub fn overdue(state: &ClusterState, away_for: impl Fn(&MemberName) -> Duration) -> Option<Change> {
+pub fn expired_member_removal(
+    state: &ClusterState,
+    away_for: impl Fn(&MemberName) -> Duration,
+) -> Option<Change> {
     let ttl = Duration::from_millis(state.settings.member_ttl_ms);
     let record = state.primary().filter(|record| record.opened)?;
     if ttl.is_zero() || state.paused || state.level < Level::SECOND || state.members.len() <= 3 {
@@ -151,7 +160,7 @@ pub fn overdue(state: &ClusterState, away_for: impl Fn(&MemberName) -> Duration)
     }
     let away = || {
         let members = state.members.iter();
-        members.filter(|(name, _)| away_for(name) >= ANSWERS_WITHIN)
+        members.filter(|(name, _)| away_for(name) >= UNREACHABLE_TIMEOUT)
     };
     let most_answer = 2 * away().count() < state.members.len();
     let (name, member) = away().max_by_key(|(name, _)| (away_for(name), Reverse(*name)))?;
@@ -168,7 +177,10 @@ pub fn overdue(state: &ClusterState, away_for: impl Fn(&MemberName) -> Duration)
 type Named<T> = (MemberName, T);
 
 /// Returns the changes for members that are not in the Raft group yet, and the existing learners.
-fn arrivals(state: &ClusterState, group: &Group<'_>) -> (Vec<Named<Step>>, Vec<Named<RaftId>>) {
+fn plan_joins(
+    state: &ClusterState,
+    group: &Group<'_>,
+) -> (Vec<Named<MembershipStep>>, Vec<Named<RaftId>>) {
     let wanted: BTreeSet<RaftId> = state
         .members
         .values()
@@ -182,22 +194,22 @@ fn arrivals(state: &ClusterState, group: &Group<'_>) -> (Vec<Named<Step>>, Vec<N
         let mut others = group.names.iter();
         let old = others.find(|(id, known)| **known == name && !wanted.contains(id));
         match old {
-            Some((old, _)) => steps.push((name, Step::Replace { old: *old, new })),
+            Some((old, _)) => steps.push((name, MembershipStep::Replace { old: *old, new })),
             None if group.names.contains_key(&new) => learners.push((name, new)),
-            None => steps.push((name, Step::AddLearner(new))),
+            None => steps.push((name, MembershipStep::AddLearner(new))),
         }
     }
     (steps, learners)
 }
 
 /// Promotes, swaps or demotes a voter, so that the voters are reachable and odd in number.
-fn vote(
+fn plan_voter_change(
     state: &ClusterState,
     group: &Group<'_>,
     presence: impl Fn(RaftId) -> Presence,
     ready: &[Named<RaftId>],
     no_learners: bool,
-) -> Option<Named<Step>> {
+) -> Option<Named<MembershipStep>> {
     let served = state.last_primary.is_some();
     if served && !state.primary().is_some_and(|record| record.opened) {
         // The voters of the ended epoch know its primary's last flush LSN. After a voter change no
@@ -218,10 +230,10 @@ fn vote(
     let gone = || movable().find(|id| presence(*id).gone);
     if let Some((name, into)) = ready.first() {
         if let Some(out) = leaving.or_else(gone) {
-            return Some((name.clone(), Step::Swap { out, into: *into }));
+            return Some((name.clone(), MembershipStep::Swap { out, into: *into }));
         }
-        let promotes = is_worth_a_vote(voters, ready.len());
-        return promotes.then(|| (name.clone(), Step::Promote(*into)));
+        let promotes = should_promote_learners(voters, ready.len());
+        return promotes.then(|| (name.clone(), MembershipStep::Promote(*into)));
     }
     // Demoting one of two voters would let a single member decide.
     if leaving.is_none() && no_learners && voters.is_multiple_of(2) && voters > 2 {
@@ -233,17 +245,17 @@ fn vote(
         };
         let last = || movable().rfind(|id| !serves(id));
         let out = gone().or_else(last)?;
-        return Some((group.names.get(&out)?.clone(), Step::Demote(out)));
+        return Some((group.names.get(&out)?.clone(), MembershipStep::Demote(out)));
     }
     None
 }
 
 /// The removal of a Raft group member that is no longer in the cluster.
-fn departure(state: &ClusterState, group: &Group<'_>) -> Option<Named<Step>> {
+fn plan_removal(state: &ClusterState, group: &Group<'_>) -> Option<Named<MembershipStep>> {
     let gone = |id: &&RaftId| group.caught_up && !is_member(state, **id) && **id != group.leader;
     // A member excluded by a quorum recovery was a voter of a group that no longer exists.
     let id = group.names.keys().find(gone)?;
-    Some((group.names.get(id)?.clone(), Step::Remove(*id)))
+    Some((group.names.get(id)?.clone(), MembershipStep::Remove(*id)))
 }
 
 fn is_member(state: &ClusterState, id: RaftId) -> bool {

@@ -12,7 +12,7 @@ use crate::journal::JournalEntry;
 use crate::operation::Event;
 
 /// How many notifications are retained. Those of unresolved problems are never pruned.
-const KEPT_MAX: usize = 200;
+const RETAINED_MAX: usize = 200;
 /// The maximum number of unresolved problems. Every snapshot contains them.
 pub const PROBLEMS_MAX: usize = 50;
 /// The maximum number of targets tracked.
@@ -21,7 +21,7 @@ const TARGETS_MAX: usize = 50;
 /// The kind of a notification, by which targets filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum NoticeKind {
+pub enum NotificationKind {
     /// The primary changed.
     Primary,
     /// Data was lost.
@@ -29,37 +29,38 @@ pub enum NoticeKind {
     /// A problem began or was resolved.
     Problem,
     /// An operator requested an operation.
-    Order,
+    #[serde(rename = "order")]
+    Operation,
 }
 
-impl NoticeKind {
+impl NotificationKind {
     /// Every kind.
-    pub const ALL: [Self; 4] = [Self::Primary, Self::Loss, Self::Problem, Self::Order];
+    pub const ALL: [Self; 4] = [Self::Primary, Self::Loss, Self::Problem, Self::Operation];
 
     /// The name used in output and configuration.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Primary => "primary",
             Self::Loss => "loss",
             Self::Problem => "problem",
-            Self::Order => "order",
+            Self::Operation => "order",
         }
     }
 }
 
-impl fmt::Display for NoticeKind {
+impl fmt::Display for NotificationKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
-impl FromStr for NoticeKind {
+impl FromStr for NotificationKind {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let known = Self::ALL.into_iter().find(|kind| kind.word() == text);
+        let known = Self::ALL.into_iter().find(|kind| kind.as_str() == text);
         known.ok_or_else(|| {
-            let words: Vec<_> = Self::ALL.iter().map(|kind| kind.word()).collect();
+            let words: Vec<_> = Self::ALL.iter().map(|kind| kind.as_str()).collect();
             format!("expected one of {}", words.join(", "))
         })
     }
@@ -68,7 +69,7 @@ impl FromStr for NoticeKind {
 /// What a notification is about.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum About {
+pub enum Topic {
     /// The change of primary that began this epoch.
     Primary(Epoch),
     /// The data that this epoch lacks.
@@ -78,17 +79,18 @@ pub enum About {
     /// The problem of this name was resolved.
     Solved(String),
     /// The operation at this Raft index.
-    Order(u64),
+    #[serde(rename = "order")]
+    Operation(u64),
 }
 
-impl About {
+impl Topic {
     /// Its kind.
-    pub const fn kind(&self) -> NoticeKind {
+    pub const fn kind(&self) -> NotificationKind {
         match self {
-            Self::Primary(_) => NoticeKind::Primary,
-            Self::Loss(_) => NoticeKind::Loss,
-            Self::Problem(_) | Self::Solved(_) => NoticeKind::Problem,
-            Self::Order(_) => NoticeKind::Order,
+            Self::Primary(_) => NotificationKind::Primary,
+            Self::Loss(_) => NotificationKind::Loss,
+            Self::Problem(_) | Self::Solved(_) => NotificationKind::Problem,
+            Self::Operation(_) => NotificationKind::Operation,
         }
     }
 }
@@ -96,56 +98,58 @@ impl About {
 /// A message for operators. The proposing Raft leader formats the text, so that members of
 /// different versions have the same state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Notice {
+pub struct Notification {
     /// What it is about.
-    pub about: About,
+    pub about: Topic,
     /// Wall clock of the Raft leader, RFC 3339.
     pub at: String,
     /// What happened.
     pub text: String,
     /// What to do about it; empty where there is nothing to do.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub way_out: String,
+    #[serde(rename = "way_out", default, skip_serializing_if = "String::is_empty")]
+    pub hint: String,
 }
 
 /// The notifications of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Notices {
+pub struct Notifications {
     /// Oldest first, each with its Raft index.
-    pub kept: Vec<(u64, Notice)>,
+    pub kept: Vec<(u64, Notification)>,
     /// The newest change of primary that has a notification.
     pub epoch: Epoch,
     /// The Raft index of the newest operation that has a notification.
-    pub order: u64,
+    #[serde(rename = "order")]
+    pub operation: u64,
     /// Per target, the Raft index of the newest notification that was delivered or filtered out.
     pub sent: BTreeMap<String, u64>,
 }
 
-impl Notices {
+impl Notifications {
     /// Whether nothing was ever recorded.
     pub fn is_unused(&self) -> bool {
         *self == Self::default()
     }
 
     /// The unresolved problems, oldest first.
-    pub fn problems(&self) -> impl Iterator<Item = (&str, &Notice)> {
-        self.kept.iter().filter_map(|(index, notice)| {
-            let About::Problem(name) = &notice.about else {
+    pub fn problems(&self) -> impl Iterator<Item = (&str, &Notification)> {
+        self.kept.iter().filter_map(|(index, notification)| {
+            let Topic::Problem(name) = &notification.about else {
                 return None;
             };
-            self.lasts(*index, name).then_some((name.as_str(), notice))
+            self.is_unresolved(*index, name)
+                .then_some((name.as_str(), notification))
         })
     }
 
     /// The notifications not yet sent to `target`, oldest first. Empty for an unknown target.
-    pub fn unsent(&self, target: &str) -> impl Iterator<Item = &(u64, Notice)> {
+    pub fn unsent(&self, target: &str) -> impl Iterator<Item = &(u64, Notification)> {
         let sent = self.sent.get(target).copied().unwrap_or(u64::MAX);
         self.kept.iter().filter(move |(index, _)| *index > sent)
     }
 
     /// The completed changes of primary that have no notification yet.
-    pub fn changes<'a>(
+    pub fn unnotified_changes<'a>(
         &self,
         journal: &'a [JournalEntry],
     ) -> impl Iterator<Item = &'a JournalEntry> {
@@ -156,50 +160,53 @@ impl Notices {
     }
 
     /// The operations that have no notification yet.
-    pub fn orders<'a>(&self, events: &'a [Event]) -> impl Iterator<Item = &'a Event> {
-        let order = self.order;
-        events.iter().filter(move |event| event.index > order)
+    pub fn unnotified_operations<'a>(
+        &self,
+        events: &'a [Event],
+    ) -> impl Iterator<Item = &'a Event> {
+        let operation = self.operation;
+        events.iter().filter(move |event| event.index > operation)
     }
 
     /// Adds a notification. Returns false for a duplicate, such as a late or repeated proposal.
-    pub(crate) fn add(&mut self, index: u64, notice: &Notice) -> bool {
-        let same = |about: &About| {
+    pub(crate) fn add(&mut self, index: u64, notification: &Notification) -> bool {
+        let same = |about: &Topic| {
             self.kept
                 .iter()
                 .rev()
                 .find(|(_, known)| known.about == *about)
         };
-        let is_new = match &notice.about {
-            About::Primary(epoch) => *epoch > self.epoch,
-            About::Order(order) => *order > self.order,
-            about @ About::Loss(_) => {
-                same(about).is_none_or(|(_, known)| known.text != notice.text)
+        let is_new = match &notification.about {
+            Topic::Primary(epoch) => *epoch > self.epoch,
+            Topic::Operation(operation) => *operation > self.operation,
+            about @ Topic::Loss(_) => {
+                same(about).is_none_or(|(_, known)| known.text != notification.text)
             }
-            About::Problem(name) => {
-                let (mut last, mut is_known) = (0, false);
+            Topic::Problem(name) => {
+                let (mut open, mut is_known) = (0, false);
                 for (known, _) in self.problems() {
-                    last += 1;
+                    open += 1;
                     is_known |= known == name;
                 }
-                !is_known && last < PROBLEMS_MAX
+                !is_known && open < PROBLEMS_MAX
             }
-            About::Solved(name) => self.problems().any(|(known, _)| known == name),
+            Topic::Solved(name) => self.problems().any(|(known, _)| known == name),
         };
         if !is_new {
             return false;
         }
-        match &notice.about {
-            About::Primary(epoch) => self.epoch = *epoch,
-            About::Order(order) => self.order = *order,
-            About::Loss(_) | About::Problem(_) | About::Solved(_) => {}
+        match &notification.about {
+            Topic::Primary(epoch) => self.epoch = *epoch,
+            Topic::Operation(operation) => self.operation = *operation,
+            Topic::Loss(_) | Topic::Problem(_) | Topic::Solved(_) => {}
         }
-        self.kept.push((index, notice.clone()));
-        self.forget();
+        self.kept.push((index, notification.clone()));
+        self.prune();
         true
     }
 
     /// Records a target's delivery progress. A new target starts with the next notification.
-    pub(crate) fn sent_to(&mut self, target: &str, upto: u64) -> bool {
+    pub(crate) fn mark_sent(&mut self, target: &str, upto: u64) -> bool {
         if self.sent.get(target).is_some_and(|known| *known >= upto) {
             return false;
         }
@@ -213,21 +220,21 @@ impl Notices {
         true
     }
 
-    fn lasts(&self, since: u64, name: &str) -> bool {
-        let over = |about: &About| matches!(about, About::Solved(solved) if solved == name);
+    fn is_unresolved(&self, since: u64, name: &str) -> bool {
+        let over = |about: &Topic| matches!(about, Topic::Solved(solved) if solved == name);
         !self
             .kept
             .iter()
-            .any(|(index, notice)| *index > since && over(&notice.about))
+            .any(|(index, notification)| *index > since && over(&notification.about))
     }
 
-    fn forget(&mut self) {
-        while self.kept.len() > KEPT_MAX {
-            let lasting = |index: u64, about: &About| matches!(about, About::Problem(name) if self.lasts(index, name));
+    fn prune(&mut self) {
+        while self.kept.len() > RETAINED_MAX {
+            let unresolved = |index: u64, about: &Topic| matches!(about, Topic::Problem(name) if self.is_unresolved(index, name));
             let oldest = self
                 .kept
                 .iter()
-                .position(|(index, notice)| !lasting(*index, &notice.about));
+                .position(|(index, notification)| !unresolved(*index, &notification.about));
             // There are fewer unresolved problems than notifications.
             self.kept.remove(oldest.unwrap_or_default());
         }

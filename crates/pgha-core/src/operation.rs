@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::drill::Rehearsal;
+use crate::drill::DrillReport;
 use crate::journal::Revoke;
-use crate::major_upgrade::Step;
+use crate::major_upgrade::UpgradeStep;
 use crate::settings::SettingsChange;
 use crate::{Epoch, Lsn, MemberName, RaftId, Source, Tags};
 
 /// An operation requested by an operator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Order {
+pub struct Operation {
     /// Who requested it, if known; for display only.
     pub by: String,
     /// Wall clock of the Raft leader, RFC 3339; for display only.
@@ -100,9 +100,10 @@ pub enum Change {
     /// Promotes a standby cluster, which then elects a primary.
     PromoteCluster,
     /// A step of a major upgrade.
-    Upgrade(Step),
+    Upgrade(UpgradeStep),
     /// A failover drill begins or has finished.
-    Rehearsal(Box<Rehearsal>),
+    #[serde(rename = "rehearsal")]
+    Drill(Box<DrillReport>),
 }
 
 /// A scheduled switchover.
@@ -142,5 +143,6 @@ pub struct Event {
     /// Its Raft index.
     pub index: u64,
     /// The operation.
-    pub order: Order,
+    #[serde(rename = "order")]
+    pub operation: Operation,
 }

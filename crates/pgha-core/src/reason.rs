@@ -14,7 +14,7 @@ pub enum Severity {
     /// Normal for a short time, as during a failover, but a problem if it persists.
     Notice,
     /// Something is wrong, or was until pgha repaired it.
-    Trouble,
+    Problem,
 }
 
 macro_rules! reasons {
@@ -206,7 +206,7 @@ impl Reason {
             | Self::JobFailed
             | Self::StartFailed
             | Self::Removed
-            | Self::Hung => Severity::Trouble,
+            | Self::Hung => Severity::Problem,
         }
     }
 
@@ -245,7 +245,7 @@ mod tests {
 
     /// An alert without a cause and a hint does not help the on-call operator.
     #[test]
-    fn what_is_more_than_a_step_says_what_to_do_or_what_pgha_does() {
+    fn abnormal_reasons_include_a_hint() {
         for reason in Reason::ALL {
             let is_step = reason.severity() == Severity::Normal;
             assert!(is_step || reason.sentence().contains(": "), "{reason}");
@@ -255,7 +255,7 @@ mod tests {
     /// A new reason without a level of its own would make release 0.1.0 refuse the reports that
     /// carry it.
     #[test]
-    fn the_first_release_knows_no_more_than_its_own() {
+    fn first_level_has_only_the_reasons_of_the_first_release() {
         let first = Reason::ALL
             .iter()
             .filter(|reason| reason.level().is_first());

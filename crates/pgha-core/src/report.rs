@@ -9,28 +9,28 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::command::Opened;
-use crate::free_space::Room;
+use crate::free_space::FreeSpace;
 use crate::health::{DiskState, HealthReport};
-use crate::integrity::Flaws;
-use crate::journal::{LostRange, Step};
+use crate::integrity::Integrity;
+use crate::journal::{LostRange, TimedStep};
 use crate::lineage::Position;
-use crate::major_upgrade::TwinReport;
+use crate::major_upgrade::ShadowReport;
 use crate::operation::SlotMade;
 use crate::profile::Readiness;
 use crate::{
-    Addresses, Epoch, HeardSource, Level, Lsn, Member, MemberKind, MemberName, Nonce, RaftId,
-    Reason, StoreId, SystemIdentifier, TimelineId,
+    Addresses, Epoch, Level, Lsn, Member, MemberKind, MemberName, Nonce, RaftId, Reason,
+    SourceStatus, StoreId, SystemIdentifier, TimelineId,
 };
 
 pub use facts::{
-    BackupReport, Disk, Facts, Hiccup, KeptBackups, LeftOut, OwnOrder, PoolReport, Proof,
-    Residence, Restored, Trouble, WaitingValue, human_micros,
+    BackupReport, BackupSummary, Disk, Facts, Finding, Hiccup, LocalOperation, MemoryResidency,
+    PendingValue, PoolReport, RejectedParameter, RestoreTest, Restored, human_micros,
 };
-pub use states::{MemberState, Reading, Role};
+pub use states::{MemberState, ReadStatus, Role};
 
 /// A member's final WAL position, reported in answer to a Revoke once it can receive no more WAL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
+pub struct WalPosition {
     /// The epoch that the Revoke began, adopted on disk.
     pub epoch: Epoch,
     /// Raft index of the Revoke.
@@ -81,7 +81,7 @@ pub struct ReleaseNote {
     /// End of WAL of a clean shutdown.
     pub shutdown_lsn: Option<Lsn>,
     /// The timings of the steps `seen`, `fenced` and `released`.
-    pub steps: Vec<Step>,
+    pub steps: Vec<TimedStep>,
 }
 
 /// A physical replication slot on the primary.
@@ -178,7 +178,8 @@ pub struct MemberReport {
     /// The system identifier of its data directory, where there is a usable one.
     pub system_identifier: Option<SystemIdentifier>,
     /// Its answer to the last Revoke.
-    pub standing: Option<Standing>,
+    #[serde(rename = "standing")]
+    pub wal_position: Option<WalPosition>,
     /// The epoch for which its gate is open.
     pub gate_open: Option<Epoch>,
     /// The epoch that names it as primary, and whose lease it never renews again.
@@ -211,12 +212,12 @@ pub struct MemberReport {
     pub shutting_down: bool,
     /// Whether its replica may serve reads. Absent from release 0.1.0.
     #[serde(default, deserialize_with = "known_word")]
-    pub reading: Option<Reading>,
+    pub reading: Option<ReadStatus>,
     /// PostgreSQL parameters that wait for a restart.
     pub restart_pending: Vec<String>,
     /// The parameters that wait for a restart, with their values. Absent from release 0.1.0.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub restart_values: BTreeMap<String, WaitingValue>,
+    pub restart_values: BTreeMap<String, PendingValue>,
     /// PostgreSQL parameters from its local configuration, which override the cluster's. Commands
     /// are redacted.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -226,7 +227,7 @@ pub struct MemberReport {
     pub altered: BTreeMap<String, u64>,
     /// The parameters of the cluster that its PostgreSQL does not start with, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub left_out: BTreeMap<String, LeftOut>,
+    pub left_out: BTreeMap<String, RejectedParameter>,
     /// Fingerprints of the cluster secrets that it accepts, its own first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<String>,
@@ -256,7 +257,7 @@ pub struct MemberReport {
     pub fetch: Option<Fetch>,
     /// The last known status of the standby cluster's source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub source: Option<HeardSource>,
+    pub source: Option<SourceStatus>,
     /// Its poolers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<PoolReport>,
@@ -267,15 +268,19 @@ pub struct MemberReport {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupReport>,
     /// Problems on the member that need an operator, keyed by stable names.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub troubles: BTreeMap<String, Trouble>,
+    #[serde(
+        rename = "troubles",
+        default,
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
+    pub findings: BTreeMap<String, Finding>,
     /// The free space available to its PostgreSQL.
-    #[serde(default, deserialize_with = "known_word")]
-    #[serde(skip_serializing_if = "Room::is_enough")]
-    pub room: Room,
+    #[serde(rename = "room", default, deserialize_with = "known_word")]
+    #[serde(skip_serializing_if = "FreeSpace::is_enough")]
+    pub free_space: FreeSpace,
     /// The integrity problems of its data.
-    #[serde(default, skip_serializing_if = "Flaws::is_empty")]
-    pub flaws: Flaws,
+    #[serde(rename = "flaws", default, skip_serializing_if = "Integrity::is_empty")]
+    pub integrity: Integrity,
     /// How well it would replace the primary.
     #[serde(default, deserialize_with = "known_word")]
     #[serde(skip_serializing_if = "Readiness::is_ready")]
@@ -287,15 +292,15 @@ pub struct MemberReport {
     #[serde(default, skip_serializing_if = "is_unmeasured")]
     pub health: HealthReport,
     /// Its shadow instance during a major upgrade.
-    #[serde(default, deserialize_with = "known_word")]
+    #[serde(rename = "twin", default, deserialize_with = "known_word")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub twin: Option<TwinReport>,
+    pub shadow: Option<ShadowReport>,
     /// A requested operation is in progress.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_busy: bool,
     /// The most recent operations on its local PostgreSQL, oldest first.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub own_orders: Vec<OwnOrder>,
+    #[serde(rename = "own_orders", default, skip_serializing_if = "Vec::is_empty")]
+    pub local_operations: Vec<LocalOperation>,
     /// Information that is displayed to operators as is.
     #[serde(flatten)]
     pub facts: Facts,
@@ -314,13 +319,13 @@ where
 {
     #[derive(Deserialize)]
     #[serde(untagged)]
-    enum Word<T> {
+    enum MaybeKnown<T> {
         Known(T),
         Unknown(IgnoredAny),
     }
-    Ok(match Word::deserialize(deserializer)? {
-        Word::Known(word) => word,
-        Word::Unknown(IgnoredAny) => T::default(),
+    Ok(match MaybeKnown::deserialize(deserializer)? {
+        MaybeKnown::Known(word) => word,
+        MaybeKnown::Unknown(IgnoredAny) => T::default(),
     })
 }
 
@@ -336,7 +341,7 @@ impl MemberReport {
     /// Whether the member reports that it has no data to become primary with. False while it is
     /// still inspecting its data.
     #[must_use]
-    pub fn says_it_has_no_data(&self) -> bool {
+    pub fn reports_no_data(&self) -> bool {
         self.wants_clone || self.reason == Some(Reason::DataMissing)
     }
 
@@ -347,18 +352,18 @@ impl MemberReport {
     }
 
     /// Why it cannot take writes, whatever WAL it has.
-    pub fn unable_to_lead(&self) -> Option<String> {
+    pub fn promotion_blocker(&self) -> Option<String> {
         if self.disk_hangs() {
             return Some("its disk hangs".to_owned());
         }
-        if self.flaws.bars_writes() {
+        if self.integrity.forbids_writes() {
             return Some(format!(
                 "it sorts text in another order than the indexes have: `pgha-ctl accept-collation {}` lets it lead, \
                  and lists the indexes to rebuild",
                 self.name
             ));
         }
-        let is_exhausted = self.room == Room::Exhausted;
+        let is_exhausted = self.free_space == FreeSpace::Exhausted;
         is_exhausted
             .then(|| "its disk is full, and so is the reserve: delete a file there".to_owned())
     }
@@ -367,8 +372,8 @@ impl MemberReport {
     pub fn impairment(&self) -> Option<&'static str> {
         let stalled = matches!(self.health.disk, DiskState::Unsteady | DiskState::Hung);
         let all = [
-            (self.flaws.damage.is_some(), "it has damaged pages"),
-            (!self.room.is_enough(), "its disk is full"),
+            (self.integrity.corruption.is_some(), "it has damaged pages"),
+            (!self.free_space.is_enough(), "its disk is full"),
             (stalled, "its disk has stalled"),
             (self.health.logins_fail, "new clients cannot log in there"),
         ];
@@ -376,12 +381,12 @@ impl MemberReport {
     }
 
     /// Whether its disk and data are fit for a primary.
-    pub fn is_sound(&self) -> bool {
-        self.impairment().is_none() && !self.flaws.bars_writes()
+    pub fn is_healthy(&self) -> bool {
+        self.impairment().is_none() && !self.integrity.forbids_writes()
     }
 
     /// The report of a sidecar that has just started and knows nothing yet.
-    pub fn begun(name: MemberName, member: &Member, nonce: Nonce) -> Self {
+    pub fn initial(name: MemberName, member: &Member, nonce: Nonce) -> Self {
         Self {
             name,
             raft_id: member.raft_id,
@@ -404,7 +409,7 @@ impl MemberReport {
             lag: None,
             catches_up: false,
             system_identifier: None,
-            standing: None,
+            wal_position: None,
             gate_open: None,
             resigned: None,
             grant: GrantReport::default(),
@@ -436,15 +441,15 @@ impl MemberReport {
             pools: Vec::new(),
             pauses_pools: None,
             backup: None,
-            troubles: BTreeMap::new(),
-            room: Room::Enough,
-            flaws: Flaws::default(),
+            findings: BTreeMap::new(),
+            free_space: FreeSpace::Enough,
+            integrity: Integrity::default(),
             readiness: Readiness::Ready,
             profile: None,
             health: HealthReport::default(),
-            twin: None,
+            shadow: None,
             is_busy: false,
-            own_orders: Vec::new(),
+            local_operations: Vec::new(),
             facts: Facts::default(),
         }
     }
@@ -465,12 +470,12 @@ mod tests {
             role: Role::Replica,
             state: MemberState::Streaming,
             reason: Some(reason),
-            ..MemberReport::begun("n1".into(), &member, Nonce(1))
+            ..MemberReport::initial("n1".into(), &member, Nonce(1))
         }
     }
 
     #[test]
-    fn words_of_a_newer_program_cost_no_more_than_themselves() {
+    fn unknown_values_of_a_newer_version_fall_back_to_defaults() {
         let mut json = serde_json::to_value(report(Reason::Starting)).expect("written");
         json["role"] = "observer".into();
         json["state"] = serde_json::json!({"archiving": {"since": 7}});

@@ -33,7 +33,7 @@ pub struct Source {
 
 impl Source {
     /// A copy without the password, for display.
-    pub fn for_people(&self) -> Self {
+    pub fn redacted(&self) -> Self {
         Self {
             password: Secret::default(),
             ..self.clone()
@@ -59,16 +59,17 @@ impl Source {
 
 /// The status that a member last received from the source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeardSource {
+pub struct SourceStatus {
     /// The source's timeline history.
-    pub line: SourceLine,
+    #[serde(rename = "line")]
+    pub history: SourceHistory,
     /// The end of its WAL.
     pub end: Lsn,
 }
 
 /// The timeline history that a source reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SourceLine {
+pub struct SourceHistory {
     /// The source's system identifier.
     pub system_identifier: SystemIdentifier,
     /// The timeline that it is on.
@@ -79,7 +80,7 @@ pub struct SourceLine {
     pub fork_ids: BTreeMap<TimelineId, ForkId>,
 }
 
-impl SourceLine {
+impl SourceHistory {
     /// Converts the history to this cluster's lineage. Timeline ids that were assigned here stay
     /// reserved.
     pub fn lineage(&self, before: &Lineage) -> Lineage {
@@ -111,8 +112,8 @@ mod tests {
     use super::*;
     use crate::lineage::{Position, Verdict};
 
-    fn line(fork_ids: &[(u32, &str)]) -> SourceLine {
-        SourceLine {
+    fn history(fork_ids: &[(u32, &str)]) -> SourceHistory {
+        SourceHistory {
             system_identifier: SystemIdentifier(7),
             timeline: TimelineId(6),
             left: [(1, 0x100), (2, 0x200)]
@@ -129,7 +130,7 @@ mod tests {
         Position {
             timeline: TimelineId(timeline),
             end: Lsn(end),
-            fork_ids: line(fork_ids).fork_ids,
+            fork_ids: history(fork_ids).fork_ids,
             left: BTreeMap::new(),
         }
     }
@@ -157,43 +158,43 @@ mod tests {
     }
 
     #[test]
-    fn data_is_judged_by_the_line_of_the_source() {
+    fn data_is_checked_against_the_history_of_the_source() {
         let own = Lineage {
             highest: TimelineId(9),
             ..Lineage::new(TimelineId(1))
         };
-        let followed = line(&[(6, "b")]).lineage(&own);
+        let followed = history(&[(6, "b")]).lineage(&own);
         assert_eq!(
             (followed.root, followed.head),
             (TimelineId(1), TimelineId(6))
         );
         assert_eq!(
-            followed.next([]),
+            followed.next_timeline([]),
             TimelineId(10),
             "numbers from before stay used up"
         );
-        let judge = |position| followed.judge(&position, followed.head);
-        assert_eq!(judge(at(1, 0x100, &[])), Verdict::OnLine);
-        assert_eq!(judge(at(2, 0x180, &[])), Verdict::OnLine);
+        let check = |position| followed.check(&position, followed.head);
+        assert_eq!(check(at(1, 0x100, &[])), Verdict::OnHistory);
+        assert_eq!(check(at(2, 0x180, &[])), Verdict::OnHistory);
         assert_eq!(
-            judge(at(2, 0x300, &[])),
+            check(at(2, 0x300, &[])),
             Verdict::Diverged { at: Lsn(0x200) }
         );
-        assert_eq!(judge(at(6, 0x300, &[(6, "b")])), Verdict::OnLine);
+        assert_eq!(check(at(6, 0x300, &[(6, "b")])), Verdict::OnHistory);
         // Both sites assigned the same timeline id.
         assert!(matches!(
-            judge(at(6, 0x280, &[(6, "a")])),
+            check(at(6, 0x280, &[(6, "a")])),
             Verdict::Impostor { .. }
         ));
     }
 
     #[test]
     fn timelines_of_a_plain_server_have_no_fork_ids() {
-        let plain = line(&[]).lineage(&Lineage::default());
-        let judge = |position| plain.judge(&position, plain.head);
-        assert_eq!(judge(at(6, 0x300, &[])), Verdict::OnLine);
+        let plain = history(&[]).lineage(&Lineage::default());
+        let check = |position| plain.check(&position, plain.head);
+        assert_eq!(check(at(6, 0x300, &[])), Verdict::OnHistory);
         assert!(matches!(
-            judge(at(6, 0x300, &[(6, "a")])),
+            check(at(6, 0x300, &[(6, "a")])),
             Verdict::Impostor { .. }
         ));
     }

@@ -201,8 +201,8 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_what_is_accepted() {
-        for (key, value, says) in [
+    fn errors_name_the_accepted_values() {
+        for (key, value, expected) in [
             ("priority", "-1", "0 to 1000"),
             ("priority", "1001", "0 to 1000"),
             ("apply_delay", "soon", "for example 1h"),
@@ -212,7 +212,7 @@ mod tests {
             ("prio", "1", "there are priority"),
         ] {
             let refusal = member().set_tag(key, value).unwrap_err();
-            assert!(refusal.contains(says), "{key}={value}: {refusal}");
+            assert!(refusal.contains(expected), "{key}={value}: {refusal}");
         }
     }
 }

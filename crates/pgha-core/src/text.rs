@@ -27,7 +27,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
 
 /// Formats a clap error as one line, like every other error, without the usage and the `--help`
 /// hint.
-pub fn usage_mistake(parser_error: &str) -> String {
+pub fn format_usage_error(parser_error: &str) -> String {
     parser_error
         .trim_start_matches("error: ")
         .split("\n\n")

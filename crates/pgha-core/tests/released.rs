@@ -29,7 +29,7 @@ struct Line {
 }
 
 /// Strips the messages from a refusal, because a later version may reword them.
-fn without_sentences(mut answer: Value) -> Value {
+fn without_messages(mut answer: Value) -> Value {
     if let Some(Value::Object(refusal)) = answer.get_mut("Err") {
         for facts in refusal.values_mut().filter_map(Value::as_object_mut) {
             for sentence in ["accepted", "what", "why"] {
@@ -60,8 +60,8 @@ fn apply_as_released(release: &str, name: &str) {
         }
 
         let answer: Applied = state.apply(line.index, &command);
-        let answer = without_sentences(serde_json::to_value(answer).expect("written"));
-        let released = without_sentences(line.answer);
+        let answer = without_messages(serde_json::to_value(answer).expect("written"));
+        let released = without_messages(line.answer);
         assert!(
             difference(&released, &answer, "").is_none(),
             "{at}\nis answered {answer}; the released version answered {released}"

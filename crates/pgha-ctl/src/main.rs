@@ -78,7 +78,7 @@ fn misunderstood(error: &clap::Error) -> ExitCode {
     if !error.use_stderr() || error.kind() == DisplayHelpOnMissingArgumentOrSubcommand {
         error.exit();
     }
-    let mistake = pgha_core::text::usage_mistake(&error.to_string());
+    let mistake = pgha_core::text::format_usage_error(&error.to_string());
     let usage = CtlError::Usage(format!("{mistake}; see `pgha-ctl --help`"));
     if check::is_meant(&Cli::command(), std::env::args_os().skip(1)) {
         return ExitCode::from(check::unknown(Output::Table, &usage.to_string()));

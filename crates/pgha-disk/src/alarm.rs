@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pgha_core::free_space::Room;
-use pgha_core::report::{Disk, Facts, Trouble};
+use pgha_core::free_space::FreeSpace;
+use pgha_core::report::{Disk, Facts, Finding};
 use pgha_core::text::human_bytes;
 use pgha_node::context::Node;
 use tokio::sync::watch;
@@ -29,7 +29,7 @@ const FALLS_AFTER: Duration = Duration::from_secs(5);
 #[derive(Default)]
 struct Watched {
     trend: Trend,
-    told: Option<(Level, Instant, Trouble)>,
+    told: Option<(Level, Instant, Finding)>,
     /// When the disk last reached the level of the current alarm.
     seen: Option<Instant>,
     cleanup: Cleanup,
@@ -102,7 +102,7 @@ impl Watched {
         }
     }
 
-    fn judge(&mut self, node: &Node, disk: &Disk, room: Room) -> Option<(Level, Trouble)> {
+    fn judge(&mut self, node: &Node, disk: &Disk, room: FreeSpace) -> Option<(Level, Finding)> {
         let told = self.told.take();
         let (level, before) = (Level::of(disk, room), told.as_ref().map(|told| told.0));
         if level >= before {
@@ -120,7 +120,7 @@ impl Watched {
     }
 }
 
-fn describe(node: &Node, disk: &Disk, level: Level) -> Trouble {
+fn describe(node: &Node, disk: &Disk, level: Level) -> Finding {
     let (path, total) = (&disk.path, human_bytes(disk.total_bytes));
     let state = match level {
         Level::Exhausted => "is full, and so is its reserve: PostgreSQL waits for room".to_owned(),
@@ -140,18 +140,18 @@ fn describe(node: &Node, disk: &Disk, level: Level) -> Trouble {
     let takes = takes(node, disk, &aside).into_iter().take(3);
     let takes = takes.map(|(bytes, what)| format!("{what} {}", human_bytes(bytes)));
     let takes = takes.collect::<Vec<_>>().join(", ");
-    let mut way_out =
+    let mut hint =
         "enlarge the disk or make room; docs/troubleshooting.md says what may be deleted"
             .to_owned();
     if !aside.is_empty() {
         let aside: Vec<_> = aside.iter().map(|it| it.display().to_string()).collect();
         let aside = aside.join(", ");
-        way_out +=
+        hint +=
             &format!(". pgha deletes {aside} before the disk is full: save what you need of it");
     }
-    Trouble {
+    Finding {
         text: format!("the disk of {total} with {path} {state}. Largest: {takes}"),
-        way_out,
+        hint,
     }
 }
 

@@ -23,7 +23,7 @@ mod wal;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::free_space::{Keeper, Room};
+use pgha_core::free_space::{FreeSpace, WalRetainer};
 use pgha_core::report::{Disk, Facts};
 use pgha_node::context::{Event, Node};
 use pgha_runtime::tick;
@@ -51,7 +51,7 @@ pub fn start(node: &Arc<Node>) -> watch::Receiver<Facts> {
 
 async fn measure(node: Arc<Node>, measures: watch::Sender<Measured>) {
     let mut places = Places::default();
-    let mut told = (Room::Enough, None);
+    let mut told = (FreeSpace::Enough, None);
     let repository = watch_repository(&node);
     loop {
         let (of, repository) = (Arc::clone(&node), repository.borrow().clone());
@@ -61,7 +61,7 @@ async fn measure(node: Arc<Node>, measures: watch::Sender<Measured>) {
             return;
         };
         places = kept;
-        let absent_wal_max = measured.wal.limit(Keeper::AbsentMember);
+        let absent_wal_max = measured.wal.limit(WalRetainer::AbsentMember);
         let now = (
             measured.room,
             absent_wal_max.filter(|limit| wal::lowers_slots(&node, *limit)),

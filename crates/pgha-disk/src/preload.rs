@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use pgha_core::report::{Facts, Trouble};
+use pgha_core::report::{Facts, Finding};
 use pgha_data::postmaster::running_postmaster;
 use pgha_node::context::Node;
 use pgha_reserve::State;
@@ -55,10 +55,10 @@ fn warning(
     is_wanted: bool,
     load_error: Option<String>,
     restart: &str,
-) -> Option<Trouble> {
+) -> Option<Finding> {
     const RISK: &str = "so tables can take the reserve, and a full disk may stop PostgreSQL";
     const OFF: &str = "`disk.reserve: 0` turns the library off";
-    let (text, way_out) = match (state, is_wanted) {
+    let (text, hint) = match (state, is_wanted) {
         (Ok(State::Active), true) | (Ok(State::Absent) | Err(_), false) => return None,
         (Ok(_), false) => (
             "is still loaded, although disk.reserve is 0".to_owned(),
@@ -86,7 +86,7 @@ fn warning(
         ),
     };
     let text = format!("pgha's LD_PRELOAD library for PostgreSQL {text}");
-    Some(Trouble { text, way_out })
+    Some(Finding { text, hint })
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use nix::sys::statvfs::statvfs;
 use pgha_core::Lsn;
-use pgha_core::free_space::{LAST_BYTES, Reserve, Room, WalRoom};
+use pgha_core::free_space::{FreeSpace, MIN_FREE_BYTES, Reserve, WalSpace};
 use pgha_core::report::Disk;
 use pgha_data::segment_number;
 use pgha_node::context::Node;
@@ -40,9 +40,9 @@ const TMPFS_LOW_BYTES: u64 = 1 << 30;
 pub(crate) struct Measured {
     pub(crate) disks: Vec<Disk>,
     /// The state of the fullest disk that has PostgreSQL files.
-    pub(crate) room: Room,
+    pub(crate) room: FreeSpace,
     /// All zero where there is no WAL.
-    pub(crate) wal: WalRoom,
+    pub(crate) wal: WalSpace,
     /// If the disk of the WAL is full: the position at which the recycled files and the reserve are
     /// used up.
     pub(crate) wal_limit: Option<Lsn>,
@@ -78,9 +78,9 @@ impl Place {
     }
 
     /// Shrinks or grows the reserve file, and updates the free space in `disk`.
-    fn keep_reserve(&mut self, disk: &mut Disk, floor: u64, segment: u64) -> Room {
+    fn keep_reserve(&mut self, disk: &mut Disk, floor: u64, segment: u64) -> FreeSpace {
         // PostgreSQL waits where less is free.
-        let needed = LAST_BYTES + segment;
+        let needed = MIN_FREE_BYTES + segment;
         // A process that is still writing would take the released space too. Most stop once the
         // disk is full.
         if disk.free_bytes + SPARE_MIN > self.free {
@@ -100,9 +100,9 @@ impl Place {
         self.is_full = spare < SPARE_MIN || self.is_full && spare < (3 * segment).min(floor);
         disk.spare_bytes = if self.is_full { 0 } else { spare };
         match self.is_full {
-            true if disk.free_bytes + self.ballast.releasable() < needed => Room::Exhausted,
-            true => Room::Full,
-            false => Room::Enough,
+            true if disk.free_bytes + self.ballast.releasable() < needed => FreeSpace::Exhausted,
+            true => FreeSpace::Full,
+            false => FreeSpace::Enough,
         }
     }
 }
@@ -139,7 +139,7 @@ impl Places {
                 // dropped.
                 let temporary = data_dir.filter(|_| holds(&disk, DATA) && !is_urgent);
                 let temporary = temporary.map_or(0, |at| bytes_below(&at.join(TEMPORARY)));
-                measured.wal = WalRoom {
+                measured.wal = WalSpace {
                     used,
                     spare: disk.spare_bytes + temporary,
                     segment,
@@ -166,7 +166,7 @@ pub(crate) fn has_postgres(disk: &Disk) -> bool {
 
 fn floor(node: &Node, disk: &Disk) -> u64 {
     let reserve = node.config.reserve;
-    match reserve.map_or(0, |reserve| reserve.floor(disk.total_bytes)) {
+    match reserve.map_or(0, |reserve| reserve.free_bytes(disk.total_bytes)) {
         floor if has_postgres(disk) => floor,
         floor if holds(disk, STORE) => floor.min(STORE_FLOOR),
         _ => 0,
@@ -243,7 +243,7 @@ fn wal_limit(data_dir: &Path, segment: u64, usable: u64) -> Option<Lsn> {
     let (_, last) = names
         .filter_map(|name| segment_number(&name, segment).map(|number| (name, number)))
         .max()?;
-    let new_files = usable.saturating_sub(LAST_BYTES) / segment;
+    let new_files = usable.saturating_sub(MIN_FREE_BYTES) / segment;
     Some(Lsn((last + 1 + new_files) * segment))
 }
 

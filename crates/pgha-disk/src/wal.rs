@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pgha_core::free_space::{Keeper, WalRoom};
-use pgha_core::report::Trouble;
+use pgha_core::free_space::{WalRetainer, WalSpace};
+use pgha_core::report::Finding;
 use pgha_core::text::human_bytes;
 use pgha_core::{Lsn, Settings};
 use pgha_data::config::conf::read_conf;
@@ -88,7 +88,7 @@ pub(crate) async fn watch(node: Arc<Node>, mut measured: watch::Receiver<Measure
 }
 
 impl Watch {
-    async fn look(&mut self, room: WalRoom, is_stuck: bool, wal_limit: Option<Lsn>) {
+    async fn look(&mut self, room: WalSpace, is_stuck: bool, wal_limit: Option<Lsn>) {
         let is_near = room.used >= room.size() / 4;
         let files = || on_disk(|| archive::waiting_files(&self.server.layout.data_dir));
         let waiting = if is_near { files() * room.segment } else { 0 };
@@ -152,20 +152,20 @@ impl Watch {
     }
 
     /// Passes the current limit to the archiver.
-    fn limit_archive(&self, room: WalRoom, waiting: u64) -> Option<Retention> {
+    fn limit_archive(&self, room: WalSpace, waiting: u64) -> Option<Retention> {
         let backup = self.node.config.backup.as_ref()?;
         let lowers = |limit: &u64| *limit < backup.wal_max && !backup.is_wal_max_given;
-        let limit = room.limit(Keeper::Archive).filter(lowers);
+        let limit = room.limit(WalRetainer::Archive).filter(lowers);
         on_disk(|| archive::note_room(&backup.directory, limit));
         Some(Retention {
-            retainer: Keeper::Archive,
+            retainer: WalRetainer::Archive,
             name: "the archive".to_owned(),
             limit: limit?,
             bytes: waiting,
         })
     }
 
-    fn bound(&mut self, room: WalRoom, for_slots: Option<u64>) {
+    fn bound(&mut self, room: WalSpace, for_slots: Option<u64>) {
         let stays =
             |(_, size, at): &(_, u64, Instant)| *size <= room.size() && at.elapsed() < RISES_AFTER;
         let bounded = self.bounded.filter(stays);
@@ -187,7 +187,7 @@ impl Watch {
         }
     }
 
-    fn bounds(&self, room: WalRoom) -> WalBounds {
+    fn bounds(&self, room: WalSpace) -> WalBounds {
         let state = self.node.joined().map(|joined| joined.raft.state());
         let uses_slots = state.is_none_or(|state| state.borrow().state.settings.use_slots);
         let usual_kept = if uses_slots {
@@ -195,10 +195,10 @@ impl Watch {
         } else {
             USUAL_KEPT_WITHOUT_SLOTS
         };
-        let lower = room.between_checkpoints(USUAL_BETWEEN_CHECKPOINTS);
+        let lower = room.max_wal_size(USUAL_BETWEEN_CHECKPOINTS);
         WalBounds {
             between_checkpoints: lower.filter(|_| !has_own_wal_size(&self.server.layout.data_dir)),
-            without_slot: room.kept_without_slot(usual_kept),
+            without_slot: room.wal_keep_size(usual_kept),
             for_slots: None,
         }
     }
@@ -217,19 +217,19 @@ impl Watch {
 
     /// Warns of a backlog of the user's `archive_command`. Only its owner can repair a gap in that
     /// archive, so none of its WAL is dropped.
-    fn warn_of_own_archiver(&self, room: WalRoom, waiting: u64) {
-        let half = room.limit(Keeper::Archive).unwrap_or_default() / 2;
+    fn warn_of_own_archiver(&self, room: WalSpace, waiting: u64) {
+        let half = room.limit(WalRetainer::Archive).unwrap_or_default() / 2;
         let piles_up = self.node.config.backup.is_none() && waiting > half;
-        let trouble = piles_up.then(|| Trouble {
+        let trouble = piles_up.then(|| Finding {
             text: "WAL that waits for archive_command takes a third of its room, and will fill the disk".to_owned(),
-            way_out: "mend the command: run/postgres.log has what it says".to_owned(),
+            hint: "mend the command: run/postgres.log has what it says".to_owned(),
         });
         self.node.troubles.note("archive_command", trouble);
     }
 
     /// Removes unneeded WAL files, because a checkpoint has to write WAL before it removes any.
     /// Otherwise PostgreSQL would stay blocked even after the archive is repaired.
-    fn free_for_a_checkpoint(&self, room: WalRoom, kept: &KeptWal) {
+    fn free_for_a_checkpoint(&self, room: WalSpace, kept: &KeptWal) {
         let wal_dir = self.server.layout.data_dir.join("pg_wal");
         match on_disk(|| remove_old_wal(&wal_dir, kept.needed_from, room.segment, kept.archives)) {
             Ok(files) if files.is_empty() => {}
@@ -243,7 +243,13 @@ impl Watch {
 
     /// Requests a checkpoint if it would free needed space. PostgreSQL would wait for minutes, and
     /// then spread it.
-    fn remove_files(&mut self, room: WalRoom, needed_from: Lsn, is_replica: bool, is_urgent: bool) {
+    fn remove_files(
+        &mut self,
+        room: WalSpace,
+        needed_from: Lsn,
+        is_replica: bool,
+        is_urgent: bool,
+    ) {
         let last = self.checkpointed.map(|(from, at)| (from, at.elapsed()));
         let runs = self.checkpoint.as_ref().is_some_and(|it| !it.is_finished());
         if runs || !(is_urgent || should_checkpoint(room, needed_from, is_replica, last)) {
@@ -278,28 +284,28 @@ fn has_own_wal_size(data_dir: &Path) -> bool {
 }
 
 impl Retention {
-    fn trouble(&self) -> Trouble {
+    fn trouble(&self) -> Finding {
         let (then, way_out) = match self.retainer {
-            Keeper::AbsentMember => (
+            WalRetainer::AbsentMember => (
                 "its member copies the data anew",
                 "start that member, or mend what keeps it from streaming",
             ),
-            Keeper::Archive => ("the backups have a gap", "make the repository answer"),
-            Keeper::IdleSlot => (
+            WalRetainer::Archive => ("the backups have a gap", "make the repository answer"),
+            WalRetainer::IdleSlot => (
                 "its consumer has to begin anew",
                 "start the consumer, or drop the slot",
             ),
-            Keeper::SlowReader => (
+            WalRetainer::SlowReader => (
                 "its reader has to begin anew",
                 "write less until the reader has caught up",
             ),
         };
         let (name, limit) = (&self.name, human_bytes(self.limit));
-        Trouble {
+        Finding {
             text: format!(
                 "{name} keeps more than half of the {limit} of WAL that the disk has room for: at that limit pgha gives it up, and {then}"
             ),
-            way_out: format!("{way_out}, or enlarge the disk"),
+            hint: format!("{way_out}, or enlarge the disk"),
         }
     }
 }

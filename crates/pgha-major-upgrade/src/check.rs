@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
-use pgha_core::major_upgrade::TwinTask;
+use pgha_core::major_upgrade::ShadowTask;
 use pgha_core::settings::PARAMETER_PREFIX;
 use pgha_core::text::human_bytes;
 use pgha_data::{Installation, is_mount_point, shadow_directory};
@@ -30,7 +30,7 @@ pub(crate) async fn free_site(node: &Arc<Node>) -> anyhow::Result<Site<'_>> {
         "a change of version is under way: see `pgha-ctl upgrade postgres`"
     );
     // Wait briefly, in case the member is only restarting.
-    let is_ready = || task(joined, &state()) == TwinTask::Remove && node.is_serving();
+    let is_ready = || task(joined, &state()) == ShadowTask::Remove && node.is_serving();
     let until = Instant::now() + ANSWER_MAX;
     let site = loop {
         let is_late = Instant::now() > until;

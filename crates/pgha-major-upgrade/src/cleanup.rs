@@ -1,7 +1,7 @@
 //! Cleans up after a major upgrade: the shadow instance, its slots, and on the primary the schema
 //! guard and the publications.
 
-use pgha_core::major_upgrade::{TwinReport, TwinState};
+use pgha_core::major_upgrade::{ShadowReport, ShadowState};
 use pgha_core::report::MemberState;
 use pgha_core::text::single_line;
 use pgha_core::{ClusterState, Epoch};
@@ -29,7 +29,7 @@ impl Tidy {
     /// Runs the cleanup. Returns true if nothing is left to do.
     pub(crate) async fn run(&mut self, site: &Site<'_>, state: &ClusterState) -> bool {
         let say = |state_of_twin, text: String| {
-            let report = state.upgrade.as_ref().map(|upgrade| TwinReport {
+            let report = state.upgrade.as_ref().map(|upgrade| ShadowReport {
                 index: upgrade.index,
                 state: state_of_twin,
                 system_identifier: None,
@@ -39,11 +39,11 @@ impl Tidy {
             site.node.send(Event::Twin(report));
         };
         match self
-            .remove(site, state, &|text| say(TwinState::Building, text))
+            .remove(site, state, &|text| say(ShadowState::Building, text))
             .await
         {
             Ok(is_done) => is_done
-                .then(|| say(TwinState::Gone, String::new()))
+                .then(|| say(ShadowState::Gone, String::new()))
                 .is_some(),
             Err(error) => {
                 let text = format!("it cannot tidy up: {error:#}");
@@ -51,7 +51,7 @@ impl Tidy {
                     tracing::warn!("what a change of version has left stays: {error:#}");
                 }
                 self.said.clone_from(&text);
-                say(TwinState::Building, text);
+                say(ShadowState::Building, text);
                 false
             }
         }

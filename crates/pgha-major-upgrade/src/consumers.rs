@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::bail;
 use parking_lot::Mutex;
 use pgha_core::Lsn;
-use pgha_core::major_upgrade::TwinState;
+use pgha_core::major_upgrade::ShadowState;
 use pgha_postgres::Session;
 
 use crate::sql::{self, Consumer};
@@ -44,10 +44,11 @@ impl Seen {
         door: &Door,
     ) -> std::convert::Infallible {
         loop {
-            duty.until(|state| state.switching().map(drop)).await;
+            duty.until(|state| state.cutover_in_progress().map(drop))
+                .await;
             if let Ok(primary) = door.session().await {
-                while duty.site.state().switching().is_some() {
-                    let is_due = matches!(duty.state(), TwinState::Ready(_));
+                while duty.site.state().cutover_in_progress().is_some() {
+                    let is_due = matches!(duty.state(), ShadowState::Ready(_));
                     let none = self.get().is_empty();
                     if is_due && self.look(&primary).await.is_err() {
                         break;

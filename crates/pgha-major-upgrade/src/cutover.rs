@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use pgha_core::major_upgrade::Seal;
+use pgha_core::major_upgrade::CutoverProof;
 use pgha_core::{Lsn, TimelineId};
 use pgha_data::{Installation, commits_between};
 use pgha_postgres::Session;
@@ -29,7 +29,7 @@ pub(crate) async fn seal(
     carrier: &mut Carrier,
     revoke: u64,
     (confirmed, consumers): (Lsn, &[Consumer]),
-) -> anyhow::Result<Seal> {
+) -> anyhow::Result<CutoverProof> {
     let (timeline, end) = own_end(duty, revoke).await?;
     carrier.reopen(duty).await?;
     replays(&carrier.first()?.own, end).await?;
@@ -88,7 +88,7 @@ pub(crate) async fn own_end(duty: &Duty<'_>, revoke: u64) -> anyhow::Result<(Tim
             .borrow_and_update()
             .report
             .as_ref()
-            .and_then(|report| report.standing.clone());
+            .and_then(|report| report.wal_position.clone());
         if let Some(standing) =
             standing.filter(|standing| standing.index == revoke && !standing.former_primary)
         {
@@ -116,7 +116,7 @@ pub(crate) fn sealed(
     programs: &Installation,
     revoke: u64,
     has: (TimelineId, Lsn),
-) -> anyhow::Result<Seal> {
+) -> anyhow::Result<CutoverProof> {
     let control = duty
         .site
         .control(programs)
@@ -125,7 +125,7 @@ pub(crate) fn sealed(
         control.state == pgha_data::control::ClusterState::ShutDown,
         "it has not stopped cleanly"
     );
-    Ok(Seal {
+    Ok(CutoverProof {
         revoke,
         has,
         system_identifier: control.system_identifier,

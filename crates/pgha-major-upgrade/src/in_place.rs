@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use pgha_core::Lsn;
-use pgha_core::major_upgrade::{Seal, TwinState, TwinTask};
+use pgha_core::major_upgrade::{CutoverProof, ShadowState, ShadowTask};
 use pgha_data::files::on_disk;
 use pgha_data::{ControlData, Installation};
 use pgha_postgres::{CHECKPOINT_TIMEOUT, Session};
@@ -34,7 +34,7 @@ const REPEAT_MIN: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(
     duty: &Duty<'_>,
-    task: TwinTask,
+    task: ShadowTask,
     running: &mut Option<Twin>,
 ) -> anyhow::Result<()> {
     let (site, upgrade) = (duty.site, &duty.upgrade);
@@ -55,7 +55,7 @@ pub(crate) async fn run(
         Err(error) = standby::watch(duty, (&door, &mut primary), copy, &session) => return Err(error),
     };
     drop(door);
-    if task == TwinTask::Follow {
+    if task == ShadowTask::Follow {
         let Err(error) = follow(duty, (copy, session), &programs).await;
         return Err(lasting(error));
     }
@@ -67,7 +67,7 @@ pub(crate) async fn run(
         .await
         .map_err(lasting)?;
     duty.is(
-        TwinState::Sealed(seal),
+        ShadowState::Proven(seal),
         "it is converted, and waits for the exchange".to_owned(),
     );
     std::future::pending().await
@@ -112,7 +112,7 @@ async fn seal(
     (twin, session): (&mut Twin, Session),
     programs: &Installation,
     revoke: u64,
-) -> anyhow::Result<Seal> {
+) -> anyhow::Result<CutoverProof> {
     let site = duty.site;
     let (timeline, end) = own_end(duty, revoke).await?;
     let stop = stop_at(site, &session, end).await?;
@@ -153,7 +153,7 @@ async fn follow(
     (twin, session): (&mut Twin, Session),
     programs: &Installation,
 ) -> anyhow::Result<Infallible> {
-    let (lead, began) = (&duty.upgrade.lead, Instant::now());
+    let (lead, began) = (&duty.upgrade.subscriber, Instant::now());
     duty.say(format!("it waits for pg_upgrade on {lead}"));
     while duty.lead().and_then(|it| it.system_identifier).is_none() {
         sleep(LOOK).await;
@@ -178,10 +178,10 @@ async fn stays_behind(duty: &Duty<'_>) -> anyhow::Error {
     loop {
         let lead = duty.lead().map(|lead| lead.state);
         sleep(ANSWER_MAX).await;
-        if let Some(TwinState::Sealed(seal)) = lead
-            && !matches!(duty.state(), TwinState::Holds(end) if end >= seal.end.1)
+        if let Some(ShadowState::Proven(seal)) = lead
+            && !matches!(duty.state(), ShadowState::Holds(end) if end >= seal.end.1)
         {
-            return anyhow::anyhow!("it lacks the last WAL of {}", duty.upgrade.lead);
+            return anyhow::anyhow!("it lacks the last WAL of {}", duty.upgrade.subscriber);
         }
     }
 }
@@ -192,7 +192,7 @@ async fn repeat(
     programs: &Installation,
 ) -> anyhow::Result<(Door, Session)> {
     let (site, parcel) = (duty.site, parcel_of(duty.site.server));
-    tunnel::fetch_parcel(site.node, &duty.upgrade.lead, &parcel).await?;
+    tunnel::fetch_parcel(site.node, &duty.upgrade.subscriber, &parcel).await?;
     let stop = stop_at(
         site,
         &session,

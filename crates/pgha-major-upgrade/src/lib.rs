@@ -38,7 +38,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::ClusterState;
-use pgha_core::major_upgrade::{TwinState, TwinTask, Upgrade};
+use pgha_core::major_upgrade::{ShadowState, ShadowTask, Upgrade};
 use pgha_core::settings::SyncMode;
 use pgha_data::shadow_directory;
 use pgha_node::context::Node;
@@ -87,9 +87,9 @@ async fn keep(node: Arc<Node>) {
         node.troubles
             .note("rollback", status::lost_rollback(&state, &node.config.name));
         let task = work_dir::task(joined, &state);
-        let site = Site::reserve(&node).filter(|_| task != TwinTask::Wait);
+        let site = Site::reserve(&node).filter(|_| task != ShadowTask::Wait);
         let is_done = match (site, state.upgrade.clone()) {
-            (Some(site), Some(upgrade)) if task != TwinTask::Remove => {
+            (Some(site), Some(upgrade)) if task != ShadowTask::Remove => {
                 work(Duty::new(&site, upgrade), task).await;
                 continue;
             }
@@ -108,13 +108,14 @@ async fn keep(node: Arc<Node>) {
 }
 
 /// Runs the shadow instance until the cluster no longer needs it or cuts over to it.
-async fn work(duty: Duty<'_>, task: TwinTask) {
+async fn work(duty: Duty<'_>, task: ShadowTask) {
     let mut twin = None;
     let is_over = |state: &ClusterState| {
-        let lasts = |upgrade: &Upgrade| upgrade.index == duty.upgrade.index && upgrade.has_twins();
+        let lasts =
+            |upgrade: &Upgrade| upgrade.index == duty.upgrade.index && upgrade.has_shadows();
         (!state.upgrade.as_ref().is_some_and(lasts)).then_some(())
     };
-    if task == TwinTask::Lead {
+    if task == ShadowTask::Subscriber {
         duty.warn();
     }
     tokio::select! {
@@ -124,7 +125,7 @@ async fn work(duty: Duty<'_>, task: TwinTask) {
     }
     duty.site.node.troubles.warn(UPGRADE, None);
     duty.site.node.troubles.note(verify::ROLLBACK_BLOCKED, None);
-    if task == TwinTask::Follow {
+    if task == ShadowTask::Follow {
         lets_the_lead_go_first(&duty).await;
     }
     if let Some(twin) = &mut twin {
@@ -144,14 +145,14 @@ async fn lets_the_lead_go_first(duty: &Duty<'_>) {
 }
 
 /// Never returns: a failure stays in the report until the Raft leader acts on it.
-async fn run(duty: &Duty<'_>, task: TwinTask, twin: &mut Option<Twin>) {
+async fn run(duty: &Duty<'_>, task: ShadowTask, twin: &mut Option<Twin>) {
     let mut attempts = policy::Attempts::default();
     let why = loop {
         let outcome = match task {
             // The request that ran the rehearsal has released the directories.
             _ if duty.upgrade.rehearsal => break rehearse::OVER.to_owned(),
             _ if duty.upgrade.in_place => in_place::run(duty, task, twin).await,
-            TwinTask::Lead => subscriber::run(duty, twin).await,
+            ShadowTask::Subscriber => subscriber::run(duty, twin).await,
             _ => standby::run(duty, twin).await,
         };
         if let Err(error) = outcome {
@@ -159,7 +160,7 @@ async fn run(duty: &Duty<'_>, task: TwinTask, twin: &mut Option<Twin>) {
                 break format!("{error:#}");
             }
             tracing::info!("the twin begins anew: {error:#}");
-            duty.is(TwinState::Building, format!("it tries again: {error:#}"));
+            duty.is(ShadowState::Building, format!("it tries again: {error:#}"));
             sleep(AGAIN).await;
             if let Err(Lasting(why)) = duty.has_room() {
                 break why;
@@ -171,10 +172,10 @@ async fn run(duty: &Duty<'_>, task: TwinTask, twin: &mut Option<Twin>) {
         duty.primary_goes_on().await;
     };
     tracing::warn!(why, "PostgreSQL {} cannot follow here", duty.upgrade.other);
-    duty.is(TwinState::Failed, why);
+    duty.is(ShadowState::Failed, why);
     *twin = None;
     end(duty.site.node).await;
-    if task == TwinTask::Follow {
+    if task == ShadowTask::Follow {
         duty.primary_goes_on().await;
         let _stays = duty.site.clear().await;
     }

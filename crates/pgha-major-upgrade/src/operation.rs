@@ -1,6 +1,6 @@
 //! Validates major upgrade operations on the Raft leader.
 
-use pgha_core::major_upgrade::{RowCheck, Stage, Step, Upgrade};
+use pgha_core::major_upgrade::{RowCheck, Stage, Upgrade, UpgradeStep};
 use pgha_core::{ClusterState, Level, MemberName};
 use pgha_node::context::Joined;
 use pgha_node::operations::target::Targets;
@@ -13,7 +13,7 @@ pub fn resolve(
     joined: &Joined,
     state: &ClusterState,
     wanted: v1::UpgradePostgres,
-) -> Result<Step, Refused> {
+) -> Result<UpgradeStep, Refused> {
     // An upgrade that pgha 0.3 has begun can be finished while members of that version remain.
     let (is_current, rows) = (state.level >= Level::FOURTH, row_check(wanted.rows)?);
     if state.level < Level::THIRD || !is_current && matches!(wanted.step, Some(Wanted::Begin(_))) {
@@ -34,7 +34,7 @@ pub fn resolve(
         return Err("the cluster is paused: `pgha-ctl resume` first".into());
     }
     if let (Wanted::Accept(_), Some(lost)) = (&wanted, &state.lost_rollback) {
-        return Ok(Step::Accept { index: lost.index });
+        return Ok(UpgradeStep::Accept { index: lost.index });
     }
     let (wanted, upgrade) = match (wanted, upgrade) {
         (Wanted::Begin(begin), _) => return self::begin(joined, state, begin, rows),
@@ -48,15 +48,15 @@ pub fn resolve(
         ..
     } = *upgrade;
     match (wanted, &upgrade.stage, upgrade.former.is_some()) {
-        (Wanted::Back(_), Stage::Switched, true) => Ok(Step::Back { index, rows: is_current.then_some(rows) }),
-        (Wanted::Accept(_), Stage::Switched, _) if is_current => Ok(Step::Accept { index }),
+        (Wanted::Back(_), Stage::Switched, true) => Ok(UpgradeStep::Rollback { index, rows: is_current.then_some(rows) }),
+        (Wanted::Accept(_), Stage::Switched, _) if is_current => Ok(UpgradeStep::Accept { index }),
         (Wanted::Accept(_), Stage::Switched, _) => {
             let why = format!("PostgreSQL {serves} was accepted");
-            Ok(Step::End { index, why })
+            Ok(UpgradeStep::End { index, why })
         }
         (Wanted::Cancel(_), Stage::Preparing | Stage::Switching, is_back) => {
             let why = format!("it was cancelled, and PostgreSQL {serves} goes on");
-            Ok(if is_back { Step::Stay { index, why } } else { Step::End { index, why } })
+            Ok(if is_back { UpgradeStep::Stay { index, why } } else { UpgradeStep::End { index, why } })
         }
         (_, Stage::Switched, true) => Err(format!(
             "PostgreSQL {serves} has taken over already: `pgha-ctl upgrade postgres back` returns to {other}, and `accept` gives that up"
@@ -88,7 +88,7 @@ fn begin(
     state: &ClusterState,
     wanted: v1::BeginUpgrade,
     rows: RowCheck,
-) -> Result<Step, Refused> {
+) -> Result<UpgradeStep, Refused> {
     if rows == RowCheck::SKIP {
         return Err("only a rollback may skip the rows: use --large-tables to compare less".into());
     }
@@ -125,18 +125,18 @@ fn begin(
             .map(|(name, _)| name)
             .find(|name| targets.ready(name, None).is_ok())
     };
-    let lead = match wanted.lead.map(MemberName) {
-        Some(lead) if lead != *primary && !wanted.rehearsal => {
-            targets.ready(&lead, None).map(|()| lead)?
+    let subscriber = match wanted.lead.map(MemberName) {
+        Some(subscriber) if subscriber != *primary && !wanted.rehearsal => {
+            targets.ready(&subscriber, None).map(|()| subscriber)?
         }
-        Some(lead) => lead,
+        Some(subscriber) => subscriber,
         None => replica().unwrap_or(primary).clone(),
     };
-    Ok(Step::Begin {
+    Ok(UpgradeStep::Begin {
         epoch: state.epoch,
         from: wanted.from,
         to: wanted.to,
-        lead,
+        subscriber,
         in_place: wanted.in_place,
         rows: (!wanted.in_place && !wanted.rehearsal).then_some(rows),
         rehearsal: wanted.rehearsal,

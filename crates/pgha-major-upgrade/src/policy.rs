@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use pgha_core::Lsn;
-use pgha_core::major_upgrade::{ComparisonRequest, Stage, TwinState, Upgrade};
+use pgha_core::major_upgrade::{ComparisonRequest, ShadowState, Stage, Upgrade};
 
 /// Consecutive failed attempts after which the shadow instance is abandoned. A restart of the
 /// primary causes fewer.
@@ -39,8 +39,8 @@ pub(crate) struct Attempts {
 
 impl Attempts {
     /// Records a failure in this state. Returns true if another attempt is allowed.
-    pub(crate) fn retry(&mut self, state: TwinState, has_copied: bool) -> bool {
-        if state != TwinState::Building {
+    pub(crate) fn retry(&mut self, state: ShadowState, has_copied: bool) -> bool {
+        if state != ShadowState::Building {
             *self = Self::default();
         }
         self.failures += 1;
@@ -57,11 +57,11 @@ pub(crate) fn twin_state(
     is_switching: bool,
     handover: Option<u64>,
     prepared: Option<u64>,
-) -> TwinState {
+) -> ShadowState {
     match handover {
-        Some(index) if !lags && prepared == handover => TwinState::Ready(index),
-        _ if lags && !is_switching => TwinState::Building,
-        _ => TwinState::Following,
+        Some(index) if !lags && prepared == handover => ShadowState::Ready(index),
+        _ if lags && !is_switching => ShadowState::Building,
+        _ => ShadowState::Following,
     }
 }
 
@@ -145,29 +145,29 @@ mod tests {
     fn the_data_is_copied_at_most_three_times_in_a_row() {
         let attempts = |has_copied| {
             let mut attempts = Attempts::default();
-            (1..100).find(|_| !attempts.retry(TwinState::Building, has_copied))
+            (1..100).find(|_| !attempts.retry(ShadowState::Building, has_copied))
         };
         assert_eq!([attempts(true), attempts(false)], [Some(3), Some(60)]);
         let mut attempts = Attempts::default();
-        assert!((0..100).all(|_| attempts.retry(TwinState::Following, true)));
+        assert!((0..100).all(|_| attempts.retry(ShadowState::Following, true)));
     }
 
     #[test]
     fn a_twin_is_ready_only_for_the_handover_that_it_has_prepared() {
         assert_eq!(
             twin_state(false, true, Some(7), Some(7)),
-            TwinState::Ready(7)
+            ShadowState::Ready(7)
         );
         assert_eq!(
             twin_state(false, true, Some(7), Some(6)),
-            TwinState::Following
+            ShadowState::Following
         );
         assert_eq!(
             twin_state(true, true, Some(7), Some(7)),
-            TwinState::Following
+            ShadowState::Following
         );
-        assert_eq!(twin_state(true, false, None, None), TwinState::Building);
-        assert_eq!(twin_state(false, false, None, None), TwinState::Following);
+        assert_eq!(twin_state(true, false, None, None), ShadowState::Building);
+        assert_eq!(twin_state(false, false, None, None), ShadowState::Following);
     }
 
     #[test]
@@ -178,7 +178,7 @@ mod tests {
                 serves: 15,
                 other: 18,
                 primary: "n1".into(),
-                lead: "n2".into(),
+                subscriber: "n2".into(),
                 in_place: false,
                 stage,
                 tries: 0,

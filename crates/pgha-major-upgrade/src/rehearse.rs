@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use pgha_core::major_upgrade::{RowCheck, Stage, TwinState, Upgrade};
+use pgha_core::major_upgrade::{RowCheck, ShadowState, Stage, Upgrade};
 use pgha_core::text::human_bytes;
 use pgha_core::{ClusterState, Level, Lsn};
 use pgha_data::Installation;
@@ -70,7 +70,7 @@ pub(crate) async fn rehearse(
     let mut states = site.joined.raft.state();
     drop(site);
     say("cleaning up".to_owned());
-    let is_own = |it: &Upgrade| it.rehearsal && it.lead == node.config.name;
+    let is_own = |it: &Upgrade| it.rehearsal && it.subscriber == node.config.name;
     states
         .wait_for(|view| !view.state.upgrade.as_ref().is_some_and(is_own))
         .await?;
@@ -220,7 +220,7 @@ impl Rehearsal<'_> {
             twin = self.build_and_follow(&duty) => twin,
             why = duty.until(why_ended) => Err(anyhow!(why)),
         };
-        duty.is(TwinState::Failed, OVER.to_owned());
+        duty.is(ShadowState::Failed, OVER.to_owned());
         twin
     }
 

@@ -111,8 +111,8 @@ impl Upgrade for UpgradeService {
             .state
             .upgrade
             .clone();
-        let upgrade = upgrade.filter(|it| it.has_twins() && !it.in_place && !it.rehearsal);
-        let lead = upgrade.map(|it| it.lead).ok_or_else(|| {
+        let upgrade = upgrade.filter(|it| it.has_shadows() && !it.in_place && !it.rehearsal);
+        let lead = upgrade.map(|it| it.subscriber).ok_or_else(|| {
             Status::failed_precondition("no online upgrade is under way, so there is nothing to compare: see `pgha-ctl upgrade postgres`")
         })?;
         if lead != self.node.config.name && request.passed_on_by.is_none() {

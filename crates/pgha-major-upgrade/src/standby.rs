@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use pgha_core::Lsn;
-use pgha_core::major_upgrade::TwinState;
+use pgha_core::major_upgrade::ShadowState;
 use pgha_data::Installation;
 use pgha_node::postgres::own_copy;
 use pgha_postgres::job::{CloneOptions, JobOptions};
@@ -75,8 +75,8 @@ pub(crate) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
         match duty.lead().and_then(|lead| lead.system_identifier) {
             Some(wanted) => break wanted,
             None => duty.is(
-                TwinState::Building,
-                format!("it waits for {}", upgrade.lead),
+                ShadowState::Building,
+                format!("it waits for {}", upgrade.subscriber),
             ),
         }
         sleep(LOOK).await;
@@ -110,7 +110,7 @@ pub(crate) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
 
 /// Deletes the shadow instance, so that the next attempt re-clones it.
 async fn give_up(duty: &Duty<'_>, error: anyhow::Error) -> anyhow::Result<()> {
-    duty.is(TwinState::Building, format!("{error:#}"));
+    duty.is(ShadowState::Building, format!("{error:#}"));
     duty.primary_goes_on().await;
     duty.site.clear().await?;
     Err(error)
@@ -134,7 +134,8 @@ pub(crate) async fn watch(
         let lead = duty.lead().map(|lead| lead.state);
         // A standby flushes pages only up to the last replayed checkpoint, so the subscriber has to
         // checkpoint first.
-        if handover != prepared && (duty.upgrade.in_place || lead == handover.map(TwinState::Ready))
+        if handover != prepared
+            && (duty.upgrade.in_place || lead == handover.map(ShadowState::Ready))
         {
             session.checkpoint(CHECKPOINT_TIMEOUT).await?;
             prepared = handover;
@@ -162,10 +163,10 @@ pub(crate) async fn watch(
                 duty.keeps_up((!keeps_up).then_some(lag), prepared);
             }
             // The source may be stopping for this cutover.
-            Err(_) if duty.site.state().switching().is_some() => {}
+            Err(_) if duty.site.state().cutover_in_progress().is_some() => {}
             Err(error) => {
                 moved.1 = Instant::now();
-                duty.is(TwinState::Building, format!("it waits: {error:#}"));
+                duty.is(ShadowState::Building, format!("it waits: {error:#}"));
             }
         }
     }
@@ -179,7 +180,7 @@ pub(crate) async fn holds(duty: &Duty<'_>, session: &Session) -> anyhow::Result<
         // cutover proof.
         if !sql::limits::streams(session).await? {
             duty.is(
-                TwinState::Holds(session.position().await?),
+                ShadowState::Holds(session.position().await?),
                 "it has stopped with the lead".to_owned(),
             );
         }

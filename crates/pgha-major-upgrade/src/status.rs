@@ -1,8 +1,8 @@
 //! The progress of a major upgrade, for operators and tools.
 
-use pgha_core::major_upgrade::{Stage, Step, TwinState, Upgrade};
+use pgha_core::major_upgrade::{ShadowState, Stage, Upgrade, UpgradeStep};
 use pgha_core::operation::Change;
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 use pgha_core::{ClusterState, MemberName};
 use pgha_node::context::{Joined, Node};
 use pgha_node::operations::describe;
@@ -12,7 +12,7 @@ pub(crate) fn status(node: &Node, joined: &Joined) -> v1::UpgradeState {
     let view = joined.raft.state().borrow().clone();
     let state = &view.state;
     let mut steps = state.events.iter().rev();
-    let last = steps.find(|event| matches!(event.order.change, Change::Upgrade(_)));
+    let last = steps.find(|event| matches!(event.operation.change, Change::Upgrade(_)));
     let own = node
         .server
         .as_ref()
@@ -22,7 +22,7 @@ pub(crate) fn status(node: &Node, joined: &Joined) -> v1::UpgradeState {
         major: state.major.or(own),
         text: last.map_or_else(
             || "no change of version is under way".to_owned(),
-            |event| describe::change(&event.order.change),
+            |event| describe::change(&event.operation.change),
         ),
         index: last.map_or(0, |event| event.index),
         compared: compared(state),
@@ -32,13 +32,17 @@ pub(crate) fn status(node: &Node, joined: &Joined) -> v1::UpgradeState {
         return none;
     };
     let (stage, text) = stage(upgrade);
-    let stays =
-        last.is_some_and(|event| matches!(event.order.change, Change::Upgrade(Step::Stay { .. })));
+    let stays = last.is_some_and(|event| {
+        matches!(
+            event.operation.change,
+            Change::Upgrade(UpgradeStep::Stay { .. })
+        )
+    });
     v1::UpgradeState {
         stage: stage.to_owned(),
         major: Some(upgrade.serves),
         other_major: Some(upgrade.other),
-        lead: Some(upgrade.lead.to_string()),
+        lead: Some(upgrade.subscriber.to_string()),
         way_back: upgrade.former.is_some() && upgrade.is_live(),
         text: if stays {
             format!("{text}; {}", none.text)
@@ -53,21 +57,25 @@ pub(crate) fn status(node: &Node, joined: &Joined) -> v1::UpgradeState {
 
 /// What was compared since an operator last asked for a cutover.
 fn compared(state: &ClusterState) -> Option<String> {
-    let mut changes = state.events.iter().rev().map(|event| &event.order.change);
+    let mut changes = state
+        .events
+        .iter()
+        .rev()
+        .map(|event| &event.operation.change);
     changes.find_map(|change| match change {
-        Change::Upgrade(Step::Switch { compared, .. }) => Some(compared.clone()),
-        Change::Upgrade(Step::Begin { .. } | Step::Back { .. }) => Some(None),
+        Change::Upgrade(UpgradeStep::Cutover { compared, .. }) => Some(compared.clone()),
+        Change::Upgrade(UpgradeStep::Begin { .. } | UpgradeStep::Rollback { .. }) => Some(None),
         _ => None,
     })?
 }
 
 /// The problem that the primary reports after the rollback path has ended.
-pub(crate) fn lost_rollback(state: &ClusterState, member: &MemberName) -> Option<Trouble> {
+pub(crate) fn lost_rollback(state: &ClusterState, member: &MemberName) -> Option<Finding> {
     state.primary().filter(|record| record.node == *member)?;
     let lost = state.lost_rollback.as_ref()?;
-    Some(Trouble {
+    Some(Finding {
         text: format!("the upgrade's rollback path to PostgreSQL {} has ended: {}", lost.major, lost.why),
-        way_out: "check that the new version has a backup, and acknowledge this with `pgha-ctl upgrade postgres accept`".to_owned(),
+        hint: "check that the new version has a backup, and acknowledge this with `pgha-ctl upgrade postgres accept`".to_owned(),
     })
 }
 
@@ -76,30 +84,30 @@ fn stage(upgrade: &Upgrade) -> (&'static str, String) {
     let Upgrade {
         serves,
         other,
-        lead,
+        subscriber,
         ..
     } = upgrade;
     match (&upgrade.stage, upgrade.former.is_some()) {
         (Stage::Preparing, _) if upgrade.rehearsal => (
             "rehearsing",
             format!(
-                "PostgreSQL {serves} serves, and {lead} rehearses the upgrade to PostgreSQL {other}"
+                "PostgreSQL {serves} serves, and {subscriber} rehearses the upgrade to PostgreSQL {other}"
             ),
         ),
         (Stage::Preparing, is_back) => (
             if is_back { "returning" } else { "preparing" },
             format!(
-                "PostgreSQL {serves} serves, and PostgreSQL {other} takes over on {lead} once it is ready"
+                "PostgreSQL {serves} serves, and PostgreSQL {other} takes over on {subscriber} once it is ready"
             ),
         ),
         (Stage::Switching, _) => (
             "switching",
-            format!("PostgreSQL {other} takes over on {lead}"),
+            format!("PostgreSQL {other} takes over on {subscriber}"),
         ),
         (Stage::Switched, true) => (
             "switched",
             format!(
-                "PostgreSQL {serves} serves, and PostgreSQL {other} follows on {lead} as the way back"
+                "PostgreSQL {serves} serves, and PostgreSQL {other} follows on {subscriber} as the way back"
             ),
         ),
         (Stage::Switched, false) => ("switched", format!("PostgreSQL {serves} serves")),
@@ -110,19 +118,21 @@ fn stage(upgrade: &Upgrade) -> (&'static str, String) {
 fn twins(joined: &Joined, state: &ClusterState, upgrade: &Upgrade) -> Vec<v1::TwinStatus> {
     let seen = joined.latest();
     let members = state.data_members().map(|(name, _)| name);
-    let members = members.filter(|name| !upgrade.rehearsal || **name == upgrade.lead);
+    let members = members.filter(|name| !upgrade.rehearsal || **name == upgrade.subscriber);
     let of = |name| {
         let report = seen.report(name);
         let twin = report
-            .and_then(|report| report.twin.as_ref())
+            .and_then(|report| report.shadow.as_ref())
             .filter(|twin| twin.index == upgrade.index);
         let state = match twin.map(|twin| twin.state) {
             _ if report.is_none() => "unreachable",
-            None | Some(TwinState::Building) => "building",
-            Some(TwinState::Following | TwinState::Unsealed(_)) => "following",
-            Some(TwinState::Ready(_) | TwinState::Holds(_) | TwinState::Sealed(_)) => "switching",
-            Some(TwinState::Failed) => "failed",
-            Some(TwinState::Gone) => "gone",
+            None | Some(ShadowState::Building) => "building",
+            Some(ShadowState::Following | ShadowState::Unproven(_)) => "following",
+            Some(ShadowState::Ready(_) | ShadowState::Holds(_) | ShadowState::Proven(_)) => {
+                "switching"
+            }
+            Some(ShadowState::Failed) => "failed",
+            Some(ShadowState::Gone) => "gone",
         };
         v1::TwinStatus {
             member: name.to_string(),

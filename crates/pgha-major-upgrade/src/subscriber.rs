@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use pgha_core::Lsn;
-use pgha_core::major_upgrade::{Former, TwinState};
+use pgha_core::major_upgrade::{FormerData, ShadowState};
 use pgha_data::Installation;
 use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::session::logical::{Database, is_own_slot};
@@ -67,7 +67,7 @@ pub(crate) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
                 began.elapsed().as_secs_f32()
             );
             duty.is(
-                TwinState::Sealed(seal),
+                ShadowState::Proven(seal),
                 "it has every commit, and waits for the exchange".to_owned(),
             );
         }
@@ -77,7 +77,7 @@ pub(crate) async fn run(duty: &Duty<'_>, running: &mut Option<Twin>) -> anyhow::
                 "PostgreSQL {} does not take over now: {error:#}",
                 upgrade.other
             );
-            duty.is(TwinState::Unsealed(revoke), format!("{error:#}"));
+            duty.is(ShadowState::Unproven(revoke), format!("{error:#}"));
         }
     }
     duty.primary_goes_on().await;
@@ -261,7 +261,7 @@ impl<'a> Lead<'a> {
 
     /// Opens the rollback path: this former primary's old data directory subscribes to the changes
     /// since the cutover.
-    async fn open_way_back(&self, former: &Former, primary: &Session) -> anyhow::Result<Twin> {
+    async fn open_way_back(&self, former: &FormerData, primary: &Session) -> anyhow::Result<Twin> {
         let major = self.duty.upgrade.other;
         if self.duty.site.identifier(&self.programs) != Some(former.system_identifier) {
             let directory = self.duty.site.directory();
@@ -412,8 +412,8 @@ impl<'a> Lead<'a> {
                     return Err(error);
                 }
                 // The primary may be stopping for this cutover.
-                Err(_) if duty.site.state().switching().is_some() => {}
-                Err(error) => duty.is(TwinState::Building, format!("it waits: {error:#}")),
+                Err(_) if duty.site.state().cutover_in_progress().is_some() => {}
+                Err(error) => duty.is(ShadowState::Building, format!("it waits: {error:#}")),
             }
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use pgha_core::major_upgrade::{ComparisonRequest, RowCheck};
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::Session;
 use pgha_proto::v1;
@@ -67,7 +67,7 @@ impl Verifier<'_> {
         loop {
             let request = duty.until(|state| duty.open_request(state)).await;
             if request.rows == RowCheck::SKIP
-                || duty.state().keeps_up() && !duty.has_unfinished_standby()
+                || duty.state().is_caught_up() && !duty.has_unfinished_standby()
             {
                 return request;
             }
@@ -109,12 +109,12 @@ impl Verifier<'_> {
             Err(error) if is_lasting(&error) => Some(format!("{error:#}")),
             Err(_) => return,
         };
-        let problem = why.map(|why| Trouble {
+        let problem = why.map(|why| Finding {
             text: format!(
                 "a rollback to PostgreSQL {} would be refused: {why}",
                 self.duty.upgrade.other
             ),
-            way_out:
+            hint:
                 "undo that change, or give up the rollback with `pgha-ctl upgrade postgres accept`"
                     .to_owned(),
         });

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use pgha_core::major_upgrade::TwinTask;
+use pgha_core::major_upgrade::ShadowTask;
 use pgha_core::text::human_bytes;
 use pgha_core::{ClusterState, SystemIdentifier};
 use pgha_data::files::on_disk;
@@ -39,11 +39,11 @@ pub(crate) fn parcel_of(server: &LocalPostgres) -> PathBuf {
 }
 
 /// The task that this member may start for its shadow instance.
-pub(crate) fn task(joined: &Joined, state: &ClusterState) -> TwinTask {
+pub(crate) fn task(joined: &Joined, state: &ClusterState) -> ShadowTask {
     let caught_up = joined.raft.role().borrow().is_caught_up();
     let report = joined.published.borrow().report.clone();
-    report.map_or(TwinTask::Wait, |report| {
-        state.twin_task(
+    report.map_or(ShadowTask::Wait, |report| {
+        state.shadow_task(
             &report.name,
             report.system_identifier,
             report.adopted,

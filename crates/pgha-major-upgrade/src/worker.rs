@@ -6,8 +6,10 @@ use std::time::Duration;
 use anyhow::Context as _;
 use parking_lot::Mutex;
 use pgha_core::journal::Cause;
-use pgha_core::major_upgrade::{ComparisonRequest, TwinReport, TwinState, Upgrade, Verdict};
-use pgha_core::report::{MemberReport, Trouble};
+use pgha_core::major_upgrade::{
+    ComparisonRequest, ComparisonResult, ShadowReport, ShadowState, Upgrade,
+};
+use pgha_core::report::{Finding, MemberReport};
 use pgha_core::text::single_line;
 use pgha_core::{ClusterState, MemberName, Phase, SystemIdentifier};
 use pgha_node::context::Event;
@@ -48,16 +50,16 @@ pub(crate) struct Duty<'a> {
     pub(crate) site: &'a Site<'a>,
     /// The upgrade as of the worker's start. Its index, versions and members do not change.
     pub(crate) upgrade: Upgrade,
-    report: Mutex<TwinReport>,
+    report: Mutex<ShadowReport>,
     /// Shown instead of the lag.
     activity: Mutex<Option<String>>,
 }
 
 impl<'a> Duty<'a> {
     pub(crate) fn new(site: &'a Site<'a>, upgrade: Upgrade) -> Self {
-        let report = Mutex::new(TwinReport {
+        let report = Mutex::new(ShadowReport {
             index: upgrade.index,
-            state: TwinState::Building,
+            state: ShadowState::Building,
             system_identifier: None,
             text: String::new(),
             verdict: None,
@@ -76,7 +78,7 @@ impl<'a> Duty<'a> {
         let (site, upgrade) = (self.site, &self.upgrade);
         let (member, major) = match behind {
             Behind::Data => (&upgrade.primary, upgrade.serves),
-            Behind::Twin => (&upgrade.lead, upgrade.other),
+            Behind::Twin => (&upgrade.subscriber, upgrade.other),
         };
         let door = Door::open(site.node, site.server, (member, behind), major)?;
         let silent = || format!("PostgreSQL {major} on {member} does not answer");
@@ -84,7 +86,7 @@ impl<'a> Duty<'a> {
         Ok((door, session))
     }
 
-    fn change(&self, change: impl FnOnce(&mut TwinReport)) {
+    fn change(&self, change: impl FnOnce(&mut ShadowReport)) {
         let mut report = self.report.lock();
         let before = report.clone();
         change(&mut report);
@@ -95,7 +97,7 @@ impl<'a> Duty<'a> {
         }
     }
 
-    pub(crate) fn is(&self, state: TwinState, text: String) {
+    pub(crate) fn is(&self, state: ShadowState, text: String) {
         self.change(|report| (report.state, report.text) = (state, text));
     }
 
@@ -108,7 +110,7 @@ impl<'a> Duty<'a> {
         self.change(|report| report.system_identifier = identifier);
     }
 
-    pub(crate) fn state(&self) -> TwinState {
+    pub(crate) fn state(&self) -> ShadowState {
         self.report.lock().state
     }
 
@@ -119,7 +121,7 @@ impl<'a> Duty<'a> {
     pub(crate) fn set_verdict(&self, request: ComparisonRequest, equal: bool, text: &str) {
         let (request, text) = (request.index, single_line(text));
         self.change(|report| {
-            report.verdict = Some(Verdict {
+            report.verdict = Some(ComparisonResult {
                 request,
                 equal,
                 text,
@@ -148,9 +150,9 @@ impl<'a> Duty<'a> {
         let state = self.site.state();
         let others = state
             .data_members()
-            .filter(|(name, member)| **name != self.upgrade.lead && !member.tags.stopped);
+            .filter(|(name, member)| **name != self.upgrade.subscriber && !member.tags.stopped);
         let mut twins = others.filter_map(|(name, _)| self.twin_of(name));
-        twins.any(|twin| twin.state == TwinState::Building)
+        twins.any(|twin| twin.state == ShadowState::Building)
     }
 
     /// Reports whether the shadow instance keeps up.
@@ -166,7 +168,7 @@ impl<'a> Duty<'a> {
         };
         let state = policy::twin_state(
             lag.is_some(),
-            state.switching().is_some(),
+            state.cutover_in_progress().is_some(),
             handover,
             prepared,
         );
@@ -178,21 +180,21 @@ impl<'a> Duty<'a> {
         self.site.joined.published.borrow().report.clone()
     }
 
-    fn twin_of(&self, member: &MemberName) -> Option<TwinReport> {
-        let twin = self.site.joined.latest().report(member)?.twin.clone();
+    fn twin_of(&self, member: &MemberName) -> Option<ShadowReport> {
+        let twin = self.site.joined.latest().report(member)?.shadow.clone();
         twin.filter(|twin| twin.index == self.upgrade.index)
     }
 
     /// The subscriber's report of its shadow instance.
-    pub(crate) fn lead(&self) -> Option<TwinReport> {
-        self.twin_of(&self.upgrade.lead)
+    pub(crate) fn lead(&self) -> Option<ShadowReport> {
+        self.twin_of(&self.upgrade.subscriber)
     }
 
     /// Whether a shadow instance that keeps up has yet to be converted.
     pub(crate) fn awaits_standby(&self) -> bool {
         let state = self.site.state();
         let mut twins = state.members.keys().filter_map(|name| self.twin_of(name));
-        twins.any(|twin| twin.state.keeps_up() && twin.system_identifier.is_none())
+        twins.any(|twin| twin.state.is_caught_up() && twin.system_identifier.is_none())
     }
 
     /// Waits until the next poll. Fails if the shadow instance has exited, or takes disk space that
@@ -216,7 +218,7 @@ impl<'a> Duty<'a> {
     pub(crate) fn has_room(&self) -> Result<(), Lasting> {
         match self
             .own_report()
-            .is_none_or(|report| report.room.is_enough())
+            .is_none_or(|report| report.free_space.is_enough())
         {
             true => Ok(()),
             false => Err(Lasting(
@@ -242,7 +244,7 @@ impl<'a> Duty<'a> {
     pub(crate) async fn primary_stops(&self) -> u64 {
         self.until(|state| match &state.phase {
             Phase::Revoked(revoked) if revoked.cause == Cause::Switchover => {
-                state.switching().map(|_| revoked.index)
+                state.cutover_in_progress().map(|_| revoked.index)
             }
             _ => None,
         })
@@ -265,7 +267,7 @@ impl<'a> Duty<'a> {
     /// Sets the `doctor` warning about what the upgrade costs while it lasts.
     pub(crate) fn warn(&self) {
         let (other, serves) = (self.upgrade.other, self.upgrade.serves);
-        let (text, way_out) = match self.upgrade.former {
+        let (text, hint) = match self.upgrade.former {
             Some(_) => (
                 format!(
                     "PostgreSQL {other} is kept as the way back: changes of the schema are refused, and the data takes its room twice"
@@ -277,18 +279,18 @@ impl<'a> Duty<'a> {
                 "`pgha-ctl upgrade postgres` shows how far it is",
             ),
         };
-        let way_out = way_out.to_owned();
+        let hint = hint.to_owned();
         self.site
             .node
             .troubles
-            .warn(UPGRADE, Some(Trouble { text, way_out }));
+            .warn(UPGRADE, Some(Finding { text, hint }));
     }
 }
 
 /// The Raft index of the handover for which the shadow instances have to prepare.
 pub(crate) fn handover(state: &ClusterState) -> Option<u64> {
     state
-        .switching()
+        .cutover_in_progress()
         .and(state.handover.as_ref())
         .map(|handover| handover.index)
 }

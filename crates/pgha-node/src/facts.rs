@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::report::{Disk, Facts, Trouble};
+use pgha_core::report::{Disk, Facts, Finding};
 use pgha_runtime::tick;
 use tokio::sync::watch;
 
@@ -44,7 +44,7 @@ async fn probe_store(node: Arc<Node>) {
 }
 
 /// Warnings about client-facing certificates that expire soon.
-fn certificates(node: &Node) -> impl Iterator<Item = (String, Trouble)> {
+fn certificates(node: &Node) -> impl Iterator<Item = (String, Finding)> {
     let of_postgres = || {
         let (server, joined) = (node.server.as_ref()?, node.joined()?);
         let state = joined.raft.state().borrow().state.clone();
@@ -60,9 +60,9 @@ fn certificates(node: &Node) -> impl Iterator<Item = (String, Trouble)> {
     all.into_iter().filter_map(move |(key, file, then)| {
         let file = file?;
         let ends = certificate_end(&file)?;
-        let trouble = Trouble {
+        let trouble = Finding {
             text: format!("the certificate in {} {ends}", file.display()),
-            way_out: format!("{renew}{then}"),
+            hint: format!("{renew}{then}"),
         };
         Some((key.to_owned(), trouble))
     })

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::{Mutex, MutexGuard};
 use pgha_core::profile::Readiness;
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 use pgha_core::text::single_line;
 
 use crate::wake::Wake;
@@ -27,9 +27,9 @@ const UNCHECKED: &str = " check";
 
 /// This member's findings, keyed by stable names such as `pooler` or `notifications`.
 pub struct Troubles {
-    known: Mutex<BTreeMap<String, Trouble>>,
+    known: Mutex<BTreeMap<String, Finding>>,
     /// Things that still work but will need an operator soon.
-    warnings: Mutex<BTreeMap<String, Trouble>>,
+    warnings: Mutex<BTreeMap<String, Finding>>,
     /// Wakes the agent, which reports changes to the other members.
     wake: Wake,
 }
@@ -43,21 +43,21 @@ impl Troubles {
         }
     }
 
-    pub fn all(&self) -> BTreeMap<String, Trouble> {
+    pub fn all(&self) -> BTreeMap<String, Finding> {
         self.lock().clone()
     }
 
     /// Sets the problem called `name`, or clears it with `None`.
-    pub fn note(&self, name: &str, trouble: Option<Trouble>) {
+    pub fn note(&self, name: &str, trouble: Option<Finding>) {
         let trouble = trouble.map(on_one_line);
         let mut known = self.lock();
         if known.get(name) == trouble.as_ref() {
             return;
         }
         match trouble {
-            Some(Trouble { text, way_out }) => {
-                tracing::warn!(way_out, "{name}: {text}");
-                known.insert(name.to_owned(), Trouble { text, way_out });
+            Some(Finding { text, hint }) => {
+                tracing::warn!(way_out = hint, "{name}: {text}");
+                known.insert(name.to_owned(), Finding { text, hint });
             }
             None => {
                 tracing::info!("{name}: mended");
@@ -68,13 +68,13 @@ impl Troubles {
         self.wake.wake();
     }
 
-    pub fn warnings(&self) -> BTreeMap<String, Trouble> {
+    pub fn warnings(&self) -> BTreeMap<String, Finding> {
         let warnings = self.warnings.lock();
         warnings.clone()
     }
 
     /// Sets the warning called `name`, or clears it with `None`.
-    pub fn warn(&self, name: &str, warning: Option<Trouble>) {
+    pub fn warn(&self, name: &str, warning: Option<Finding>) {
         let mut warnings = self.warnings.lock();
         match warning {
             Some(warning) => warnings.insert(name.to_owned(), on_one_line(warning)),
@@ -84,7 +84,7 @@ impl Troubles {
 
     /// Records that the check called `name` failed or timed out, or with `None` that it has a
     /// result again.
-    pub fn warn_unchecked(&self, name: &str, warning: Option<Trouble>) {
+    pub fn warn_unchecked(&self, name: &str, warning: Option<Finding>) {
         self.warn(&format!("{name}{UNCHECKED}"), warning);
     }
 
@@ -103,13 +103,13 @@ impl Troubles {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Trouble>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Finding>> {
         self.known.lock()
     }
 }
 
 /// Replaces control characters, so that user-chosen table and role names cannot forge log lines.
-fn on_one_line(Trouble { text, way_out }: Trouble) -> Trouble {
-    let [text, way_out] = [text, way_out].map(|it| single_line(&it));
-    Trouble { text, way_out }
+fn on_one_line(Finding { text, hint }: Finding) -> Finding {
+    let [text, hint] = [text, hint].map(|it| single_line(&it));
+    Finding { text, hint }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 
 use crate::context::{Event, Node};
 
@@ -25,9 +25,9 @@ pub async fn watch_rules(node: Arc<Node>) {
     }
 }
 
-fn unread() -> Trouble {
-    Trouble {
+fn unread() -> Finding {
+    Finding {
         text: "PostgreSQL has not read the present rules for logins: clients wait, or are judged by those before".to_owned(),
-        way_out: "look into run/postgres.log under data_dir, and start PostgreSQL again by `pgha-ctl restart`".to_owned(),
+        hint: "look into run/postgres.log under data_dir, and start PostgreSQL again by `pgha-ctl restart`".to_owned(),
     }
 }

@@ -112,7 +112,7 @@ mod tests {
         MemberReport {
             role: Role::Primary,
             received: Some(Lsn(end)),
-            ..MemberReport::begun(name.into(), &member, Nonce(1))
+            ..MemberReport::initial(name.into(), &member, Nonce(1))
         }
     }
 

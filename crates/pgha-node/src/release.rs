@@ -6,7 +6,7 @@ use std::io::Read;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use pgha_core::journal::Step;
+use pgha_core::journal::TimedStep;
 use pgha_core::report::ReleaseNote;
 use pgha_core::{ClusterState, Lsn};
 use pgha_proto::v1;
@@ -19,7 +19,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Builds the note that a grantor stores for a release, with step timings in milliseconds.
 pub fn note_of(request: &v1::ReleaseRequest) -> ReleaseNote {
-    let step = |name: &str, us: u64| Step {
+    let step = |name: &str, us: u64| TimedStep {
         name: name.to_owned(),
         ms: us.div_ceil(1000),
     };

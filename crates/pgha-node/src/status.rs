@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pgha_core::membership::votes_are_missing;
+use pgha_core::membership::has_pending_voters;
 use pgha_core::report::{MemberReport, MemberState, Role};
 use pgha_core::settings::waits_for_replicas;
 use pgha_core::{ClusterState, Lsn, MemberKind, MemberName, Phase, RaftId, Reason};
@@ -76,7 +76,7 @@ pub fn status(context: &Context) -> v1::StatusReply {
         switchover_at: scheduled.map(|plan| plan.at),
         switchover_to: scheduled.and_then(|plan| Some(plan.to.as_ref()?.0.clone())),
         admitted: admitted.map(|name| name.0.clone()).collect(),
-        notices: view.state.taken_back().map(taken_back).collect(),
+        notices: view.state.reverted_settings().map(taken_back).collect(),
         open: Some(context.node.access.is_open()),
     }
 }
@@ -95,13 +95,13 @@ pub fn synchronous(view: &StateView, seen: &LatestReports) -> v1::SyncStatus {
     let is_done = done == state.synchronous.as_ref().map(|it| it.index);
     let receiver = set.receiver().filter(|_| is_done);
     v1::SyncStatus {
-        mode: state.settings.sync_mode.word().to_owned(),
+        mode: state.settings.sync_mode.as_str().to_owned(),
         standbys: names.map(|name| name.0.clone()).collect(),
         count: u32::try_from(set.count()).unwrap_or(u32::MAX),
         since: synchronous.map(|synchronous| synchronous.since.clone()),
         unconfirmed: standbys.map_or(0, |standbys| standbys.unconfirmed),
         behind_bytes: primary.and_then(|primary| behind(state, seen, primary)),
-        keeps_commits: synchronous.is_some_and(|synchronous| synchronous.is_promised),
+        keeps_commits: synchronous.is_some_and(|synchronous| synchronous.is_guaranteed),
         receiver: receiver.map(|receiver| receiver.0.clone()),
     }
 }
@@ -123,7 +123,7 @@ pub fn skips_replicas(state: &ClusterState, seen: &LatestReports) -> Option<Stri
 /// The lag of the best failover candidate in bytes, according to the latest reports.
 fn behind(state: &ClusterState, seen: &LatestReports, primary: &MemberReport) -> Option<u64> {
     let others = state.data_members();
-    let others = others.filter(|(_, member)| member.kept_from_leading().is_none());
+    let others = others.filter(|(_, member)| member.no_failover_reason().is_none());
     let replicas = others.filter_map(|(name, _)| seen.report(name));
     let replicas = replicas.filter(|report| report.role == Role::Replica);
     let best = replicas.filter_map(|report| report.received).max()?;
@@ -245,7 +245,7 @@ fn members(seen: &LatestReports, view: &StateView, role: &RoleView) -> Vec<v1::M
         Some(_) => seen.end_of_source(&view.state),
         None => of_primary(),
     };
-    let awaits_votes = votes_are_missing(&view.state, &role.voters, |_| true);
+    let awaits_votes = has_pending_voters(&view.state, &role.voters, |_| true);
     let known = view.state.members.iter();
     known
         .map(|(name, member)| {
@@ -304,10 +304,10 @@ fn fill(status: &mut v1::MemberStatus, report: &MemberReport, end: Option<Lsn>) 
         sessions: pool.servers,
     });
     status.pools = pools.collect();
-    let troubles = report.troubles.iter().map(|(name, trouble)| v1::Trouble {
+    let troubles = report.findings.iter().map(|(name, trouble)| v1::Trouble {
         name: name.clone(),
         text: trouble.text.clone(),
-        way_out: trouble.way_out.clone(),
+        way_out: trouble.hint.clone(),
     });
     status.troubles = troubles.collect();
     let waiting = report.restart_values.iter().map(|(name, value)| {

@@ -5,7 +5,7 @@ use ring::hmac;
 use serde_json::{Value, json};
 
 use crate::{Message, Stage, heading, one_line};
-use pgha_core::notification::NoticeKind;
+use pgha_core::notification::NotificationKind;
 
 /// PagerDuty refuses longer summaries.
 const SUMMARY_MAX: usize = 1000;
@@ -67,9 +67,9 @@ pub(crate) fn pagerduty(messages: &[Message], routing_key: &str) -> Value {
     };
     let short = |text: String, max: usize| text.chars().take(max).collect::<String>();
     let severity = match (message.kind, message.stage) {
-        (NoticeKind::Problem, _) => "critical",
-        (NoticeKind::Loss, _) => "error",
-        (NoticeKind::Primary | NoticeKind::Order, _) => "info",
+        (NotificationKind::Problem, _) => "critical",
+        (NotificationKind::Loss, _) => "error",
+        (NotificationKind::Primary | NotificationKind::Operation, _) => "info",
     };
     let action = match message.stage {
         Stage::Ended => "resolve",
@@ -97,7 +97,7 @@ fn text(messages: &[Message]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use pgha_core::notification::About;
+    use pgha_core::notification::Topic;
 
     use super::*;
     use crate::tests::message;
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_name_is_no_call_in_slack() {
-        let called = slack(&[message(About::Problem("x".to_owned()), "<!channel> & co")]);
+        let called = slack(&[message(Topic::Problem("x".to_owned()), "<!channel> & co")]);
         let text = called["text"].as_str().unwrap_or_default();
         assert!(
             text.contains("&lt;!channel&gt; &amp; co") && !text.contains('<'),
@@ -123,8 +123,8 @@ mod tests {
     fn the_end_of_a_problem_resolves_its_incident() {
         let of = |about| pagerduty(&[message(about, "n3 does not answer")], "key");
         let (began, ended) = (
-            of(About::Problem("member n3".to_owned())),
-            of(About::Solved("member n3".to_owned())),
+            of(Topic::Problem("member n3".to_owned())),
+            of(Topic::Solved("member n3".to_owned())),
         );
         assert_eq!(began["dedup_key"], ended["dedup_key"]);
         assert_eq!(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use lettre::message::Mailbox;
 use pgha_core::duration;
-use pgha_core::notification::NoticeKind;
+use pgha_core::notification::NotificationKind;
 use pgha_input::parse_bool;
 use pgha_input::yaml::{self, Node};
 
@@ -117,8 +117,12 @@ fn target(node: Node, host: &str) -> Result<Target, String> {
     let (word, channel) = channel(&mut entry, host)?;
     let events = match entry.items("events")? {
         // An incident for a one-time event would never be resolved.
-        None if word == "pagerduty" => vec![NoticeKind::Problem],
-        None => vec![NoticeKind::Primary, NoticeKind::Loss, NoticeKind::Problem],
+        None if word == "pagerduty" => vec![NotificationKind::Problem],
+        None => vec![
+            NotificationKind::Primary,
+            NotificationKind::Loss,
+            NotificationKind::Problem,
+        ],
         Some(texts) => kinds(texts)?,
     };
     let name = entry.text("name")?.unwrap_or_else(|| word.to_owned());
@@ -142,7 +146,7 @@ fn target(node: Node, host: &str) -> Result<Target, String> {
     })
 }
 
-fn kinds(texts: Vec<String>) -> Result<Vec<NoticeKind>, String> {
+fn kinds(texts: Vec<String>) -> Result<Vec<NotificationKind>, String> {
     let kind = |text: String| {
         let kind = text.parse();
         kind.map_err(|expected| format!("events {text:?}: {expected}"))
@@ -257,7 +261,7 @@ mod tests {
             names,
             ["mail", "slack", "teams", "pagerduty", "webhook", "script"]
         );
-        assert_eq!(targets[3].events, [NoticeKind::Problem]);
+        assert_eq!(targets[3].events, [NotificationKind::Problem]);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pgha_core::notification::{About, Notice, NoticeKind};
+use pgha_core::notification::{Notification, NotificationKind, Topic};
 use serde::Serialize;
 
 pub use file::{FileError, parse, read};
@@ -32,7 +32,7 @@ pub struct Target {
     /// The name under which the cluster tracks what was sent.
     pub name: String,
     /// The kinds of event that the target subscribes to.
-    pub events: Vec<NoticeKind>,
+    pub events: Vec<NotificationKind>,
     /// The minimum interval between messages. Events in between are batched.
     pub pause: Duration,
     pub channel: Channel,
@@ -72,7 +72,7 @@ pub struct Message {
     /// Identifies duplicates, which occur if the sender fails before it records the delivery.
     pub id: String,
     pub cluster: String,
-    pub kind: NoticeKind,
+    pub kind: NotificationKind,
     /// Identical for the start and the end of one problem.
     pub subject: String,
     pub stage: Stage,
@@ -85,13 +85,13 @@ pub struct Message {
 
 impl Message {
     /// The message for a notification. `id` is unique within the cluster.
-    pub fn new(cluster: &str, id: String, notice: &Notice) -> Self {
+    pub fn new(cluster: &str, id: String, notice: &Notification) -> Self {
         let (subject, stage) = match &notice.about {
-            About::Primary(epoch) => (format!("epoch {epoch}"), Stage::Happened),
-            About::Loss(epoch) => (format!("loss of epoch {epoch}"), Stage::Happened),
-            About::Order(index) => (format!("order {index}"), Stage::Happened),
-            About::Problem(name) => (name.clone(), Stage::Began),
-            About::Solved(name) => (name.clone(), Stage::Ended),
+            Topic::Primary(epoch) => (format!("epoch {epoch}"), Stage::Happened),
+            Topic::Loss(epoch) => (format!("loss of epoch {epoch}"), Stage::Happened),
+            Topic::Operation(index) => (format!("order {index}"), Stage::Happened),
+            Topic::Problem(name) => (name.clone(), Stage::Began),
+            Topic::Solved(name) => (name.clone(), Stage::Ended),
         };
         Self {
             id,
@@ -101,7 +101,7 @@ impl Message {
             stage,
             at: notice.at.clone(),
             text: notice.text.clone(),
-            way_out: notice.way_out.clone(),
+            way_out: notice.hint.clone(),
         }
     }
 
@@ -174,12 +174,12 @@ pub(crate) mod tests {
 
     use super::*;
 
-    pub(crate) fn message(about: About, text: &str) -> Message {
-        let notice = Notice {
+    pub(crate) fn message(about: Topic, text: &str) -> Message {
+        let notice = Notification {
             about,
             at: "2026-12-24T18:00:00Z".to_owned(),
             text: text.to_owned(),
-            way_out: "start it".to_owned(),
+            hint: "start it".to_owned(),
         };
         Message::new("<main> & \"co\"", "5a/17".to_owned(), &notice)
     }
@@ -187,8 +187,8 @@ pub(crate) mod tests {
     #[test]
     fn a_name_with_a_line_break_begins_no_line() {
         let messages = [
-            message(About::Problem("member n3".to_owned()), "n3\r\nBcc: all"),
-            message(About::Primary(Epoch(3)), "n2 is primary"),
+            message(Topic::Problem("member n3".to_owned()), "n3\r\nBcc: all"),
+            message(Topic::Primary(Epoch(3)), "n2 is primary"),
         ];
         assert_eq!(
             heading(&messages),

@@ -149,7 +149,7 @@ fn roots() -> RootCerts {
 
 #[cfg(test)]
 mod tests {
-    use pgha_core::notification::About;
+    use pgha_core::notification::Topic;
 
     use super::*;
     use crate::tests::message;
@@ -159,7 +159,7 @@ mod tests {
     fn a_chat_gets_no_more_than_it_takes() {
         let long = "x".repeat(1000);
         let messages: Vec<Message> = (0..200)
-            .map(|number| message(About::Problem(format!("member n{number}")), &long))
+            .map(|number| message(Topic::Problem(format!("member n{number}")), &long))
             .collect();
         for (form, expected) in [(Form::Teams, 2..30), (Form::Slack, 2..30)] {
             let hook = Hook {

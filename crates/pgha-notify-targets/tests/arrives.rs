@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use pgha_core::Epoch;
-use pgha_core::notification::{About, Notice};
+use pgha_core::notification::{Notification, Topic};
 use pgha_notify_targets::{Channel, Message, SendError, Target, parse};
 use serde_json::Value;
 
@@ -77,18 +77,18 @@ fn mail_and_requests_arrive_with_every_character() {
         ca = directory.path().join("ca.crt").display(),
     );
     let targets = parse(&file, "db1").expect(&file);
-    let notice = |about, text: &str| Notice {
+    let notice = |about, text: &str| Notification {
         about,
         at: "2026-12-24T18:00:00Z".to_owned(),
         text: text.to_owned(),
-        way_out: "start it".to_owned(),
+        hint: "start it".to_owned(),
     };
     let messages = [
         notice(
-            About::Problem("member <n3>".to_owned()),
+            Topic::Problem("member <n3>".to_owned()),
             "member \"<n3>\"\nBcc: x@example.com is — öfter — away",
         ),
-        notice(About::Primary(Epoch(3)), "n2 is primary"),
+        notice(Topic::Primary(Epoch(3)), "n2 is primary"),
     ];
     let messages = messages.map(|notice| Message::new("main", "5a/17".to_owned(), &notice));
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::report::{self, MemberState, Trouble};
+use pgha_core::report::{self, Finding, MemberState};
 use pgha_node::context::{Joined, Node};
 use pgha_node::status::standby_leader;
 use pgha_runtime::scripts::Callback;
@@ -176,9 +176,9 @@ async fn run(node: &Node, action: &'static str, role: Role, superseded: impl Fut
     {
         // An address may still point to another host.
         Err(error) if is_new_primary => {
-            let trouble = Trouble {
+            let trouble = Finding {
                 text: format!("it is the primary, and its script has failed: {error:#}"),
-                way_out: "do the script's work by hand, and mend it; this ends with the next change of role".to_owned(),
+                hint: "do the script's work by hand, and mend it; this ends with the next change of role".to_owned(),
             };
             node.troubles.note(NAME, Some(trouble));
         }

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 use pgha_core::{ClusterState, Level};
 use pgha_node::context::{Joined, Node};
 use pgha_notify_targets::{Channel, Message, SendError, Target};
@@ -32,7 +32,7 @@ pub use sender::test;
 pub type Targets = Arc<Vec<Target>>;
 
 /// Current problems, by the name of their check.
-pub type Problems = BTreeMap<String, Trouble>;
+pub type Problems = BTreeMap<String, Finding>;
 
 /// Finds the problems to notify about.
 pub trait ProblemSource: Send + Sync + 'static {
@@ -46,10 +46,9 @@ pub trait ProblemSource: Send + Sync + 'static {
 
 /// Records the outcome of the last message to a target, for `status` and `doctor`.
 fn note(node: &Node, target: &str, failure: Option<String>) {
-    let trouble = failure.map(|text| Trouble {
+    let trouble = failure.map(|text| Finding {
         text,
-        way_out: "mend the target in the file of notify_file, then `pgha-ctl notify test`"
-            .to_owned(),
+        hint: "mend the target in the file of notify_file, then `pgha-ctl notify test`".to_owned(),
     });
     let name = format!("notifications to {target}");
     node.troubles.note(&name, trouble);
@@ -64,9 +63,9 @@ fn read(
 ) -> Result<(), String> {
     let read = pgha_notify_targets::read(path, host);
     let read = read.map_err(|error| format!("notify_file = {}: {error}", path.display()));
-    let trouble = read.as_ref().err().map(|text| Trouble {
+    let trouble = read.as_ref().err().map(|text| Finding {
         text: text.clone(),
-        way_out: "mend the file: it is read again within ten seconds".to_owned(),
+        hint: "mend the file: it is read again within ten seconds".to_owned(),
     });
     node.troubles.note("notify_file", trouble);
     let targets = read?;

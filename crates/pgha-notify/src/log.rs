@@ -18,7 +18,7 @@ pub async fn log_primary_changes(mut state: watch::Receiver<Arc<StateView>>) {
             && logged.replace(new.epoch).is_some_and(|old| old < new.epoch)
             && let Some((cause, line)) = last_change(journal)
         {
-            match cause.is_ordered() {
+            match cause.is_manual() {
                 true => tracing::info!(epoch = %new.epoch, at = new.at, "{line}"),
                 false => tracing::warn!(epoch = %new.epoch, at = new.at, "{line}"),
             }
@@ -67,7 +67,7 @@ mod tests {
             journal.push(JournalEntry {
                 primary: Some(primary.into()),
                 opened,
-                ..JournalEntry::begun(Epoch(1), cause, String::new())
+                ..JournalEntry::new(Epoch(1), cause, String::new())
             });
             last_change(&journal)
                 .map(|(_, line)| line)

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::journal::JournalEntry;
-use pgha_core::notification::{About, Notice, Notices};
-use pgha_core::report::Trouble;
+use pgha_core::notification::{Notification, Notifications, Topic};
+use pgha_core::report::Finding;
 use pgha_core::{ClusterState, Command, MemberName, StartKind};
 use pgha_node::context::{Joined, Node, PROPOSE_MAX};
 use pgha_node::findings::PAGES;
@@ -33,7 +33,7 @@ pub(crate) async fn run(node: Arc<Node>, problems: impl ProblemSource) {
         let Some(joined) = node.joined() else {
             continue;
         };
-        let view = leading(joined).filter(|view| !view.state.notices.sent.is_empty());
+        let view = leading(joined).filter(|view| !view.state.notifications.sent.is_empty());
         let Some(view) = view else {
             seen = ProblemTimers::default();
             continue;
@@ -58,51 +58,52 @@ pub(crate) async fn run(node: Arc<Node>, problems: impl ProblemSource) {
         let mut found = problems.reported();
         found.extend(examined.iter().flat_map(|(_, found)| found.clone()));
         let mut news = of_the_journal(&view.state);
-        news.extend(seen.look(&view.state.notices, found, Instant::now()));
+        news.extend(seen.look(&view.state.notifications, found, Instant::now()));
         for (about, text, way_out) in news {
             note(joined, about, &text, way_out).await;
         }
     }
 }
 
-async fn note(joined: &Joined, about: About, text: &str, way_out: String) {
-    let notice = Notice {
+async fn note(joined: &Joined, about: Topic, text: &str, hint: String) {
+    let notice = Notification {
         about,
         at: jiff::Timestamp::now().to_string(),
         text: text.chars().take(TEXT_MAX).collect(),
-        way_out,
+        hint,
     };
     // If this fails, the next poll finds the event again, here or on the next leader.
     let noted = joined
         .raft
-        .propose(Command::Notice(notice), PROPOSE_MAX)
+        .propose(Command::Notification(notice), PROPOSE_MAX)
         .await;
     if let Err(error) = noted {
         tracing::debug!(%error, "a notice is not noted yet");
     }
 }
 
-type News = (About, String, String);
+type News = (Topic, String, String);
 
 fn of_the_journal(state: &ClusterState) -> Vec<News> {
-    let notices = &state.notices;
-    let changes = notices.changes(&state.journal).map(|entry| {
+    let notices = &state.notifications;
+    let changes = notices.unnotified_changes(&state.journal).map(|entry| {
         let (text, way_out) = change(entry);
-        (About::Primary(entry.epoch), text, way_out)
+        (Topic::Primary(entry.epoch), text, way_out)
     });
     let losses = state.journal.iter().filter_map(|entry| {
-        let about = About::Loss(entry.epoch);
+        let about = Topic::Loss(entry.epoch);
         let text = loss(entry)?;
-        let known = |(_, notice): &(u64, Notice)| notice.about == about && notice.text == text;
+        let known =
+            |(_, notice): &(u64, Notification)| notice.about == about && notice.text == text;
         // Skip the loss if its change of primary predates the first target or has been pruned.
         let mut kept = notices.kept.iter();
-        let is_news = kept.any(|(_, notice)| notice.about == About::Primary(entry.epoch));
+        let is_news = kept.any(|(_, notice)| notice.about == Topic::Primary(entry.epoch));
         (is_news && !notices.kept.iter().any(known)).then(|| (about, text, LOSS_WAY_OUT.to_owned()))
     });
-    let orders = notices.orders(&state.events).map(|event| {
-        let text = describe::change(&event.order.change);
-        let text = format!("{}: {text}", event.order.by);
-        (About::Order(event.index), text, String::new())
+    let orders = notices.unnotified_operations(&state.events).map(|event| {
+        let text = describe::change(&event.operation.change);
+        let text = format!("{}: {text}", event.operation.by);
+        (Topic::Operation(event.index), text, String::new())
     });
     changes.chain(losses).chain(orders).collect()
 }
@@ -117,19 +118,19 @@ struct ProblemTimers {
 impl ProblemTimers {
     /// Returns the problems that have lasted long enough to be recorded, and those that have been
     /// resolved for as long.
-    fn look(&mut self, notices: &Notices, found: Problems, now: Instant) -> Vec<News> {
-        let open: BTreeMap<&str, &Notice> = notices.problems().collect();
+    fn look(&mut self, notices: &Notifications, found: Problems, now: Instant) -> Vec<News> {
+        let open: BTreeMap<&str, &Notification> = notices.problems().collect();
         self.there.retain(|name, _| found.contains_key(name));
         self.gone
             .retain(|name, _| !found.contains_key(name) && open.contains_key(name.as_str()));
         let mut news = Vec::new();
-        for (name, Trouble { text, way_out }) in found {
+        for (name, Finding { text, hint }) in found {
             let since = *self.there.entry(name.clone()).or_insert(now);
             // pgha repairs corrupt pages sooner than the delay, but the disk still needs an
             // operator's attention.
             let is_urgent = name.starts_with(&format!("{PAGES} on "));
             if (is_urgent || now - since >= LASTS) && !open.contains_key(name.as_str()) {
-                news.push((About::Problem(name), text, way_out));
+                news.push((Topic::Problem(name), text, hint));
             }
         }
         let over = open
@@ -138,7 +139,7 @@ impl ProblemTimers {
         for (name, notice) in over {
             let since = *self.gone.entry((*name).to_owned()).or_insert(now);
             if now - since >= LASTS {
-                let about = About::Solved((*name).to_owned());
+                let about = Topic::Solved((*name).to_owned());
                 news.push((about, notice.text.clone(), String::new()));
             }
         }
@@ -169,7 +170,7 @@ pub(crate) fn change(entry: &JournalEntry) -> (String, String) {
     if let Some(by) = &entry.by {
         text.push_str(&format!(" ({by})"));
     }
-    let is_expected = entry.cause.is_ordered() || entry.kind == Some(StartKind::Initial);
+    let is_expected = entry.cause.is_manual() || entry.kind == Some(StartKind::Initial);
     let way_out = match is_expected {
         true => String::new(),
         false => "`pgha-ctl explain` has the details".to_owned(),
@@ -200,7 +201,7 @@ pub(crate) fn loss(entry: &JournalEntry) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use pgha_core::journal::{Cause, LostRange, Step};
+    use pgha_core::journal::{Cause, LostRange, TimedStep};
     use pgha_core::{Epoch, Lsn};
 
     use super::*;
@@ -214,27 +215,29 @@ mod tests {
         // Present from 10 s to 100 s, with one short interruption.
         for second in (0..200).step_by(10) {
             let is_there = (10..100).contains(&second) && second != 60;
-            let text = Trouble {
+            let text = Finding {
                 text: "n3 does not answer".to_owned(),
-                way_out: "start it".to_owned(),
+                hint: "start it".to_owned(),
             };
             let found = is_there.then(|| ("member n3".to_owned(), text));
             let now = began + Duration::from_secs(second);
-            let news = seen.look(&state.notices, found.into_iter().collect(), now);
-            for (about, text, way_out) in news {
+            let news = seen.look(&state.notifications, found.into_iter().collect(), now);
+            for (about, text, hint) in news {
                 told.push((second, about.clone()));
-                let notice = Notice {
+                let notice = Notification {
                     about,
                     at: String::new(),
                     text,
-                    way_out,
+                    hint,
                 };
-                state.apply(second, &Command::Notice(notice)).expect("new");
+                state
+                    .apply(second, &Command::Notification(notice))
+                    .expect("new");
             }
         }
         let name = "member n3".to_owned();
-        let solved = About::Solved(name.clone());
-        assert_eq!(told, [(40, About::Problem(name)), (130, solved)]);
+        let solved = Topic::Solved(name.clone());
+        assert_eq!(told, [(40, Topic::Problem(name)), (130, solved)]);
     }
 
     #[test]
@@ -246,11 +249,11 @@ mod tests {
             primary: Some("n2".into()),
             previous_primary: Some("n1".into()),
             kind: Some(StartKind::Promotion),
-            steps: vec![Step {
+            steps: vec![TimedStep {
                 name: "routed".to_owned(),
                 ms: 1430,
             }],
-            ..JournalEntry::begun(Epoch(3), cause, "2026-12-24T18:00:00Z".to_owned())
+            ..JournalEntry::new(Epoch(3), cause, "2026-12-24T18:00:00Z".to_owned())
         };
         assert_eq!(
             change(&entry).0,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use pgha_core::notification::{NoticeKind, Notices};
+use pgha_core::notification::{NotificationKind, Notifications};
 use pgha_core::{Command, Reason};
 use pgha_node::context::{Joined, Node, PROPOSE_MAX};
 use pgha_notify_targets::{Message, SendError, Stage, Target};
@@ -77,7 +77,7 @@ pub(crate) async fn run(node: Arc<Node>, target: Target, changes: watch::Receive
 /// The target's delivery position in the replicated state.
 fn position(node: &Node, target: &Target) -> Option<u64> {
     let view = node.joined()?.raft.state().borrow().clone();
-    view.state.notices.sent.get(&target.name).copied()
+    view.state.notifications.sent.get(&target.name).copied()
 }
 
 /// Whether another member has sent to the target since it was at `at`.
@@ -106,7 +106,7 @@ impl From<SendError> for Unsent {
 async fn news(node: &Node, target: &Target) -> Result<(), Unsent> {
     let joined = node.joined().ok_or(Unsent::Nothing)?;
     let view = leading(joined).ok_or(Unsent::Nothing)?;
-    let notices = &view.state.notices;
+    let notices = &view.state.notifications;
     let mut refusal = None;
     let (upto, sent) = if notices.sent.contains_key(&target.name) {
         let (cluster, id) = (&node.config.cluster, view.state.cluster_id.as_str());
@@ -149,7 +149,7 @@ async fn news(node: &Node, target: &Target) -> Result<(), Unsent> {
     }
 }
 
-fn due(notices: &Notices, target: &Target, cluster: &str, id: &str) -> Vec<(u64, Message)> {
+fn due(notices: &Notifications, target: &Target, cluster: &str, id: &str) -> Vec<(u64, Message)> {
     let unsent = notices.unsent(&target.name);
     let wanted = unsent.filter(|(_, notice)| target.events.contains(&notice.about.kind()));
     let messages = wanted.map(|(index, notice)| {
@@ -177,7 +177,7 @@ async fn test_one(node: &Node, target: &Target) -> Result<(), SendError> {
     let message = |stage| Message {
         id: format!("test/{}/{stage}", at.as_millisecond()),
         cluster: node.config.cluster.clone(),
-        kind: NoticeKind::Problem,
+        kind: NotificationKind::Problem,
         subject: "test".to_owned(),
         stage,
         at: at.to_string(),
@@ -206,7 +206,7 @@ struct Outage {
 impl Outage {
     /// The message that is due.
     fn message(&mut self, node: &Node, target: &Target) -> Option<Message> {
-        let is_wanted = target.events.contains(&NoticeKind::Problem);
+        let is_wanted = target.events.contains(&NotificationKind::Problem);
         let joined = node.joined().filter(|_| is_wanted)?;
         let has_quorum = joined.raft.role().borrow().quorum_fresh;
         if has_quorum && !self.is_told {
@@ -234,7 +234,7 @@ fn speaks(node: &Node, joined: &Joined) -> bool {
     let now = pgha_guard::clock::now();
     let heard = joined.peers.heard();
     let others = heard.iter();
-    let mut others = others.filter(|(_, heard)| heard.lives(now));
+    let mut others = others.filter(|(_, heard)| heard.is_alive(now));
     others.all(|(name, _)| *name > node.config.name)
 }
 
@@ -249,7 +249,7 @@ fn outage(node: &Node, since: &str, is_over: bool) -> Message {
     Message {
         id: format!("{}/{since}/{stage}", node.config.name),
         cluster: node.config.cluster.clone(),
-        kind: NoticeKind::Problem,
+        kind: NotificationKind::Problem,
         subject: "quorum".to_owned(),
         stage,
         at: jiff::Timestamp::now().to_string(),

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pgha_core::{ForkId, Lsn, Secret, SourceLine, SystemIdentifier, TimelineId};
+use pgha_core::{ForkId, Lsn, Secret, SourceHistory, SystemIdentifier, TimelineId};
 use tokio_postgres::error::SqlState;
 
 use crate::remote::{Login, Remote, Tls};
@@ -33,7 +33,7 @@ pub struct SourceOptions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceAnswer {
     /// The source's timeline history.
-    pub line: SourceLine,
+    pub line: SourceHistory,
     /// The end of its WAL.
     pub end: Lsn,
     /// Whether the source accepts writes.
@@ -160,7 +160,7 @@ async fn ask(options: &SourceOptions) -> Result<SourceAnswer, SourceError> {
     let checkpointed = TimelineId(row.required("checkpointed")?);
     let written = row.text("walfile").map(timeline_of_walfile).transpose()?;
     let timeline = written.unwrap_or(checkpointed);
-    let line = SourceLine {
+    let line = SourceHistory {
         system_identifier: SystemIdentifier(row.required("system_identifier")?),
         timeline,
         left: left(&source, options, timeline).await?,

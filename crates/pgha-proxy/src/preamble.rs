@@ -8,7 +8,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use pgha_core::alias_address::StandIns;
+use pgha_core::alias_address::AliasMap;
 use pgha_core::{ClusterId, Epoch, Secret};
 use ring::hmac;
 use sha2::{Digest, Sha256};
@@ -149,7 +149,7 @@ pub(crate) struct NotOfMember;
 pub struct Origins {
     /// The alias addresses from which to connect to the local PostgreSQL. With `None`, the source
     /// address does not identify the client.
-    pub stand_ins: Option<Arc<StandIns>>,
+    pub stand_ins: Option<Arc<AliasMap>>,
     /// The key with which members sign the client addresses that they forward.
     pub key: Option<OriginKey>,
     /// Whether a standalone proxy sends client addresses in a PROXY header.

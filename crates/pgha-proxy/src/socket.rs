@@ -49,7 +49,7 @@ pub(crate) async fn connect_local(
     from: Option<Ipv4Addr>,
     limit: Duration,
 ) -> io::Result<TcpStream> {
-    let address = from.map_or(address, |_| alias_address::reach(address));
+    let address = from.map_or(address, |_| alias_address::connect_address(address));
     let socket = socket_for(address)?;
     if let Some(from) = from {
         // Otherwise bind would reserve a port exclusively for each of these many connections.

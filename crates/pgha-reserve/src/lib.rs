@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use pgha_core::free_space::{LAST_BYTES, Reserve};
+use pgha_core::free_space::{MIN_FREE_BYTES, Reserve};
 use pgha_data::files::write_atomically;
 
 const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/reserve.so"));
@@ -27,11 +27,11 @@ pub fn provide(directory: &Path, reserve: Reserve) -> Result<Variables, String> 
         write_atomically(&path, LIBRARY).map_err(|error| error.to_string())?;
     }
     let rule = [
-        reserve.floor_min,
-        reserve.floor_max,
-        Reserve::FLOOR_PART,
-        Reserve::FLOOR_PART_MAX,
-        LAST_BYTES,
+        reserve.free_min,
+        reserve.free_max,
+        Reserve::DISK_DIVISOR,
+        Reserve::DISK_DIVISOR_MIN,
+        MIN_FREE_BYTES,
     ];
     let rule = rule.map(|number| number.to_string()).join(" ");
     let library = ("LD_PRELOAD".to_owned(), path.display().to_string());

@@ -35,5 +35,5 @@ fn begun(name: &str) -> pgha_core::report::MemberReport {
         "s1".into(),
         Addresses::default(),
     );
-    pgha_core::report::MemberReport::begun(name.into(), &member, Nonce(1))
+    pgha_core::report::MemberReport::initial(name.into(), &member, Nonce(1))
 }

@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use pgha_address::{Change, VirtualAddress, rights};
 use pgha_config::{Config, Warning};
 use pgha_core::MemberName;
-use pgha_core::report::{MemberReport, Reading, Role};
+use pgha_core::report::{MemberReport, ReadStatus, Role};
 use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
 
@@ -166,7 +166,7 @@ fn reader<'a, 'b>(
     report: impl Fn(&MemberName) -> Option<&'b MemberReport>,
 ) -> Option<&'a MemberName> {
     let may_be_read = |report: &MemberReport| {
-        report.role == Role::Replica && report.reading == Some(Reading::Current)
+        report.role == Role::Replica && report.reading == Some(ReadStatus::Current)
     };
     members.find(|name| report(name).is_some_and(may_be_read))
 }
@@ -183,10 +183,10 @@ mod tests {
             reading,
             ..begun(name)
         };
-        let current = Some(Reading::Current);
+        let current = Some(ReadStatus::Current);
         let mut reports = vec![
             report("n1", Role::Primary, None),
-            report("n2", Role::Replica, Some(Reading::Behind)),
+            report("n2", Role::Replica, Some(ReadStatus::Behind)),
             report("n4", Role::Replica, current),
             report("n5", Role::Replica, current),
         ];

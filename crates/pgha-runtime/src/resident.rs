@@ -17,7 +17,7 @@ use nix::sys::mman::{MlockAllFlags, MmapAdvise, madvise, mlockall};
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 use nix::unistd::{SysconfVar, sysconf};
 use parking_lot::Mutex;
-use pgha_core::report::Residence;
+use pgha_core::report::MemoryResidency;
 use pgha_data::config::memory_tuning::Memory;
 
 use crate::tick;
@@ -33,14 +33,14 @@ const CHUNK_BYTES: u64 = 16 << 10;
 const PRESENT_FILE_PAGE: u64 = 1 << 63 | 1 << 61;
 const ENTRY_BYTES: u64 = 8;
 
-static RESIDENCE: Mutex<Option<Residence>> = Mutex::new(None);
+static RESIDENCE: Mutex<Option<MemoryResidency>> = Mutex::new(None);
 
 /// What [`keep`] has achieved.
-pub fn residence() -> Option<Residence> {
+pub fn residence() -> Option<MemoryResidency> {
     *RESIDENCE.lock()
 }
 
-fn set(residence: Residence) {
+fn set(residence: MemoryResidency) {
     *RESIDENCE.lock() = Some(residence);
 }
 
@@ -48,10 +48,10 @@ fn set(residence: Residence) {
 /// copies the code in use.
 pub fn keep() {
     let Err(error) = lock() else {
-        return set(Residence::Locked);
+        return set(MemoryResidency::Locked);
     };
     tracing::debug!(%error, "memory cannot be locked");
-    set(Residence::Unlocked);
+    set(MemoryResidency::Unlocked);
     let Some(limit) = Memory::find().filter(|memory| memory.is_limit) else {
         return;
     };
@@ -59,7 +59,7 @@ pub fn keep() {
         if let Err(error) = keep_copying(limit.bytes / LIMIT_SHARE) {
             tracing::warn!(%error, "cannot keep all of the sidecar's code in memory");
         }
-        set(Residence::Unlocked);
+        set(MemoryResidency::Unlocked);
     };
     let _ = thread::Builder::new().name("resident".into()).spawn(copy);
 }
@@ -88,7 +88,7 @@ fn keep_copying(budget: u64) -> io::Result<()> {
         pages.take_used(mapping)?;
     }
     if !has_swap() {
-        set(Residence::Copied);
+        set(MemoryResidency::Copied);
     }
     let (mut seen, mut copied) = (BTreeSet::new(), 0);
     loop {

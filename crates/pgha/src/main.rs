@@ -186,7 +186,7 @@ fn misunderstood(error: &clap::Error) -> ExitCode {
     if !error.use_stderr() || error.kind() == DisplayHelpOnMissingArgumentOrSubcommand {
         error.exit();
     }
-    let mistake = pgha_core::text::usage_mistake(&error.to_string());
+    let mistake = pgha_core::text::format_usage_error(&error.to_string());
     let command = std::env::args_os().nth(1);
     let command = match command.is_some_and(|command| command == "proxy") {
         true => "proxy",

@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use pgha_core::Reason;
-use pgha_core::decide::Why;
+use pgha_core::decide::Rationale;
 use pgha_core::report::Role;
 use pgha_runtime::environment::{self, NOTIFY_SOCKET};
 use sd_notify::NotifyState;
@@ -62,7 +62,7 @@ impl ServiceManager {
 }
 
 /// Role, state and reason of this member in one line.
-pub(crate) fn status_line(why: &Why) -> String {
+pub(crate) fn status_line(why: &Rationale) -> String {
     let what = match why.role {
         Role::None => why.state.to_string(),
         role => format!("{role}, {}", why.state),
@@ -112,10 +112,10 @@ mod tests {
 
     #[test]
     fn the_status_has_role_state_and_why() {
-        let mut why = Why {
+        let mut why = Rationale {
             role: Role::Replica,
             state: MemberState::Streaming,
-            ..Why::default()
+            ..Rationale::default()
         };
         assert_eq!(status_line(&why), "replica, streaming");
         why.role = Role::None;

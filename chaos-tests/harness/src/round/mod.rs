@@ -95,7 +95,9 @@ pub async fn run(
     outcome.wrong.extend(before.crashes(cluster));
     if schedule.kind.changes_no_primary() {
         let begun = outcome.epochs.iter().copied().map(Epoch);
-        outcome.wrong.extend(in_words(invariant::role_kept(begun)));
+        outcome
+            .wrong
+            .extend(in_words(invariant::check_primary_stable(begun)));
     }
     let may_lose = !keeps_all && !schedule.kind.loses_nothing();
     if !may_lose && outcome.lost_reported > 0 {
@@ -178,7 +180,7 @@ async fn come_together(cluster: &mut Cluster, crew: &Crew) -> Ending {
             Err(error) => {
                 let what = format!("not together: {error:#}");
                 let waited =
-                    invariant::no_endless_wait(Some(&what), served.elapsed(), CONVERGED_WITHIN);
+                    invariant::check_wait_bounded(Some(&what), served.elapsed(), CONVERGED_WITHIN);
                 if let Some(broken) = in_words(waited) {
                     return Ending::wrong(broken);
                 }

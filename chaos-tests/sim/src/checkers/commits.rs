@@ -18,12 +18,12 @@ impl Judges {
             Entry::Command(command) => command,
             Entry::Voters(membership) => {
                 for voters in &membership.sets {
-                    self.check(world, invariant::quorum(&world.truth, voters));
+                    self.check(world, invariant::check_voters(&world.truth, voters));
                 }
                 return;
             }
         };
-        self.check(world, invariant::order(before, &world.truth));
+        self.check(world, invariant::check_monotonic(before, &world.truth));
         self.orders.note_pause(world);
         if before.major != world.truth.major && world.truth.major.is_some() {
             self.check_exchange(world, before);
@@ -39,7 +39,7 @@ impl Judges {
                 self.check_pause(world, primary, before);
                 self.told.note_promotion(primary);
             }
-            Command::Order(order) => self.count(&format!("order {}", order.change.kind())),
+            Command::Operation(order) => self.count(&format!("order {}", order.change.kind())),
             Command::Opened(_) => self.openings.are_committed(),
             _ => {}
         }
@@ -52,11 +52,11 @@ impl Judges {
     /// Checks P4 when a primary is named.
     fn check_election(&mut self, world: &World, primary: &Primary, before: &ClusterState) {
         let target = match &before.phase {
-            Phase::Revoked(revoked) => revoked.ordered(),
+            Phase::Revoked(revoked) => revoked.requested_target(),
             Phase::Empty | Phase::Bootstrap { .. } | Phase::Primary(_) => None,
         };
         if let Some(entry) = entry_of(world, primary.epoch) {
-            self.check(world, invariant::promoted(entry, target));
+            self.check(world, invariant::check_promotion(entry, target));
             self.note_ordered_line(world, entry);
         }
     }

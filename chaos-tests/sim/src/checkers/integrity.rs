@@ -2,7 +2,7 @@
 //! replaces other data (P13).
 
 use pgha_core::decide::Action;
-use pgha_core::invariant::flaw_heeded;
+use pgha_core::invariant::check_integrity;
 use pgha_core::operation::Change;
 use pgha_core::{Command, MemberName};
 
@@ -15,24 +15,24 @@ impl Judges {
         let Some(sidecar) = &n.sidecar else { return };
         let flaws_of = |name: &MemberName| {
             let heard = sidecar.peers.get(name);
-            heard.map_or(&sidecar.local.flaws, |heard| &heard.report.flaws)
+            heard.map_or(&sidecar.local.integrity, |heard| &heard.report.integrity)
         };
         let record = n.disk.state.primary();
         let (does, is_flawed) = match action {
             Action::OpenGate(_) => (
                 "opens an epoch although it sorts differently",
-                sidecar.local.flaws.sorts_differently && record.is_some_and(|it| !it.opened),
+                sidecar.local.integrity.collation_mismatch && record.is_some_and(|it| !it.opened),
             ),
             Action::Repair(_) => (
                 "gives up its data beside a damaged primary",
-                record.is_none_or(|it| flaws_of(&it.node).damage.is_some()),
+                record.is_none_or(|it| flaws_of(&it.node).corruption.is_some()),
             ),
             Action::Propose(command) => match &**command {
                 Command::Primary(primary) if primary.system_identifier.is_none() => (
                     "names a primary that sorts differently",
-                    flaws_of(&primary.node).sorts_differently,
+                    flaws_of(&primary.node).collation_mismatch,
                 ),
-                Command::Order(order) => match &order.change {
+                Command::Operation(order) => match &order.change {
                     Change::Switchover { to: Some(to), .. } => {
                         ("hands over to flawed data", flaws_of(to).reason().is_some())
                     }
@@ -42,16 +42,16 @@ impl Judges {
             },
             _ => return,
         };
-        self.check(world, flaw_heeded(&n.name, does, is_flawed));
+        self.check(world, check_integrity(&n.name, does, is_flawed));
     }
 
     pub(super) fn check_flawed_reads(&mut self, world: &World) {
         for n in world.nodes.iter().filter(|n| n.sidecar_runs()) {
             let reads = n.sidecar.as_ref().filter(|sidecar| sidecar.serves_readers);
-            let is_flawed = reads.is_some_and(|it| it.local.flaws.reason().is_some());
+            let is_flawed = reads.is_some_and(|it| it.local.integrity.reason().is_some());
             self.check(
                 world,
-                flaw_heeded(&n.name, "lets flawed data be read", is_flawed),
+                check_integrity(&n.name, "lets flawed data be read", is_flawed),
             );
         }
     }

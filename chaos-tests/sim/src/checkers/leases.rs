@@ -91,7 +91,7 @@ impl Judges {
             }
             return;
         }
-        self.check(world, invariant::one_gate(gates(world)));
+        self.check(world, invariant::check_one_gate(gates(world)));
         let earliest = world.nodes.iter().flat_map(epochs_left).min();
         for node in 0..world.nodes.len() {
             // Fast path: usually nothing remains of an earlier epoch.
@@ -102,7 +102,7 @@ impl Judges {
                 continue;
             };
             let name = &world.nodes[node].name;
-            self.check(world, invariant::one_promise(name, epoch, gates(world)));
+            self.check(world, invariant::check_one_lease(name, epoch, gates(world)));
             self.check_trees(world, node, epoch);
             self.check_earlier_leases(world, node, epoch);
         }
@@ -173,7 +173,7 @@ impl Judges {
     pub(super) fn check_role_kept(&mut self, world: &World) {
         let ended = Epoch(world.truth.epoch.0.saturating_sub(1));
         if world.profile.spares_primary() && world.line.has_opened(ended) {
-            self.check(world, invariant::role_kept([world.truth.epoch]));
+            self.check(world, invariant::check_primary_stable([world.truth.epoch]));
         }
     }
 
@@ -191,7 +191,7 @@ impl Judges {
             Action::CloseGate if world.profile.keeps_sessions() => {
                 self.check(
                     world,
-                    invariant::sessions_kept(&n.name, Some("closes its gate")),
+                    invariant::check_sessions_kept(&n.name, Some("closes its gate")),
                 );
             }
             _ => {}
@@ -218,7 +218,7 @@ impl Judges {
         let held_since = sidecar.held_since.max(gap.map(|gap| gap.ended)).zip(lease);
         let throughout = held_since.is_some_and(|(since, lease)| now > since + lease);
         if renewed && throughout && !world.profile.wild_clocks {
-            self.check(world, invariant::role_kept([world.truth.epoch]));
+            self.check(world, invariant::check_primary_stable([world.truth.epoch]));
         }
     }
 }

@@ -27,8 +27,9 @@ impl Judges {
                 continue;
             };
             self.count("loss measured");
-            let checked = invariant::loss_bounded(write, &told);
-            let forgiven = known.filter(|known| invariant::loss_bounded(write, known).is_ok());
+            let checked = invariant::check_loss_bounded(write, &told);
+            let forgiven =
+                known.filter(|known| invariant::check_loss_bounded(write, known).is_ok());
             if checked.is_err() && forgiven.is_some() {
                 self.count("loss measured by what was not forgotten");
                 continue;
@@ -73,7 +74,7 @@ impl Judges {
         let timing = self.told.timing_of(told_in)?;
         let by = |told: QuorumTold, late: Duration| LossBound {
             max_lag: election.max_lag,
-            told: told.flush_lsn.max(began),
+            reported_flush: told.flush_lsn.max(began),
             acknowledged_after: Duration::from_nanos(acknowledged.saturating_sub(told.at))
                 .saturating_sub(late),
             timing,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pgha_core::report::{MemberReport, Reading};
+use pgha_core::report::{MemberReport, ReadStatus};
 use pgha_core::{ClusterState, Epoch, Lsn, SystemIdentifier, invariant};
 
 use crate::checkers::Judges;
@@ -37,22 +37,22 @@ impl Judges {
         let wal = world.sealed_twin().map_or(&[][..], |data| &data.wal);
         let kept = self.writes.iter().filter(|write| write.lost_in.is_none());
         let kept = kept.map(|write| write.origin);
-        let checked = invariant::each_commit_once(world.truth.epoch, kept, commits(wal));
+        let checked = invariant::check_each_commit_once(world.truth.epoch, kept, commits(wal));
         self.check(world, checked);
         let mut twins = world.nodes.iter().filter_map(|it| it.disk.twin.as_ref());
         let differed = twins.any(|it| {
             it.differs && Some(it.data.system_identifier) == world.truth.system_identifier
         });
-        self.check(world, invariant::versions_equal(before, differed));
+        self.check(world, invariant::check_versions_equal(before, differed));
         // A Raft leader uses the state of its own shadow instance before reporting it, and may
         // crash in between.
         for node in 0..world.nodes.len() {
             self.note_twin(world, node);
         }
         let whole = self.twins.iter().filter(|((data, _), end)| {
-            Some(*data) == world.truth.system_identifier && Some(**end) >= world.truth.sealed_end
+            Some(*data) == world.truth.system_identifier && Some(**end) >= world.truth.cutover_end
         });
-        self.check(world, invariant::replica_kept(before, whole.count()));
+        self.check(world, invariant::check_replica_kept(before, whole.count()));
         let places: BTreeMap<u64, usize> = wal.iter().map(|it| it.origin).zip(0..).collect();
         let stopped = before.granted_epoch();
         for write in self.writes.iter_mut().filter(|it| it.lost_in.is_none()) {
@@ -72,7 +72,7 @@ impl Judges {
         });
         let due: Vec<u64> = due.map(|write| write.origin).collect();
         if !due.is_empty() {
-            let checked = invariant::each_commit_once(epoch, due, commits(&data.wal));
+            let checked = invariant::check_each_commit_once(epoch, due, commits(&data.wal));
             self.check(world, checked);
         }
     }
@@ -81,14 +81,14 @@ impl Judges {
     pub(super) fn check_offered(&mut self, world: &World, node: usize, report: &MemberReport) {
         let n = &world.nodes[node];
         let Some(data) = &n.disk.data else { return };
-        let admits = report.reading.is_some_and(|it| it != Reading::Refused);
+        let admits = report.reading.is_some_and(|it| it != ReadStatus::Refused);
         let offers = [
-            (report.standing.is_some(), "answers an election"),
+            (report.wal_position.is_some(), "answers an election"),
             (admits, "admits readers"),
         ];
         for (_, does) in offers.into_iter().filter(|(offers, _)| *offers) {
             let data = data.system_identifier;
-            let checked = invariant::given_up_unused(&n.name, does, &n.disk.state, data);
+            let checked = invariant::check_retired_data_unused(&n.name, does, &n.disk.state, data);
             self.check(world, checked);
         }
     }
@@ -99,7 +99,7 @@ impl Judges {
         let Some(twin) = &n.disk.twin else { return };
         let data = n.disk.data.as_ref().map(|data| data.system_identifier);
         let twin = twin.data.system_identifier;
-        let checked = invariant::twin_spared(&n.name, does, &world.truth, data, twin);
+        let checked = invariant::check_shadow_preserved(&n.name, does, &world.truth, data, twin);
         self.check(world, checked);
     }
 }

@@ -73,7 +73,7 @@ impl Observer for Judges {
                 let [node, upstream] = [node, upstream].map(|node| &world.nodes[node].name);
                 self.check(
                     world,
-                    invariant::one_history(node, upstream, believed, truly),
+                    invariant::check_shared_history(node, upstream, believed, truly),
                 );
             }
             Observation::Reported(node, report) => {

@@ -44,7 +44,7 @@ impl Judges {
         let previous = revoked.previous.as_ref().map(|previous| &previous.node);
         let served = before.last_primary.as_ref().map(|last| &last.node);
         let is_another = previous.is_some() && ![previous, served].contains(&Some(&primary.node));
-        if is_another && !revoked.cause.is_ordered() && world.now > since + PAUSE_TAKES {
+        if is_another && !revoked.cause.is_manual() && world.now > since + PAUSE_TAKES {
             let member = primary.node.to_string();
             let does = "becomes primary of a paused cluster";
             self.fail(world, Failure::Disobeys { member, does });

@@ -2,8 +2,8 @@
 //! evidence in the journal comes from the decision itself.
 
 use pgha_core::command::Primary;
-use pgha_core::decide::Heard;
-use pgha_core::free_space::Room;
+use pgha_core::decide::ReceivedReport;
+use pgha_core::free_space::FreeSpace;
 use pgha_core::invariant::Violation;
 use pgha_core::journal::Cause;
 use pgha_core::report::MemberReport;
@@ -26,7 +26,7 @@ impl Judges {
         let (Phase::Revoked(revoked), Some(sidecar)) = (&n.disk.state.phase, &n.sidecar) else {
             return;
         };
-        if revoked.ordered().is_some() || matches!(revoked.cause, Cause::Switchover) {
+        if revoked.requested_target().is_some() || matches!(revoked.cause, Cause::Switchover) {
             return;
         }
         // A leader that was frozen proposes too late: another leader has named a primary, and
@@ -37,8 +37,8 @@ impl Judges {
         }
         let lease = n.disk.state.settings.lease().lease();
         let now = n.now(world.now);
-        let answers = |heard: &&Heard| {
-            let standing = heard.report.standing.as_ref();
+        let answers = |heard: &&ReceivedReport| {
+            let standing = heard.report.wal_position.as_ref();
             let current = standing.is_some_and(|standing| {
                 standing.epoch == n.disk.state.epoch
                     && standing.index == revoked.index
@@ -51,7 +51,7 @@ impl Judges {
         let ahead = sidecar.peers.values().filter(answers).find_map(|heard| {
             let other = world.index_of(&heard.report.name)?;
             let data = world.nodes[other].disk.data.as_ref()?;
-            let is_level = heard.report.standing.as_ref()?.position.end == primary.lsn;
+            let is_level = heard.report.wal_position.as_ref()?.position.end == primary.lsn;
             let was_primary =
                 (revoked.previous.as_ref()).is_some_and(|it| it.node == heard.report.name);
             let is_readier =
@@ -62,9 +62,9 @@ impl Judges {
             // Exempt a member that keeps failing, has a full disk or an integrity problem, or was
             // excluded by an operator.
             let member = world.truth.members.get(&heard.report.name)?;
-            let fails = world.truth.keeps_failing(&heard.report.name)
-                || !heard.report.is_sound()
-                || member.kept_from_leading().is_some();
+            let fails = world.truth.is_failing_repeatedly(&heard.report.name)
+                || !heard.report.is_healthy()
+                || member.no_failover_reason().is_some();
             (further && on_line && !fails && heard.report.name != primary.node)
                 .then(|| (heard.report.name.clone(), data.end()))
         });
@@ -87,9 +87,9 @@ impl Judges {
             return;
         };
         let heard = sidecar.peers.get(&primary.node);
-        let room = heard.map_or(sidecar.local.room, |heard| heard.report.room);
+        let room = heard.map_or(sidecar.local.free_space, |heard| heard.report.free_space);
         let starts = matches!(primary.kind, StartKind::Promotion | StartKind::Restart);
-        if starts && room == Room::Exhausted {
+        if starts && room == FreeSpace::Exhausted {
             let spent = Violation::Promoted {
                 epoch: primary.epoch,
                 node: primary.node.clone(),
@@ -104,7 +104,7 @@ impl Judges {
     /// Checks that a member receives no WAL after reporting its position. If a query blocked
     /// replay, the report must match the fully replayed data.
     pub(super) fn check_answer(&mut self, world: &World, node: usize, report: &MemberReport) {
-        let answer = report.standing.as_ref().filter(|s| !s.former_primary);
+        let answer = report.wal_position.as_ref().filter(|s| !s.former_primary);
         let (Some(answer), Some(data)) = (answer, &world.nodes[node].disk.data) else {
             return;
         };
@@ -124,7 +124,7 @@ impl Judges {
             return;
         }
         let state = &world.nodes[node].disk.state;
-        let fit = |position| state.fitness(&report.name, position) == Fitness::OnLine;
+        let fit = |position| state.fitness(&report.name, position) == Fitness::OnHistory;
         let (told, is) = (fit(&answer.position), fit(&data.position()));
         if told != is {
             self.fail(

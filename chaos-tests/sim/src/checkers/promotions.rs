@@ -14,7 +14,10 @@ impl Judges {
     /// Checks the data of `node` before PostgreSQL starts on it.
     pub(super) fn check_launch(&mut self, world: &World, node: usize, primary: bool) {
         let n = &world.nodes[node];
-        self.check(world, invariant::started_whole(&n.name, n.disk.marker));
+        self.check(
+            world,
+            invariant::check_complete_data(&n.name, n.disk.marker),
+        );
         if primary {
             self.note_chosen(world, node);
         }
@@ -29,14 +32,17 @@ impl Judges {
             lease_held: deadlines(world, node, epoch).is_some(),
             adopted: n.disk.adopted,
         };
-        self.check(world, invariant::start(&view));
+        self.check(world, invariant::check_start(&view));
     }
 
     /// Checks a stop command of `epoch` that a guard accepted.
     pub(super) fn check_stop(&mut self, world: &World, node: usize, epoch: Epoch) {
         let n = &world.nodes[node];
         if let Some(postgres) = &n.postgres {
-            self.check(world, invariant::obeyed(&n.name, epoch, postgres.ordered));
+            self.check(
+                world,
+                invariant::check_command_epoch(&n.name, epoch, postgres.ordered),
+            );
         }
     }
 
@@ -61,7 +67,7 @@ impl Judges {
             // not cancel the promotion, which then finds the gate closed.
             adopted: epoch,
         };
-        self.check(world, invariant::start(&view));
+        self.check(world, invariant::check_start(&view));
         let promoted = |why: String| Violation::Promoted {
             epoch,
             node: n.name.clone(),
@@ -140,7 +146,8 @@ impl Judges {
         if let Some(data) = &world.nodes[node].disk.data {
             self.openings.served.push((node, data.timeline()));
             let (n, found) = (&world.nodes[node], data.system_identifier);
-            let used = invariant::given_up_unused(&n.name, "takes writes", &n.disk.state, found);
+            let used =
+                invariant::check_retired_data_unused(&n.name, "takes writes", &n.disk.state, found);
             self.check(world, used);
             self.check_moved(world, data, epoch);
         }

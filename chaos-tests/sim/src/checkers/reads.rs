@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pgha_core::decide::READ_ON_MAX;
+use pgha_core::decide::STALE_READ_TIMEOUT;
 use pgha_core::{Nonce, invariant};
 
 use crate::checkers::Judges;
@@ -111,8 +111,8 @@ impl Judges {
             }
             let arrived_at = self.reads.arrived_at.get(&node).copied();
             let age = Duration::from_nanos(world.now - arrived_at.unwrap_or_default());
-            let most = READ_ON_MAX + NOTICES_WITHIN;
-            self.check(world, invariant::new_enough(&n.name, age, most));
+            let most = STALE_READ_TIMEOUT + NOTICES_WITHIN;
+            self.check(world, invariant::check_read_freshness(&n.name, age, most));
         }
     }
 
@@ -142,7 +142,7 @@ impl Judges {
             };
             let foreign = self.reads.forked.iter().any(finds);
             self.count("replica read");
-            self.check(world, invariant::one_line_read(&n.name, foreign));
+            self.check(world, invariant::check_read_history(&n.name, foreign));
         }
     }
 }

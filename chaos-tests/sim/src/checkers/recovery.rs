@@ -111,7 +111,10 @@ impl Judges {
             return Next::Nothing;
         }
         let [waited, most] = [world.now - healed, longest].map(Duration::from_nanos);
-        self.check(world, invariant::no_endless_wait(Some(&what), waited, most));
+        self.check(
+            world,
+            invariant::check_wait_bounded(Some(&what), waited, most),
+        );
         match overdue {
             true => Next::Nothing,
             false => Next::Operator,

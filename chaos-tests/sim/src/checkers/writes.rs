@@ -144,8 +144,8 @@ impl Judges {
                     .and_then(|timeline| world.truth.lineage.forks.get(&timeline));
                 missing.retain(|write| fork.is_none_or(|fork| write.written >= fork.epoch));
             }
-            self.check(world, invariant::kept_in_place(entry, &missing));
-            if entry.kind == Some(StartKind::Promotion) && world.truth.promised().is_some() {
+            self.check(world, invariant::check_no_loss_in_place(entry, &missing));
+            if entry.kind == Some(StartKind::Promotion) && world.truth.guaranteed_sets().is_some() {
                 self.count("promotion that the synchronous rule allows");
             }
         }
@@ -187,7 +187,8 @@ impl Judges {
                 continue;
             }
             self.count(what);
-            let checked = invariant::loss_reported(&missing, &world.truth.journal, final_only);
+            let checked =
+                invariant::check_loss_reported(&missing, &world.truth.journal, final_only);
             self.check(world, checked);
         }
     }
@@ -203,7 +204,7 @@ impl Judges {
         lost.retain(|missing| !was_on_a_line_of_its_own(world, lineage, missing));
         for missing in lost {
             self.count("loss of former data judged");
-            let checked = invariant::loss_reported(&missing, &world.truth.journal, false);
+            let checked = invariant::check_loss_reported(&missing, &world.truth.journal, false);
             self.check(world, checked);
         }
     }
@@ -230,7 +231,7 @@ pub(super) struct Confirmed {
 
 impl Confirmed {
     pub(super) fn now(world: &World) -> Self {
-        let Some(in_force) = world.truth.promised() else {
+        let Some(in_force) = world.truth.guaranteed_sets() else {
             return Self::default();
         };
         // A member that was removed and rejoins has less WAL.
@@ -253,7 +254,7 @@ impl Judges {
         // An operator may accept losing writes that only permanently lost members had.
         let accepted = |write: &&MissingWrite| !self.is_accepted(world, write);
         let lost = missing.iter().filter(accepted).count();
-        self.check(world, invariant::synchronous_kept(last.epoch, lost));
+        self.check(world, invariant::check_synchronous_writes(last.epoch, lost));
     }
 
     /// Checks, when PostgreSQL accepts connections, that no restart, clone or rewind lost a write
@@ -274,6 +275,6 @@ impl Judges {
         let lost = kept.iter().filter(|kept| !**kept).count();
         let member = n.name.clone();
         self.count("synchronous data judged");
-        self.check(world, invariant::synchronous_kept_by(&member, lost));
+        self.check(world, invariant::check_synchronous_writes_on(&member, lost));
     }
 }

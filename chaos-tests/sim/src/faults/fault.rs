@@ -184,19 +184,19 @@ impl Fault {
         match command {
             Command::Handover { .. } => Some(Self::Switchover),
             Command::ChangeSettings(_) | Command::SetSettings { .. } => Some(Self::Settings),
-            Command::Order(order) if matches!(order.change, Change::Settings(_)) => {
+            Command::Operation(order) if matches!(order.change, Change::Settings(_)) => {
                 Some(Self::Settings)
             }
-            Command::Order(order) if matches!(order.change, Change::Switchover { .. }) => {
+            Command::Operation(order) if matches!(order.change, Change::Switchover { .. }) => {
                 Some(Self::Switchover)
             }
-            Command::Order(order) if matches!(order.change, Change::Failover(_)) => {
+            Command::Operation(order) if matches!(order.change, Change::Failover(_)) => {
                 Some(Self::OperatorFailover)
             }
-            Command::Order(order) if matches!(order.change, Change::Upgrade(_)) => {
+            Command::Operation(order) if matches!(order.change, Change::Upgrade(_)) => {
                 (order.by == OPERATOR).then_some(Self::Upgrade)
             }
-            Command::Order(order) => (order.by == OPERATOR).then_some(Self::Order),
+            Command::Operation(order) => (order.by == OPERATOR).then_some(Self::Order),
             Command::Revoke(revoke) => matches!(revoke.cause, Cause::OperatorFailover { .. })
                 .then_some(Self::OperatorFailover),
             _ => None,

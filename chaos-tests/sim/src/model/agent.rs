@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pgha_core::decide::{Fresh, Heard, Input, LeaseView, LocalGrant, decide, latency};
+use pgha_core::decide::{
+    ExternalValues, Input, LeaseView, LocalGrant, ReceivedReport, decide, latency,
+};
 use pgha_core::lease::Hold;
 use pgha_core::report::Facts;
 use pgha_core::{Epoch, ForkId, MemberKind, MemberName, Mono, Reason};
@@ -41,7 +43,7 @@ impl World {
         self.apply_timing(node);
         self.gather(node);
         let now = self.nodes[node].now(self.now);
-        let fresh = Fresh {
+        let fresh = ExternalValues {
             fork_id: ForkId::from(format!("f{:x}", self.rng.random::<u64>())),
             at: String::new(),
             wall_seconds: self.now / SECOND,
@@ -73,7 +75,7 @@ impl World {
                 .for_each(|heard| heard.since = Mono::ZERO);
         }
         sidecar.decision_due = false;
-        sidecar.noticed.look(&n.disk.state, now);
+        sidecar.noticed.update(&n.disk.state, now);
         let mut since = sidecar.noticed.since();
         if ageless {
             since.phase = now;
@@ -147,7 +149,7 @@ impl World {
         });
         sidecar.local.latency = latency(&slowest);
         let absent_wal_max = (!room.is_enough()).then_some(0);
-        sidecar.local.finds_room(room, absent_wal_max, now);
+        sidecar.local.set_free_space(room, absent_wal_max, now);
         if believes && sidecar.holder.is_some() {
             let deadlines = timing.deadlines(now);
             sidecar.local.lease.hold = Hold::Held(deadlines);
@@ -155,7 +157,7 @@ impl World {
         let gate = sidecar.gate;
         sidecar.local.gate_open = Some(gate.epoch).filter(|epoch| *epoch > Epoch::NONE);
         if sidecar.local.lease.hold == Hold::Over {
-            sidecar.local.given_up = sidecar.local.given_up.max(sidecar.local.lease.epoch);
+            sidecar.local.resigned = sidecar.local.resigned.max(sidecar.local.lease.epoch);
         }
         sidecar.local.grant = LocalGrant {
             epoch: about,
@@ -163,7 +165,7 @@ impl World {
             released: sidecar.notes.get(&about).cloned(),
             flush_lsn: sidecar.grantor.flush_lsn(about),
             remembers: sidecar.grantor.remembers(about) || forgetful,
-            promised: sidecar.grantor.promised(about),
+            promised: sidecar.grantor.has_promised(about),
         };
     }
 
@@ -195,14 +197,17 @@ const SLOW: Duration = Duration::from_millis(150);
 
 /// The reports as they were received, but without the answer of the member with the most WAL,
 /// if another member has answered.
-pub(crate) fn without_best(peers: &BTreeMap<MemberName, Heard>) -> BTreeMap<MemberName, Heard> {
+pub(crate) fn without_best(
+    peers: &BTreeMap<MemberName, ReceivedReport>,
+) -> BTreeMap<MemberName, ReceivedReport> {
     let mut others = peers.clone();
-    let standing = |heard: &Heard| heard.report.standing.as_ref().map(|s| s.position.end);
+    let standing =
+        |heard: &ReceivedReport| heard.report.wal_position.as_ref().map(|s| s.position.end);
     let answered = peers.values().filter_map(standing).count();
     if answered > 1
         && let Some(best) = others.values_mut().max_by_key(|heard| standing(heard))
     {
-        best.report.standing = None;
+        best.report.wal_position = None;
     }
     others
 }
@@ -210,9 +215,9 @@ pub(crate) fn without_best(peers: &BTreeMap<MemberName, Heard>) -> BTreeMap<Memb
 /// The received reports, with each member whose report is late marked as having lost contact with
 /// the primary.
 pub(crate) fn slow_for_silent(
-    peers: &BTreeMap<MemberName, Heard>,
+    peers: &BTreeMap<MemberName, ReceivedReport>,
     now: Mono,
-) -> BTreeMap<MemberName, Heard> {
+) -> BTreeMap<MemberName, ReceivedReport> {
     let mut others = peers.clone();
     for heard in others.values_mut().filter(|heard| heard.at + SLOW < now) {
         heard.report.grant.silent = true;
@@ -221,7 +226,9 @@ pub(crate) fn slow_for_silent(
 }
 
 /// The received reports, with every binary marked as the newest version.
-pub(crate) fn taken_for_newest(peers: &BTreeMap<MemberName, Heard>) -> BTreeMap<MemberName, Heard> {
+pub(crate) fn taken_for_newest(
+    peers: &BTreeMap<MemberName, ReceivedReport>,
+) -> BTreeMap<MemberName, ReceivedReport> {
     let mut others = peers.clone();
     for heard in others.values_mut() {
         heard.report.knows = NEWEST;

@@ -4,7 +4,7 @@
 use pgha_core::Epoch;
 use pgha_core::decide::{Action, StopMode, Tree, Upstream};
 use pgha_core::gate::GateSetting;
-use pgha_core::journal::Step;
+use pgha_core::journal::TimedStep;
 use pgha_core::lease::Deadlines;
 use pgha_core::report::ReleaseNote;
 use rand::Rng;
@@ -81,24 +81,24 @@ impl World {
             Action::ReconnectStandbys(standbys) => self.reconnect(node, &standbys),
             Action::Repair(damage) => {
                 if let Some(sidecar) = &mut self.nodes[node].sidecar {
-                    sidecar.local.repairs(damage);
+                    sidecar.local.request_repair(damage);
                 }
                 self.dirty(node);
             }
             Action::GiveTurn(name) => {
                 let now = self.nodes[node].now(self.now);
                 if let Some(sidecar) = &mut self.nodes[node].sidecar {
-                    sidecar.local.gives_turn(name, now);
+                    sidecar.local.set_clone_turn(name, now);
                 }
             }
-            Action::OrderFetch(fetch) => {
+            Action::RequestFetch(fetch) => {
                 let now = self.nodes[node].now(self.now);
                 self.count("WAL fetched before an election");
                 self.chronicle(node, || {
                     format!("lets {} fetch WAL from {}", fetch.member, fetch.from)
                 });
                 if let Some(sidecar) = &mut self.nodes[node].sidecar {
-                    sidecar.local.orders_fetch(fetch, now);
+                    sidecar.local.request_fetch(fetch, now);
                 }
             }
             Action::Release { epoch, why } => self.release(node, epoch, why),
@@ -207,9 +207,9 @@ impl World {
             data.take_copies(std::mem::take(&mut sidecar.loaded));
         }
         sidecar.following += 1;
-        sidecar.local.starts(tree.clone());
+        sidecar.local.record_start(tree.clone());
         if let Some(upstream) = &upstream {
-            sidecar.local.follows(upstream.clone(), now);
+            sidecar.local.set_upstream(upstream.clone(), now);
         }
         self.configure_start(node, &tree);
         self.need_guard(node);
@@ -221,7 +221,7 @@ impl World {
     /// The guard has begun the start.
     pub fn started(&mut self, node: usize) {
         if let Some(sidecar) = &mut self.nodes[node].sidecar {
-            sidecar.local.has_started();
+            sidecar.local.confirm_start();
         }
         self.dirty(node);
     }
@@ -235,7 +235,7 @@ impl World {
         let Some(sidecar) = &mut n.sidecar else {
             return;
         };
-        if !sidecar.local.stops(mode, now) {
+        if !sidecar.local.request_stop(mode, now) {
             return;
         }
         let drains = mode == StopMode::Fast && sidecar.local.gate_open.is_some();
@@ -270,11 +270,11 @@ impl World {
             sidecar.local.releasable = None;
             return;
         };
-        sidecar.local.releases(epoch);
+        sidecar.local.record_release(epoch);
         let note = ReleaseNote {
             why,
             shutdown_lsn,
-            steps: vec![Step {
+            steps: vec![TimedStep {
                 name: "released".to_owned(),
                 ms: 0,
             }],

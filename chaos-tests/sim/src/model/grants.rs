@@ -114,7 +114,7 @@ impl World {
         note: ReleaseNote,
     ) {
         if let Some(sidecar) = &mut self.nodes[node].sidecar
-            && sidecar.grantor.release(epoch, secret).fits()
+            && sidecar.grantor.release(epoch, secret).is_valid()
         {
             sidecar.notes.entry(epoch).or_insert(note);
             self.dirty(node);
@@ -196,13 +196,13 @@ impl World {
     }
 
     /// The position in the next renewal, and when it was read. If PostgreSQL does not answer,
-    /// the sidecar reads it from the WAL files, as often as `LeaseTiming::figure_age` says.
+    /// the sidecar reads it from the WAL files, as often as `LeaseTiming::flush_lsn_max_age` says.
     pub(crate) fn figure(&mut self, node: usize) -> (Nanos, Lsn) {
         let unread = self.is(Mutant::FigureStands);
         let now = self.now;
         let n = &mut self.nodes[node];
         let holder = n.sidecar.as_ref().and_then(|s| s.holder.as_ref());
-        let most = holder.map_or(0, |holder| holder.timing().figure_age().as_nanos());
+        let most = holder.map_or(0, |holder| holder.timing().flush_lsn_max_age().as_nanos());
         let flushed = n.disk.data.as_ref().map_or(Lsn::ZERO, |data| data.flushed);
         let Some(postgres) = &mut n.postgres else {
             return (now, flushed);

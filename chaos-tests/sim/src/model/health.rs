@@ -37,7 +37,7 @@ impl World {
         };
         sidecar.local.health.tick(now, suspended, &io);
         if self.now < n.health.replays_until {
-            sidecar.local.health.advances(None, now);
+            sidecar.local.health.record_progress(None, now);
         }
     }
 

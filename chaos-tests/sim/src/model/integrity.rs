@@ -1,6 +1,6 @@
 //! Models collation mismatches and corrupt pages.
 
-use pgha_core::integrity::Damage;
+use pgha_core::integrity::Corruption;
 use pgha_core::profile::Readiness;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -17,7 +17,7 @@ pub struct TrueFlaws {
     /// The host has a collation mismatch.
     pub sorts_differently: bool,
     /// The node's corrupt pages.
-    pub damage: Option<Damage>,
+    pub damage: Option<Corruption>,
     /// The PostgreSQL, by its id, whose binaries were replaced. It starts no WAL receiver.
     pub replaced: Option<u64>,
     copied_at: Nanos,
@@ -32,7 +32,7 @@ impl TrueFlaws {
 impl World {
     /// Whether `node` has a collation mismatch, and its corruption. In a random run both depend
     /// only on the seed and the time, so the rest of the run stays the same.
-    fn flaws(&self, node: usize) -> (bool, Option<Damage>) {
+    fn flaws(&self, node: usize) -> (bool, Option<Corruption>) {
         let own = &self.nodes[node].flaws;
         let spell = self.now / SPELL;
         if !self.profile.flaws || self.healed.is_some() || spell == 0 {
@@ -41,7 +41,7 @@ impl World {
         let case = (spell << 40) ^ ((node as u64) << 56);
         match StdRng::seed_from_u64(self.seed ^ case).random_range(0..10) {
             0..2 => (true, None),
-            2..5 if own.copied_at < spell * SPELL => (false, Some(Damage(case))),
+            2..5 if own.copied_at < spell * SPELL => (false, Some(Corruption(case))),
             _ => (false, None),
         }
     }
@@ -69,11 +69,13 @@ impl World {
         };
         let local = &mut sidecar.local;
         // A serving primary defines the collation of the data.
-        local.flaws.sorts_differently = sorts_differently && local.gate_open.is_none();
-        local.flaws.damage = damage;
+        local.integrity.collation_mismatch = sorts_differently && local.gate_open.is_none();
+        local.integrity.corruption = damage;
         local.readiness = readiness;
         local.binary_replaced = is_replaced;
         let heard = sidecar.peers.values().filter(|_| damage.is_none());
-        local.flaws.clean_after = heard.filter_map(|it| it.report.flaws.damage).collect();
+        local.integrity.clean_after = heard
+            .filter_map(|it| it.report.integrity.corruption)
+            .collect();
     }
 }

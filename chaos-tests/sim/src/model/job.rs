@@ -115,7 +115,7 @@ impl World {
         }
         let n = &mut self.nodes[node];
         if let (Some(data), Some(sidecar)) = (&mut n.disk.data, &n.sidecar) {
-            data.drop_unsafe_copies(&sidecar.local.copies);
+            data.drop_unsafe_copies(&sidecar.local.slot_copies);
         }
         if !self.can_lead(node) || self.fault_chance(self.profile.job_fails_percent) {
             self.count("promotion failed");
@@ -208,7 +208,7 @@ impl World {
         }
         let nonce = sidecar.me.nonce;
         sidecar.following += 1;
-        sidecar.local.begins(kind.clone(), now);
+        sidecar.local.begin_job(kind.clone(), now);
         sidecar.job = Some(RunningJob {
             id,
             kind: kind.clone(),
@@ -238,11 +238,11 @@ impl World {
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
         };
-        if !sidecar.local.cancels() {
+        if !sidecar.local.cancel_job() {
             return;
         }
         let nonce = sidecar.me.nonce;
-        let replacing = sidecar.local.replacing().is_some();
+        let replacing = sidecar.local.data_replacement_job().is_some();
         match sidecar.job.as_ref().map(|job| job.id).filter(|_| replacing) {
             // The job waits for the killed process to exit.
             Some(id) => {
@@ -261,7 +261,7 @@ impl World {
     pub fn job_done(&mut self, node: usize, done: JobDone) {
         if let Some(sidecar) = &mut self.nodes[node].sidecar {
             sidecar.job = None;
-            sidecar.local.finishes(done);
+            sidecar.local.finish_job(done);
         }
         self.examine(node);
         self.dirty(node);
@@ -278,7 +278,7 @@ impl World {
             return;
         };
         let name = job.kind.kind();
-        sidecar.local.fails(detail.to_owned(), now);
+        sidecar.local.fail_job(detail.to_owned(), now);
         self.count(&format!("job failed {name}"));
         self.trace(Some(node), || format!("{name} failed: {detail}"));
         self.examine(node);

@@ -32,11 +32,11 @@ impl World {
             return;
         };
         let current = sidecar.holder.as_ref().map(LeaseHolder::epoch);
-        if epoch <= sidecar.local.given_up || current == Some(epoch) {
+        if epoch <= sidecar.local.resigned || current == Some(epoch) {
             return;
         }
         if let Some(old) = current {
-            sidecar.local.given_up = sidecar.local.given_up.max(old);
+            sidecar.local.resigned = sidecar.local.resigned.max(old);
         }
         self.end_deadlines(node);
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
@@ -80,11 +80,11 @@ impl World {
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
         };
-        let Some(holder) = sidecar.holder.as_ref().filter(|h| h.has_no_end()) else {
+        let Some(holder) = sidecar.holder.as_ref().filter(|h| h.is_unlimited()) else {
             return;
         };
         let (epoch, timing) = (holder.epoch(), holder.timing());
-        sidecar.grantor.end_promise(now, timing);
+        sidecar.grantor.limit_promise(now, timing);
         let deadlines = timing.deadlines(now);
         if sidecar.gate.epoch == epoch {
             sidecar.gate.close_at = sidecar.gate.close_at.min(deadlines.close);
@@ -112,7 +112,7 @@ impl World {
         if alone && sidecar.gate.close_at == Mono::NEVER {
             return true;
         }
-        if deadlines == Deadlines::NEVER && !sidecar.grantor.promise_without_end(epoch) {
+        if deadlines == Deadlines::NEVER && !sidecar.grantor.make_promise_unlimited(epoch) {
             // A later epoch is on its way to the holder.
             return true;
         }
@@ -133,7 +133,7 @@ impl World {
             return;
         };
         if let Some(holder) = sidecar.holder.take() {
-            sidecar.local.given_up = sidecar.local.given_up.max(holder.epoch());
+            sidecar.local.resigned = sidecar.local.resigned.max(holder.epoch());
         }
         sidecar.held_since = None;
     }
@@ -167,8 +167,8 @@ impl World {
         let nonce = sidecar.me.nonce;
         let release_hash = sidecar.release_hash;
         let members = membership.nodes.keys().copied();
-        let asked = holder.asks(members, now);
-        let (held, no_end) = (holder.is_held(now), holder.has_no_end());
+        let asked = holder.renewal_targets(members, now);
+        let (held, no_end) = (holder.is_held(now), holder.is_unlimited());
         let Some(send) = holder.send(now) else {
             return self.dirty(node);
         };
@@ -231,7 +231,7 @@ impl World {
         let Some(holder) = &mut sidecar.holder else {
             return;
         };
-        holder.heard_epoch(adopted);
+        holder.observe_epoch(adopted);
         if adopted > holder.epoch() && sidecar.gate.epoch == holder.epoch() && !stuck {
             // Its sessions wait for a reinstatement.
             sidecar.gate.close_at = Mono::from_nanos(1);
@@ -259,7 +259,7 @@ impl World {
         };
         let was_held = holder.is_held(now);
         if granted {
-            holder.granted(by, send, now);
+            holder.record_grant(by, send, now);
         }
         if !self.move_deadlines(node) {
             return;

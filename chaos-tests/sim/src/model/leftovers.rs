@@ -81,7 +81,7 @@ impl World {
         };
         sidecar.guard = Some(n.guard.id);
         n.guard.board = None;
-        sidecar.local.adopts(since);
+        sidecar.local.adopt_standby(since);
         self.count("standby adopted");
         self.examine(node);
         self.probe_soon(node);

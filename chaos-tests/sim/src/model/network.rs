@@ -1,7 +1,7 @@
 //! The network between sidecars: delays, drops, duplicates, reorders and cuts.
 
 use pgha_core::Generation;
-use pgha_core::decide::Heard;
+use pgha_core::decide::ReceivedReport;
 use pgha_core::report::MemberReport;
 use rand::Rng;
 
@@ -149,9 +149,9 @@ impl World {
             .get(&report.name)
             .is_none_or(|known| known.report != report || known.refused_at.is_some());
         let since = sidecar.peers.get(&report.name).map_or(now, |known| {
-            Heard::since_after(known.since, known.at, known.refused_at.is_some(), now)
+            ReceivedReport::since_after(known.since, known.at, known.refused_at.is_some(), now)
         });
-        let heard = Heard {
+        let heard = ReceivedReport {
             at: now,
             since,
             refused_at: None,

@@ -1,6 +1,6 @@
 //! One node: its disk, its PostgreSQL, its guard, and the sidecar process that may or may not run.
 
-use pgha_core::free_space::Room;
+use pgha_core::free_space::FreeSpace;
 use pgha_core::{
     ClusterState, Epoch, Generation, Level, Lsn, MemberKind, MemberName, Mono, RaftId,
 };
@@ -71,7 +71,7 @@ pub struct Node {
     /// Faults that its sidecar's health checks can detect.
     pub health: super::health::HealthFaults,
     /// The free space on the data disk, as set by a script.
-    pub room: Room,
+    pub room: FreeSpace,
     /// Injected integrity problems.
     pub flaws: super::integrity::TrueFlaws,
     /// Events that wait until the data disk accepts writes again.

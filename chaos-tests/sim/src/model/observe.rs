@@ -2,7 +2,8 @@
 //! members.
 
 use pgha_core::decide::{
-    Data, DataCluster, Fresh, Input, JobKind, Probe, Releasable, Tree, arrives, report,
+    Data, DataCluster, ExternalValues, Input, JobKind, Probe, Releasable, Tree, replay_progress,
+    report,
 };
 use pgha_core::report::SlotReport;
 use pgha_core::{ForkId, Mono};
@@ -46,17 +47,17 @@ impl World {
         sidecar.examining = true;
         let local = &mut sidecar.local;
         if local.has_failed_to_start(now) {
-            local.start_failed(why.clone(), now);
+            local.record_start_failure(why.clone(), now);
         }
         if let Some(epoch) = local.note_planned_stop(&n.disk.state, &n.name) {
             let clean = n.disk.data.as_ref().filter(|data| data.clean);
             n.disk.clean_stop = clean.map(|data| (epoch, data.end()));
         }
-        local.ends();
+        local.record_exit();
         let given_back = epoch.zip(secret);
         if let Some((epoch, secret)) = given_back {
             sidecar.secrets.insert(epoch, secret);
-            local.may_release(Releasable {
+            local.set_releasable(Releasable {
                 epoch,
                 cause: why,
                 at: now,
@@ -92,7 +93,7 @@ impl World {
     /// Handles the removal of the data directory under a PostgreSQL that may still be running.
     pub fn data_removed(&mut self, node: usize) {
         if let Some(sidecar) = &mut self.nodes[node].sidecar {
-            sidecar.local.finds_removed();
+            sidecar.local.record_data_removed();
         }
         self.count("removed data noticed");
         self.dirty(node);
@@ -149,9 +150,9 @@ impl World {
                 rewound: data.rewound,
             }),
         };
-        sidecar.local.finds(found);
+        sidecar.local.set_data(found);
         if let Some((timeline, end)) = end {
-            sidecar.local.finds_end(timeline, end);
+            sidecar.local.record_wal_end(timeline, end);
         }
     }
 
@@ -192,7 +193,7 @@ impl World {
             return;
         }
         sidecar.silent_since = None;
-        sidecar.local.hangs(false);
+        sidecar.local.set_hung(false);
         if matches!(sidecar.local.tree, Tree::Empty | Tree::Unknown) {
             return;
         }
@@ -243,7 +244,7 @@ impl World {
             old == probe && local.probe.as_ref().map(names) == Some(names(&probe))
         });
         let settled = local.settled.clone();
-        local.answers(probe);
+        local.record_probe(probe);
         if unseen {
             local.settled = settled;
         }
@@ -279,7 +280,7 @@ impl World {
         let Some(sidecar) = &mut n.sidecar else {
             return;
         };
-        let fresh = Fresh {
+        let fresh = ExternalValues {
             fork_id: ForkId::default(),
             at: String::new(),
             wall_seconds: self.now / SECOND,
@@ -296,7 +297,7 @@ impl World {
         };
         let report = report(&input, &sidecar.why);
         let reading = report.as_ref().and_then(|report| report.reading);
-        let arrives = arrives(&input);
+        let arrives = replay_progress(&input);
         self.admits_readers(node, reading, arrives);
         let n = &mut self.nodes[node];
         let (Some(mut report), Some(sidecar)) = (report, &mut n.sidecar) else {

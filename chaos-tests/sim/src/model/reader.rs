@@ -1,8 +1,8 @@
 //! Reads on standbys: admission at the read-only port, and recovery conflicts, in which a query
 //! blocks replay and hides the WAL received since.
 
-use pgha_core::decide::Arrives;
-use pgha_core::report::Reading;
+use pgha_core::decide::ReplayProgress;
+use pgha_core::report::ReadStatus;
 
 use crate::faults::fault::Mend;
 use crate::model::World;
@@ -105,7 +105,7 @@ impl World {
     pub(crate) fn left_recovery(&mut self, node: usize) {
         let now = self.nodes[node].now(self.now);
         if let Some(sidecar) = &mut self.nodes[node].sidecar {
-            sidecar.local.leaves_recovery(now);
+            sidecar.local.record_recovery_exit(now);
         }
         self.probe_soon(node);
         self.dirty(node);
@@ -115,24 +115,24 @@ impl World {
     pub(crate) fn admits_readers(
         &mut self,
         node: usize,
-        reading: Option<Reading>,
-        arrives: Arrives,
+        reading: Option<ReadStatus>,
+        arrives: ReplayProgress,
     ) {
         let believed = self.is(Mutant::ReadUncompared);
         let arrives = match self.is(Mutant::OldTakenForNew) {
-            true => Arrives::All,
+            true => ReplayProgress::All,
             false => arrives,
         };
         let now = self.nodes[node].now(self.now);
         let runs = self.nodes[node].postgres_runs();
         if let Some(sidecar) = &mut self.nodes[node].sidecar {
             let reading = match reading {
-                _ if believed && runs => Reading::Current,
+                _ if believed && runs => ReadStatus::Current,
                 reading => reading.unwrap_or_default(),
             };
             sidecar.serves_readers = sidecar.readers.are_admitted(reading, now);
             let readers = &mut sidecar.readers;
-            sidecar.welcomes_until = readers.are_welcome_until(reading, arrives, now);
+            sidecar.welcomes_until = readers.routable_until(reading, arrives, now);
         }
     }
 }

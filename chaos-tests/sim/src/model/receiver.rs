@@ -23,7 +23,7 @@ impl World {
         if sidecar.local.upstream.as_ref() == Some(&upstream) || sidecar.local.job.is_some() {
             return;
         }
-        sidecar.local.follows(upstream.clone(), now);
+        sidecar.local.set_upstream(upstream.clone(), now);
         sidecar.following += 1;
         let (nonce, number) = (sidecar.me.nonce, sidecar.following);
         if self.fault_chance(60) {
@@ -47,7 +47,7 @@ impl World {
         if runs && (!overtaken || obeys) {
             return self.point(node, upstream);
         }
-        sidecar.local.does_not_follow(&upstream);
+        sidecar.local.record_follow_failure(&upstream);
         if overtaken {
             self.count("order to follow called off");
         }

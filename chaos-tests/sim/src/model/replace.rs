@@ -89,7 +89,9 @@ impl World {
         let n = &self.nodes[node];
         let state = &n.disk.state;
         let settled = n.sidecar.as_ref()?.local.settled.as_ref()?;
-        let lost = state.lineage.given_up(settled, state.primary()?.timeline)?;
+        let lost = state
+            .lineage
+            .discarded_wal(settled, state.primary()?.timeline)?;
         let wal = &n.disk.data.as_ref()?.wal;
         let is_lost =
             |record: &&Record| record.kind == RecordKind::Write && record.end > lost.1.from;

@@ -269,7 +269,7 @@ fn node(index: usize, witness: bool, rho_times: i64, rng: &mut StdRng) -> Node {
         disk_stalls: false,
         data_disk_stalls: false,
         health: super::health::HealthFaults::default(),
-        room: pgha_core::free_space::Room::Enough,
+        room: pgha_core::free_space::FreeSpace::Enough,
         flaws: super::integrity::TrueFlaws::default(),
         waiting_for_disk: Vec::new(),
         lost: false,

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use pgha_core::decide::{Heard, JobKind, Local, Me, Noticed, RaftView, Readers, Why};
+use pgha_core::decide::{
+    JobKind, Local, Me, PhaseTracker, RaftView, Rationale, Readers, ReceivedReport,
+};
 use pgha_core::gate::GateSetting;
 use pgha_core::lease::{Deadlines, Grantor, Hold, LeaseHolder, ReleaseHash};
 use pgha_core::report::{MemberReport, ReleaseNote};
@@ -56,11 +58,11 @@ pub struct Sidecar {
     /// The first epoch whose sessions the gate still has.
     pub session_epoch: Epoch,
     /// The reports that it received from other members.
-    pub peers: BTreeMap<MemberName, Heard>,
+    pub peers: BTreeMap<MemberName, ReceivedReport>,
     /// When each member sent its latest report.
     pub reported: BTreeMap<MemberName, Nanos>,
     /// When it noticed certain events.
-    pub noticed: Noticed,
+    pub noticed: PhaseTracker,
     /// Raft, as far as it knows.
     pub raft: RaftMemory,
     /// A decision is due.
@@ -95,7 +97,7 @@ pub struct Sidecar {
     /// Until when its health check lets load balancers send reads here.
     pub welcomes_until: Option<Mono>,
     /// The reasons for its present state.
-    pub why: Why,
+    pub why: Rationale,
     /// The data directory is being read after the tree ended.
     pub examining: bool,
     /// The last PostgreSQL to exit was a primary, and its end of WAL can be read.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pgha_core::decide::{Local, Me, Noticed, Readers, Tree, Why};
+use pgha_core::decide::{Local, Me, PhaseTracker, Rationale, Readers, Tree};
 use pgha_core::gate::GateSetting;
 use pgha_core::lease::Grantor;
 use pgha_core::{Mono, Nonce, Phase};
@@ -50,7 +50,7 @@ impl World {
             notes: BTreeMap::new(),
             gate: GateSetting::CLOSED,
             peers: BTreeMap::new(),
-            noticed: Noticed::default(),
+            noticed: PhaseTracker::default(),
             raft: RaftMemory::default(),
             decision_due: false,
             wake: 0,
@@ -68,7 +68,7 @@ impl World {
             readers: Readers::default(),
             serves_readers: false,
             welcomes_until: None,
-            why: Why::default(),
+            why: Rationale::default(),
             draining: false,
             renews_at: 0,
             session_epoch: pgha_core::Epoch::NONE,
@@ -78,7 +78,7 @@ impl World {
         if let Phase::Primary(record) = &n.disk.state.phase
             && let Some(sidecar) = &mut n.sidecar
         {
-            sidecar.grantor.know_epoch(record.epoch, now);
+            sidecar.grantor.record_named_epoch(record.epoch, now);
         }
         self.lease_learns_membership(node);
         self.may_be_sent_away(node);

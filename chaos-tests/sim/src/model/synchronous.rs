@@ -95,7 +95,7 @@ impl World {
         let told = Told::at_start(&n.disk.state, tree);
         if let Some(sidecar) = &mut n.sidecar {
             let synchronous = &mut sidecar.local.synchronous;
-            synchronous.starts(told.set.clone(), told.waits());
+            synchronous.record_start(told.set.clone(), told.waits());
         }
         n.disk.told_names = told;
     }
@@ -113,7 +113,7 @@ impl World {
         if std::mem::replace(&mut sidecar.synchronizing, true) {
             return;
         }
-        sidecar.local.synchronous.changes();
+        sidecar.local.synchronous.begin_change();
         let delay = match self.fault_chance(10) {
             true => self.span(50, 800),
             false => self.span(1, 15),
@@ -150,7 +150,7 @@ impl World {
             n.disk.told_names = told.clone();
             if let Some(sidecar) = &mut n.sidecar {
                 let synchronous = &mut sidecar.local.synchronous;
-                synchronous.has_read(told.set, at, barrier, now);
+                synchronous.record_reload(told.set, at, barrier, now);
             }
             for standby in senders {
                 let delay = self.reads_in();
@@ -206,7 +206,7 @@ impl World {
     pub(crate) fn reconnect(&mut self, node: usize, standbys: &[MemberName]) {
         let now = self.nodes[node].now(self.now);
         if let Some(sidecar) = &mut self.nodes[node].sidecar {
-            sidecar.local.synchronous.reconnects(standbys, now);
+            sidecar.local.synchronous.record_reconnect(standbys, now);
         }
         if let Some(postgres) = &mut self.nodes[node].postgres
             && standbys.contains(&NAME)

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use pgha_core::decide::{Compared, Copies, Upstream, UserSlot, paused_for};
+use pgha_core::decide::{SlotComparison, SlotCopies, Upstream, UserSlot, pools_paused_for};
 use pgha_core::operation::SlotMade;
 use pgha_core::report::PoolReport;
 use pgha_core::settings::DeclaredSlot;
@@ -39,9 +39,9 @@ impl DataDirectory {
     }
 
     /// Drops, before a promotion, the slot copies on which a consumer would miss changes.
-    pub(crate) fn drop_unsafe_copies(&mut self, copies: &Copies) {
+    pub(crate) fn drop_unsafe_copies(&mut self, copies: &SlotCopies) {
         self.declared
-            .retain(|name, slot| !slot.logical || copies.serves(name));
+            .retain(|name, slot| !slot.logical || copies.is_usable(name));
     }
 
     /// Installs the slot copies read from the primary when PostgreSQL starts. Until then a physical
@@ -132,7 +132,7 @@ impl World {
                 });
             }
         }
-        sidecar.local.makes_slots(begun);
+        sidecar.local.record_created_slots(begun);
         self.probe_soon(node);
     }
 
@@ -176,7 +176,7 @@ impl World {
         let Some(source) = source.filter(|_| runs) else {
             return;
         };
-        let holds = source.slots.contains_key(&upstream.slot);
+        let retains_catalog_rows = source.slots.contains_key(&upstream.slot);
         let there = |names: &[String]| -> BTreeMap<String, DeclaredAt> {
             let logical = source.declared.iter().filter(|(_, slot)| slot.logical);
             let named = logical.filter(|(name, _)| names.contains(name));
@@ -184,14 +184,14 @@ impl World {
                 .map(|(name, slot)| (name.clone(), slot.clone()))
                 .collect()
         };
-        let mut found = Compared {
-            holds,
-            ..Compared::default()
+        let mut found = SlotComparison {
+            retains_catalog_rows,
+            ..SlotComparison::default()
         };
         for (name, original) in there(copies) {
             let own = data.declared.get_mut(&name);
             let own = own.filter(|own| own.logical && own.from <= original.from);
-            if let Some(own) = own.filter(|_| holds) {
+            if let Some(own) = own.filter(|_| retains_catalog_rows) {
                 *own = original;
                 if ahead {
                     own.from = source.end();
@@ -201,7 +201,7 @@ impl World {
         }
         sidecar.loaded = there(load);
         found.ready = sidecar.loaded.keys().cloned().collect();
-        sidecar.local.compares_copies(upstream, found, now);
+        sidecar.local.record_slot_comparison(upstream, found, now);
         self.count("copies of slots compared");
         self.dirty(node);
     }
@@ -261,11 +261,11 @@ impl World {
         let reports = sidecar.peers.values().map(|heard| &heard.report);
         let pool = PoolReport {
             port: 6432,
-            paused: paused_for(&n.disk.state, reports.chain(told)),
+            paused: pools_paused_for(&n.disk.state, reports.chain(told)),
             ..PoolReport::default()
         };
         if !sidecar.local.pools.contains(&pool) {
-            sidecar.local.pool_reports(pool);
+            sidecar.local.set_pool_report(pool);
             self.sidecar_in(
                 node,
                 MS,

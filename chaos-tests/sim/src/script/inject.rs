@@ -152,7 +152,7 @@ impl Stage {
             Order::DamagePage(who) => {
                 let node = self.who(&who)?;
                 let world = &mut self.trial.world;
-                let damage = pgha_core::integrity::Damage(world.now + node as u64);
+                let damage = pgha_core::integrity::Corruption(world.now + node as u64);
                 world.nodes[node].flaws.damage = Some(damage);
                 world.dirty(node);
             }

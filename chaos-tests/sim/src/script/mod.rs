@@ -9,7 +9,7 @@ mod operator;
 mod parse;
 mod play;
 
-use pgha_core::free_space::Room;
+use pgha_core::free_space::FreeSpace;
 
 use crate::script::parse::Line;
 use crate::script::play::Stage;
@@ -148,7 +148,7 @@ enum Order {
     WithholdWal(Who),
     MendDataDisk(Who),
     /// Sets the free space on PostgreSQL's disks.
-    LeaveRoom(Who, Room),
+    LeaveRoom(Who, FreeSpace),
     /// Sets or clears a collation mismatch on the host.
     Sort(Who, bool),
     /// Corrupts a data page.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use pgha_core::command::Revoke;
 use pgha_core::journal::Cause;
-use pgha_core::major_upgrade::{RowCheck, Step};
+use pgha_core::major_upgrade::{RowCheck, UpgradeStep};
 use pgha_core::operation::Change;
 use pgha_core::{Command, Tags};
 
@@ -72,9 +72,9 @@ impl Stage {
                 let upgrade = self.trial.world.truth.upgrade.as_ref();
                 let index = upgrade.ok_or("no change of version is under way")?.index;
                 let rows = self.trial.world.row_check(RowCheck::DEFAULT);
-                return Ok(
-                    self.propose(|_, _| ordered(Change::Upgrade(Step::Back { index, rows })))
-                );
+                return Ok(self.propose(|_, _| {
+                    ordered(Change::Upgrade(UpgradeStep::Rollback { index, rows }))
+                }));
             }
             Order::Switchover(to) => return self.switch(to.as_ref()),
             Order::Failover {

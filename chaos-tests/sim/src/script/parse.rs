@@ -1,6 +1,6 @@
 //! Parses script lines into directives.
 
-use pgha_core::free_space::Room;
+use pgha_core::free_space::FreeSpace;
 
 use crate::model::Shape;
 use crate::script::{Goal, Order, Part, Work};
@@ -95,9 +95,9 @@ fn parse_order(words: &[&str]) -> Option<Order> {
         ["mend", "sorting", "of", who] => Order::Sort(own(who), false),
         ["replace", "binaries"] => Order::ReplaceBinaries,
         ["damage", "page", "of", who] => Order::DamagePage(own(who)),
-        ["fill", "disk", "of", who] => Order::LeaveRoom(own(who), Room::Full),
-        ["exhaust", "disk", "of", who] => Order::LeaveRoom(own(who), Room::Exhausted),
-        ["free", "disk", "of", who] => Order::LeaveRoom(own(who), Room::Enough),
+        ["fill", "disk", "of", who] => Order::LeaveRoom(own(who), FreeSpace::Full),
+        ["exhaust", "disk", "of", who] => Order::LeaveRoom(own(who), FreeSpace::Exhausted),
+        ["free", "disk", "of", who] => Order::LeaveRoom(own(who), FreeSpace::Enough),
         ["promote", "twin", "by", "hand"] => Order::PromoteTwin,
         ["promote", who, "by", "hand"] => Order::PromoteByHand(own(who)),
         ["hang", who] => Order::Hang(own(who)),

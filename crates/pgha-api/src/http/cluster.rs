@@ -164,7 +164,7 @@ mod tests {
         MemberReport {
             state,
             timeline: Some(TimelineId(3)),
-            ..MemberReport::begun(name.into(), member, Nonce(1))
+            ..MemberReport::initial(name.into(), member, Nonce(1))
         }
     }
 

@@ -83,7 +83,7 @@ mod tests {
         let at = "2026-11-21T03:10:00.250Z".to_owned();
         state.journal = vec![JournalEntry {
             primary: Some("n2".into()),
-            ..JournalEntry::begun(Epoch(5), Cause::Switchover, at)
+            ..JournalEntry::new(Epoch(5), Cause::Switchover, at)
         }];
         let expected = json!([
             [1, 0x3000, "no recovery target specified"],

@@ -229,7 +229,7 @@ impl Member for MemberService {
                 self.relay(&request);
             }
         }
-        let accepted = release.fits();
+        let accepted = release.is_valid();
         let reason = match accepted {
             true => String::new(),
             false => "the secret does not fit a promise made here".to_owned(),

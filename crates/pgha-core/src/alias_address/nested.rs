@@ -7,11 +7,11 @@ use ipnet::IpNet;
 /// A set that sorts directly before its subsets.
 pub(super) trait Set: Ord {
     /// Whether all of `other` is in it.
-    fn has(&self, other: &Self) -> bool;
+    fn includes(&self, other: &Self) -> bool;
 }
 
 impl Set for IpNet {
-    fn has(&self, other: &Self) -> bool {
+    fn includes(&self, other: &Self) -> bool {
         self.contains(other)
     }
 }
@@ -22,24 +22,24 @@ pub(super) struct HostName(String);
 
 impl HostName {
     /// The name of one host.
-    pub(super) fn of(name: &str) -> Self {
+    pub(super) fn exact(name: &str) -> Self {
         let reversed = name.chars().rev().map(|c| c.to_ascii_lowercase());
         // The terminator keeps longer names from matching.
         Self(reversed.chain(['\0']).collect())
     }
 
     /// The host name pattern of a rule. A leading dot makes it a suffix.
-    pub(super) fn meant(name: &str) -> Self {
-        let mut meant = Self::of(name);
+    pub(super) fn pattern(name: &str) -> Self {
+        let mut pattern = Self::exact(name);
         if name.starts_with('.') {
-            meant.0.pop();
+            pattern.0.pop();
         }
-        meant
+        pattern
     }
 }
 
 impl Set for HostName {
-    fn has(&self, other: &Self) -> bool {
+    fn includes(&self, other: &Self) -> bool {
         other.0.starts_with(&self.0)
     }
 }
@@ -48,7 +48,7 @@ impl Set for HostName {
 pub(super) struct Nested<T> {
     sets: Vec<T>,
     /// The index of each set's smallest superset.
-    around: Vec<Option<usize>>,
+    enclosing: Vec<Option<usize>>,
     /// The index after each set's last subset.
     ends: Vec<usize>,
 }
@@ -57,16 +57,20 @@ impl<T: Set> Nested<T> {
     pub(super) fn new(mut sets: Vec<T>) -> Self {
         sets.sort_unstable();
         sets.dedup();
-        let (mut around, mut ends) = (vec![None; sets.len()], vec![sets.len(); sets.len()]);
+        let (mut enclosing, mut ends) = (vec![None; sets.len()], vec![sets.len(); sets.len()]);
         let mut open: Vec<usize> = Vec::new();
         for (at, set) in sets.iter().enumerate() {
-            while let Some(last) = open.pop_if(|last| !sets[*last].has(set)) {
+            while let Some(last) = open.pop_if(|last| !sets[*last].includes(set)) {
                 ends[last] = at;
             }
-            around[at] = open.last().copied();
+            enclosing[at] = open.last().copied();
             open.push(at);
         }
-        Self { sets, around, ends }
+        Self {
+            sets,
+            enclosing,
+            ends,
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -74,17 +78,17 @@ impl<T: Set> Nested<T> {
     }
 
     /// The smallest set that includes `one`.
-    pub(super) fn around(&self, one: &T) -> Option<usize> {
+    pub(super) fn enclosing(&self, one: &T) -> Option<usize> {
         let before = self.sets.partition_point(|set| set <= one);
         let mut at = before.checked_sub(1);
-        while let Some(found) = at.filter(|at| !self.sets[*at].has(one)) {
-            at = self.around[found];
+        while let Some(found) = at.filter(|at| !self.sets[*at].includes(one)) {
+            at = self.enclosing[found];
         }
         at
     }
 
     /// The index range of a set and all its subsets.
-    pub(super) fn inside(&self, set: &T) -> Option<Range<usize>> {
+    pub(super) fn subtree(&self, set: &T) -> Option<Range<usize>> {
         let at = self.sets.binary_search(set).ok()?;
         Some(at..self.ends[at])
     }

@@ -7,17 +7,22 @@ fn network(text: &str) -> IpNet {
 }
 
 /// Whether the rule's alias blocks match the client's alias.
-fn means(stand_ins: &StandIns, rule: &Clients, client: Option<IpAddr>, name: Option<&str>) -> bool {
-    let address = stand_ins.of(client, name);
-    let written = stand_ins.written(rule);
-    written.into_iter().any(|block| block.has(address))
+fn rule_matches(
+    aliases: &AliasMap,
+    rule: &Clients,
+    client: Option<IpAddr>,
+    name: Option<&str>,
+) -> bool {
+    let address = aliases.alias_for(client, name);
+    let blocks = aliases.blocks_for(rule);
+    blocks.into_iter().any(|block| block.contains(address))
 }
 
 #[test]
-fn names_mean_hosts_and_domains() {
+fn names_match_hosts_and_domains() {
     let named = |name: &str| Clients::Named(name.to_owned());
     let rules = [".example.org", "db.example.org", ".db.example.org", "db"].map(named);
-    let stand_ins = StandIns::new(Turn::default(), &rules).expect("few");
+    let aliases = AliasMap::new(AliasRange::default(), &rules).expect("few");
     let client = Some("10.0.0.1".parse().expect("an address"));
     for (name, expected) in [
         ("DB.example.org", [true, true, false, false]),
@@ -29,49 +34,52 @@ fn names_mean_hosts_and_domains() {
     ] {
         let found = rules
             .each_ref()
-            .map(|rule| means(&stand_ins, rule, client, Some(name)));
+            .map(|rule| rule_matches(&aliases, rule, client, Some(name)));
         assert_eq!(found, expected, "{name}");
     }
 }
 
 #[test]
-fn who_is_not_known_is_meant_by_all_alone() {
+fn an_unknown_client_matches_only_all() {
     let rules = [
         Clients::All,
         Clients::In(vec![network("0.0.0.0/0"), network("::/0")]),
         Clients::Named(".org".to_owned()),
     ];
-    let stand_ins = StandIns::new(Turn::default(), &rules).expect("few");
+    let aliases = AliasMap::new(AliasRange::default(), &rules).expect("few");
     let found = rules
         .each_ref()
-        .map(|rule| means(&stand_ins, rule, None, None));
+        .map(|rule| rule_matches(&aliases, rule, None, None));
     assert_eq!(found, [true, false, false]);
-    assert!(stand_ins.unknown().has(stand_ins.of(None, None)));
-    let known = stand_ins.of(Some("192.0.2.1".parse().expect("an address")), None);
-    assert!(!stand_ins.unknown().has(known));
+    assert!(aliases.unknown().contains(aliases.alias_for(None, None)));
+    let known = aliases.alias_for(Some("192.0.2.1".parse().expect("an address")), None);
+    assert!(!aliases.unknown().contains(known));
 }
 
 #[test]
-fn turns_share_no_address() {
-    let mut turn = Turn::default();
+fn ranges_share_no_address() {
+    let mut range = AliasRange::default();
     for _ in 0..3 {
-        let stand_ins = StandIns::new(turn, []).expect("few");
-        assert_eq!(Turn::of(stand_ins.of(None, None)), Some(turn));
-        turn = turn.next();
+        let aliases = AliasMap::new(range, []).expect("few");
+        assert_eq!(
+            AliasRange::containing(aliases.alias_for(None, None)),
+            Some(range)
+        );
+        range = range.next();
     }
-    assert_eq!(turn, Turn::default());
-    assert_eq!(Turn::of(Ipv4Addr::LOCALHOST), None);
+    assert_eq!(range, AliasRange::default());
+    assert_eq!(AliasRange::containing(Ipv4Addr::LOCALHOST), None);
 }
 
 #[test]
-fn more_than_there_are_addresses_for_is_refused() {
+fn too_many_rules_are_refused() {
     let names = (0..5000).map(|n| Clients::Named(format!("h{n}")));
     let networks =
         (0..5000).map(|n| Clients::In(vec![IpNet::from(IpAddr::from(Ipv4Addr::from_bits(n)))]));
     let networks: Vec<_> = networks.collect();
-    assert!(StandIns::new(Turn::default(), &networks).is_ok());
+    assert!(AliasMap::new(AliasRange::default(), &networks).is_ok());
     let all: Vec<_> = networks.into_iter().chain(names).collect();
-    let refused = StandIns::new(Turn::default(), &all).expect_err("too many");
+    let refused = AliasMap::new(AliasRange::default(), &all).expect_err("too many");
     assert!(refused.to_string().contains("5000 names"), "{refused}");
 }
 
@@ -90,7 +98,7 @@ fn any_network() -> impl Strategy<Value = IpNet> {
 
 proptest! {
     #[test]
-    fn every_rule_means_whom_it_names(
+    fn every_rule_matches_exactly_its_clients(
         networks in proptest::collection::vec(proptest::collection::vec(any_network(), 1..4), 0..40),
         clients in proptest::collection::vec(any_network(), 1..20),
         named in any::<bool>(),
@@ -98,12 +106,12 @@ proptest! {
         let mut rules: Vec<Clients> = networks.into_iter().map(Clients::In).collect();
         rules.push(Clients::All);
         rules.push(Clients::Named("db.example.org".to_owned()));
-        let stand_ins = StandIns::new(Turn(2), &rules).expect("few");
+        let stand_ins = AliasMap::new(AliasRange(2), &rules).expect("few");
         let name = named.then_some("db.example.org");
         for client in clients.iter().map(IpNet::addr) {
             for rule in &rules {
-                let expected = rule.has(client) || named && matches!(rule, Clients::Named(_));
-                prop_assert_eq!(means(&stand_ins, rule, Some(client), name), expected, "{:?} {}", rule, client);
+                let expected = rule.contains(client) || named && matches!(rule, Clients::Named(_));
+                prop_assert_eq!(rule_matches(&stand_ins, rule, Some(client), name), expected, "{:?} {}", rule, client);
             }
         }
     }

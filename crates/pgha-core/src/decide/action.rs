@@ -79,9 +79,9 @@ pub enum Action {
     /// Allow only this member to clone, or to restart for slot copies.
     GiveTurn(Option<MemberName>),
     /// Re-clone to repair this corruption.
-    Repair(crate::integrity::Damage),
+    Repair(crate::integrity::Corruption),
     /// Let a member fetch WAL that another one has, before it can become primary.
-    OrderFetch(Fetch),
+    RequestFetch(Fetch),
     /// Ask the poolers of all members to hold their clients for this handover.
     PausePools(u64),
     /// Prove to the other members that no process of this epoch's PostgreSQL is left.
@@ -99,7 +99,7 @@ pub enum Action {
 
 /// A member's role and state as of a decision, with the reason.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub struct Why {
+pub struct Rationale {
     /// The role of its PostgreSQL.
     pub role: Role,
     /// Its current state.
@@ -124,7 +124,7 @@ pub struct Decision {
     /// The latest time for the next decision.
     pub wake_at: Mono,
     /// The state and reason to report.
-    pub why: Why,
+    pub why: Rationale,
 }
 
 impl Decision {
@@ -133,7 +133,7 @@ impl Decision {
         Self {
             actions: Vec::new(),
             wake_at,
-            why: Why::default(),
+            why: Rationale::default(),
         }
     }
 
@@ -149,7 +149,7 @@ impl Decision {
 
     /// Keeps only the first proposal that every member supports. The others come up again once it
     /// is applied.
-    pub(super) fn proposes_one(&mut self, level: Level) {
+    pub(super) fn keep_first_proposal(&mut self, level: Level) {
         // A level is raised only once every member supports the next one.
         let is_known = |command: &Command| {
             command.level() <= level || matches!(command, Command::RaiseLevel { .. })
@@ -172,7 +172,7 @@ impl Decision {
     }
 
     /// Sets the role, state and reason that the member reports.
-    pub fn is(&mut self, role: Role, state: MemberState, reason: impl Into<Option<Reason>>) {
+    pub fn set_state(&mut self, role: Role, state: MemberState, reason: impl Into<Option<Reason>>) {
         self.why.role = role;
         self.why.state = state;
         self.why.reason = reason.into();

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::{Data, DataCluster, Decision, Input, Local, Tree, is_mine};
-use crate::free_space::Room;
+use crate::free_space::FreeSpace;
 use crate::report::{MemberState, Role};
 use crate::state::PrimaryRecord;
 use crate::{ClusterState, Epoch, MemberName, Phase, Reason};
@@ -45,7 +45,7 @@ pub(super) fn is_data_of(input: &Input<'_>, record: &PrimaryRecord) -> bool {
 }
 
 /// Keeps PostgreSQL stopped, and returns true, while the next election may start it as the primary.
-pub(super) fn awaits_election(input: &Input<'_>, decision: &mut Decision) -> bool {
+pub(super) fn wait_for_election(input: &Input<'_>, decision: &mut Decision) -> bool {
     let (local, state) = (input.local, input.state);
     let Some(epoch) = local.cleanly_stopped().and_then(|data| data.stopped_epoch) else {
         return false;
@@ -61,8 +61,8 @@ pub(super) fn awaits_election(input: &Input<'_>, decision: &mut Decision) -> boo
         true => input.raft.quorum || is_in_time,
         false => state.epoch <= epoch && is_replaying_log(record.epoch) && is_in_time,
     });
-    let can_lead = local.room != Room::Exhausted && !local.flaws.bars_writes();
-    let needs_standby = state.source.is_some() || state.switching().is_some();
+    let can_lead = local.free_space != FreeSpace::Exhausted && !local.integrity.forbids_writes();
+    let needs_standby = state.source.is_some() || state.cutover_in_progress().is_some();
     if !may_be_elected || !can_lead || needs_standby {
         return false;
     }
@@ -70,7 +70,7 @@ pub(super) fn awaits_election(input: &Input<'_>, decision: &mut Decision) -> boo
         true => Reason::NoPrimary,
         false => Reason::NoQuorum,
     };
-    decision.is(Role::None, MemberState::Stopped, reason);
+    decision.set_state(Role::None, MemberState::Stopped, reason);
     decision.why.detail =
         Some("it was shut down as the primary, and waits to start as one".to_owned());
     true

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::synchronous::awaits;
+use super::synchronous::is_waiting_for_standbys;
 use super::{Decision, Input};
 use crate::report::{MemberReport, MemberState};
 use crate::state::PrimaryRecord;
@@ -13,37 +13,38 @@ use crate::{Level, Lsn, MemberName, StartKind};
 
 /// How long a member keeps a new turn while it stops PostgreSQL, and then re-inspects its data or
 /// starts again.
-const PREPARES_MAX: Duration = Duration::from_secs(5);
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A member that does not begin within this time yields to others. If it cannot reach the Raft
 /// leader, it may want a clone for an obsolete reason and would keep the turn forever.
-const BEGINS_MAX: Duration = Duration::from_secs(10);
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A cluster counts as nearly empty below this LSN. `initdb` finishes at about 0/1500000.
-const NEW_MAX: Lsn = Lsn(64 << 20);
+const NEW_CLUSTER_LSN_MAX: Lsn = Lsn(64 << 20);
 
 /// Whose turn it is, as the primary sees it.
-pub(super) fn turn(input: &Input<'_>) -> Option<MemberName> {
+pub(super) fn current_turn(input: &Input<'_>) -> Option<MemberName> {
     let record = input.state.primary()?;
-    let serves = input.local.gate_open == Some(record.epoch) || awaits(input, record);
+    let serves =
+        input.local.gate_open == Some(record.epoch) || is_waiting_for_standbys(input, record);
     let serves = serves && record.node == input.me.name;
     let end = input.local.probe.as_ref().map(|probe| probe.received);
     if !serves {
         return None;
     }
-    let copies_freely = is_new(record, end);
+    let clones_in_parallel = is_new_cluster(record, end);
     if let Some((name, since)) = &input.local.clone_turn
-        && let Some(report) = input.living(name)
+        && let Some(report) = input.live_report(name)
     {
         let is_between = matches!(
             report.state,
             MemberState::Stopping | MemberState::Stopped | MemberState::Starting
         );
-        let prepares = is_between && input.now < *since + PREPARES_MAX;
+        let prepares = is_between && input.now < *since + PREPARE_TIMEOUT;
         let begins = report.clones_from.is_some()
             || (is_between && report.state != MemberState::Stopped)
-            || input.now < *since + BEGINS_MAX;
-        let wants = report.wants_restart || (!copies_freely && report.wants_clone);
+            || input.now < *since + BEGIN_TIMEOUT;
+        let wants = report.wants_restart || (!clones_in_parallel && report.wants_clone);
         if prepares || (begins && wants) {
             return Some(name.clone());
         }
@@ -54,10 +55,10 @@ pub(super) fn turn(input: &Input<'_>) -> Option<MemberName> {
         let later = members().filter(|name| Some(*name) > last);
         let mut members = later.chain(members());
         members
-            .find(|name| input.living(name).is_some_and(may))
+            .find(|name| input.live_report(name).is_some_and(may))
             .cloned()
     };
-    if copies_freely {
+    if clones_in_parallel {
         return find(|report| report.wants_restart);
     }
     // A clone may be running that an earlier primary allowed, or that began before turns were in
@@ -67,15 +68,19 @@ pub(super) fn turn(input: &Input<'_>) -> Option<MemberName> {
 }
 
 /// Whether the cluster is new and nearly empty, so that its members may clone in parallel.
-fn is_new(record: &PrimaryRecord, end: Option<Lsn>) -> bool {
-    record.kind == StartKind::Initial && end.is_some_and(|end| end < NEW_MAX)
+fn is_new_cluster(record: &PrimaryRecord, end: Option<Lsn>) -> bool {
+    record.kind == StartKind::Initial && end.is_some_and(|end| end < NEW_CLUSTER_LSN_MAX)
 }
 
 /// Requests this member's turn to clone. Returns true once the report `primary` grants it.
-pub(super) fn has_turn(input: &Input<'_>, primary: &MemberReport, decision: &mut Decision) -> bool {
+pub(super) fn request_turn(
+    input: &Input<'_>,
+    primary: &MemberReport,
+    decision: &mut Decision,
+) -> bool {
     decision.why.wants_clone = true;
     let has = primary.clone_turn.as_ref() == Some(&input.me.name);
-    let is_new = |record| is_new(record, primary.received);
+    let is_new = |record| is_new_cluster(record, primary.received);
     if has || input.state.level < Level::SECOND || input.state.primary().is_some_and(is_new) {
         return true;
     }

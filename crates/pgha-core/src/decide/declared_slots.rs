@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 use super::{Action, Decision, Input, Probe, UserSlot, slot_copies};
 use crate::ClusterState;
-use crate::report::{MemberReport, SlotReport, Trouble};
-use crate::settings::{DeclaredSlot, PARAMETER_PREFIX, SLOT_PREFIX, switch};
+use crate::report::{Finding, MemberReport, SlotReport};
+use crate::settings::{DeclaredSlot, PARAMETER_PREFIX, SLOT_PREFIX, parse_pg_bool};
 
 /// How many bytes a replica's copy may lag behind the primary's slot. Advancing it costs a query.
-const BEHIND_MAX: u64 = 16 << 20;
+const SLOT_LAG_MAX: u64 = 16 << 20;
 /// If either parameter is off, no replica has copies of logical slots.
-const COPIES_NEED: [&str; 2] = ["hot_standby_feedback", "sync_replication_slots"];
+const SLOT_COPY_PARAMETERS: [&str; 2] = ["hot_standby_feedback", "sync_replication_slots"];
 
 impl UserSlot {
     /// The declaration that describes this slot.
@@ -25,7 +25,7 @@ impl UserSlot {
         }
     }
 
-    fn is_as(&self, declared: &DeclaredSlot) -> bool {
+    fn matches(&self, declared: &DeclaredSlot) -> bool {
         match declared {
             DeclaredSlot::Physical | DeclaredSlot::Synchronous => !self.logical,
             // The slot stays while the name of its database is not known.
@@ -52,15 +52,15 @@ impl UserSlot {
 /// Creates missing slots on the primary, and recreates those of an earlier declaration. A lost
 /// physical slot is recreated too, because its reader notices the gap. A logical consumer would
 /// not, so its lost slot is kept and gives it an error.
-pub(super) fn on_primary(input: &Input<'_>, probe: &Probe, decision: &mut Decision) {
+pub(super) fn reconcile_primary(input: &Input<'_>, probe: &Probe, decision: &mut Decision) {
     let (mut keep, mut drop) = (BTreeMap::new(), Vec::new());
     for (name, declared) in input.state.settings.declared_slots() {
         if let Some(slot) = probe.user_slots.iter().find(|slot| slot.name == *name) {
-            let is_over = match slot.is_as(declared) {
+            let needs_recreating = match slot.matches(declared) {
                 true => slot.lost && !slot.logical,
                 false => !slot.active && slot.was_declared(input.state),
             };
-            if !is_over {
+            if !needs_recreating {
                 continue;
             }
             drop.push(name.clone());
@@ -83,37 +83,37 @@ pub struct SlotError {
 
 /// Describes why the primary's slots do not match their declarations. `refused` is the last error
 /// from creating one.
-pub fn troubled_slots(
+pub fn slot_finding(
     state: &ClusterState,
     probe: &Probe,
     refused: Option<&SlotError>,
-) -> Option<Trouble> {
-    let (mut texts, mut ways_out) = (Vec::new(), Vec::new());
-    let mut add = |text: String, way_out: String| {
+) -> Option<Finding> {
+    let (mut texts, mut hints) = (Vec::new(), Vec::new());
+    let mut add = |text: String, hint: String| {
         texts.push(text);
-        ways_out.push(way_out);
+        hints.push(hint);
     };
     for (name, declared) in state.settings.declared_slots() {
         let refused = refused.filter(|error| error.slot.as_ref() == Some(name));
         let Some(slot) = probe.user_slots.iter().find(|slot| slot.name == *name) else {
             if let Some(SlotError { text: why, .. }) = refused {
-                let way_out = match why.contains("wal_level") {
+                let hint = match why.contains("wal_level") {
                     true => "`pgha-ctl restart --pending`".to_owned(),
                     false => format!("mend that, or change {SLOT_PREFIX}{name}"),
                 };
-                add(format!("there is no slot {name}: {why}"), way_out);
+                add(format!("there is no slot {name}: {why}"), hint);
             }
             continue;
         };
         let drop = format!("`SELECT pg_drop_replication_slot('{name}')` on the primary");
-        if !slot.is_as(declared) {
+        if !slot.matches(declared) {
             let is = slot.declaration();
             if let Some(SlotError { text: why, .. }) = refused {
                 let text = format!("the slot {name} stays {is}: {why}");
                 add(text, format!("mend that, or set {SLOT_PREFIX}{name}={is}"));
                 continue;
             }
-            let way_out = match slot.active {
+            let hint = match slot.active {
                 true => "end the client that reads it".to_owned(),
                 false => format!(
                     "set {SLOT_PREFIX}{name}={is}; or, if its consumer may miss what it has not read, {drop}: pgha makes it anew"
@@ -121,7 +121,7 @@ pub fn troubled_slots(
             };
             add(
                 format!("{SLOT_PREFIX}{name} is {declared}, and the slot there is {is}"),
-                way_out,
+                hint,
             );
         } else if slot.lost && slot.logical {
             let text = format!(
@@ -138,12 +138,12 @@ pub fn troubled_slots(
         .settings
         .declared_slots()
         .filter(|(_, slot)| !slot.is_physical());
-    let ends_copies = COPIES_NEED.into_iter().find(|name| {
+    let disabled = SLOT_COPY_PARAMETERS.into_iter().find(|name| {
         given
             .get(*name)
-            .is_some_and(|value| switch(value) == Some(false))
+            .is_some_and(|value| parse_pg_bool(value) == Some(false))
     });
-    if let (Some((slot, _)), Some(name)) = (logical.next(), ends_copies) {
+    if let (Some((slot, _)), Some(name)) = (logical.next(), disabled) {
         let text = format!(
             "{name} is off, so no replica has a copy of the slot {slot}: after a change of primary its consumer misses changes"
         );
@@ -152,35 +152,35 @@ pub fn troubled_slots(
             format!("`pgha-ctl settings set --unset {PARAMETER_PREFIX}{name}`"),
         );
     }
-    (!texts.is_empty()).then(|| Trouble {
+    (!texts.is_empty()).then(|| Finding {
         text: texts.join("; "),
-        way_out: ways_out.join("; "),
+        hint: hints.join("; "),
     })
 }
 
 /// The database OID and plugin of each declared logical slot on the primary. OIDs survive the
 /// rename of a database.
-pub(super) fn told_kinds(input: &Input<'_>) -> BTreeMap<String, (u32, String)> {
-    let there = primary(input)
+pub(super) fn logical_slot_kinds(input: &Input<'_>) -> BTreeMap<String, (u32, String)> {
+    let there = primary_probe(input)
         .into_iter()
         .flat_map(|probe| &probe.user_slots);
-    let is_told =
+    let is_reported =
         |slot: &&UserSlot| slot.logical && input.state.settings.slots.contains_key(&slot.name);
     there
-        .filter(is_told)
+        .filter(is_reported)
         .map(|slot| (slot.name.clone(), slot.kind()))
         .collect()
 }
 
-fn primary<'a>(input: &'a Input<'_>) -> Option<&'a Probe> {
+fn primary_probe<'a>(input: &'a Input<'_>) -> Option<&'a Probe> {
     let probe = input.local.probe.as_ref();
     probe.filter(|probe| !probe.in_recovery)
 }
 
 /// The positions of the primary's slots that replicas should copy.
-pub(super) fn told(input: &Input<'_>) -> Vec<SlotReport> {
+pub(super) fn slot_reports(input: &Input<'_>) -> Vec<SlotReport> {
     let slots = &input.state.settings.slots;
-    let probe = primary(input);
+    let probe = primary_probe(input);
     let syncs_slots = probe.is_some_and(|probe| probe.syncs_slots);
     let there = probe.into_iter().flat_map(|probe| &probe.user_slots);
     let kept = there.filter(|slot| match slots.get(&slot.name) {
@@ -198,13 +198,13 @@ pub(super) fn told(input: &Input<'_>) -> Vec<SlotReport> {
 
 /// Makes a replica retain WAL from the positions of the primary's slots. For a logical slot, a
 /// physical slot of the same name does so until the copy exists.
-pub(super) fn on_replica(
+pub(super) fn reconcile_replica(
     input: &Input<'_>,
     primary: &MemberReport,
     probe: &Probe,
     decision: &mut Decision,
 ) {
-    let copies = slot_copies::are_kept(input, &primary.name, probe);
+    let copies = slot_copies::should_keep(input, &primary.name, probe);
     let declared = input.state.settings.declared_slots();
     let kept = declared.filter(|(_, slot)| copies || slot.is_physical());
     let keep = kept.filter_map(|(name, _)| {
@@ -214,7 +214,7 @@ pub(super) fn on_replica(
         let keeps = |own: &UserSlot| {
             let behind = own.restart_lsn.map(|lsn| lsn.bytes_behind(needed));
             // A logical copy is advanced by its consumer's progress, not by its WAL alone.
-            !own.lost && (own.logical || behind.is_some_and(|bytes| bytes <= BEHIND_MAX))
+            !own.lost && (own.logical || behind.is_some_and(|bytes| bytes <= SLOT_LAG_MAX))
         };
         (!own.is_some_and(keeps)).then(|| (name.clone(), Some(needed)))
     });
@@ -228,7 +228,7 @@ pub(super) fn on_replica(
         decision.act(Action::KeepDeclared { keep, drop });
     }
     if copies {
-        slot_copies::follow(input, primary, probe, decision);
+        slot_copies::sync(input, primary, probe, decision);
     }
 }
 
@@ -237,7 +237,7 @@ pub(super) fn on_replica(
 fn is_copy(slot: &UserSlot, primary: &MemberReport, declared: &DeclaredSlot) -> bool {
     match primary.logical.get(&slot.name) {
         Some(kind) => *kind == slot.kind(),
-        None => slot.is_as(declared),
+        None => slot.matches(declared),
     }
 }
 

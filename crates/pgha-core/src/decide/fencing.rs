@@ -12,56 +12,56 @@ use crate::{Epoch, Level, Phase, Reason, StartKind};
 
 /// The files of a stopped PostgreSQL have to be read within this time. Otherwise the release is
 /// sent without the end of WAL, as there is no primary meanwhile.
-const SHUTDOWN_READ_MAX: Duration = Duration::from_secs(2);
+const SHUTDOWN_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Stops a PostgreSQL that must not serve. Returns true if nothing else is to be decided.
 pub(super) fn fence(input: &Input<'_>, decision: &mut Decision) -> bool {
-    release(input, decision);
+    release_lease(input, decision);
     match &input.local.tree {
         Tree::Unknown | Tree::Empty => {
-            close(input, decision);
+            close_gate(input, decision);
             false
         }
-        Tree::Standby { .. } | Tree::Primary { .. } if input.local.removed => {
-            without_data(input, decision)
+        Tree::Standby { .. } | Tree::Primary { .. } if input.local.data_removed => {
+            fence_without_data(input, decision)
         }
-        Tree::Standby { .. } => by_hand(input, decision),
+        Tree::Standby { .. } => fence_manual_promotion(input, decision),
         Tree::Primary { epoch, .. } => fence_without_lease(input, *epoch, decision),
     }
 }
 
 /// Stops a PostgreSQL whose data directory was removed. It would keep acknowledging writes to files
 /// that no restart will find.
-fn without_data(input: &Input<'_>, decision: &mut Decision) -> bool {
-    close(input, decision);
+fn fence_without_data(input: &Input<'_>, decision: &mut Decision) -> bool {
+    close_gate(input, decision);
     stop(input, StopMode::Immediate, decision);
-    decision.is(Role::None, MemberState::Stopping, Reason::DataMissing);
+    decision.set_state(Role::None, MemberState::Stopping, Reason::DataMissing);
     true
 }
 
 /// If no process of an epoch's PostgreSQL is left, releases that epoch and never renews it again.
-fn release(input: &Input<'_>, decision: &mut Decision) {
+fn release_lease(input: &Input<'_>, decision: &mut Decision) {
     let Some(releasable) = &input.local.releasable else {
         return;
     };
     if !matches!(input.local.tree, Tree::Empty) {
         return;
     }
-    close(input, decision);
+    close_gate(input, decision);
     // The release of a planned stop carries the end of the WAL, which is being read.
     let planned = input
         .state
         .handover
         .as_ref()
         .is_some_and(|h| h.epoch == releasable.epoch);
-    let overdue = releasable.at + SHUTDOWN_READ_MAX;
+    let overdue = releasable.at + SHUTDOWN_READ_TIMEOUT;
     if planned && matches!(input.local.data, Data::Unknown) && input.now < overdue {
         return decision.wake(input.now, overdue);
     }
     if input.local.lease.epoch == releasable.epoch {
         decision.act(Action::DropLease);
     }
-    let why = if input.local.removed {
+    let why = if input.local.data_removed {
         "its data directory was removed".to_owned()
     } else {
         releasable.cause.clone()
@@ -74,8 +74,8 @@ fn release(input: &Input<'_>, decision: &mut Decision) {
 
 /// Stops a standby that has left recovery, which means that it was promoted manually. Before pgha
 /// itself promotes a standby, the guard takes over its tree as a primary's.
-fn by_hand(input: &Input<'_>, decision: &mut Decision) -> bool {
-    close(input, decision);
+fn fence_manual_promotion(input: &Input<'_>, decision: &mut Decision) -> bool {
+    close_gate(input, decision);
     if input
         .local
         .probe
@@ -85,7 +85,7 @@ fn by_hand(input: &Input<'_>, decision: &mut Decision) -> bool {
         return false;
     }
     stop(input, StopMode::Immediate, decision);
-    decision.is(Role::None, MemberState::Fenced, Reason::ManualPromotion);
+    decision.set_state(Role::None, MemberState::Fenced, Reason::ManualPromotion);
     true
 }
 
@@ -101,12 +101,12 @@ fn fence_without_lease(input: &Input<'_>, epoch: Epoch, decision: &mut Decision)
         return false;
     }
     if may_resume(input, epoch) {
-        decision.is(Role::None, MemberState::Fenced, Reason::Suspended);
+        decision.set_state(Role::None, MemberState::Fenced, Reason::Suspended);
         // A primary that is reinstated has to collect the lease of its new epoch.
         let named = input.state.primary();
         return named.is_none_or(|record| record.epoch == epoch);
     }
-    close(input, decision);
+    close_gate(input, decision);
     if lease.epoch == epoch && lease.hold != Hold::Over {
         decision.act(Action::DropLease);
     }
@@ -125,7 +125,7 @@ fn fence_without_lease(input: &Input<'_>, epoch: Epoch, decision: &mut Decision)
     } else {
         Reason::LeaseLost
     };
-    decision.is(Role::None, MemberState::Fenced, reason);
+    decision.set_state(Role::None, MemberState::Fenced, reason);
     true
 }
 
@@ -133,10 +133,10 @@ fn fence_without_lease(input: &Input<'_>, epoch: Epoch, decision: &mut Decision)
 /// lease, or because the next epoch reinstates it.
 pub(super) fn may_resume(input: &Input<'_>, epoch: Epoch) -> bool {
     let local = input.local;
-    let is_ending = local.hung || local.shutting_down || local.stopping.is_some();
+    let is_stopping = local.hung || local.shutting_down || local.stopping.is_some();
     let member = input.state.members.get(&input.me.name);
     let is_wanted = member.is_some_and(|member| !member.tags.stopped);
-    if is_ending || !is_wanted || input.state.source.is_some() {
+    if is_stopping || !is_wanted || input.state.source.is_some() {
         return false;
     }
     let pursues = |epoch| local.lease.epoch == epoch && local.lease.hold != Hold::Over;
@@ -145,10 +145,10 @@ pub(super) fn may_resume(input: &Input<'_>, epoch: Epoch) -> bool {
         Phase::Primary(record) if record.epoch == epoch => pursues(epoch),
         Phase::Primary(record) => {
             record.kind == StartKind::Reinstatement
-                && (pursues(record.epoch) || local.given_up < record.epoch)
+                && (pursues(record.epoch) || local.resigned < record.epoch)
         }
         Phase::Revoked(revoked) => revoked.previous.as_ref().is_some_and(|previous| {
-            let has_served = previous.opened || opens_late(input, revoked);
+            let has_served = previous.opened || has_opened_late(input, revoked);
             previous.epoch == epoch && is_mine(input, previous) && has_served && pursues(epoch)
         }),
         Phase::Empty | Phase::Bootstrap { .. } => false,
@@ -157,16 +157,17 @@ pub(super) fn may_resume(input: &Input<'_>, epoch: Epoch) -> bool {
 
 /// Whether this member began to serve the revoked epoch while the Revoke was being committed. Its
 /// reinstatement then records the opening (P11).
-pub(super) fn opens_late(input: &Input<'_>, revoked: &Revoked) -> bool {
+pub(super) fn has_opened_late(input: &Input<'_>, revoked: &Revoked) -> bool {
     let serves = |previous: &PrimaryRecord| {
-        input.local.gate_open == Some(previous.epoch) || synchronous::awaits(input, previous)
+        input.local.gate_open == Some(previous.epoch)
+            || synchronous::is_waiting_for_standbys(input, previous)
     };
     input.state.level >= Level::FOURTH
         && matches!(revoked.cause, Cause::Expired { .. })
         && revoked.previous.as_ref().is_some_and(serves)
 }
 
-fn close(input: &Input<'_>, decision: &mut Decision) {
+fn close_gate(input: &Input<'_>, decision: &mut Decision) {
     if input.local.gate_open.is_some() {
         decision.act(Action::CloseGate);
     }

@@ -5,17 +5,17 @@
 use std::time::Duration;
 
 use super::local::{JobKind, StopMode};
-use super::{Action, Decision, Input, Local, begin, shadows, stop};
-use crate::major_upgrade::TwinState;
+use super::{Action, Decision, Input, Local, begin_job, shadows, stop};
+use crate::major_upgrade::ShadowState;
 use crate::report::{MemberReport, MemberState, PoolReport, Role};
 use crate::state::{Handover, PrimaryRecord};
 use crate::{MemberName, Reason};
 
 /// How long the primary waits for running transactions before it disconnects them.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const POOL_PAUSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Carries out a planned change of primary. Returns false if it is too late to begin.
-pub(super) fn hands_over(
+pub(super) fn hand_over(
     input: &Input<'_>,
     record: &PrimaryRecord,
     handover: &Handover,
@@ -35,8 +35,8 @@ pub(super) fn hands_over(
         if other {
             decision.act(Action::CancelJob);
         }
-        begin(input, kind, decision);
-        decision.is(Role::Primary, MemberState::Running, Reason::Handover);
+        begin_job(input, kind, decision);
+        decision.set_state(Role::Primary, MemberState::Running, Reason::Handover);
         return local.gate_open == Some(handover.epoch);
     }
     if local.stopping.is_none() {
@@ -44,26 +44,26 @@ pub(super) fn hands_over(
             return false;
         }
         if !local.shutting_down && !has_successor(input, record, handover) {
-            decision.is(Role::Primary, MemberState::Running, Reason::Handover);
+            decision.set_state(Role::Primary, MemberState::Running, Reason::Handover);
             decision.why.detail = Some("no replica answers that could take over now".to_owned());
             return local.gate_open == Some(handover.epoch);
         }
-        if are_busy(input, handover, decision) {
-            decision.is(Role::Primary, MemberState::Running, Reason::Handover);
+        if wait_for_poolers(input, handover, decision) {
+            decision.set_state(Role::Primary, MemberState::Running, Reason::Handover);
             return local.gate_open == Some(handover.epoch);
         }
     }
     decision.act(Action::DrainGate(handover.epoch));
     stop(input, StopMode::Fast, decision);
-    decision.is(Role::Primary, MemberState::Stopping, Reason::Handover);
+    decision.set_state(Role::Primary, MemberState::Stopping, Reason::Handover);
     true
 }
 
 /// Whether a reachable replica could take over. Without this check, the primary could stop although
 /// no replica answers the election in time, and be re-elected after an outage.
 fn has_successor(input: &Input<'_>, record: &PrimaryRecord, handover: &Handover) -> bool {
-    if let Some(upgrade) = input.state.switching() {
-        return shadows::all_are(input, upgrade, TwinState::Ready(handover.index));
+    if let Some(upgrade) = input.state.cutover_in_progress() {
+        return shadows::all_in_state(input, upgrade, ShadowState::Ready(handover.index));
     }
     if handover.target.as_ref() == Some(&input.me.name) || input.state.source.is_some() {
         // An operator requested a restart in place, or the cluster is to have no primary.
@@ -74,27 +74,30 @@ fn has_successor(input: &Input<'_>, record: &PrimaryRecord, handover: &Handover)
     others.any(|report| {
         let follows =
             report.state == MemberState::Streaming && report.timeline == Some(record.timeline);
-        follows && report.unable_to_lead().is_none() && may(&report.name)
+        follows && report.promotion_blocker().is_none() && may(&report.name)
     })
 }
 
 impl Local {
     /// Records the state of one port's running pooler.
-    pub fn pool_reports(&mut self, report: PoolReport) {
-        self.pool_ended(report.read_only);
+    pub fn set_pool_report(&mut self, report: PoolReport) {
+        self.remove_pool_report(report.read_only);
         self.pools.push(report);
     }
 
     /// Records that one port's pooler is not running.
-    pub fn pool_ended(&mut self, read_only: bool) {
+    pub fn remove_pool_report(&mut self, read_only: bool) {
         self.pools.retain(|pool| pool.read_only != read_only);
     }
 }
 
 /// Asks the poolers to pause for this handover. Returns true while the primary still waits for one.
-fn are_busy(input: &Input<'_>, handover: &Handover, decision: &mut Decision) -> bool {
+fn wait_for_poolers(input: &Input<'_>, handover: &Handover, decision: &mut Decision) -> bool {
     // A dead member has no clients to hold.
-    let living = input.peers.keys().filter_map(|name| input.living(name));
+    let living = input
+        .peers
+        .keys()
+        .filter_map(|name| input.live_report(name));
     let mut pools = living
         .flat_map(|report| &report.pools)
         .chain(&input.local.pools);
@@ -107,7 +110,7 @@ fn are_busy(input: &Input<'_>, handover: &Handover, decision: &mut Decision) -> 
         decision.act(Action::PausePools(handover.index));
         return true;
     };
-    let until = *since + PAUSE_MAX;
+    let until = *since + POOL_PAUSE_TIMEOUT;
     decision.wake(input.now, until);
     input.now < until
 }
@@ -115,12 +118,12 @@ fn are_busy(input: &Input<'_>, handover: &Handover, decision: &mut Decision) -> 
 /// The handover for which the poolers are to hold their clients, as the primary reports it. A
 /// member that is cut off from the Raft leader never applies the end of the handover, and has to
 /// take that from the reports too.
-pub fn paused_for<'a>(
+pub fn pools_paused_for<'a>(
     state: &crate::ClusterState,
     mut reports: impl Iterator<Item = &'a MemberReport> + Clone,
 ) -> Option<u64> {
     let &Handover { index, epoch, .. } = state.handover.as_ref()?;
     let is_over = reports.clone().any(|report| report.gate_open > Some(epoch));
-    let says_so = |report: &MemberReport| report.pauses_pools == Some(index);
-    (!is_over && reports.any(says_so)).then_some(index)
+    let requests_pause = |report: &MemberReport| report.pauses_pools == Some(index);
+    (!is_over && reports.any(requests_pause)).then_some(index)
 }

@@ -14,10 +14,10 @@ use crate::text::human_bytes;
 use crate::{Epoch, Lsn, Reason, StartKind};
 
 /// A replica that was named primary may go this long without progress before it has opened.
-const OPENING_MAX: Duration = Duration::from_secs(60);
+const PROMOTION_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a restart in place may go without progress, if a replica could take over instead. A
 /// restart loses nothing, so it gets more time than a promotion.
-const RESTART_MAX: Duration = Duration::from_secs(120);
+const RESTART_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The cause in the journal. The backoff finds earlier epochs by this text.
 const NO_LOGINS: &str = "new clients could not log in";
@@ -34,16 +34,16 @@ const LOGIN_BACKOFF: [Duration; 4] = [
 const REPLICA_BACKOFF: Duration = Duration::from_secs(120);
 
 /// How long the primary of `record` may go without progress before it has opened.
-pub(super) const fn stall_max(record: &PrimaryRecord) -> Duration {
+pub(super) const fn stall_timeout(record: &PrimaryRecord) -> Duration {
     match record.kind {
-        StartKind::Promotion => OPENING_MAX,
-        StartKind::Restart | StartKind::Initial | StartKind::Reinstatement => RESTART_MAX,
+        StartKind::Promotion => PROMOTION_STALL_TIMEOUT,
+        StartKind::Restart | StartKind::Initial | StartKind::Reinstatement => RESTART_STALL_TIMEOUT,
     }
 }
 
 /// Ends the epoch of a primary that cannot serve clients, if that is likely to help. Returns true
 /// while PostgreSQL is being stopped.
-pub(super) fn steps_down(
+pub(super) fn step_down(
     input: &Input<'_>,
     record: &PrimaryRecord,
     decision: &mut Decision,
@@ -58,40 +58,45 @@ pub(super) fn steps_down(
     let is_due = may
         && local.health.login_problem().is_some()
         && {
-            let ended_so = |entry: &&JournalEntry| matches!(&entry.cause, Cause::Released { why } if why == NO_LOGINS);
-            let in_a_row = input.state.journal.iter().rev().take_while(ended_so);
+            let ended_for_logins = |entry: &&JournalEntry| matches!(&entry.cause, Cause::Released { why } if why == NO_LOGINS);
+            let in_a_row = input
+                .state
+                .journal
+                .iter()
+                .rev()
+                .take_while(ended_for_logins);
             let backoff = LOGIN_BACKOFF[in_a_row.count().min(LOGIN_BACKOFF.len() - 1)];
             // A restart disconnects the sessions that still work, and does not repair a fault that
             // other members share.
-            let is_shared = living(input).any(|report| report.health.logins_fail);
+            let is_shared = live_reports(input).any(|report| report.health.logins_fail);
             input.now >= input.since.phase + backoff && (has_successor(input, record) || !is_shared)
         };
-    if !is_due && !local.stops_for_logins() {
+    if !is_due && !local.is_stopping_for_logins() {
         return false;
     }
     // It can still flush and stream, so a fast shutdown loses nothing.
     decision.act(Action::DrainGate(record.epoch));
     stop(input, StopMode::Fast, decision);
-    decision.is(Role::Primary, MemberState::Stopping, Reason::Hung);
+    decision.set_state(Role::Primary, MemberState::Stopping, Reason::Hung);
     true
 }
 
 /// Returns true if a replica that was measured to work could be promoted without this member. It
 /// need not stream: a WAL sender may hang with the disk.
 fn has_successor(input: &Input<'_>, record: &PrimaryRecord) -> bool {
-    let on_line =
+    let on_history =
         |timeline| timeline == record.timeline || !record.opened && timeline == record.parent;
     let fresh = input.peers.keys().filter_map(|name| input.fresh(name));
     let answering = fresh.filter(|report| {
         report.role == Role::Replica
             && report.health.disk == DiskState::Working
-            && report.timeline.is_some_and(on_line)
+            && report.timeline.is_some_and(on_history)
             && !report.shutting_down
     });
     let answering: Vec<_> = answering.collect();
     let end = input.local.probe.as_ref().map(|probe| probe.received);
     let end = end.unwrap_or_default().max(record.lsn);
-    let has_enough = |report: &MemberReport| match input.state.promised() {
+    let has_enough = |report: &MemberReport| match input.state.guaranteed_sets() {
         Some(in_force) => {
             // Only the number of answers matters: the candidate can fetch WAL that another replica
             // has.
@@ -110,8 +115,8 @@ fn has_successor(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     };
     answering.iter().any(|report| {
         let member = input.state.members.get(&report.name);
-        member.is_some_and(|member| member.kept_from_leading().is_none())
-            && report.unable_to_lead().is_none()
+        member.is_some_and(|member| member.no_failover_reason().is_none())
+            && report.promotion_blocker().is_none()
             && !report.health.logins_fail
             && has_enough(report)
     })
@@ -119,27 +124,27 @@ fn has_successor(input: &Input<'_>, record: &PrimaryRecord) -> bool {
 
 /// Leaves a stopped PostgreSQL alone while its disk stalls, and returns true then. Starts would
 /// time out, and count as a fault of the data.
-pub(super) fn awaits_disk(input: &Input<'_>, decision: &mut Decision) -> bool {
+pub(super) fn wait_for_disk(input: &Input<'_>, decision: &mut Decision) -> bool {
     if input.local.tree != Tree::Empty || !input.local.health.io_stalls() {
         return false;
     }
     if input.local.lease.epoch != Epoch::NONE {
         decision.act(Action::DropLease);
     }
-    decision.is(Role::None, MemberState::Stopped, Reason::Hung);
+    decision.set_state(Role::None, MemberState::Stopped, Reason::Hung);
     true
 }
 
 /// Restarts a replica whose logins fail. Replicas go one at a time, by name, and wait while another
 /// one is not streaming: if a restart does not help, it takes away only one. Returns true while
 /// PostgreSQL is being stopped.
-pub(super) fn restarts_replica(
+pub(super) fn restart_replica(
     input: &Input<'_>,
     record: &PrimaryRecord,
     decision: &mut Decision,
 ) -> bool {
     let local = input.local;
-    let lets_pass = |report: &MemberReport| match report.health.logins_fail {
+    let allows_restart = |report: &MemberReport| match report.health.logins_fail {
         _ if report.name == record.node || report.role == Role::Witness => true,
         true => report.name > input.me.name && report.upstream.is_some(),
         false => report.state == MemberState::Streaming,
@@ -150,17 +155,20 @@ pub(super) fn restarts_replica(
         && !input.state.paused
         && local.probe.is_some()
         && last.is_none_or(|at| input.now >= at + REPLICA_BACKOFF)
-        && living(input).all(lets_pass);
-    if !is_due && !local.stops_for_logins() {
+        && live_reports(input).all(allows_restart);
+    if !is_due && !local.is_stopping_for_logins() {
         return false;
     }
     stop(input, StopMode::Fast, decision);
-    decision.is(Role::None, MemberState::Stopping, Reason::Hung);
+    decision.set_state(Role::None, MemberState::Stopping, Reason::Hung);
     true
 }
 
-fn living<'a>(input: &'a Input<'_>) -> impl Iterator<Item = &'a MemberReport> {
-    input.peers.keys().filter_map(|name| input.living(name))
+fn live_reports<'a>(input: &'a Input<'_>) -> impl Iterator<Item = &'a MemberReport> {
+    input
+        .peers
+        .keys()
+        .filter_map(|name| input.live_report(name))
 }
 
 /// Puts a health problem, or the progress of recovery, into the state that operators see.
@@ -200,7 +208,7 @@ fn becoming_primary<'a>(input: &Input<'a>) -> Option<&'a PrimaryRecord> {
 
 pub(super) fn report(input: &Input<'_>) -> HealthReport {
     let (local, health) = (input.local, &input.local.health);
-    let advances = |record| health.has_advanced_within(stall_max(record), input.now);
+    let advances = |record| health.has_advanced_within(stall_timeout(record), input.now);
     HealthReport {
         disk: health.disk(),
         logins_fail: health.logins_fail() || local.down_for_logins,
@@ -214,17 +222,17 @@ impl Local {
     pub fn abandon(&mut self) {
         if matches!(self.tree, Tree::Primary { .. }) {
             self.abandoned = self.health.disk_problem().map(str::to_owned);
-            self.hangs(self.hung);
+            self.set_hung(self.hung);
         }
     }
 
     /// Why the primary is being stopped, if its health is the cause.
     pub fn health_cause(&self) -> Option<String> {
-        let logins = self.stops_for_logins().then(|| NO_LOGINS.to_owned());
+        let logins = self.is_stopping_for_logins().then(|| NO_LOGINS.to_owned());
         self.abandoned.clone().or(logins)
     }
 
-    fn stops_for_logins(&self) -> bool {
+    fn is_stopping_for_logins(&self) -> bool {
         self.stopping.is_some() && self.down_for_logins
     }
 }

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use super::RaftView;
 use super::local::{Local, Unreplayed};
-use crate::journal::Step;
+use crate::journal::TimedStep;
 use crate::lineage::Position;
 use crate::report::{MemberReport, MemberState};
 use crate::state::{Fitness, PrimaryRecord};
 use crate::{ClusterState, ForkId, Level, Lsn, MemberKind, MemberName, Mono, Nonce};
 
 /// A member that has been silent for this long counts as dead.
-const LIVES_FOR: Duration = Duration::from_secs(3);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Everything that [`super::decide`] sees.
 #[derive(Clone, Debug)]
@@ -24,31 +24,33 @@ pub struct Input<'a> {
     /// The replicated state as applied here.
     pub state: &'a ClusterState,
     /// When the current phase and handover were applied here.
-    pub since: Since,
+    pub since: AppliedTimes,
     /// This member's view of the Raft group.
     pub raft: &'a RaftView,
     /// What this member sees of its own node.
     pub local: &'a Local,
     /// The newest report of each other member.
-    pub peers: &'a BTreeMap<MemberName, Heard>,
+    pub peers: &'a BTreeMap<MemberName, ReceivedReport>,
     /// Random and wall-clock values for this decision.
-    pub fresh: &'a Fresh,
+    pub fresh: &'a ExternalValues,
 }
 
 impl<'a> Input<'a> {
     /// Another member's report, if it answered within half a lease. Elections and decisions about
     /// data use these.
     pub(super) fn fresh(&self, name: &MemberName) -> Option<&'a MemberReport> {
-        let heard = self.peers.get(name)?;
+        let received = self.peers.get(name)?;
         let within = self.state.settings.lease().lease() / 2;
-        heard.answers(self.now, within).then_some(&heard.report)
+        received
+            .has_answered(self.now, within)
+            .then_some(&received.report)
     }
 
     /// Another member's report, if it is alive. Cooperation between members uses these, so that a
     /// slow member still counts.
-    pub(super) fn living(&self, name: &MemberName) -> Option<&'a MemberReport> {
-        let heard = self.peers.get(name)?;
-        heard.lives(self.now).then_some(&heard.report)
+    pub(super) fn live_report(&self, name: &MemberName) -> Option<&'a MemberReport> {
+        let received = self.peers.get(name)?;
+        received.is_alive(self.now).then_some(&received.report)
     }
 
     /// When this voter reports the holder as silent, unless a renewal arrives.
@@ -71,8 +73,8 @@ impl<'a> Input<'a> {
             .received
             .zip(end)
             .map(|(has, end)| has.bytes_behind(end));
-        member.is_some_and(|member| member.kept_from_leading().is_none())
-            && report.is_sound()
+        member.is_some_and(|member| member.no_failover_reason().is_none())
+            && report.is_healthy()
             && report.state == MemberState::Streaming
             && report.timeline == Some(record.timeline)
             && lag.is_some_and(|lag| lag <= self.state.settings.max_lag_on_failover)
@@ -81,10 +83,10 @@ impl<'a> Input<'a> {
     /// The position of the local data, once it is certain. Until replay finishes, the received WAL
     /// may hold a newer timeline or fork id that is not visible yet, and the data would wrongly
     /// count as diverged.
-    pub(super) fn settled(&self) -> Option<&Position> {
+    pub(super) fn settled_position(&self) -> Option<&Position> {
         let settled = self.local.settled.as_ref()?;
         let may_change = |unreplayed: Unreplayed| match self.state.fitness(&self.me.name, settled) {
-            Fitness::OnLine | Fitness::Left { .. } => unreplayed.history_ahead,
+            Fitness::OnHistory | Fitness::Diverged { .. } => unreplayed.history_ahead,
             Fitness::Unfit { .. } => true,
         };
         (!self.local.unreplayed.is_some_and(may_change)).then_some(settled)
@@ -106,7 +108,7 @@ pub struct Me {
 
 /// When things were applied here, on this member's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct Since {
+pub struct AppliedTimes {
     /// The current phase.
     pub phase: Mono,
     /// The Revoke (or Bootstrap) that the current epoch began with.
@@ -119,7 +121,7 @@ pub struct Since {
 
 /// Values that the pure core cannot generate itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fresh {
+pub struct ExternalValues {
     /// The fork id, for a promotion.
     pub fork_id: ForkId,
     /// The wall clock for display, RFC 3339.
@@ -130,7 +132,7 @@ pub struct Fresh {
 
 /// The newest report of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Heard {
+pub struct ReceivedReport {
     /// The report itself.
     pub report: MemberReport,
     /// The time of the last contact with the member.
@@ -141,25 +143,25 @@ pub struct Heard {
     pub refused_at: Option<Mono>,
 }
 
-impl Heard {
+impl ReceivedReport {
     /// After a longer silence, contact counts as interrupted.
-    const GAP: Duration = Duration::from_millis(750);
+    const CONTACT_GAP_MAX: Duration = Duration::from_millis(750);
 
     /// Whether the member is alive. This decides which members the others cooperate with and answer
     /// for.
-    pub fn lives(&self, now: Mono) -> bool {
-        self.answers(now, LIVES_FOR)
+    pub fn is_alive(&self, now: Mono) -> bool {
+        self.has_answered(now, LIVENESS_TIMEOUT)
     }
 
     /// Whether the member answered `within` this time, and has not refused connections since.
-    fn answers(&self, now: Mono, within: Duration) -> bool {
+    fn has_answered(&self, now: Mono, within: Duration) -> bool {
         now < self.at + within && self.refused_at.is_none_or(|at| at < self.at)
     }
 
-    /// The new [`Heard::since`] of a member that answers at `now`. `at` is the previous contact,
+    /// The new [`ReceivedReport::since`] of a member that answers at `now`. `at` is the previous contact,
     /// and `refused` is whether its address has refused connections since.
     pub fn since_after(since: Mono, at: Mono, refused: bool, now: Mono) -> Mono {
-        if refused || now.since(at) > Self::GAP {
+        if refused || now.since(at) > Self::CONTACT_GAP_MAX {
             now
         } else {
             since
@@ -168,8 +170,8 @@ impl Heard {
 }
 
 /// Makes a step of the journal.
-pub(super) fn step(name: &str, ms: u64) -> Step {
-    Step {
+pub(super) fn step(name: &str, ms: u64) -> TimedStep {
+    TimedStep {
         name: name.to_owned(),
         ms,
     }

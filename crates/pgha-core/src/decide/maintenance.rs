@@ -12,7 +12,7 @@ const RECEIVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keeps PostgreSQL stopped, and returns true, if an operator stopped it or this member was
 /// removed.
-pub(super) fn stays_stopped(input: &Input<'_>, decision: &mut Decision) -> bool {
+pub(super) fn keep_stopped(input: &Input<'_>, decision: &mut Decision) -> bool {
     let member = input.state.members.get(&input.me.name);
     let reason = match member {
         None if input.state.is_created() => Reason::Removed,
@@ -20,22 +20,24 @@ pub(super) fn stays_stopped(input: &Input<'_>, decision: &mut Decision) -> bool 
         Some(_) | None => return false,
     };
     match &input.local.tree {
-        Tree::Standby { .. } if reason == Reason::StoppedByOperator && receives_the_rest(input) => {
+        Tree::Standby { .. }
+            if reason == Reason::StoppedByOperator && is_receiving_final_wal(input) =>
+        {
             return false;
         }
         Tree::Standby { .. } => {
             stop(input, StopMode::Fast, decision);
-            decision.is(Role::None, MemberState::Stopping, reason);
+            decision.set_state(Role::None, MemberState::Stopping, reason);
         }
         Tree::Primary { epoch, .. } => {
             // Sessions receive the shutdown message before they are closed.
             decision.act(Action::DrainGate(*epoch));
             stop(input, StopMode::Fast, decision);
-            decision.is(Role::Primary, MemberState::Stopping, reason);
+            decision.set_state(Role::Primary, MemberState::Stopping, reason);
         }
         Tree::Unknown | Tree::Empty => {
             decision.act(Action::DropLease);
-            decision.is(Role::None, MemberState::Stopped, reason);
+            decision.set_state(Role::None, MemberState::Stopped, reason);
         }
     }
     true
@@ -43,24 +45,24 @@ pub(super) fn stays_stopped(input: &Input<'_>, decision: &mut Decision) -> bool 
 
 /// Whether the primary is being stopped too and has not exited yet. A replica that stopped first
 /// would miss the last WAL.
-fn receives_the_rest(input: &Input<'_>) -> bool {
+fn is_receiving_final_wal(input: &Input<'_>) -> bool {
     let Phase::Primary(record) = &input.state.phase else {
         return false;
     };
     let stops = input.state.members.get(&record.node);
-    let primary = input.living(&record.node);
-    let ends = primary.is_some_and(|primary| primary.role == Role::Primary);
-    stops.is_some_and(|member| member.tags.stopped) && ends
+    let primary = input.live_report(&record.node);
+    let is_running = primary.is_some_and(|primary| primary.role == Role::Primary);
+    stops.is_some_and(|member| member.tags.stopped) && is_running
 }
 
 /// Restarts a running standby if an operator requested it. Returns true while it stops.
-pub(super) fn restarts(input: &Input<'_>, decision: &mut Decision) -> bool {
-    let ordered = input.local.maintenance == Some(Maintenance::Restart);
-    if ordered {
+pub(super) fn restart_if_requested(input: &Input<'_>, decision: &mut Decision) -> bool {
+    let requested = input.local.maintenance == Some(Maintenance::Restart);
+    if requested {
         stop(input, StopMode::Fast, decision);
-        decision.is(Role::None, MemberState::Stopping, Reason::RestartOrdered);
+        decision.set_state(Role::None, MemberState::Stopping, Reason::RestartOrdered);
     }
-    ordered
+    requested
 }
 
 /// Restarts a standby whose binary was replaced and that has not streamed since `detached`. Each
@@ -76,17 +78,17 @@ pub(super) fn restart_replaced(input: &Input<'_>, detached: Mono, decision: &mut
         return false;
     }
     stop(input, StopMode::Fast, decision);
-    decision.is(Role::None, MemberState::Stopping, Reason::NotStreaming);
+    decision.set_state(Role::None, MemberState::Stopping, Reason::NotStreaming);
     decision.why.detail = Some("it restarts, as its binaries were replaced".to_owned());
     true
 }
 
 /// Returns true if a PostgreSQL that pgha did not stop must stay down. While the cluster is paused,
 /// an operator may have stopped it manually for maintenance.
-pub(super) fn was_left_stopped(input: &Input<'_>, decision: &mut Decision) -> bool {
+pub(super) fn leave_stopped_while_paused(input: &Input<'_>, decision: &mut Decision) -> bool {
     let is_left = input.state.paused && input.local.left_stopped;
     if is_left && matches!(input.local.data, Data::Cluster(_)) {
-        decision.is(Role::None, MemberState::Stopped, Reason::Paused);
+        decision.set_state(Role::None, MemberState::Stopped, Reason::Paused);
     }
     is_left
 }

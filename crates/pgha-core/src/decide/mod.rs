@@ -37,21 +37,21 @@ mod wal_position;
 
 use std::time::Duration;
 
-pub use action::{Action, Decision, Why};
-pub use declared_slots::{SlotError, troubled_slots};
-pub use handover::paused_for;
-pub use input::{Fresh, Heard, Input, Me, Since};
+pub use action::{Action, Decision, Rationale};
+pub use declared_slots::{SlotError, slot_finding};
+pub use handover::pools_paused_for;
+pub use input::{AppliedTimes, ExternalValues, Input, Me, ReceivedReport};
 pub use latency::latency;
 pub use local::{
-    Compared, Copies, Data, DataCluster, Failures, Job, JobDone, JobFailure, JobKind, LeaseView,
-    Local, LocalGrant, Maintenance, Probe, Receivers, Releasable, Sender, SourceSeen, StopMode,
-    Synchronized, Tree, Unreplayed, Upstream, UserSlot,
+    Data, DataCluster, Failures, Job, JobDone, JobFailure, JobKind, LeaseView, Local, LocalGrant,
+    Maintenance, ObservedSource, Probe, Receivers, Releasable, Sender, SlotComparison, SlotCopies,
+    StopMode, Synchronized, Tree, Unreplayed, Upstream, UserSlot,
 };
-pub use phase_tracker::Noticed;
+pub use phase_tracker::PhaseTracker;
 pub use raft_view::{RaftFacts, RaftView};
-pub use read::{Arrives, READ_ON_MAX, Readers, arrives, reading};
-pub use report::{CATCHES_UP_WITHIN, report};
-pub use wal_position::standing;
+pub use read::{Readers, ReplayProgress, STALE_READ_TIMEOUT, read_status, replay_progress};
+pub use report::{CATCH_UP_TIMEOUT, report};
+pub use wal_position::wal_position;
 
 pub use crate::member::{is_member_slot, slot_name};
 use crate::report::{MemberState, Role};
@@ -59,29 +59,29 @@ use crate::state::PrimaryRecord;
 use crate::{MemberKind, Mono, Phase, Reason, TimelineId};
 
 /// The longest time between two decisions if no event occurs.
-const HOUSEKEEPING: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A fast stop that takes longer becomes an immediate one. On slow disks its checkpoint gets more
 /// time.
-const FAST_STOP_MAX: Duration = Duration::from_secs(5);
+const FAST_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// An immediate stop that takes longer becomes a kill.
-const IMMEDIATE_STOP_MAX: Duration = Duration::from_millis(500);
+const IMMEDIATE_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 /// The longest delay between two retries.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// Decides what this member does now, and why.
 pub fn decide(input: &Input<'_>) -> Decision {
-    let mut decision = Decision::idle(input.now + HOUSEKEEPING);
+    let mut decision = Decision::idle(input.now + POLL_INTERVAL);
     if input.state.epoch > input.local.adopted {
         decision.act(Action::Adopt(input.state.epoch));
     }
     if input.me.kind == MemberKind::Witness {
-        decision.is(Role::Witness, MemberState::Running, None);
+        decision.set_state(Role::Witness, MemberState::Running, None);
     } else if !fencing::fence(input, &mut decision) {
         reconcile(input, &mut decision);
         let is_standby = matches!(input.local.tree, Tree::Standby { .. });
         if input.local.hung && is_standby && decision.why.role == Role::Replica {
             // The last probe result is stale.
-            decision.is(Role::None, MemberState::Failed, Reason::Hung);
+            decision.set_state(Role::None, MemberState::Failed, Reason::Hung);
         }
     }
     health::describe(input, &mut decision);
@@ -93,31 +93,31 @@ pub fn decide(input: &Input<'_>) -> Decision {
 }
 
 fn reconcile(input: &Input<'_>, decision: &mut Decision) {
-    if input.local.shutting_down && stops(input, decision) {
+    if input.local.shutting_down && stop_for_shutdown(input, decision) {
         return;
     }
-    if replacing(input, decision)
-        || health::awaits_disk(input, decision)
-        || shadows::exchanges(input, decision)
-        || maintenance::stays_stopped(input, decision)
-        || clean_stop::awaits_election(input, decision)
+    if wait_for_data_replacement(input, decision)
+        || health::wait_for_disk(input, decision)
+        || shadows::swap_data_directories(input, decision)
+        || maintenance::keep_stopped(input, decision)
+        || clean_stop::wait_for_election(input, decision)
     {
         return;
     }
     match &input.state.phase {
-        Phase::Empty => decision.is(Role::None, MemberState::Starting, Reason::Forming),
+        Phase::Empty => decision.set_state(Role::None, MemberState::Starting, Reason::Forming),
         Phase::Bootstrap { node, adopted } => {
             primary::bootstrap(input, node, adopted.as_ref(), decision);
         }
         Phase::Revoked(revoked) => match &input.state.source {
             Some(source) => standby_cluster::follow(input, source, decision),
-            None => revoked::revoked(input, revoked, decision),
+            None => revoked::reconcile(input, revoked, decision),
         },
         Phase::Primary(record) if is_mine(input, record) => {
-            primary::primary(input, record, decision);
+            primary::reconcile(input, record, decision);
         }
         Phase::Primary(record) if record.node == input.me.name => {
-            revoked::former_life(input, decision);
+            revoked::prepare_for_revoke(input, decision);
         }
         Phase::Primary(record) => follow::follow(input, record, decision),
     }
@@ -125,8 +125,8 @@ fn reconcile(input: &Input<'_>, decision: &mut Decision) {
 
 /// Returns true while a job replaces the data. No other decision about the data is allowed then, in
 /// any phase (P4, P8). A clone or rewind is cancelled once a later epoch has a primary.
-fn replacing(input: &Input<'_>, decision: &mut Decision) -> bool {
-    let Some(job) = input.local.replacing() else {
+fn wait_for_data_replacement(input: &Input<'_>, decision: &mut Decision) -> bool {
+    let Some(job) = input.local.data_replacement_job() else {
         return false;
     };
     if is_abandoned(input, &job.kind) && !job.cancelled {
@@ -141,7 +141,7 @@ fn replacing(input: &Input<'_>, decision: &mut Decision) -> bool {
         | JobKind::Promote { .. }
         | JobKind::Checkpoint { .. } => (MemberState::Starting, Reason::Initializing),
     };
-    decision.is(Role::None, state, reason);
+    decision.set_state(Role::None, state, reason);
     decision.why.wants_clone = reason == Reason::Cloning;
     decision.why.detail = if job.cancelled {
         Some("cancelled: PostgreSQL is not started before it has ended".to_owned())
@@ -185,7 +185,7 @@ fn refuse_data(input: &Input<'_>, decision: &mut Decision) -> bool {
         Tree::Standby { .. } => stop(input, StopMode::Fast, decision),
         Tree::Primary { .. } | Tree::Unknown | Tree::Empty => {}
     }
-    decision.is(Role::None, MemberState::Failed, reason);
+    decision.set_state(Role::None, MemberState::Failed, reason);
     true
 }
 
@@ -201,7 +201,7 @@ fn is_foreign(input: &Input<'_>, cluster: &DataCluster) -> bool {
 }
 
 /// Stops a replica while its member shuts down. A primary hands over first.
-fn stops(input: &Input<'_>, decision: &mut Decision) -> bool {
+fn stop_for_shutdown(input: &Input<'_>, decision: &mut Decision) -> bool {
     match input.local.tree {
         Tree::Primary { .. } => return false,
         Tree::Standby { .. } => {
@@ -209,16 +209,16 @@ fn stops(input: &Input<'_>, decision: &mut Decision) -> bool {
                 decision.act(Action::CancelJob);
             }
             stop(input, StopMode::Fast, decision);
-            decision.is(Role::None, MemberState::Stopping, Reason::ShuttingDown);
+            decision.set_state(Role::None, MemberState::Stopping, Reason::ShuttingDown);
         }
         Tree::Unknown | Tree::Empty => {
             // A clone can be cancelled, because the old data is untouched. A cancelled rewind would
             // leave no data to start from.
-            let copying = |job: &&Job| matches!(job.kind, JobKind::Clone { .. }) && !job.cancelled;
-            if input.local.replacing().filter(copying).is_some() {
+            let cloning = |job: &&Job| matches!(job.kind, JobKind::Clone { .. }) && !job.cancelled;
+            if input.local.data_replacement_job().filter(cloning).is_some() {
                 decision.act(Action::CancelJob);
             }
-            decision.is(Role::None, MemberState::Stopped, Reason::ShuttingDown);
+            decision.set_state(Role::None, MemberState::Stopped, Reason::ShuttingDown);
         }
     }
     true
@@ -227,45 +227,46 @@ fn stops(input: &Input<'_>, decision: &mut Decision) -> bool {
 /// Requests a stop, escalating the mode if the previous request has timed out.
 fn stop(input: &Input<'_>, mode: StopMode, decision: &mut Decision) {
     let mut mode = mode;
-    if let Some((ordered, at)) = input.local.stopping {
-        let (harder, patience) = match ordered {
+    if let Some((requested, at)) = input.local.stopping {
+        let (harder, timeout) = match requested {
             StopMode::Fast => (
                 StopMode::Immediate,
-                input.local.health.with_flushes(FAST_STOP_MAX) + input.local.latency,
+                input.local.health.with_flushes(FAST_STOP_TIMEOUT) + input.local.latency,
             ),
-            StopMode::Immediate => (StopMode::Kill, IMMEDIATE_STOP_MAX),
-            StopMode::Kill => (StopMode::Kill, IMMEDIATE_STOP_MAX),
+            StopMode::Immediate => (StopMode::Kill, IMMEDIATE_STOP_TIMEOUT),
+            StopMode::Kill => (StopMode::Kill, IMMEDIATE_STOP_TIMEOUT),
         };
-        let overdue = input.now >= at + patience;
-        mode = mode.max(if overdue { harder } else { ordered });
-        decision.wake(input.now, at + patience);
+        let overdue = input.now >= at + timeout;
+        mode = mode.max(if overdue { harder } else { requested });
+        decision.wake(input.now, at + timeout);
     }
     decision.act(Action::Stop(mode));
 }
 
 /// Begins a job, unless one is running or the same one failed recently. A `DetachAndReadEnd` must
 /// not wait, and cancels any other job.
-fn begin(input: &Input<'_>, kind: JobKind, decision: &mut Decision) {
+fn begin_job(input: &Input<'_>, kind: JobKind, decision: &mut Decision) {
     if let Some(job) = &input.local.job {
         if job.kind != kind && kind == JobKind::DetachAndReadEnd {
             decision.act(Action::CancelJob);
         }
         return;
     }
-    if !pauses(input, &kind, decision) {
+    if !wait_for_job_backoff(input, &kind, decision) {
         decision.act(Action::Begin(kind));
     }
 }
 
 /// Returns true, and schedules the retry, if the job is backing off after a failure.
-fn pauses(input: &Input<'_>, kind: &JobKind, decision: &mut Decision) -> bool {
+fn wait_for_job_backoff(input: &Input<'_>, kind: &JobKind, decision: &mut Decision) -> bool {
     // A clone after a failed rewind, or the reverse, begins at once. After three consecutive
     // failures both back off.
-    let copies = |failure: &JobFailure| {
+    let shares_backoff = |failure: &JobFailure| {
         failure.count > 2 && failure.kind.replaces_data() && kind.replaces_data()
     };
     let failed = input.local.failed.as_ref();
-    let Some(failure) = failed.filter(|failure| failure.kind == *kind || copies(failure)) else {
+    let Some(failure) = failed.filter(|failure| failure.kind == *kind || shares_backoff(failure))
+    else {
         return false;
     };
     let until = failure.at + backoff(failure.count);
@@ -280,16 +281,16 @@ fn pauses(input: &Input<'_>, kind: &JobKind, decision: &mut Decision) -> bool {
 
 /// Starts PostgreSQL as a standby without an upstream, unless that failed recently.
 fn start_standby(input: &Input<'_>, pinned: Option<TimelineId>, decision: &mut Decision) {
-    let made_in_vain = |data: &DataCluster| {
+    let is_superseded = |data: &DataCluster| {
         let mine = input.state.system_identifier;
         mine.is_some_and(|mine| mine != data.system_identifier)
     };
-    if matches!(&input.local.data, Data::Cluster(data) if made_in_vain(data)) {
+    if matches!(&input.local.data, Data::Cluster(data) if is_superseded(data)) {
         // The cluster began with another member's data. The local data must be replaced by a clone
         // before it is served.
-        return decision.is(Role::None, MemberState::Stopped, Reason::WaitingForPrimary);
+        return decision.set_state(Role::None, MemberState::Stopped, Reason::WaitingForPrimary);
     }
-    if let Some(until) = start_pause(input) {
+    if let Some(until) = start_backoff_until(input) {
         decision.wake(input.now, until);
         decision.why.reason = Some(Reason::StartFailed);
         decision.why.detail = Some(input.local.start_failures.detail.clone());
@@ -299,7 +300,7 @@ fn start_standby(input: &Input<'_>, pinned: Option<TimelineId>, decision: &mut D
 }
 
 /// When the backoff after failed starts of PostgreSQL expires, if it is still running.
-fn start_pause(input: &Input<'_>) -> Option<Mono> {
+fn start_backoff_until(input: &Input<'_>) -> Option<Mono> {
     let failures = &input.local.start_failures;
     let until = failures.at + backoff(failures.count);
     (failures.count > 0 && input.now < until).then_some(until)

@@ -1,13 +1,13 @@
 //! Tracks when this member applied the states from which decisions measure timeouts. Shared by the
 //! daemon and the simulator.
 
-use crate::decide::Since;
+use crate::decide::AppliedTimes;
 use crate::{ClusterState, Command, Epoch, Mono, Phase};
 
 /// The last observed epoch, phase and handover, and when each was applied.
 #[derive(Clone, Debug, Default)]
-pub struct Noticed {
-    since: Since,
+pub struct PhaseTracker {
+    since: AppliedTimes,
     epoch: Epoch,
     phase: u64,
     handover: u64,
@@ -15,21 +15,21 @@ pub struct Noticed {
     revoke: Option<(Epoch, Mono)>,
 }
 
-impl Noticed {
+impl PhaseTracker {
     /// The times from which a decision measures timeouts.
-    pub const fn since(&self) -> Since {
+    pub const fn since(&self) -> AppliedTimes {
         self.since
     }
 
     /// Records that this member proposes `command`.
-    pub fn proposes(&mut self, command: &Command, now: Mono) {
+    pub fn record_proposal(&mut self, command: &Command, now: Mono) {
         if let Some(revoke) = command.revoke() {
             self.revoke = Some((revoke.expected, now));
         }
     }
 
     /// Observes the applied state. Returns true if a new phase has begun.
-    pub fn look(&mut self, state: &ClusterState, now: Mono) -> bool {
+    pub fn update(&mut self, state: &ClusterState, now: Mono) -> bool {
         if self.epoch != state.epoch {
             self.epoch = state.epoch;
             self.since.epoch = now;
@@ -51,7 +51,7 @@ impl Noticed {
     }
 }
 
-/// A unique number for each phase. [`Since::phase`] is reset when it changes.
+/// A unique number for each phase. [`AppliedTimes::phase`] is reset when it changes.
 const fn phase_number(phase: &Phase) -> u64 {
     match phase {
         Phase::Empty => 0,
@@ -81,15 +81,15 @@ mod tests {
     fn a_proposal_counts_for_the_epoch_that_it_began_and_no_other() {
         let [proposed, applied, later] = [10, 20, 30].map(Mono::from_millis);
         let mut state = ClusterState::default();
-        let mut noticed = Noticed::default();
-        noticed.proposes(&revoke(state.epoch), proposed);
-        assert_eq!(noticed.since().proposed, None, "it is not committed yet");
+        let mut tracker = PhaseTracker::default();
+        tracker.record_proposal(&revoke(state.epoch), proposed);
+        assert_eq!(tracker.since().proposed, None, "it is not committed yet");
         state.epoch = state.epoch.next();
-        noticed.look(&state, applied);
-        assert_eq!(noticed.since().proposed, Some(proposed));
-        assert_eq!(noticed.since().epoch, applied);
+        tracker.update(&state, applied);
+        assert_eq!(tracker.since().proposed, Some(proposed));
+        assert_eq!(tracker.since().epoch, applied);
         state.epoch = state.epoch.next();
-        noticed.look(&state, later);
-        assert_eq!(noticed.since().proposed, None, "somebody else's");
+        tracker.update(&state, later);
+        assert_eq!(tracker.since().proposed, None, "somebody else's");
     }
 }

@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use super::local::{DataCluster, JobKind, StopMode};
-use super::revoked::{former_life, settle};
+use super::revoked::{detach_and_read_end, prepare_for_revoke};
 use super::{
-    Action, Data, Decision, Input, Tree, begin, clones, declared_slots, handover, health,
-    refuse_data, slots, start_pause, start_standby, stop, synchronous,
+    Action, Data, Decision, Input, Tree, begin_job, clones, declared_slots, handover, health,
+    refuse_data, slots, start_backoff_until, start_standby, stop, synchronous,
 };
 use crate::command::Adopted;
-use crate::free_space::Room;
+use crate::free_space::FreeSpace;
 use crate::lease::Hold;
 use crate::report::{MemberState, Role};
 use crate::state::PrimaryRecord;
@@ -18,54 +18,54 @@ use crate::{MemberName, Reason, StartKind};
 
 const DATA_GONE: &str = "its data directory is gone, or cannot be used";
 /// Time for a checkpoint to free WAL, or for an application to delete its unfinished files.
-const EXHAUSTED_MAX: Duration = Duration::from_secs(10);
+const DISK_EXHAUSTED_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) fn primary(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
+pub(super) fn reconcile(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     let local = input.local;
-    if record.epoch <= local.given_up {
+    if record.epoch <= local.resigned {
         // This process never serves that epoch again, and the Raft leader is about to end it.
         // Without a quorum there is no Raft leader, and the data here can serve reads meanwhile.
         if !input.raft.quorum {
-            return former_life(input, decision);
+            return prepare_for_revoke(input, decision);
         }
-        return decision.is(Role::None, MemberState::Stopped, Reason::NoPrimary);
+        return decision.set_state(Role::None, MemberState::Stopped, Reason::NoPrimary);
     }
     if local.lease.epoch != record.epoch {
         decision.act(Action::HoldLease(record.epoch));
     }
     if !local.lease.holds(record.epoch) {
-        waits_for_lease(input, record, decision);
+        wait_for_lease(input, record, decision);
         return;
     }
     if refuse_data(input, decision) {
         let reason = decision.why.reason.map_or("", Reason::sentence);
-        return give_up(input, record, reason, decision);
+        return resign(input, record, reason, decision);
     }
     match &local.tree {
-        Tree::Unknown => decision.is(Role::None, MemberState::Starting, Reason::Starting),
+        Tree::Unknown => decision.set_state(Role::None, MemberState::Starting, Reason::Starting),
         Tree::Empty => start(input, record, decision),
         Tree::Standby { pinned, .. } => {
-            standby(input, record, pinned.is_some(), decision);
+            reconcile_standby(input, record, pinned.is_some(), decision);
         }
         Tree::Primary { epoch, .. } if *epoch < record.epoch => {
             decision.act(Action::Assume(record.epoch));
-            decision.is(Role::None, MemberState::Promoting, Reason::Promoting);
+            decision.set_state(Role::None, MemberState::Promoting, Reason::Promoting);
         }
-        Tree::Primary { .. } => running(input, record, decision),
+        Tree::Primary { .. } => reconcile_running(input, record, decision),
     }
 }
 
-fn waits_for_lease(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
-    decision.is(Role::None, MemberState::Promoting, Reason::LeaseWait);
+fn wait_for_lease(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
+    decision.set_state(Role::None, MemberState::Promoting, Reason::LeaseWait);
     let lease = &input.local.lease;
     if lease.epoch == record.epoch && matches!(lease.hold, Hold::Superseded | Hold::Over) {
-        decision.is(Role::None, MemberState::Stopped, Reason::LeaseLost);
+        decision.set_state(Role::None, MemberState::Stopped, Reason::LeaseLost);
         decision.act(Action::DropLease);
     } else if record.kind == StartKind::Promotion {
         // What the promotion needs can be made ready before the lease is held.
         match (&input.local.tree, &input.local.data) {
             (Tree::Empty, Data::Cluster(cluster)) => {
-                start_standby(input, pin(input, cluster), decision);
+                start_standby(input, pinned_timeline(input, cluster), decision);
             }
             (Tree::Unknown | Tree::Empty | Tree::Standby { .. } | Tree::Primary { .. }, _) => {}
         }
@@ -73,7 +73,7 @@ fn waits_for_lease(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Dec
 }
 
 fn start(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
-    decision.is(Role::None, MemberState::Starting, Reason::Starting);
+    decision.set_state(Role::None, MemberState::Starting, Reason::Starting);
     if input.local.served == Some(record.epoch) {
         // PostgreSQL ran in this epoch and exited, or failed to start. The epoch ends with a
         // release, or when its lease expires. Renewing the lease would leave the cluster without a
@@ -85,35 +85,37 @@ fn start(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
             Data::Cluster(_) => decision.act(Action::StartPrimary(record.epoch)),
             Data::Unknown => {}
             Data::Missing | Data::Unfinished | Data::Unusable(_) => {
-                give_up(input, record, DATA_GONE, decision);
+                resign(input, record, DATA_GONE, decision);
             }
         },
         StartKind::Reinstatement => {
-            give_up(
+            resign(
                 input,
                 record,
                 "PostgreSQL ended before it was reinstated",
                 decision,
             );
         }
-        StartKind::Promotion if has_departed(input, record) => {
+        StartKind::Promotion if has_changed_since_election(input, record) => {
             let why = "its data is not what it reported: it was promoted by hand";
-            give_up(input, record, why, decision);
+            resign(input, record, why, decision);
         }
-        StartKind::Promotion if start_pause(input).is_some() => {
+        StartKind::Promotion if start_backoff_until(input).is_some() => {
             let why = format!(
                 "PostgreSQL does not start: {}",
                 input.local.start_failures.detail
             );
-            give_up(input, record, &why, decision);
+            resign(input, record, &why, decision);
         }
         StartKind::Promotion => match &input.local.data {
-            Data::Cluster(cluster) => start_standby(input, pin(input, cluster), decision),
+            Data::Cluster(cluster) => {
+                start_standby(input, pinned_timeline(input, cluster), decision)
+            }
             // The data is being read, to find out whether the standby has to be pinned to its
             // timeline.
             Data::Unknown => {}
             Data::Missing | Data::Unfinished | Data::Unusable(_) => {
-                give_up(input, record, DATA_GONE, decision);
+                resign(input, record, DATA_GONE, decision);
             }
         },
     }
@@ -121,47 +123,52 @@ fn start(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
 
 /// Whether the data is no longer what the election chose. Less WAL is acceptable, because a
 /// partially received record is gone after a restart.
-fn has_departed(input: &Input<'_>, record: &PrimaryRecord) -> bool {
+fn has_changed_since_election(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let settled = input.local.settled.as_ref();
     settled.is_some_and(|now| now.timeline != record.parent || now.end > record.lsn)
 }
 
 /// The timeline to pin the standby to. Otherwise PostgreSQL would recover to the timeline of a
 /// history file that begins beyond the end of this data.
-fn pin(input: &Input<'_>, cluster: &DataCluster) -> Option<crate::TimelineId> {
+fn pinned_timeline(input: &Input<'_>, cluster: &DataCluster) -> Option<crate::TimelineId> {
     let settled = input.local.settled.as_ref();
     let own = settled.map_or(cluster.timeline, |position| position.timeline);
     cluster.history_ahead.then_some(own)
 }
 
-fn standby(input: &Input<'_>, record: &PrimaryRecord, pinned: bool, decision: &mut Decision) {
+fn reconcile_standby(
+    input: &Input<'_>,
+    record: &PrimaryRecord,
+    pinned: bool,
+    decision: &mut Decision,
+) {
     if record.kind != StartKind::Promotion {
         stop(input, StopMode::Fast, decision);
-        return decision.is(Role::None, MemberState::Stopping, Reason::Starting);
+        return decision.set_state(Role::None, MemberState::Stopping, Reason::Starting);
     }
     if input.local.probe.is_none() {
         // What the data holds may be known from before, but a promotion needs a PostgreSQL that
         // answers.
-        return decision.is(Role::None, MemberState::Promoting, Reason::Starting);
+        return decision.set_state(Role::None, MemberState::Promoting, Reason::Starting);
     }
     if input.local.settled.is_none() || input.local.upstream.is_some() {
-        settle(input, decision);
-    } else if has_departed(input, record) {
+        detach_and_read_end(input, decision);
+    } else if has_changed_since_election(input, record) {
         stop(input, StopMode::Fast, decision);
-        return decision.is(Role::None, MemberState::Stopping, Reason::Diverged);
+        return decision.set_state(Role::None, MemberState::Stopping, Reason::Diverged);
     } else if let Data::Cluster(cluster) = &input.local.data {
-        if !pinned && pin(input, cluster).is_some() {
+        if !pinned && pinned_timeline(input, cluster).is_some() {
             stop(input, StopMode::Fast, decision);
         } else {
             decision.act(Action::Assume(record.epoch));
         }
     }
-    decision.is(Role::None, MemberState::Promoting, Reason::Promoting);
+    decision.set_state(Role::None, MemberState::Promoting, Reason::Promoting);
 }
 
-fn running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
+fn reconcile_running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     let local = input.local;
-    if health::steps_down(input, record, decision) {
+    if health::step_down(input, record, decision) {
         return;
     }
     if let Some(failure) = &local.failed
@@ -172,34 +179,34 @@ fn running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     {
         decision.why.detail = Some(failure.detail.clone());
         stop(input, StopMode::Immediate, decision);
-        return decision.is(Role::None, MemberState::Stopping, Reason::JobFailed);
+        return decision.set_state(Role::None, MemberState::Stopping, Reason::JobFailed);
     }
-    if !record.opened && local.gate_open != Some(record.epoch) && local.flaws.bars_writes() {
-        return keeps_clients_out(input, record, decision);
+    if !record.opened && local.gate_open != Some(record.epoch) && local.integrity.forbids_writes() {
+        return fence_collation_mismatch(input, record, decision);
     }
     let promoted = local
         .promoted
         .as_ref()
         .is_some_and(|(o, _)| o.epoch == record.epoch);
     if record.kind == StartKind::Promotion && !promoted {
-        begin(
+        begin_job(
             input,
             JobKind::Promote {
                 epoch: record.epoch,
             },
             decision,
         );
-        return decision.is(Role::None, MemberState::Promoting, Reason::Promoting);
+        return decision.set_state(Role::None, MemberState::Promoting, Reason::Promoting);
     }
     match &local.probe {
         Some(probe) if !probe.in_recovery => {
             if probe.timeline != record.timeline {
                 stop(input, StopMode::Immediate, decision);
-                return decision.is(Role::None, MemberState::Failed, Reason::Diverged);
+                return decision.set_state(Role::None, MemberState::Failed, Reason::Diverged);
             }
         }
         Some(_) | None if local.gate_open != Some(record.epoch) => {
-            return decision.is(Role::None, MemberState::Starting, Reason::Starting);
+            return decision.set_state(Role::None, MemberState::Starting, Reason::Starting);
         }
         // A primary that serves and answers slowly is not dead.
         Some(_) | None => {}
@@ -210,15 +217,15 @@ fn running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
         .as_ref()
         .filter(|h| h.epoch == record.epoch);
     match handover {
-        Some(handover) if handover::hands_over(input, record, handover, decision) => {}
+        Some(handover) if handover::hand_over(input, record, handover, decision) => {}
         // The deadline for a checkpoint before the demotion has passed.
         _ if input.state.source.is_some() => {
             decision.act(Action::DrainGate(record.epoch));
             stop(input, StopMode::Fast, decision);
-            decision.is(Role::Primary, MemberState::Stopping, Reason::StandbyCluster);
+            decision.set_state(Role::Primary, MemberState::Stopping, Reason::StandbyCluster);
         }
-        None if leaves_nobody(input, record, decision) => {}
-        None if makes_way(input, record, decision) => {}
+        None if shut_down_without_quorum(input, record, decision) => {}
+        None if step_down_for_full_disk(input, record, decision) => {}
         Some(_) | None => serve(input, record, decision),
     }
 }
@@ -226,8 +233,8 @@ fn running(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
 /// Keeps clients out after a collation mismatch that was found only after the election (P13). The
 /// first primary has the only data, and stays up so that an operator can rebuild the indexes. Any
 /// other ends its epoch, because another member's collation may match.
-fn keeps_clients_out(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
-    decision.is(Role::None, MemberState::Fenced, Reason::SortsDifferently);
+fn fence_collation_mismatch(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
+    decision.set_state(Role::None, MemberState::Fenced, Reason::SortsDifferently);
     // Until PostgreSQL answers, the finding dates from its previous run.
     let is_certain = input.local.probe.is_some();
     if (record.kind != StartKind::Initial && is_certain) || input.local.shutting_down {
@@ -239,7 +246,11 @@ fn keeps_clients_out(input: &Input<'_>, record: &PrimaryRecord, decision: &mut D
 /// renews the lease any more. There is no member to hand over to, and at the end of the lease
 /// PostgreSQL would be stopped in the middle of its work. Writes that it acknowledges until then
 /// are on this member alone.
-fn leaves_nobody(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) -> bool {
+fn shut_down_without_quorum(
+    input: &Input<'_>,
+    record: &PrimaryRecord,
+    decision: &mut Decision,
+) -> bool {
     let Hold::Held(deadlines) = input.local.lease.hold else {
         return false;
     };
@@ -252,17 +263,21 @@ fn leaves_nobody(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decis
     }
     decision.act(Action::DrainGate(record.epoch));
     stop(input, StopMode::Fast, decision);
-    decision.is(Role::Primary, MemberState::Stopping, Reason::ShuttingDown);
+    decision.set_state(Role::Primary, MemberState::Stopping, Reason::ShuttingDown);
     true
 }
 
 /// Stops a primary whose disk reserve has been exhausted for a while, if a replica with free space
 /// is caught up. Commits here block as soon as they need a new WAL file. Without such a replica the
 /// primary stays, because it still serves reads.
-fn makes_way(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) -> bool {
+fn step_down_for_full_disk(
+    input: &Input<'_>,
+    record: &PrimaryRecord,
+    decision: &mut Decision,
+) -> bool {
     let local = input.local;
-    let lasts = input.now >= local.room_since + EXHAUSTED_MAX;
-    if local.room != Room::Exhausted || !lasts || input.state.paused {
+    let lasts = input.now >= local.free_space_since + DISK_EXHAUSTED_TIMEOUT;
+    if local.free_space != FreeSpace::Exhausted || !lasts || input.state.paused {
         return false;
     }
     let end = local.probe.as_ref().map(|probe| probe.received);
@@ -273,44 +288,44 @@ fn makes_way(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision)
     // A fast stop sends the replicas the remaining WAL, even if its checkpoint never finishes.
     decision.act(Action::DrainGate(record.epoch));
     stop(input, StopMode::Fast, decision);
-    decision.is(Role::Primary, MemberState::Stopping, Reason::Handover);
+    decision.set_state(Role::Primary, MemberState::Stopping, Reason::Handover);
     decision.why.detail = Some("its disk is full, and so is the reserve".to_owned());
     true
 }
 
 fn serve(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     let local = input.local;
-    decision.is(Role::Primary, MemberState::Running, None);
+    decision.set_state(Role::Primary, MemberState::Running, None);
     if local.stopping.is_some() {
         // A stop request cannot be withdrawn.
         return stop(input, StopMode::Fast, decision);
     }
-    synchronous::tell(input, decision);
+    synchronous::configure(input, decision);
     if local.gate_open != Some(record.epoch) {
-        if synchronous::opens(input, record) {
+        if synchronous::can_open_gate(input, record) {
             decision.act(Action::OpenGate(record.epoch));
         } else {
             // Do not return: the standbys need the steps below to connect.
-            decision.is(Role::None, MemberState::Promoting, Reason::AwaitsStandbys);
+            decision.set_state(Role::None, MemberState::Promoting, Reason::AwaitsStandbys);
         }
     }
-    let turn = clones::turn(input);
+    let turn = clones::current_turn(input);
     if turn.as_ref() != local.clone_turn.as_ref().map(|(name, _)| name) {
         decision.act(Action::GiveTurn(turn));
     }
     let Some(probe) = &local.probe else { return };
-    slots::on_primary(input, record, probe, decision);
-    declared_slots::on_primary(input, probe, decision);
+    slots::reconcile_primary(input, record, probe, decision);
+    declared_slots::reconcile_primary(input, probe, decision);
     if probe
         .checkpointed
         .is_some_and(|timeline| timeline != record.timeline)
     {
-        begin(input, JobKind::Checkpoint { handover: None }, decision);
+        begin_job(input, JobKind::Checkpoint { handover: None }, decision);
     }
 }
 
 /// Gives up an epoch that this process cannot serve. Its tree is empty or a standby.
-fn give_up(input: &Input<'_>, record: &PrimaryRecord, why: &str, decision: &mut Decision) {
+fn resign(input: &Input<'_>, record: &PrimaryRecord, why: &str, decision: &mut Decision) {
     decision.act(Action::DropLease);
     if matches!(input.local.tree, Tree::Empty) {
         decision.act(Action::Release {
@@ -327,17 +342,17 @@ pub(super) fn bootstrap(
     decision: &mut Decision,
 ) {
     if *node != input.me.name {
-        decision.is(Role::None, MemberState::Starting, Reason::WaitingForPrimary);
+        decision.set_state(Role::None, MemberState::Starting, Reason::WaitingForPrimary);
         return;
     }
-    decision.is(Role::None, MemberState::Starting, Reason::Initializing);
+    decision.set_state(Role::None, MemberState::Starting, Reason::Initializing);
     match (&input.local.data, adopted) {
-        (Data::Unusable(reason), _) => decision.is(Role::None, MemberState::Failed, *reason),
+        (Data::Unusable(reason), _) => decision.set_state(Role::None, MemberState::Failed, *reason),
         (Data::Unknown, _) | (Data::Cluster(_), None) => {}
         (Data::Cluster(data), Some(wanted))
             if data.system_identifier == wanted.system_identifier =>
         {
-            decision.is(Role::None, MemberState::Starting, Reason::LeaseWait);
+            decision.set_state(Role::None, MemberState::Starting, Reason::LeaseWait);
         }
         // The data was removed after formation. No other member has it, and a new directory would
         // pass the cluster off as empty.
@@ -347,8 +362,8 @@ pub(super) fn bootstrap(
                  put it back",
                 wanted.system_identifier
             ));
-            decision.is(Role::None, MemberState::Failed, Reason::NoCandidate);
+            decision.set_state(Role::None, MemberState::Failed, Reason::NoCandidate);
         }
-        (Data::Missing | Data::Unfinished, None) => begin(input, JobKind::Initialize, decision),
+        (Data::Missing | Data::Unfinished, None) => begin_job(input, JobKind::Initialize, decision),
     }
 }

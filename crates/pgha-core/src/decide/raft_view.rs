@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_not_applied_all_does_not_lead_and_its_old_voters_count() {
+    fn leader_must_catch_up_and_applied_voters_still_count() {
         let [applied, effective] = [[1, 2, 3], [2, 3, 4]].map(|ids| [ids.map(RaftId).into()]);
         let facts = RaftFacts {
             is_leader: true,

@@ -7,14 +7,14 @@ use std::time::Duration;
 use super::reports::Reports;
 use super::{Action, Decision, Input};
 use crate::journal::{Cause, JournalEntry};
-use crate::operation::{Change, Order};
+use crate::operation::{Change, Operation};
 use crate::report::{MemberReport, MemberState};
 use crate::settings::SyncMode;
 use crate::state::PrimaryRecord;
 use crate::{Command, Level};
 
 /// A handover that fails interrupts writes, and most likely fails again.
-const RETRY_PAUSE: Duration = Duration::from_secs(300);
+const RETRY_DELAY: Duration = Duration::from_secs(300);
 const DEADLINE_MS: u64 = 20_000;
 
 /// On the Raft leader, proposes a switchover away from a primary with corrupt pages.
@@ -27,23 +27,23 @@ pub(super) fn hand_over(
 ) {
     let state = input.state;
     let may = !state.paused && state.handover.is_none() && state.level >= Level::SECOND;
-    let Some(damage) = holder.flaws.damage.filter(|_| may) else {
+    let Some(corruption) = holder.integrity.corruption.filter(|_| may) else {
         return;
     };
-    let was_given_up = input.since.handover > input.since.phase;
-    let came_back = state.journal.last().is_some_and(is_futile_switchover);
+    let was_aborted = input.since.handover > input.since.phase;
+    let came_back = state.journal.last().is_some_and(is_failed_switchover);
     let tried = input.since.handover.max(input.since.phase);
-    if (was_given_up || came_back) && input.now < tried + RETRY_PAUSE {
+    if (was_aborted || came_back) && input.now < tried + RETRY_DELAY {
         return;
     }
     let clean = reports.all_fresh().filter(|report| {
-        report.flaws.is_clean_after(damage)
-            && !report.flaws.sorts_differently
+        report.integrity.is_clean_after(corruption)
+            && !report.integrity.collation_mismatch
             && input.is_successor(report, record, holder.received)
     });
     let priority = |report: &&MemberReport| Some(state.members.get(&report.name)?.priority);
     if let Some(next) = clean.max_by_key(|report| (Reverse(report.readiness), priority(report))) {
-        decision.propose(Command::Order(Order {
+        decision.propose(Command::Operation(Operation {
             by: format!("pgha, as {} has damaged pages", record.node),
             at: input.fresh.at.clone(),
             change: Change::Switchover {
@@ -55,31 +55,35 @@ pub(super) fn hand_over(
     }
 }
 
-fn is_futile_switchover(entry: &JournalEntry) -> bool {
+fn is_failed_switchover(entry: &JournalEntry) -> bool {
     entry.cause == Cause::Switchover && entry.primary == entry.previous_primary
 }
 
 /// Re-clones a streaming replica with corrupt pages. A delayed replica is exempt, because its old
 /// data is its purpose.
-pub(super) fn copy_anew(input: &Input<'_>, primary: &MemberReport, decision: &mut Decision) {
+pub(super) fn reclone(input: &Input<'_>, primary: &MemberReport, decision: &mut Decision) {
     let local = input.local;
-    let Some(damage) = local.flaws.damage.filter(|it| local.repaired != Some(*it)) else {
+    let Some(corruption) = local
+        .integrity
+        .corruption
+        .filter(|it| local.repaired != Some(*it))
+    else {
         return;
     };
     let own = input.state.members.get(&input.me.name);
     let is_delayed = own.is_some_and(|own| own.tags.apply_delay_ms > 0);
-    let may = !input.state.paused && !is_delayed && !local.flaws.lacks_room_for_copy;
-    if may && primary.flaws.is_clean_after(damage) && !holds_commits(input) {
-        decision.act(Action::Repair(damage));
+    let may = !input.state.paused && !is_delayed && !local.integrity.lacks_space_for_clone;
+    if may && primary.integrity.is_clean_after(corruption) && !would_block_commits(input) {
+        decision.act(Action::Repair(corruption));
     }
 }
 
 /// Whether commits would block for the duration of the clone.
-fn holds_commits(input: &Input<'_>) -> bool {
+fn would_block_commits(input: &Input<'_>) -> bool {
     let settings = &input.state.settings;
     let others = input.state.data_members().filter(|(name, member)| {
         let streams = |report: &MemberReport| report.state == MemberState::Streaming;
-        member.counts() && input.living(name).is_some_and(streams)
+        member.can_be_sync_standby() && input.live_report(name).is_some_and(streams)
     });
     settings.sync_mode == SyncMode::Strict && (others.count() as u64) < settings.sync_count
 }

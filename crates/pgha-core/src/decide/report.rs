@@ -3,24 +3,24 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::fencing::opens_late;
+use super::fencing::has_opened_late;
 use super::input::step;
-use super::wal_position::{lost, standing};
+use super::wal_position::{loss_to_report, wal_position};
 use super::{
-    Data, Input, Job, JobKind, Tree, Why, clones, declared_slots, elect, health, is_mine, reading,
-    standby_cluster, synchronous,
+    Data, Input, Job, JobKind, Rationale, Tree, clones, declared_slots, elect, health, is_mine,
+    read_status, standby_cluster, synchronous,
 };
 use crate::command::Opened;
-use crate::journal::Step;
+use crate::journal::TimedStep;
 use crate::profile::Readiness;
 use crate::report::{Facts, GrantReport, MemberReport};
 use crate::{Addresses, Epoch, Phase};
 
 /// The time that a healthy standby needs after its start to catch up with its primary.
-pub const CATCHES_UP_WITHIN: Duration = Duration::from_secs(2);
+pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// This member's report. `None` where the cluster does not know the member.
-pub fn report(input: &Input<'_>, why: &Why) -> Option<MemberReport> {
+pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
     let member = input.state.members.get(&input.me.name)?;
     let local = input.local;
     let probe = local.probe.as_ref();
@@ -39,17 +39,17 @@ pub fn report(input: &Input<'_>, why: &Why) -> Option<MemberReport> {
         applied_index: 0,
         store_sequence: 0,
         is_busy: false,
-        own_orders: Vec::new(),
+        local_operations: Vec::new(),
         facts: Facts::default(),
-        room: local.room,
-        flaws: local.flaws.clone(),
+        free_space: local.free_space,
+        integrity: local.integrity.clone(),
         readiness: match local.binary_replaced {
             true => local.readiness.max(Readiness::Doubtful),
             false => local.readiness,
         },
         profile: None,
         health: health::report(input),
-        twin: local.twin.clone(),
+        shadow: local.shadow.clone(),
         role: why.role,
         state: why.state,
         reason: why.reason,
@@ -70,28 +70,28 @@ pub fn report(input: &Input<'_>, why: &Why) -> Option<MemberReport> {
             Data::Cluster(cluster) => Some(cluster.system_identifier),
             Data::Unknown | Data::Missing | Data::Unfinished | Data::Unusable(_) => None,
         },
-        standing: standing(input),
+        wal_position: wal_position(input),
         gate_open: local.gate_open.filter(|epoch| local.lease.holds(*epoch)),
-        resigned: resigned(input),
-        grant: grant(input),
+        resigned: resigned_epoch(input),
+        grant: grant_report(input),
         opened: opened(input),
         checkpointed: probe
             .filter(|p| !p.in_recovery)
             .and_then(|p| p.checkpointed),
         slots: probe.map(|probe| probe.slots.clone()).unwrap_or_default(),
-        declared: declared_slots::told(input),
-        logical: declared_slots::told_kinds(input),
+        declared: declared_slots::slot_reports(input),
+        logical: declared_slots::logical_slot_kinds(input),
         slots_made: local.slots_made.values().cloned().collect(),
-        lost: lost(input),
+        lost: loss_to_report(input),
         lost_commits: local.lost_commits,
         shutting_down: local.shutting_down,
-        reading: Some(reading(input)),
+        reading: Some(read_status(input)),
         restart_pending: probe
             .map(|probe| probe.restart_pending.clone())
             .unwrap_or_default(),
         restart_values: BTreeMap::new(),
         altered: BTreeMap::new(),
-        troubles: BTreeMap::new(),
+        findings: BTreeMap::new(),
         own_parameters: local.own_parameters.clone(),
         left_out: local.left_out.clone(),
         secrets: Vec::new(),
@@ -106,14 +106,14 @@ pub fn report(input: &Input<'_>, why: &Why) -> Option<MemberReport> {
             .map(|upstream| upstream.node.clone()),
         wants_clone: why.wants_clone,
         wants_restart: why.wants_restart,
-        clone_turn: clones::turn(input),
-        fills_data: local.job.as_ref().is_some_and(Job::fills_data),
-        standbys: synchronous::standbys(input),
-        fetch: elect::fetch_told(input),
+        clone_turn: clones::current_turn(input),
+        fills_data: local.job.as_ref().is_some_and(Job::is_running_init_scripts),
+        standbys: synchronous::standbys_report(input),
+        fetch: elect::reported_fetch(input),
         pools: local.pools.clone(),
         pauses_pools: local.pausing.map(|(index, _)| index),
         backup: local.backup.clone(),
-        source: standby_cluster::heard(input).map(|seen| seen.heard.clone()),
+        source: standby_cluster::recent_source(input).map(|seen| seen.status.clone()),
     })
 }
 
@@ -121,16 +121,16 @@ pub fn report(input: &Input<'_>, why: &Why) -> Option<MemberReport> {
 /// would appear as 16 MiB of lag on an empty cluster, because each base backup forces a segment
 /// switch.
 fn has_just_started(input: &Input<'_>) -> bool {
-    matches!(input.local.tree, Tree::Standby { since, .. } if input.now < since + CATCHES_UP_WITHIN)
+    matches!(input.local.tree, Tree::Standby { since, .. } if input.now < since + CATCH_UP_TIMEOUT)
 }
 
 /// The epoch whose lease this process has given up while the cluster still names it.
-fn resigned(input: &Input<'_>) -> Option<Epoch> {
+fn resigned_epoch(input: &Input<'_>) -> Option<Epoch> {
     let record = input.state.primary().filter(|it| is_mine(input, it))?;
-    (record.epoch <= input.local.given_up).then_some(record.epoch)
+    (record.epoch <= input.local.resigned).then_some(record.epoch)
 }
 
-fn grant(input: &Input<'_>) -> GrantReport {
+fn grant_report(input: &Input<'_>) -> GrantReport {
     let grant = &input.local.grant;
     GrantReport {
         epoch: grant.epoch,
@@ -148,14 +148,14 @@ fn opened(input: &Input<'_>) -> Option<Opened> {
         Phase::Revoked(revoked) => revoked
             .previous
             .as_ref()
-            .filter(|_| opens_late(input, revoked)),
+            .filter(|_| has_opened_late(input, revoked)),
         Phase::Empty | Phase::Bootstrap { .. } => None,
     };
     let record = record.filter(|record| is_mine(input, record))?;
     // The standbys follow a primary once the cluster knows where its timeline begins, and it may
     // have to wait for them.
     let is_open = input.local.gate_open == Some(record.epoch);
-    if record.opened || !(is_open || synchronous::awaits(input, record)) {
+    if record.opened || !(is_open || synchronous::is_waiting_for_standbys(input, record)) {
         return None;
     }
     let promoted = input
@@ -163,7 +163,7 @@ fn opened(input: &Input<'_>) -> Option<Opened> {
         .promoted
         .as_ref()
         .filter(|(o, _)| o.epoch == record.epoch);
-    let mut steps: Vec<Step> = input
+    let mut steps: Vec<TimedStep> = input
         .state
         .journal
         .iter()

@@ -35,19 +35,19 @@ impl<'a> Reports<'a> {
                 .then_some(report.grant.released.as_ref())
                 .flatten()
         };
-        let heard = self
+        let received = self
             .input
             .peers
             .values()
-            .filter_map(|heard| of(&heard.report))
+            .filter_map(|received| of(&received.report))
             .next();
         let own = self.own.as_ref().filter(|own| own.grant.epoch == epoch);
-        own.and_then(|own| own.grant.released.as_ref()).or(heard)
+        own.and_then(|own| own.grant.released.as_ref()).or(received)
     }
 
     /// The highest flush position that the holder of `epoch` reported to any member.
     pub(super) fn flush_lsn(&self, epoch: Epoch) -> Option<Lsn> {
-        let peers = self.input.peers.values().map(|heard| &heard.report);
+        let peers = self.input.peers.values().map(|received| &received.report);
         peers
             .chain(self.own.as_ref())
             .filter(|report| report.grant.epoch == epoch)
@@ -70,7 +70,7 @@ impl<'a> Reports<'a> {
 
     /// Whether a voter that answers has not adopted the newest epoch yet: until then the old holder
     /// may still report to it.
-    pub(super) fn a_voter_may_tell(&self) -> bool {
+    pub(super) fn has_voter_in_old_epoch(&self) -> bool {
         let newest = self.input.state.epoch;
         let mut voters = self.input.raft.voters.values();
         voters.any(|name| {
@@ -81,12 +81,12 @@ impl<'a> Reports<'a> {
 
     /// The timelines that all members are on.
     pub(super) fn timelines(&self) -> impl Iterator<Item = TimelineId> {
-        let peers = self.input.peers.values().map(|heard| &heard.report);
+        let peers = self.input.peers.values().map(|received| &received.report);
         peers.chain(self.own.as_ref()).flat_map(|report| {
             report
                 .timeline
                 .into_iter()
-                .chain(report.standing.as_ref().map(|s| s.position.timeline))
+                .chain(report.wal_position.as_ref().map(|s| s.position.timeline))
         })
     }
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::elect::{self, TARGET_MAX};
+use super::elect::{self, TARGET_TIMEOUT};
 use super::local::{JobKind, StopMode};
-use super::wal_position::former;
-use super::{Action, Data, Decision, Input, Tree, begin, refuse_data, start_standby, stop};
+use super::wal_position::served_record;
+use super::{Action, Data, Decision, Input, Tree, begin_job, refuse_data, start_standby, stop};
 use crate::Reason;
 use crate::report::{MemberState, Role};
 use crate::state::{Fitness, Revoked};
@@ -14,46 +14,50 @@ use crate::state::{Fitness, Revoked};
 /// in place would have to stop again. It must exceed the Raft leader's longest wait, which begins
 /// with the same Revoke, by the time to commit and apply the decision. Otherwise the standby would
 /// start just as the restart is decided.
-const FORMER_PRIMARY_PATIENCE: Duration = TARGET_MAX.saturating_add(Duration::from_secs(2));
+const FORMER_PRIMARY_TIMEOUT: Duration = TARGET_TIMEOUT.saturating_add(Duration::from_secs(2));
 
 /// The interval between inspections of data whose replay is blocked.
-const REPLAY_PAUSE: Duration = Duration::from_secs(1);
+const REPLAY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REPLAY_HELD: &str = "what it received is not replayed yet, and may hold a newer timeline: \
     a session that reads, or recovery_min_apply_delay, holds replay up";
 
-pub(super) fn revoked(input: &Input<'_>, revoked: &Revoked, decision: &mut Decision) {
-    decision.is(Role::None, MemberState::Stopped, Reason::Revoking);
+pub(super) fn reconcile(input: &Input<'_>, revoked: &Revoked, decision: &mut Decision) {
+    decision.set_state(Role::None, MemberState::Stopped, Reason::Revoking);
     if refuse_data(input, decision) {
         return;
     }
     match &input.local.data {
         Data::Cluster(_) => {}
-        Data::Missing => return decision.is(Role::None, MemberState::Stopped, Reason::DataMissing),
+        Data::Missing => {
+            return decision.set_state(Role::None, MemberState::Stopped, Reason::DataMissing);
+        }
         // There is no position to report. If the data can be repaired, it takes the next primary to
         // do it.
         Data::Unknown | Data::Unfinished | Data::Unusable(_) => return,
     }
     match &input.local.tree {
         Tree::Unknown => {}
-        Tree::Primary { .. } => decision.is(Role::None, MemberState::Fenced, Reason::Superseded),
-        Tree::Empty if awaits_restart(input, revoked, decision) => {}
+        Tree::Primary { .. } => {
+            decision.set_state(Role::None, MemberState::Fenced, Reason::Superseded)
+        }
+        Tree::Empty if wait_for_restart(input, revoked, decision) => {}
         Tree::Empty => start_standby(input, None, decision),
-        Tree::Standby { .. } if elect::fetches(input, revoked, decision) => {}
-        Tree::Standby { .. } => settle(input, decision),
+        Tree::Standby { .. } if elect::fetch_if_requested(input, revoked, decision) => {}
+        Tree::Standby { .. } => detach_and_read_end(input, decision),
     }
 }
 
 /// Handles an entry that names an earlier process of this member. There is no primary then, and the
 /// member must not follow itself. The Raft leader is about to revoke the epoch, so the member
 /// prepares its report.
-pub(super) fn former_life(input: &Input<'_>, decision: &mut Decision) {
-    decision.is(Role::None, MemberState::Stopped, Reason::NoPrimary);
+pub(super) fn prepare_for_revoke(input: &Input<'_>, decision: &mut Decision) {
+    decision.set_state(Role::None, MemberState::Stopped, Reason::NoPrimary);
     if refuse_data(input, decision) {
         return;
     }
     match (&input.local.data, &input.local.tree) {
         (Data::Cluster(_), Tree::Empty) => start_standby(input, None, decision),
-        (Data::Cluster(_), Tree::Standby { .. }) => settle(input, decision),
+        (Data::Cluster(_), Tree::Standby { .. }) => detach_and_read_end(input, decision),
         (
             Data::Unknown | Data::Missing | Data::Unfinished | Data::Unusable(_) | Data::Cluster(_),
             _,
@@ -62,46 +66,46 @@ pub(super) fn former_life(input: &Input<'_>, decision: &mut Decision) {
 }
 
 /// Makes sure that no WAL is received any more, and that the end of WAL is known.
-pub(super) fn settle(input: &Input<'_>, decision: &mut Decision) {
+pub(super) fn detach_and_read_end(input: &Input<'_>, decision: &mut Decision) {
     let reason = if input.raft.quorum {
         Reason::Revoking
     } else {
         Reason::NoQuorum
     };
-    decision.is(Role::Replica, MemberState::Fenced, reason);
-    if input.settled().is_none() || input.local.upstream.is_some() {
+    decision.set_state(Role::Replica, MemberState::Fenced, reason);
+    if input.settled_position().is_none() || input.local.upstream.is_some() {
         if input.local.probe.is_none() {
-            return decision.is(Role::None, MemberState::Starting, Reason::Starting);
+            return decision.set_state(Role::None, MemberState::Starting, Reason::Starting);
         }
-        if starts_with_higher_settings(input, decision)
-            || lets_go_by_a_start(input, decision)
-            || awaits_replay(input, decision)
+        if restart_with_higher_settings(input, decision)
+            || restart_to_detach(input, decision)
+            || wait_for_replay(input, decision)
         {
             return;
         }
-        return begin(input, JobKind::DetachAndReadEnd, decision);
+        return begin_job(input, JobKind::DetachAndReadEnd, decision);
     }
-    leave_unfollowed(input, decision);
+    drop_slots_if_diverged(input, decision);
 }
 
 /// Stops a standby whose settings are too low, so that it restarts with higher ones. Otherwise
 /// replay never finishes, and it could neither follow nor be promoted. Without a quorum it needs
 /// neither, and keeps serving reads.
-pub(super) fn starts_with_higher_settings(input: &Input<'_>, decision: &mut Decision) -> bool {
+pub(super) fn restart_with_higher_settings(input: &Input<'_>, decision: &mut Decision) -> bool {
     let probe = input.local.probe.as_ref();
     // A paused cluster must not restart PostgreSQL automatically.
     let may = input.raft.quorum && !input.state.paused;
     let starts = may && probe.is_some_and(|probe| probe.settings_too_low);
     if starts {
         stop(input, StopMode::Fast, decision);
-        decision.is(Role::None, MemberState::Stopping, Reason::SettingsTooLow);
+        decision.set_state(Role::None, MemberState::Stopping, Reason::SettingsTooLow);
     }
     starts
 }
 
 /// Stops a standby that has repeatedly failed to detach from its primary. PostgreSQL starts without
 /// a WAL receiver, whatever kept it from reloading its settings, so one restart is enough.
-pub(super) fn lets_go_by_a_start(input: &Input<'_>, decision: &mut Decision) -> bool {
+pub(super) fn restart_to_detach(input: &Input<'_>, decision: &mut Decision) -> bool {
     const TRIES_MIN: u32 = 2;
     let Tree::Standby { since, .. } = input.local.tree else {
         return false;
@@ -109,29 +113,29 @@ pub(super) fn lets_go_by_a_start(input: &Input<'_>, decision: &mut Decision) -> 
     // A standby that is not consistent yet would have to repeat its replay.
     let follows = input.local.upstream.is_some() && input.local.probe.is_some();
     let may = input.raft.quorum && !input.state.paused && follows;
-    let in_vain = input.local.failed.as_ref().filter(|failure| {
+    let failed = input.local.failed.as_ref().filter(|failure| {
         failure.kind == JobKind::DetachAndReadEnd
             && failure.count >= TRIES_MIN
             && failure.at > since
     });
-    let Some(failure) = in_vain.filter(|_| may && input.local.job.is_none()) else {
+    let Some(failure) = failed.filter(|_| may && input.local.job.is_none()) else {
         return false;
     };
     stop(input, StopMode::Fast, decision);
-    decision.is(Role::None, MemberState::Stopping, Reason::JobFailed);
+    decision.set_state(Role::None, MemberState::Stopping, Reason::JobFailed);
     decision.why.detail = Some(failure.detail.clone());
     true
 }
 
 /// Returns true, and schedules the next check, if a recent inspection found unreplayed WAL.
-fn awaits_replay(input: &Input<'_>, decision: &mut Decision) -> bool {
+fn wait_for_replay(input: &Input<'_>, decision: &mut Decision) -> bool {
     let local = input.local;
     let read = local.settled.as_ref().and(local.unreplayed);
     let Some(read) = read.filter(|_| local.upstream.is_none()) else {
         return false;
     };
     decision.why.detail = Some(REPLAY_HELD.to_owned());
-    let until = read.at + REPLAY_PAUSE;
+    let until = read.at + REPLAY_POLL_INTERVAL;
     decision.wake(input.now, until);
     input.now < until
 }
@@ -140,10 +144,10 @@ fn awaits_replay(input: &Input<'_>, decision: &mut Decision) -> bool {
 /// still takes it for the primary would diverge too, and after a manual promotion no member might
 /// be left that can prove its data. Without a slot the replica cannot attach, though it still can
 /// until this member detects the divergence.
-pub(super) fn leave_unfollowed(input: &Input<'_>, decision: &mut Decision) {
-    let settled = input.settled();
+pub(super) fn drop_slots_if_diverged(input: &Input<'_>, decision: &mut Decision) {
+    let settled = input.settled_position();
     let fitness = settled.map(|position| input.state.fitness(&input.me.name, position));
-    if fitness.is_some_and(|fitness| fitness != Fitness::OnLine) {
+    if fitness.is_some_and(|fitness| fitness != Fitness::OnHistory) {
         drop_slots(input, decision);
     }
 }
@@ -157,15 +161,15 @@ pub(super) fn drop_slots(input: &Input<'_>, decision: &mut Decision) {
     }
 }
 
-fn awaits_restart(input: &Input<'_>, revoked: &Revoked, decision: &mut Decision) -> bool {
-    let until = input.since.phase + FORMER_PRIMARY_PATIENCE + input.local.latency * 2;
+fn wait_for_restart(input: &Input<'_>, revoked: &Revoked, decision: &mut Decision) -> bool {
+    let until = input.since.phase + FORMER_PRIMARY_TIMEOUT + input.local.latency * 2;
     // A member that cannot report as the fenced primary must report as a standby, and the election
     // waits for it. The subscriber needs its own standby for the cutover proof.
-    let seals = input
+    let is_subscriber = input
         .state
-        .switching()
-        .is_some_and(|upgrade| upgrade.lead == input.me.name);
-    if former(input, revoked).is_none() || seals || input.now >= until {
+        .cutover_in_progress()
+        .is_some_and(|upgrade| upgrade.subscriber == input.me.name);
+    if served_record(input, revoked).is_none() || is_subscriber || input.now >= until {
         return false;
     }
     decision.wake(input.now, until);

@@ -9,21 +9,21 @@ use std::time::Duration;
 use super::local::{StopMode, UserSlot};
 use super::{Action, Decision, Input, Probe, stop};
 use crate::report::{MemberReport, MemberState, Role};
-use crate::settings::{DeclaredSlot, switch};
+use crate::settings::{DeclaredSlot, parse_pg_bool};
 use crate::{MemberName, Reason};
 
 /// The delay before retrying a copy that a restart failed to install. Each attempt disconnects
 /// readers.
-const AGAIN_AFTER: Duration = Duration::from_secs(600);
+const RETRY_DELAY: Duration = Duration::from_secs(600);
 /// Whether this replica should keep slot copies: it streams from the primary, and may be promoted.
 /// Without `hot_standby_feedback`, the primary would remove rows that the copies need.
-pub(super) fn are_kept(input: &Input<'_>, primary: &MemberName, probe: &Probe) -> bool {
+pub(super) fn should_keep(input: &Input<'_>, primary: &MemberName, probe: &Probe) -> bool {
     let upstream = input.local.upstream.as_ref();
     let own = input.state.members.get(&input.me.name);
     let may_lead = own.is_some_and(|own| own.priority > 0 && own.tags.apply_delay_ms == 0);
     let given = &input.state.settings.postgres_parameters;
     let feedback = given.get("hot_standby_feedback");
-    let feeds_back = feedback.is_none_or(|value| switch(value) != Some(false));
+    let feeds_back = feedback.is_none_or(|value| parse_pg_bool(value) != Some(false));
     !probe.syncs_slots
         && may_lead
         && feeds_back
@@ -31,7 +31,7 @@ pub(super) fn are_kept(input: &Input<'_>, primary: &MemberName, probe: &Probe) -
 }
 
 /// Advances the copies to the positions of the primary's slots, and fetches new ones.
-pub(super) fn follow(
+pub(super) fn sync(
     input: &Input<'_>,
     primary: &MemberReport,
     probe: &Probe,
@@ -44,9 +44,9 @@ pub(super) fn follow(
         let own = probe.user_slots.iter().find(|slot| slot.name == *name)?;
         Some((own, needed.restart_lsn?))
     });
-    let (copies, places): (Vec<_>, Vec<_>) = there.partition(|(own, _)| own.logical);
+    let (copies, placeholders): (Vec<_>, Vec<_>) = there.partition(|(own, _)| own.logical);
     let keeps_enough = |own: &UserSlot, needed| own.restart_lsn.is_some_and(|lsn| lsn <= needed);
-    let load = places
+    let load = placeholders
         .into_iter()
         .filter(|(own, needed)| keeps_enough(own, *needed));
     let load: Vec<_> = load.map(|(own, _)| own.name.clone()).collect();
@@ -68,16 +68,20 @@ pub(super) fn follow(
 /// Restarts PostgreSQL if that installs new slot copies. Returns true while it stops. The primary
 /// allows one replica at a time. No turn is taken while a handover is planned or another replica is
 /// not streaming, because this one may be needed.
-pub(super) fn restarts(input: &Input<'_>, primary: &MemberReport, decision: &mut Decision) -> bool {
-    let copies = &input.local.copies;
+pub(super) fn restart_to_install(
+    input: &Input<'_>,
+    primary: &MemberReport,
+    decision: &mut Decision,
+) -> bool {
+    let copies = &input.local.slot_copies;
     let tried = copies.restarted.as_ref();
-    let in_vain = tried
-        .is_some_and(|(at, names)| input.now < *at + AGAIN_AFTER && copies.ready.is_subset(names));
-    if copies.ready.is_empty() || in_vain {
+    let failed_recently = tried
+        .is_some_and(|(at, names)| input.now < *at + RETRY_DELAY && copies.ready.is_subset(names));
+    if copies.ready.is_empty() || failed_recently {
         return false;
     }
     let is_busy = |name: &MemberName| {
-        let report = input.living(name);
+        let report = input.live_report(name);
         report.is_some_and(|report| report.state != MemberState::Streaming)
     };
     let mut others = input.state.data_members().map(|(name, _)| name);
@@ -90,6 +94,6 @@ pub(super) fn restarts(input: &Input<'_>, primary: &MemberReport, decision: &mut
         return false;
     }
     stop(input, StopMode::Fast, decision);
-    decision.is(Role::None, MemberState::Stopping, Reason::TakesSlots);
+    decision.set_state(Role::None, MemberState::Stopping, Reason::TakesSlots);
     true
 }

@@ -10,32 +10,36 @@ use crate::{Lsn, Member, MemberName};
 
 /// A member that has not answered for this long is absent. No slot is created for it until it
 /// answers again.
-const AWAY_AFTER: Duration = Duration::from_secs(10);
+const ABSENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How many bytes an unused slot may lag behind its member. Advancing it costs a query.
-const BEHIND_MAX: u64 = 16 << 20;
+const SLOT_LAG_MAX: u64 = 16 << 20;
 
 /// Keeps one slot on the primary for each other member.
-pub(super) fn on_primary(
+pub(super) fn reconcile_primary(
     input: &Input<'_>,
     record: &PrimaryRecord,
     probe: &Probe,
     decision: &mut Decision,
 ) {
-    keep(input, record, probe, |_| true, decision);
+    reconcile_slots(input, record, probe, |_| true, decision);
 }
 
 /// Keeps slots on a replica for the members that cascade from it. Slots from its time as primary
 /// are dropped: no replica may use them again, and they retain WAL.
-pub(super) fn on_replica(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
+pub(super) fn reconcile_replica(
+    input: &Input<'_>,
+    record: &PrimaryRecord,
+    decision: &mut Decision,
+) {
     let follows = |member: &Member| member.tags.replicate_from.as_ref() == Some(&input.me.name);
     if let Some(probe) = &input.local.probe {
-        keep(input, record, probe, follows, decision);
+        reconcile_slots(input, record, probe, follows, decision);
     }
 }
 
 /// Creates missing slots, and drops those that are unusable or have expired.
-fn keep(
+fn reconcile_slots(
     input: &Input<'_>,
     record: &PrimaryRecord,
     probe: &Probe,
@@ -50,8 +54,10 @@ fn keep(
         .filter(|(name, member)| **name != input.me.name && follows(member))
         .filter(|(name, _)| **name != record.node)
         .map(|(name, _)| (name, slot_name(record.timeline, name)))
-        .filter(|(name, slot)| is_kept(input, name, find(slot).is_some()))
-        .filter(|(name, slot)| !find(slot).is_some_and(|slot| overfills(input, probe, name, slot)))
+        .filter(|(name, slot)| should_keep(input, name, find(slot).is_some()))
+        .filter(|(name, slot)| {
+            !find(slot).is_some_and(|slot| exceeds_wal_limit(input, probe, name, slot))
+        })
         .map(|(_, slot)| slot)
         .collect();
     // `db10.x` comes after `db1.x`, but the slot of `db10.x` before that of `db1.x`.
@@ -76,7 +82,7 @@ fn advance(input: &Input<'_>, record: &PrimaryRecord, probe: &Probe, decision: &
     let elsewhere = input
         .peers
         .values()
-        .map(|heard| &heard.report)
+        .map(|peer| &peer.report)
         .filter(|report| {
             let upstream = report.upstream.as_ref();
             report.timeline == Some(record.timeline)
@@ -86,9 +92,9 @@ fn advance(input: &Input<'_>, record: &PrimaryRecord, probe: &Probe, decision: &
         let name = slot_name(record.timeline, &report.name);
         let slot = probe.slots.iter().find(|slot| slot.name == name)?;
         let received = report.received?;
-        (slot.restart_lsn?.bytes_behind(received) > BEHIND_MAX).then_some((name, received))
+        (slot.restart_lsn?.bytes_behind(received) > SLOT_LAG_MAX).then_some((name, received))
     });
-    let behind = behind.chain(unread(input, probe));
+    let behind = behind.chain(idle_slots(input, probe));
     let behind: Vec<_> = behind.collect();
     if !behind.is_empty() {
         decision.act(Action::AdvanceSlots(behind));
@@ -96,13 +102,13 @@ fn advance(input: &Input<'_>, record: &PrimaryRecord, probe: &Probe, decision: &
 }
 
 /// With `use_slots` off: the slots that keep WAL for members which do not stream.
-fn unread<'a>(
+fn idle_slots<'a>(
     input: &'a Input<'_>,
     probe: &'a Probe,
 ) -> impl Iterator<Item = (String, Lsn)> + use<'a> {
     let streams = |slot: &SlotReport| {
         input.peers.keys().any(|name| {
-            let report = input.living(name);
+            let report = input.live_report(name);
             let streams = report.is_some_and(|report| report.state == MemberState::Streaming);
             streams && slot.name == slot_name(probe.timeline, name)
         })
@@ -111,7 +117,7 @@ fn unread<'a>(
     let slots = probe.slots.iter();
     let behind = move |slot: &&SlotReport| {
         let kept = slot.restart_lsn.map(|lsn| lsn.bytes_behind(end));
-        kept > Some(BEHIND_MAX) && !streams(slot)
+        kept > Some(SLOT_LAG_MAX) && !streams(slot)
     };
     let slots = slots.filter(move |_| !input.state.settings.use_slots);
     slots
@@ -122,25 +128,30 @@ fn unread<'a>(
 /// Whether `member` should have a slot. An absent member keeps its slot for `slot_ttl` but gets no
 /// new one: the earlier WAL is gone, so it must re-clone anyway, and the slot would only fill the
 /// disk.
-fn is_kept(input: &Input<'_>, member: &MemberName, exists: bool) -> bool {
-    let heard = input.peers.get(member).map(|heard| heard.at);
+fn should_keep(input: &Input<'_>, member: &MemberName, exists: bool) -> bool {
+    let peer = input.peers.get(member).map(|peer| peer.at);
     // A new primary does not know how long the others had been absent.
     let away = input
         .now
-        .since(heard.unwrap_or_default().max(input.since.phase));
+        .since(peer.unwrap_or_default().max(input.since.phase));
     let ttl = input.state.settings.slot_ttl_ms;
     if exists {
         ttl == 0 || away < Duration::from_millis(ttl)
     } else {
-        away < AWAY_AFTER
+        away < ABSENCE_TIMEOUT
     }
 }
 
 /// Whether the slot of an absent or stopped member retains more WAL than the disk can spare.
-fn overfills(input: &Input<'_>, probe: &Probe, member: &MemberName, slot: &SlotReport) -> bool {
+fn exceeds_wal_limit(
+    input: &Input<'_>,
+    probe: &Probe,
+    member: &MemberName,
+    slot: &SlotReport,
+) -> bool {
     let kept = slot.restart_lsn.map(|lsn| lsn.bytes_behind(probe.received));
     let is_stopped = |report: &MemberReport| report.state == MemberState::Stopped;
-    let is_absent = input.living(member).is_none_or(is_stopped);
-    let most = input.local.absent_wal_max;
-    is_absent && most.is_some_and(|most| kept > Some(most))
+    let is_absent = input.live_report(member).is_none_or(is_stopped);
+    let limit = input.local.absent_wal_max;
+    is_absent && limit.is_some_and(|limit| kept > Some(limit))
 }

@@ -3,14 +3,15 @@
 
 use std::time::Duration;
 
-use super::follow::{is_circle, is_due};
-use super::local::{DataCluster, JobKind, SourceSeen, StopMode};
+use super::follow::{is_cycle, may_return_to};
+use super::local::{DataCluster, JobKind, ObservedSource, StopMode};
+use super::maintenance::restart_if_requested;
 use super::maintenance::restart_replaced;
-use super::maintenance::restarts;
 use super::reports::Reports;
-use super::revoked::{settle, starts_with_higher_settings};
+use super::revoked::{detach_and_read_end, restart_with_higher_settings};
 use super::{
-    Action, Data, Decision, Input, Tree, Upstream, begin, pauses, refuse_data, start_standby, stop,
+    Action, Data, Decision, Input, Tree, Upstream, begin_job, refuse_data, start_standby, stop,
+    wait_for_job_backoff,
 };
 use crate::lineage::Verdict;
 use crate::report::{MemberReport, MemberState, Role};
@@ -18,145 +19,147 @@ use crate::{MemberName, Reason, Source};
 
 /// A source that has not answered for this long is unreachable, and no member starts any work with
 /// it.
-const SOURCE_HEARD_MAX: Duration = Duration::from_secs(10);
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// If the receiver has not streamed for this long, the data is read again to find out why.
-const DETACHED_MAX: Duration = Duration::from_secs(15);
+const DETACHED_TIMEOUT: Duration = Duration::from_secs(15);
 /// Consecutive failed rewinds, or failed starts, before the data is re-cloned.
 const FAILURES_MAX: u32 = 3;
 
 /// How much WAL a relay is assumed to retain. It keeps no slots for the other members.
-const RELAY_APART_MAX: u64 = 64 << 20;
+const RELAY_LAG_MAX: u64 = 64 << 20;
 
 pub(super) fn follow(input: &Input<'_>, source: &Source, decision: &mut Decision) {
-    decision.is(Role::None, MemberState::Stopped, Reason::StandbyCluster);
+    decision.set_state(Role::None, MemberState::Stopped, Reason::StandbyCluster);
     if refuse_data(input, decision) {
         return;
     }
     match &input.local.data {
         Data::Unknown | Data::Unusable(_) => {}
-        Data::Missing => copy(input, source, Reason::DataMissing, decision),
-        Data::Unfinished => copy(input, source, Reason::Cloning, decision),
-        Data::Cluster(data) if is_given_up(input, data) => {
-            copy(input, source, Reason::Diverged, decision);
+        Data::Missing => clone_data(input, source, Reason::DataMissing, decision),
+        Data::Unfinished => clone_data(input, source, Reason::Cloning, decision),
+        Data::Cluster(data) if is_retired(input, data) => {
+            clone_data(input, source, Reason::Diverged, decision);
         }
         Data::Cluster(_) => match &input.local.tree {
             Tree::Unknown => {}
             Tree::Primary { .. } => {
-                decision.is(Role::None, MemberState::Fenced, Reason::Superseded);
+                decision.set_state(Role::None, MemberState::Fenced, Reason::Superseded);
             }
-            Tree::Empty => stopped(input, source, decision),
-            Tree::Standby { .. } => running(input, source, decision),
+            Tree::Empty => reconcile_stopped(input, source, decision),
+            Tree::Standby { .. } => reconcile_running(input, source, decision),
         },
     }
 }
 
-fn is_given_up(input: &Input<'_>, data: &DataCluster) -> bool {
+fn is_retired(input: &Input<'_>, data: &DataCluster) -> bool {
     let ours = input.state.system_identifier;
     ours.is_some_and(|ours| ours != data.system_identifier)
 }
 
 /// The source's last answer, if it is recent.
-pub(super) fn heard<'a>(input: &'a Input<'_>) -> Option<&'a SourceSeen> {
-    let seen = input.local.source.as_ref()?;
-    (input.now < seen.at + SOURCE_HEARD_MAX).then_some(seen)
+pub(super) fn recent_source<'a>(input: &'a Input<'_>) -> Option<&'a ObservedSource> {
+    let observed = input.local.source.as_ref()?;
+    (input.now < observed.at + SOURCE_TIMEOUT).then_some(observed)
 }
 
 /// The source's recent answer, if the cluster has adopted its timeline history.
-fn present<'a>(input: &'a Input<'_>, source: &Source) -> Option<&'a SourceSeen> {
-    let seen = heard(input)?;
-    let is_named = source.addresses.contains(&seen.address);
-    (is_named && input.state.follows(&seen.heard.line)).then_some(seen)
+fn usable_source<'a>(input: &'a Input<'_>, source: &Source) -> Option<&'a ObservedSource> {
+    let observed = recent_source(input)?;
+    let is_named = source.addresses.contains(&observed.address);
+    (is_named && input.state.has_history_of(&observed.status.history)).then_some(observed)
 }
 
 fn verdict(input: &Input<'_>) -> Option<Verdict> {
     let lineage = &input.state.lineage;
-    Some(lineage.judge(input.settled()?, lineage.head))
+    Some(lineage.check(input.settled_position()?, lineage.head))
 }
 
-fn stopped(input: &Input<'_>, source: &Source, decision: &mut Decision) {
-    decision.is(Role::None, MemberState::Starting, Reason::Starting);
+fn reconcile_stopped(input: &Input<'_>, source: &Source, decision: &mut Decision) {
+    decision.set_state(Role::None, MemberState::Starting, Reason::Starting);
     let failures = &input.local.start_failures;
-    if failures.count >= FAILURES_MAX && !failures.elsewhere {
-        return copy(input, source, Reason::StartFailed, decision);
+    if failures.count >= FAILURES_MAX && !failures.unrelated_to_data {
+        return clone_data(input, source, Reason::StartFailed, decision);
     }
     if input.local.rewound.is_some() {
         // Rewound data is consistent once it has the source's WAL up to the end of the rewind.
-        match from_source(input, source) {
+        match source_upstream(input, source) {
             Some(upstream) => decision.act(Action::StartAttached(upstream)),
-            None => awaits(input, source, decision),
+            None => wait_for_source(input, source, decision),
         }
         return;
     }
     match verdict(input) {
         Some(Verdict::Diverged { .. }) => rewind(input, source, decision),
-        Some(Verdict::Impostor { .. }) => copy(input, source, Reason::Diverged, decision),
-        Some(Verdict::OnLine) | None => start_standby(input, None, decision),
+        Some(Verdict::Impostor { .. }) => clone_data(input, source, Reason::Diverged, decision),
+        Some(Verdict::OnHistory) | None => start_standby(input, None, decision),
     }
 }
 
-fn running(input: &Input<'_>, source: &Source, decision: &mut Decision) {
-    if restarts(input, decision) {
+fn reconcile_running(input: &Input<'_>, source: &Source, decision: &mut Decision) {
+    if restart_if_requested(input, decision) {
         return;
     }
     let upstream = upstream(input, source);
     let present = input.local.upstream.as_ref();
     if present.is_some() && (upstream.is_none() || present == upstream.as_ref()) {
-        return attached(input, decision);
+        return reconcile_attached(input, decision);
     }
     let Some(verdict) = verdict(input).filter(|_| present.is_none()) else {
-        return settle(input, decision);
+        return detach_and_read_end(input, decision);
     };
     match verdict {
-        Verdict::OnLine if input.local.receivers.are_turned_away() && !has_left_relay(input) => {
-            copy(input, source, Reason::NotStreaming, decision);
+        Verdict::OnHistory if input.local.receivers.are_rejected() && !has_left_relay(input) => {
+            clone_data(input, source, Reason::NotStreaming, decision);
         }
-        Verdict::OnLine => match upstream {
+        Verdict::OnHistory => match upstream {
             Some(upstream) => {
-                decision.is(Role::Replica, MemberState::Starting, None);
+                decision.set_state(Role::Replica, MemberState::Starting, None);
                 decision.act(Action::Follow(upstream));
             }
-            None => awaits(input, source, decision),
+            None => wait_for_source(input, source, decision),
         },
         Verdict::Diverged { .. } | Verdict::Impostor { .. } if upstream.is_some() => {
             stop(input, StopMode::Fast, decision);
-            decision.is(Role::None, MemberState::Stopping, Reason::Diverged);
+            decision.set_state(Role::None, MemberState::Stopping, Reason::Diverged);
         }
-        Verdict::Diverged { .. } | Verdict::Impostor { .. } => awaits(input, source, decision),
+        Verdict::Diverged { .. } | Verdict::Impostor { .. } => {
+            wait_for_source(input, source, decision)
+        }
     }
 }
 
 /// Serves reads until the source answers.
-fn awaits(input: &Input<'_>, source: &Source, decision: &mut Decision) {
+fn wait_for_source(input: &Input<'_>, source: &Source, decision: &mut Decision) {
     let role = match input.local.tree {
         Tree::Standby { .. } => Role::Replica,
         Tree::Unknown | Tree::Empty | Tree::Primary { .. } => Role::None,
     };
-    decision.is(role, MemberState::Fenced, Reason::StandbyCluster);
-    let why = input.local.source_trouble.as_deref();
+    decision.set_state(role, MemberState::Fenced, Reason::StandbyCluster);
+    let why = input.local.source_error.as_deref();
     let why = why.unwrap_or("it has not answered yet");
     decision.why.detail = Some(format!("waiting for {}: {why}", source.name()));
 }
 
-fn attached(input: &Input<'_>, decision: &mut Decision) {
-    if starts_with_higher_settings(input, decision) {
+fn reconcile_attached(input: &Input<'_>, decision: &mut Decision) {
+    if restart_with_higher_settings(input, decision) {
         return;
     }
     let Some(since) = input.local.detached_since else {
-        return decision.is(Role::Replica, MemberState::Streaming, None);
+        return decision.set_state(Role::Replica, MemberState::Streaming, None);
     };
-    decision.is(Role::Replica, MemberState::Starting, Reason::NotStreaming);
+    decision.set_state(Role::Replica, MemberState::Starting, Reason::NotStreaming);
     if restart_replaced(input, since, decision) {
         return;
     }
-    let patience = match input.local.receivers.are_turned_away() {
+    let timeout = match input.local.receivers.are_rejected() {
         true => Duration::ZERO,
-        false => DETACHED_MAX,
+        false => DETACHED_TIMEOUT,
     };
-    let overdue = since + patience;
+    let overdue = since + timeout;
     if input.now < overdue {
         return decision.wake(input.now, overdue);
     }
-    begin(input, JobKind::DetachAndReadEnd, decision);
+    begin_job(input, JobKind::DetachAndReadEnd, decision);
 }
 
 /// The member that an operator named while it streams, or else the relay, or else the source.
@@ -164,7 +167,7 @@ fn upstream(input: &Input<'_>, source: &Source) -> Option<Upstream> {
     let own = input.state.members.get(&input.me.name)?;
     let named = own.tags.replicate_from.as_ref();
     let through = named.filter(|name| {
-        streams(input, name).is_some() && !is_circle(input.state, &input.me.name, name)
+        streaming_report(input, name).is_some() && !is_cycle(input.state, &input.me.name, name)
     });
     if let Some(name) = through.or_else(|| relay(input).filter(|_| named.is_none())) {
         return Some(Upstream {
@@ -174,7 +177,7 @@ fn upstream(input: &Input<'_>, source: &Source) -> Option<Upstream> {
             address: input.state.members.get(name)?.addresses.postgres.clone(),
         });
     }
-    from_source(input, source).filter(|_| named.is_none() || !own.tags.no_fallback)
+    source_upstream(input, source).filter(|_| named.is_none() || !own.tags.no_fallback)
 }
 
 /// The first member by name that streams from the source. The others stream from it, so WAL crosses
@@ -185,15 +188,15 @@ fn relay<'a>(input: &Input<'a>) -> Option<&'a MemberName> {
         .data_members()
         .filter(|(name, member)| **name < input.me.name && member.tags.replicate_from.is_none());
     earlier.map(|(name, _)| name).find(|name| {
-        let Some(report) = streams(input, name) else {
+        let Some(report) = streaming_report(input, name) else {
             return false;
         };
         let is_first = (report.upstream.as_ref()).is_some_and(|it| !state.members.contains_key(it));
         let is_present = local.upstream.as_ref().is_some_and(|it| it.node == **name);
         let ends = local.probe.as_ref().zip(report.received);
         let is_close =
-            ends.is_some_and(|(own, end)| own.received.0.abs_diff(end.0) <= RELAY_APART_MAX);
-        is_first && (is_present || is_close && is_due(input, name))
+            ends.is_some_and(|(own, end)| own.received.0.abs_diff(end.0) <= RELAY_LAG_MAX);
+        is_first && (is_present || is_close && may_return_to(input, name))
     })
 }
 
@@ -207,24 +210,24 @@ fn has_left_relay(input: &Input<'_>) -> bool {
     named.is_none() && left.is_some_and(|(node, _)| members.contains_key(node))
 }
 
-fn from_source(input: &Input<'_>, source: &Source) -> Option<Upstream> {
-    let seen = present(input, source)?;
+fn source_upstream(input: &Input<'_>, source: &Source) -> Option<Upstream> {
+    let observed = usable_source(input, source)?;
     Some(Upstream {
-        node: node(seen),
+        node: source_name(observed),
         epoch: input.state.epoch,
-        slot: seen.slot.clone().unwrap_or_default(),
-        address: seen.address.clone(),
+        slot: observed.slot.clone().unwrap_or_default(),
+        address: observed.address.clone(),
     })
 }
 
 /// Names the source by its address. This cannot collide, because no member name has a port.
-fn node(seen: &SourceSeen) -> MemberName {
-    MemberName(seen.address.clone())
+fn source_name(observed: &ObservedSource) -> MemberName {
+    MemberName(observed.address.clone())
 }
 
 /// The report of a member that is streaming the cluster's data.
-fn streams<'a>(input: &'a Input<'_>, name: &MemberName) -> Option<&'a MemberReport> {
-    input.living(name).filter(|report| {
+fn streaming_report<'a>(input: &'a Input<'_>, name: &MemberName) -> Option<&'a MemberReport> {
+    input.live_report(name).filter(|report| {
         report.state == MemberState::Streaming
             && report.system_identifier == input.state.system_identifier
     })
@@ -236,38 +239,42 @@ fn rewind(input: &Input<'_>, source: &Source, decision: &mut Decision) {
         matches!(failure.kind, JobKind::Rewind { .. }) && failure.count >= FAILURES_MAX
     });
     if fails {
-        return copy(input, source, Reason::Diverged, decision);
+        return clone_data(input, source, Reason::Diverged, decision);
     }
-    let Some(seen) = present(input, source) else {
-        return awaits(input, source, decision);
+    let Some(observed) = usable_source(input, source) else {
+        return wait_for_source(input, source, decision);
     };
-    if seen.checkpointed != seen.heard.line.timeline {
+    if observed.checkpointed != observed.status.history.timeline {
         // `pg_rewind` would take it to be on its earlier timeline still, and find nothing to do.
-        return decision.is(
+        return decision.set_state(
             Role::None,
             MemberState::Stopped,
             Reason::WaitingForCheckpoint,
         );
     }
-    decision.is(Role::None, MemberState::Rewinding, Reason::Rewinding);
+    decision.set_state(Role::None, MemberState::Rewinding, Reason::Rewinding);
     let kind = JobKind::Rewind {
-        from: node(seen),
+        from: source_name(observed),
         epoch: input.state.epoch,
     };
-    begin(input, kind, decision);
+    begin_job(input, kind, decision);
 }
 
 /// Clones the data, one member at a time by name. The first clones from the source and the others
 /// from a streaming member, so the data crosses between sites only once.
-fn copy(input: &Input<'_>, source: &Source, why: Reason, decision: &mut Decision) {
-    let seen = present(input, source);
-    let wants = |name: &MemberName| input.living(name).is_some_and(|report| report.wants_clone);
+fn clone_data(input: &Input<'_>, source: &Source, why: Reason, decision: &mut Decision) {
+    let observed = usable_source(input, source);
+    let wants = |name: &MemberName| {
+        input
+            .live_report(name)
+            .is_some_and(|report| report.wants_clone)
+    };
     let waits = input
         .peers
         .keys()
         .any(|name| *name < input.me.name && wants(name));
-    if waits || seen.is_none() {
-        awaits(input, source, decision);
+    if waits || observed.is_none() {
+        wait_for_source(input, source, decision);
         if waits {
             decision.why.reason = Some(Reason::WaitingToClone);
             decision.why.detail = None;
@@ -278,44 +285,48 @@ fn copy(input: &Input<'_>, source: &Source, why: Reason, decision: &mut Decision
     decision.why.wants_clone = true;
     if !matches!(input.local.tree, Tree::Empty) {
         stop(input, StopMode::Fast, decision);
-        return decision.is(Role::None, MemberState::Stopping, why);
+        return decision.set_state(Role::None, MemberState::Stopping, why);
     }
     let failed = input.local.failed.as_ref();
     let failed = failed.is_some_and(|failure| matches!(failure.kind, JobKind::Clone { .. }));
     let near = input
         .peers
         .keys()
-        .find(|name| streams(input, name).is_some());
-    let from = near.filter(|_| !failed).cloned().or_else(|| seen.map(node));
+        .find(|name| streaming_report(input, name).is_some());
+    let from = near
+        .filter(|_| !failed)
+        .cloned()
+        .or_else(|| observed.map(source_name));
     let Some(from) = from else {
-        return awaits(input, source, decision);
+        return wait_for_source(input, source, decision);
     };
-    decision.is(Role::None, MemberState::Cloning, Reason::Cloning);
+    decision.set_state(Role::None, MemberState::Cloning, Reason::Cloning);
     let kind = JobKind::Clone {
         from,
         epoch: input.state.epoch,
     };
-    if !pauses(input, &kind, decision) {
-        begin(input, kind, decision);
+    if !wait_for_job_backoff(input, &kind, decision) {
+        begin_job(input, kind, decision);
     }
 }
 
 /// On the Raft leader: instead of an election, proposes the source's timeline history as soon as a
 /// member has seen it.
-pub(super) fn take_over(
+pub(super) fn adopt_source_history(
     input: &Input<'_>,
     reports: &Reports<'_>,
     source: &Source,
     decision: &mut Decision,
 ) {
-    let heard = reports
+    let status = reports
         .all_fresh()
         .filter_map(|report| report.source.as_ref());
-    let lines = heard.map(|heard| &heard.line);
-    let lines = lines.filter(|line| line.system_identifier == source.system_identifier);
+    let histories = status.map(|status| &status.history);
+    let histories =
+        histories.filter(|history| history.system_identifier == source.system_identifier);
     // One of several servers may have been left behind by a failover there.
-    let newest = lines.max_by_key(|line| line.timeline);
-    if let Some(command) = newest.and_then(|line| input.state.line_to_take(line)) {
+    let newest = histories.max_by_key(|history| history.timeline);
+    if let Some(command) = newest.and_then(|history| input.state.adopt_history_command(history)) {
         decision.propose(command);
     }
     let text = match newest {

@@ -11,28 +11,28 @@ use crate::sync::may_open;
 
 /// A walsender that may still use an older set this long after a change is restarted, because a
 /// changed count is not visible in its status.
-const UNPROVEN_MAX: Duration = Duration::from_millis(300);
+const WALSENDER_RELOAD_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Configures which standbys PostgreSQL waits for. A standby only needs to know that there will be
 /// some, so that its backends wait as soon as it is promoted.
-pub(super) fn tell(input: &Input<'_>, decision: &mut Decision) {
+pub(super) fn configure(input: &Input<'_>, decision: &mut Decision) {
     let local = &input.local.synchronous;
     let Some(probe) = &input.local.probe else {
         return;
     };
     let set = input.state.sync_set();
     let barrier = set.confirmations() > 0 && !local.waits;
-    let is_told = match probe.in_recovery {
+    let is_configured = match probe.in_recovery {
         true => !barrier && !local.is_changing,
         false => local.waits_for(&set),
     };
-    if !is_told {
+    if !is_configured {
         return decision.act(Action::Synchronize { set, barrier });
     }
-    if probe.in_recovery || local.acted || local.given.len() < 2 {
+    if probe.in_recovery || local.applied || local.loaded.len() < 2 {
         return;
     }
-    let overdue = local.given_at + UNPROVEN_MAX;
+    let overdue = local.loaded_at + WALSENDER_RELOAD_TIMEOUT;
     let unproven = local.unproven(probe);
     if !unproven.is_empty() && input.now < overdue {
         decision.wake(input.now, overdue);
@@ -43,23 +43,23 @@ pub(super) fn tell(input: &Input<'_>, decision: &mut Decision) {
 
 /// Whether a primary may open its gate. Its existing commits may not be on any standby yet, and
 /// clients could read them.
-pub(super) fn opens(input: &Input<'_>, record: &PrimaryRecord) -> bool {
+pub(super) fn can_open_gate(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let local = &input.local.synchronous;
     let set = input.state.sync_set();
-    let is_told = local.waits_for(&set);
+    let is_configured = local.waits_for(&set);
     if record.kind == StartKind::Reinstatement && input.local.gate_open.is_some() {
         // It has served without a restart, so unconfirmed commits are still waiting and invisible
         // to clients.
-        return is_told;
+        return is_configured;
     }
     let (Some(probe), Some(begun_at)) = (&input.local.probe, local.begun_at) else {
-        return set.count() == 0 && is_told;
+        return set.count() == 0 && is_configured;
     };
-    is_told && may_open(&set, &local.walsenders(probe), begun_at)
+    is_configured && may_open(&set, &local.walsenders(probe), begun_at)
 }
 
 /// Whether PostgreSQL takes writes, and only standbys are missing.
-pub(super) fn awaits(input: &Input<'_>, record: &PrimaryRecord) -> bool {
+pub(super) fn is_waiting_for_standbys(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let local = input.local;
     let serves = matches!(local.tree, Tree::Primary { epoch, .. } if epoch == record.epoch);
     let promoted = local.promoted.as_ref();
@@ -72,10 +72,10 @@ pub(super) fn awaits(input: &Input<'_>, record: &PrimaryRecord) -> bool {
 }
 
 /// What a primary reports of its standbys.
-pub(super) fn standbys(input: &Input<'_>) -> Option<Standbys> {
+pub(super) fn standbys_report(input: &Input<'_>) -> Option<Standbys> {
     let probe = input.local.probe.as_ref()?;
     let serves = matches!(input.local.tree, Tree::Primary { .. }) && !probe.in_recovery;
-    if !serves || !input.state.knows_synchronous() {
+    if !serves || !input.state.supports_synchronous() {
         return None;
     }
     let local = &input.local.synchronous;

@@ -9,57 +9,60 @@ use super::{Data, Input, JobKind, Tree, clean_stop, is_mine};
 use crate::health::DiskState;
 use crate::journal::LostRange;
 use crate::lineage::Position;
-use crate::report::Standing;
+use crate::report::WalPosition;
 use crate::state::{PrimaryRecord, Revoked};
 use crate::{Epoch, Lsn, Phase, StartKind, TimelineId};
 
 /// The first loss known here that the journal does not have yet.
-pub(super) fn lost(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
-    let known = || Some(to_the_page(input, input.local.lost?));
-    untold(input).or_else(|| known().filter(|lost| !told(input, lost)))
+pub(super) fn loss_to_report(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
+    let known = || Some(round_up_to_page(input, input.local.lost?));
+    unjournaled_loss(input).or_else(|| known().filter(|lost| !is_journaled(input, lost)))
 }
 
 /// The first unjournaled loss that only this member knows of, from data that it is about to
 /// discard.
-pub(super) fn untold(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
-    let all = [about_to_be_lost(input), lost_with_data(input)];
-    let exchanges = (input.local.job.as_ref()).is_some_and(|job| job.kind == JobKind::Exchange);
+pub(super) fn unjournaled_loss(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
+    let all = [pending_loss(input), lost_with_data(input)];
+    let is_swapping = (input.local.job.as_ref()).is_some_and(|job| job.kind == JobKind::Exchange);
     let mut all = all
         .into_iter()
         .flatten()
         // LSNs of the pre-upgrade data do not belong to the cluster's history.
-        .filter(|_| !is_outdated(input) && !exchanges)
-        .map(|lost| to_the_page(input, lost));
-    all.find(|lost| !told(input, lost))
+        .filter(|_| !is_outdated(input) && !is_swapping)
+        .map(|lost| round_up_to_page(input, lost));
+    all.find(|lost| !is_journaled(input, lost))
 }
 
-fn told(input: &Input<'_>, (epoch, range): &(Epoch, LostRange)) -> bool {
+fn is_journaled(input: &Input<'_>, (epoch, range): &(Epoch, LostRange)) -> bool {
     input.state.has_journaled(*epoch, range, &input.me.name)
 }
 
 /// The WAL that this member has beyond the history that it is about to rejoin.
-fn about_to_be_lost(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
+fn pending_loss(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
     let record = input.state.primary().filter(|record| record.opened)?;
     input
         .state
         .lineage
-        .given_up(input.settled()?, record.timeline)
+        .discarded_wal(input.settled_position()?, record.timeline)
 }
 
 /// The WAL that this member wrote as primary beyond the cluster's history, if only its WAL files
 /// were still readable. No other member can report it (P3).
 fn lost_with_data(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
     let record = input.state.primary().filter(|record| record.opened)?;
-    let (timeline, end) = input.local.gone?;
-    let position = line_until(input, timeline, end);
-    input.state.lineage.given_up(&position, record.timeline)
+    let (timeline, end) = input.local.lost_wal_end?;
+    let position = position_on_history(input, timeline, end);
+    input
+        .state
+        .lineage
+        .discarded_wal(&position, record.timeline)
 }
 
 /// Extends the range to the end of its last page, which the primary may have reported as flushed.
 /// PostgreSQL flushes a full page even if the last record on it continues on the next page. If the
 /// primary crashes before it has written the rest of that record, its WAL ends before the record,
 /// short of the position that it reported.
-fn to_the_page(input: &Input<'_>, (epoch, range): (Epoch, LostRange)) -> (Epoch, LostRange) {
+fn round_up_to_page(input: &Input<'_>, (epoch, range): (Epoch, LostRange)) -> (Epoch, LostRange) {
     let page = input.local.wal_page_bytes;
     let to = match range.to.0.checked_next_multiple_of(page) {
         Some(end) => Lsn(end),
@@ -70,13 +73,14 @@ fn to_the_page(input: &Input<'_>, (epoch, range): (Epoch, LostRange)) -> (Epoch,
 
 /// This member's answer to the current Revoke, once it can give one: the new epoch is on disk, and
 /// no WAL can be received any more. Before that its end of WAL could grow after the report.
-pub fn standing(input: &Input<'_>) -> Option<Standing> {
+pub fn wal_position(input: &Input<'_>) -> Option<WalPosition> {
     let Phase::Revoked(revoked) = &input.state.phase else {
         return None;
     };
     let local = input.local;
     let member = input.state.members.get(&input.me.name)?;
-    let unable = local.shutting_down || local.replacing().is_some() || member.tags.stopped;
+    let unable =
+        local.shutting_down || local.data_replacement_job().is_some() || member.tags.stopped;
     // WAL that is read from the cache of a hung disk may never reach that disk.
     let unable = unable || local.health.disk() == DiskState::Hung;
     if local.adopted < input.state.epoch || unable || is_outdated(input) {
@@ -85,7 +89,7 @@ pub fn standing(input: &Input<'_>) -> Option<Standing> {
     let Data::Cluster(cluster) = &local.data else {
         return None;
     };
-    let answer = |position: Position, former_primary, running| Standing {
+    let answer = |position: Position, former_primary, running| WalPosition {
         end_is_exact: cluster.shutdown_lsn.or(cluster.end_lsn).is_some(),
         stopped_cleanly: (revoked.previous.as_ref())
             .is_some_and(|it| clean_stop::is_data_of(input, it)),
@@ -108,17 +112,21 @@ pub fn standing(input: &Input<'_>) -> Option<Standing> {
         Tree::Primary { epoch, .. } if !may_resume(input, *epoch) => None,
         Tree::Standby { .. } if local.upstream.is_some() => None,
         Tree::Standby { .. } => {
-            let position = input.settled()?.clone();
+            let position = input.settled_position()?.clone();
             // The timeline of a running standby may move on as it replays what it has.
             Some(answer(position, false, true))
         }
-        Tree::Empty => former(input, revoked).map(|previous| {
+        Tree::Empty => served_record(input, revoked).map(|previous| {
             let end = cluster
                 .shutdown_lsn
                 .or(cluster.end_lsn)
                 .or(local.grant.flush_lsn)
                 .unwrap_or(Lsn::ZERO);
-            answer(line_until(input, previous.timeline, end), true, false)
+            answer(
+                position_on_history(input, previous.timeline, end),
+                true,
+                false,
+            )
         }),
         Tree::Primary { .. } => {
             let previous = revoked.previous.as_ref()?;
@@ -127,7 +135,7 @@ pub fn standing(input: &Input<'_>) -> Option<Standing> {
                 .as_ref()
                 .map_or(Lsn::ZERO, |probe| probe.received);
             Some(answer(
-                line_until(input, previous.timeline, end),
+                position_on_history(input, previous.timeline, end),
                 true,
                 true,
             ))
@@ -138,7 +146,10 @@ pub fn standing(input: &Input<'_>) -> Option<Standing> {
 /// The record of the revoked epoch, if the local data served it on a timeline of the cluster's
 /// history. A promotion that never opened does not count: its data may still be on the parent
 /// timeline, and starting it as primary would fork the history under the same timeline id.
-pub(super) fn former<'a>(input: &Input<'_>, revoked: &'a Revoked) -> Option<&'a PrimaryRecord> {
+pub(super) fn served_record<'a>(
+    input: &Input<'_>,
+    revoked: &'a Revoked,
+) -> Option<&'a PrimaryRecord> {
     revoked.previous.as_ref().filter(|previous| {
         let has_served = is_mine(input, previous)
             && input.local.served == Some(previous.epoch)
@@ -149,7 +160,7 @@ pub(super) fn former<'a>(input: &Input<'_>, revoked: &'a Revoked) -> Option<&'a 
 }
 
 /// Builds a position on the cluster's own timeline with this id.
-fn line_until(input: &Input<'_>, timeline: TimelineId, end: Lsn) -> Position {
+fn position_on_history(input: &Input<'_>, timeline: TimelineId, end: Lsn) -> Position {
     let lineage = &input.state.lineage;
     let path = lineage.path_to(timeline).unwrap_or_default();
     let fork_id = |t| Some((t, lineage.forks.get(&t)?.fork_id.clone()));

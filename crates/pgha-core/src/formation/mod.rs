@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 
 use crate::{ClusterId, Generation, Level, Lsn, MemberName, StoreId, SystemIdentifier, TimelineId};
 
-pub use next::{Next, next};
+pub use next::{FormationStep, next};
 
 /// What a member reports of its store and its data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum StorageState {
     /// An empty store, and a data directory without the mark of a cluster.
     Nothing,
     /// Bound to a cluster by a Form, without any committed entry.
@@ -26,7 +26,7 @@ pub enum Standing {
         confirmed: bool,
     },
     /// Its store was quarantined.
-    Damaged,
+    Corrupt,
     /// Its data directory carries the mark of a cluster, its store is gone.
     Lost,
 }
@@ -43,12 +43,12 @@ pub struct Hello {
     /// Its peer list, name to address.
     pub peers: BTreeMap<MemberName, String>,
     /// What it reports of its store and its data directory.
-    pub standing: Standing,
+    pub storage_state: StorageState,
     /// The generation of the cluster that it is bound to. If a quorum recovery excluded its store,
     /// the generation that it learned of; otherwise 0.
     pub generation: Generation,
     /// The data that it has.
-    pub data: Option<Found>,
+    pub data: Option<ExistingData>,
     /// The feature level that its binary supports.
     pub knows: Level,
     /// On the deciding member: the initial setting that needs the highest feature level.
@@ -57,7 +57,7 @@ pub struct Hello {
 
 /// The data of a PostgreSQL that does not run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct ExistingData {
     /// Its system identifier.
     pub system_identifier: SystemIdentifier,
     /// Its timeline.

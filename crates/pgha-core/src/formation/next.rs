@@ -3,13 +3,13 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::{Found, Hello, Standing};
+use super::{ExistingData, Hello, StorageState};
 use crate::command::Adopted;
 use crate::{ClusterId, Generation, Level, MemberName, Reason};
 
 /// What to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum FormationStep {
     /// Poll the peers again shortly.
     Wait(Reason, String),
     /// Bind all members on the list to one new cluster: this member is the first by name.
@@ -38,12 +38,16 @@ pub enum Next {
 
 /// Decides from this member's facts, the peers' answers, and the answer that comes from this
 /// member's own address. `None` stands for no answer.
-pub fn next(me: &Hello, own: Option<&Hello>, peers: &BTreeMap<MemberName, Option<Hello>>) -> Next {
+pub fn next(
+    me: &Hello,
+    own: Option<&Hello>,
+    peers: &BTreeMap<MemberName, Option<Hello>>,
+) -> FormationStep {
     let answers: Vec<&Hello> = peers.values().flatten().collect();
-    if let Some((reason, text)) = impostor(me, own).or_else(|| contradiction(me, peers)) {
-        return Next::Wait(reason, text);
+    if let Some((reason, text)) = name_conflict(me, own).or_else(|| peer_conflict(me, peers)) {
+        return FormationStep::Wait(reason, text);
     }
-    if let Some(next) = living_cluster(me, &answers) {
+    if let Some(next) = join_live_cluster(me, &answers) {
         return next;
     }
     let missing: Vec<&str> = peers
@@ -53,34 +57,35 @@ pub fn next(me: &Hello, own: Option<&Hello>, peers: &BTreeMap<MemberName, Option
         .collect();
     if !missing.is_empty() {
         let text = format!("no answer from {}", missing.join(", "));
-        return Next::Wait(Reason::PeerMissing, text);
+        return FormationStep::Wait(Reason::PeerMissing, text);
     }
-    match &me.standing {
-        Standing::Nothing | Standing::Bound(_) => {}
-        Standing::Damaged if me.generation > Generation::default() => {
+    match &me.storage_state {
+        StorageState::Nothing | StorageState::Bound(_) => {}
+        StorageState::Corrupt if me.generation > Generation::default() => {
             let text = format!(
                 "no member of generation {} answers, which went on without the store of this member",
                 me.generation
             );
-            return Next::Wait(Reason::RuledOut, text);
+            return FormationStep::Wait(Reason::RuledOut, text);
         }
-        Standing::Damaged | Standing::Lost | Standing::Member { .. } => {
+        StorageState::Corrupt | StorageState::Lost | StorageState::Member { .. } => {
             let text = "the store of this member is gone and no living cluster answers: start the \
                         members that still have theirs"
                 .to_owned();
-            return Next::Wait(Reason::StoreDamaged, text);
+            return FormationStep::Wait(Reason::StoreDamaged, text);
         }
     }
-    if let Some((reason, text)) = lost_store(&answers).or_else(|| too_new(me, &answers)) {
-        return Next::Wait(reason, text);
+    if let Some((reason, text)) = lost_store(&answers).or_else(|| unsupported_setting(me, &answers))
+    {
+        return FormationStep::Wait(reason, text);
     }
-    match first_data(me, &answers) {
+    match choose_initial_data(me, &answers) {
         Ok(adopted) => bind(me, &answers, adopted),
-        Err((reason, text)) => Next::Wait(reason, text),
+        Err((reason, text)) => FormationStep::Wait(reason, text),
     }
 }
 
-fn living_cluster(me: &Hello, answers: &[&Hello]) -> Option<Next> {
+fn join_live_cluster(me: &Hello, answers: &[&Hello]) -> Option<FormationStep> {
     let mut unconfirmed = None;
     let mut outdated = None;
     // The newest generation first: members that were lost with the quorum may still be a cluster of
@@ -88,19 +93,19 @@ fn living_cluster(me: &Hello, answers: &[&Hello]) -> Option<Next> {
     let mut answers = answers.to_vec();
     answers.sort_by_key(|answer| Reverse(answer.generation));
     for answer in answers {
-        let Standing::Member {
+        let StorageState::Member {
             cluster_id,
             confirmed,
-        } = &answer.standing
+        } = &answer.storage_state
         else {
             continue;
         };
-        if let Standing::Bound(bound) = &me.standing {
+        if let StorageState::Bound(bound) = &me.storage_state {
             // The first entry exists, and Raft replicates the rest.
             return Some(if bound == cluster_id {
-                Next::Start { initialize: false }
+                FormationStep::Start { initialize: false }
             } else if *confirmed {
-                Next::Rejoin {
+                FormationStep::Rejoin {
                     via: answer.name.clone(),
                     cluster_id: cluster_id.clone(),
                 }
@@ -114,7 +119,7 @@ fn living_cluster(me: &Hello, answers: &[&Hello]) -> Option<Next> {
         }
         if *confirmed {
             let via = answer.name.clone();
-            return Some(Next::Rejoin {
+            return Some(FormationStep::Rejoin {
                 via,
                 cluster_id: cluster_id.clone(),
             });
@@ -127,51 +132,54 @@ fn living_cluster(me: &Hello, answers: &[&Hello]) -> Option<Next> {
              answers",
             outdated.name, outdated.generation, me.generation
         );
-        return Some(Next::Wait(Reason::RuledOut, text));
+        return Some(FormationStep::Wait(Reason::RuledOut, text));
     }
     let name = unconfirmed?;
     let text = format!("{name} belongs to a cluster whose quorum does not answer");
-    Some(Next::Wait(Reason::NoQuorum, text))
+    Some(FormationStep::Wait(Reason::NoQuorum, text))
 }
 
-fn bind(me: &Hello, answers: &[&Hello], adopted: Option<Adopted>) -> Next {
+fn bind(me: &Hello, answers: &[&Hello], adopted: Option<Adopted>) -> FormationStep {
     let first = me.peers.keys().next();
     let leads = first == Some(&me.name);
-    let own = match &me.standing {
-        Standing::Bound(id) => Some(id),
-        Standing::Nothing | Standing::Member { .. } | Standing::Damaged | Standing::Lost => None,
+    let own = match &me.storage_state {
+        StorageState::Bound(id) => Some(id),
+        StorageState::Nothing
+        | StorageState::Member { .. }
+        | StorageState::Corrupt
+        | StorageState::Lost => None,
     };
     if leads {
         let all_bound = own.is_some_and(|own| {
             answers
                 .iter()
-                .all(|answer| answer.standing == Standing::Bound(own.clone()))
+                .all(|answer| answer.storage_state == StorageState::Bound(own.clone()))
         });
         if all_bound {
-            return Next::Start { initialize: true };
+            return FormationStep::Start { initialize: true };
         }
-        return Next::Form {
+        return FormationStep::Form {
             cluster_id: own.cloned(),
             adopted,
         };
     }
     let former = answers.iter().find(|answer| Some(&answer.name) == first);
-    match (own, former.map(|hello| &hello.standing)) {
-        (Some(own), Some(Standing::Bound(theirs))) if own == theirs => {
-            Next::Start { initialize: false }
+    match (own, former.map(|hello| &hello.storage_state)) {
+        (Some(own), Some(StorageState::Bound(theirs))) if own == theirs => {
+            FormationStep::Start { initialize: false }
         }
         // All members have answered, and none has an entry of that cluster.
-        (Some(_), _) => Next::Unbind,
+        (Some(_), _) => FormationStep::Unbind,
         (None, _) => {
             let text = first.map_or_else(String::new, |name| format!("{name} forms the cluster"));
-            Next::Wait(Reason::Forming, text)
+            FormationStep::Wait(Reason::Forming, text)
         }
     }
 }
 
 /// Chooses the data of the most advanced former primary. `None` if no member has data, so the
 /// cluster runs `initdb`. An error explains what must be done first.
-pub(super) fn first_data(
+pub(super) fn choose_initial_data(
     me: &Hello,
     answers: &[&Hello],
 ) -> Result<Option<Adopted>, (Reason, String)> {
@@ -180,11 +188,12 @@ pub(super) fn first_data(
     let with_data = members
         .iter()
         .filter_map(|member| Some((*member, member.data?)));
-    let mut with_data: Vec<(&Hello, Found)> = with_data.collect();
+    let mut with_data: Vec<(&Hello, ExistingData)> = with_data.collect();
     let Some((one, found)) = with_data.first().copied() else {
         return Ok(None);
     };
-    let differs = |other: &&(&Hello, Found)| other.1.system_identifier != found.system_identifier;
+    let differs =
+        |other: &&(&Hello, ExistingData)| other.1.system_identifier != found.system_identifier;
     if let Some((other, theirs)) = with_data.iter().find(differs) {
         let text = format!(
             "{} has the data of system identifier {}, {} that of {}: keep one of them, and move the other data directory \
@@ -202,7 +211,7 @@ pub(super) fn first_data(
         return Err((Reason::VersionTooOld, text));
     }
     // Ties go to a former primary, then to the first by name.
-    let reach = |found: &Found| Reverse((found.timeline, found.end, found.is_primary));
+    let reach = |found: &ExistingData| Reverse((found.timeline, found.end, found.is_primary));
     with_data.sort_by_key(|(_, found)| reach(found));
     let (best, found) = with_data[0];
     if !found.is_primary {
@@ -222,7 +231,7 @@ pub(super) fn first_data(
 
 /// Whether this member's own address leads to another sidecar: all other members would be sent to
 /// that one.
-pub(super) fn impostor(me: &Hello, own: Option<&Hello>) -> Option<(Reason, String)> {
+pub(super) fn name_conflict(me: &Hello, own: Option<&Hello>) -> Option<(Reason, String)> {
     let other = own.filter(|answer| answer.store_id != me.store_id)?;
     let address = me.peers.get(&me.name).map_or("", String::as_str);
     let text = format!(
@@ -232,7 +241,7 @@ pub(super) fn impostor(me: &Hello, own: Option<&Hello>) -> Option<(Reason, Strin
     Some((Reason::NameTaken, text))
 }
 
-pub(super) fn contradiction(
+pub(super) fn peer_conflict(
     me: &Hello,
     peers: &BTreeMap<MemberName, Option<Hello>>,
 ) -> Option<(Reason, String)> {
@@ -253,12 +262,15 @@ pub(super) fn contradiction(
             );
             return Some((Reason::PeerListsDiffer, text));
         }
-        let forming = matches!(answer.standing, Standing::Nothing | Standing::Bound(_));
+        let forming = matches!(
+            answer.storage_state,
+            StorageState::Nothing | StorageState::Bound(_)
+        );
         if forming && answer.peers != me.peers {
             let text = format!(
                 "{name} has {}, this member {}",
-                list(&answer.peers),
-                list(&me.peers)
+                format_peers(&answer.peers),
+                format_peers(&me.peers)
             );
             return Some((Reason::PeerListsDiffer, text));
         }
@@ -267,7 +279,12 @@ pub(super) fn contradiction(
 }
 
 pub(super) fn lost_store(answers: &[&Hello]) -> Option<(Reason, String)> {
-    let lost = |answer: &&&Hello| matches!(answer.standing, Standing::Damaged | Standing::Lost);
+    let lost = |answer: &&&Hello| {
+        matches!(
+            answer.storage_state,
+            StorageState::Corrupt | StorageState::Lost
+        )
+    };
     let lost = answers.iter().find(lost)?;
     let text = format!(
         "{} has lost its store; no member of its cluster answers",
@@ -277,7 +294,7 @@ pub(super) fn lost_store(answers: &[&Hello]) -> Option<(Reason, String)> {
 }
 
 /// Detects a peer whose binary does not know an initial setting, and would drop it from its state.
-pub(super) fn too_new(me: &Hello, answers: &[&Hello]) -> Option<(Reason, String)> {
+pub(super) fn unsupported_setting(me: &Hello, answers: &[&Hello]) -> Option<(Reason, String)> {
     let (level, key) = me.newest_setting.as_ref()?;
     let old = answers.iter().find(|answer| answer.knows < *level)?;
     let text = format!(
@@ -288,7 +305,7 @@ pub(super) fn too_new(me: &Hello, answers: &[&Hello]) -> Option<(Reason, String)
     Some((Reason::VersionTooOld, text))
 }
 
-fn list(peers: &BTreeMap<MemberName, String>) -> String {
+fn format_peers(peers: &BTreeMap<MemberName, String>) -> String {
     let entries: Vec<String> = peers
         .iter()
         .map(|(name, at)| format!("{name}={at}"))

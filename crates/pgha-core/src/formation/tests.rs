@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::{ClusterId, Generation, Level, Lsn, MemberName, Reason, SystemIdentifier, TimelineId};
 
-fn hello(name: &str, standing: Standing) -> Hello {
+fn hello(name: &str, storage_state: StorageState) -> Hello {
     let peers = ["a", "b", "c"].map(|n| (MemberName::from(n), format!("host-{n}:7400")));
     Hello {
         cluster: "main".to_owned(),
         name: name.into(),
         store_id: name.into(),
         peers: peers.into(),
-        standing,
+        storage_state,
         generation: Generation(1),
         data: None,
         knows: Level::KNOWN,
@@ -29,16 +29,16 @@ fn answers(hellos: [Option<Hello>; 2], names: [&str; 2]) -> BTreeMap<MemberName,
 }
 
 fn nothing(name: &str) -> Option<Hello> {
-    Some(hello(name, Standing::Nothing))
+    Some(hello(name, StorageState::Nothing))
 }
 
 fn bound(name: &str, id: &str) -> Option<Hello> {
-    Some(hello(name, Standing::Bound(id.into())))
+    Some(hello(name, StorageState::Bound(id.into())))
 }
 
 /// The first by name forms a cluster that makes its own data.
-fn form(cluster_id: Option<ClusterId>) -> Next {
-    Next::Form {
+fn form(cluster_id: Option<ClusterId>) -> FormationStep {
+    FormationStep::Form {
         cluster_id,
         adopted: None,
     }
@@ -46,7 +46,7 @@ fn form(cluster_id: Option<ClusterId>) -> Next {
 
 #[test]
 fn the_first_by_name_forms_when_all_answer_nothing() {
-    let me = hello("a", Standing::Nothing);
+    let me = hello("a", StorageState::Nothing);
     assert_eq!(
         next(
             &me,
@@ -55,19 +55,22 @@ fn the_first_by_name_forms_when_all_answer_nothing() {
         ),
         form(None)
     );
-    let me = hello("b", Standing::Nothing);
+    let me = hello("b", StorageState::Nothing);
     let waits = next(
         &me,
         None,
         &answers([nothing("a"), nothing("c")], ["a", "c"]),
     );
-    assert!(matches!(waits, Next::Wait(Reason::Forming, _)), "{waits:?}");
+    assert!(
+        matches!(waits, FormationStep::Wait(Reason::Forming, _)),
+        "{waits:?}"
+    );
 }
 
 #[test]
 fn a_missing_peer_is_named() {
-    let me = hello("a", Standing::Nothing);
-    let Next::Wait(Reason::PeerMissing, text) =
+    let me = hello("a", StorageState::Nothing);
+    let FormationStep::Wait(Reason::PeerMissing, text) =
         next(&me, None, &answers([nothing("b"), None], ["b", "c"]))
     else {
         panic!("does not wait");
@@ -76,23 +79,26 @@ fn a_missing_peer_is_named() {
 }
 
 #[test]
-fn a_first_member_that_was_restarted_goes_on_with_its_cluster_id() {
+fn a_restarted_first_member_keeps_its_cluster_id() {
     let me = bound("a", "x").expect("is one");
     let some = answers([bound("b", "x"), nothing("c")], ["b", "c"]);
     assert_eq!(next(&me, None, &some), form(Some("x".into())));
     let all = answers([bound("b", "x"), bound("c", "x")], ["b", "c"]);
-    assert_eq!(next(&me, None, &all), Next::Start { initialize: true });
+    assert_eq!(
+        next(&me, None, &all),
+        FormationStep::Start { initialize: true }
+    );
 }
 
 #[test]
 fn a_binding_that_its_maker_lost_is_dropped() {
     let me = bound("b", "x").expect("is one");
     let lost = answers([nothing("a"), bound("c", "x")], ["a", "c"]);
-    assert_eq!(next(&me, None, &lost), Next::Unbind);
+    assert_eq!(next(&me, None, &lost), FormationStep::Unbind);
     let unknown = answers([None, bound("c", "x")], ["a", "c"]);
     assert!(matches!(
         next(&me, None, &unknown),
-        Next::Wait(Reason::PeerMissing, _)
+        FormationStep::Wait(Reason::PeerMissing, _)
     ));
 }
 
@@ -101,19 +107,23 @@ fn a_wiped_member_rejoins_only_what_a_quorum_confirms() {
     let member = |confirmed| {
         Some(hello(
             "b",
-            Standing::Member {
+            StorageState::Member {
                 cluster_id: "x".into(),
                 confirmed,
             },
         ))
     };
-    for standing in [Standing::Nothing, Standing::Damaged, Standing::Lost] {
-        let me = hello("a", standing);
+    for storage_state in [
+        StorageState::Nothing,
+        StorageState::Corrupt,
+        StorageState::Lost,
+    ] {
+        let me = hello("a", storage_state);
         let alive = answers([member(true), None], ["b", "c"]);
         let via = MemberName::from("b");
         assert_eq!(
             next(&me, None, &alive),
-            Next::Rejoin {
+            FormationStep::Rejoin {
                 via,
                 cluster_id: "x".into()
             }
@@ -121,68 +131,68 @@ fn a_wiped_member_rejoins_only_what_a_quorum_confirms() {
         let silent = answers([member(false), nothing("c")], ["b", "c"]);
         assert!(matches!(
             next(&me, None, &silent),
-            Next::Wait(Reason::NoQuorum, _)
+            FormationStep::Wait(Reason::NoQuorum, _)
         ));
     }
 }
 
 #[test]
-fn who_was_ruled_out_joins_the_generation_that_it_was_told_of_or_a_later_one() {
+fn an_excluded_member_joins_its_known_generation_or_a_later_one() {
     let member = |name: &str, generation| {
-        let standing = Standing::Member {
+        let storage_state = StorageState::Member {
             cluster_id: "x".into(),
             confirmed: true,
         };
         Some(Hello {
             generation: Generation(generation),
-            ..hello(name, standing)
+            ..hello(name, storage_state)
         })
     };
     let me = Hello {
         generation: Generation(2),
-        ..hello("a", Standing::Damaged)
+        ..hello("a", StorageState::Corrupt)
     };
     // The other excluded members may have a quorum of their own.
     let old = answers([member("b", 1), None], ["b", "c"]);
     assert!(matches!(
         next(&me, None, &old),
-        Next::Wait(Reason::RuledOut, _)
+        FormationStep::Wait(Reason::RuledOut, _)
     ));
     for (generation, via) in [(2, "c"), (3, "c"), (1, "b")] {
         let both = answers([member("b", 2), member("c", generation)], ["b", "c"]);
-        let Next::Rejoin { via: chosen, .. } = next(&me, None, &both) else {
+        let FormationStep::Rejoin { via: chosen, .. } = next(&me, None, &both) else {
             panic!("does not join");
         };
         let newest = if generation == 2 { "b" } else { via };
         assert_eq!(chosen, newest.into(), "{generation}");
     }
     // A member whose store was corrupt knows no generation, and joins the newest too.
-    let damaged = Hello {
+    let corrupt = Hello {
         generation: Generation(0),
         ..me
     };
     let both = answers([member("b", 1), member("c", 2)], ["b", "c"]);
     assert!(matches!(
-        next(&damaged, None, &both),
-        Next::Rejoin { via, .. } if via == "c".into()
+        next(&corrupt, None, &both),
+        FormationStep::Rejoin { via, .. } if via == "c".into()
     ));
 }
 
 #[test]
-fn a_damaged_store_never_forms() {
-    let me = hello("a", Standing::Nothing);
-    let damaged = Some(hello("b", Standing::Damaged));
-    let next_step = next(&me, None, &answers([damaged, nothing("c")], ["b", "c"]));
+fn a_corrupt_store_blocks_formation() {
+    let me = hello("a", StorageState::Nothing);
+    let corrupt = Some(hello("b", StorageState::Corrupt));
+    let next_step = next(&me, None, &answers([corrupt, nothing("c")], ["b", "c"]));
     assert!(
-        matches!(next_step, Next::Wait(Reason::StoreDamaged, _)),
+        matches!(next_step, FormationStep::Wait(Reason::StoreDamaged, _)),
         "{next_step:?}"
     );
 }
 
 #[test]
 fn contradictions_are_named() {
-    let me = hello("a", Standing::Nothing);
-    let mut foreign = hello("b", Standing::Nothing);
+    let me = hello("a", StorageState::Nothing);
+    let mut foreign = hello("b", StorageState::Nothing);
     foreign.cluster = "other".to_owned();
     let step = next(
         &me,
@@ -190,10 +200,10 @@ fn contradictions_are_named() {
         &answers([Some(foreign), nothing("c")], ["b", "c"]),
     );
     assert!(
-        matches!(step, Next::Wait(Reason::ForeignCluster, _)),
+        matches!(step, FormationStep::Wait(Reason::ForeignCluster, _)),
         "{step:?}"
     );
-    let mut differs = hello("b", Standing::Nothing);
+    let mut differs = hello("b", StorageState::Nothing);
     differs.peers.remove(&MemberName::from("c"));
     let step = next(
         &me,
@@ -201,19 +211,19 @@ fn contradictions_are_named() {
         &answers([Some(differs), nothing("c")], ["b", "c"]),
     );
     assert!(
-        matches!(step, Next::Wait(Reason::PeerListsDiffer, _)),
+        matches!(step, FormationStep::Wait(Reason::PeerListsDiffer, _)),
         "{step:?}"
     );
 }
 
 #[test]
-fn whoever_is_not_at_its_own_address_takes_no_part() {
-    let me = hello("a", Standing::Nothing);
+fn a_member_waits_if_its_address_reaches_another_sidecar() {
+    let me = hello("a", StorageState::Nothing);
     let all = answers([nothing("b"), nothing("c")], ["b", "c"]);
     assert_eq!(next(&me, Some(&me), &all), form(None));
     let mut other = me.clone();
     other.store_id = "another".into();
-    let Next::Wait(Reason::NameTaken, text) = next(&me, Some(&other), &all) else {
+    let FormationStep::Wait(Reason::NameTaken, text) = next(&me, Some(&other), &all) else {
         panic!("takes part");
     };
     assert!(text.contains("host-a:7400"), "{text}");
@@ -221,40 +231,40 @@ fn whoever_is_not_at_its_own_address_takes_no_part() {
 
 #[test]
 fn a_cluster_of_one_forms_by_itself() {
-    let mut me = hello("a", Standing::Nothing);
+    let mut me = hello("a", StorageState::Nothing);
     me.peers.retain(|name, _| name.as_str() == "a");
     assert_eq!(next(&me, None, &BTreeMap::new()), form(None));
-    me.standing = Standing::Bound("x".into());
+    me.storage_state = StorageState::Bound("x".into());
     assert_eq!(
         next(&me, None, &BTreeMap::new()),
-        Next::Start { initialize: true }
+        FormationStep::Start { initialize: true }
     );
 }
 
 /// A member's answer, with data of this system identifier, timeline and end.
 fn with_data(name: &str, identifier: u64, at: (u32, u64), is_primary: bool) -> Hello {
     Hello {
-        data: Some(Found {
+        data: Some(ExistingData {
             system_identifier: SystemIdentifier(identifier),
             timeline: TimelineId(at.0),
             end: Lsn(at.1),
             is_primary,
         }),
-        ..hello(name, Standing::Nothing)
+        ..hello(name, StorageState::Nothing)
     }
 }
 
 /// The next step of member `a`, given its own answer and those of its peers.
-fn leads_to(hellos: [Hello; 3]) -> Next {
+fn step_after(hellos: [Hello; 3]) -> FormationStep {
     let [me, b, c] = hellos;
     next(&me, None, &answers([Some(b), Some(c)], ["b", "c"]))
 }
 
 #[test]
 fn the_cluster_begins_with_the_data_of_the_most_advanced_former_primary() {
-    let empty = |name| hello(name, Standing::Nothing);
-    let begins = |hellos| match leads_to(hellos) {
-        Next::Form { adopted, .. } => adopted.map(|data| (data.node.0, data.timeline.0)),
+    let empty = |name| hello(name, StorageState::Nothing);
+    let begins = |hellos| match step_after(hellos) {
+        FormationStep::Form { adopted, .. } => adopted.map(|data| (data.node.0, data.timeline.0)),
         other => panic!("{other:?}"),
     };
     let on = |name: &str, timeline| Some((name.to_owned(), timeline));
@@ -285,9 +295,9 @@ fn the_cluster_begins_with_the_data_of_the_most_advanced_former_primary() {
 
 #[test]
 fn data_that_is_in_doubt_forms_no_cluster() {
-    let empty = |name| hello(name, Standing::Nothing);
+    let empty = |name| hello(name, StorageState::Nothing);
     let refused = |hellos, reason: Reason, words: &[&str]| {
-        let Next::Wait(found, text) = leads_to(hellos) else {
+        let FormationStep::Wait(found, text) = step_after(hellos) else {
             panic!("does not wait: {reason}");
         };
         assert_eq!(found, reason, "{text}");
@@ -325,18 +335,18 @@ fn data_that_is_in_doubt_forms_no_cluster() {
 }
 
 #[test]
-fn a_setting_that_a_member_does_not_know_waits_for_its_upgrade() {
+fn an_unsupported_setting_blocks_formation() {
     let me = Hello {
         newest_setting: Some((Level::SECOND, "slot_ttl".to_owned())),
-        ..hello("a", Standing::Nothing)
+        ..hello("a", StorageState::Nothing)
     };
     let old = Hello {
         knows: Level::FIRST,
-        ..hello("c", Standing::Nothing)
+        ..hello("c", StorageState::Nothing)
     };
     let peers = |last| answers([nothing("b"), last], ["b", "c"]);
     assert_eq!(next(&me, None, &peers(nothing("c"))), form(None));
-    let Next::Wait(reason, text) = next(&me, None, &peers(Some(old))) else {
+    let FormationStep::Wait(reason, text) = next(&me, None, &peers(Some(old))) else {
         panic!("it formed")
     };
     assert_eq!(reason, Reason::VersionTooOld);

@@ -44,7 +44,7 @@ fn wal_hangs_only_while_it_is_awaited_and_stands_still() {
     ] {
         let mut health = Health::default();
         for second in 0..=10 {
-            health.sees_wal(Lsn(second * step), is_awaited, at(second));
+            health.record_wal_flush(Lsn(second * step), is_awaited, at(second));
             health.tick(at(second), false, &WORKS);
         }
         assert_eq!(health.disk(), expected, "{is_awaited} {step}");
@@ -56,11 +56,11 @@ fn a_pause_or_a_suspension_restarts_every_clock() {
     for is_pause in [true, false] {
         let health = &mut Health::default();
         let observe = |health: &mut Health, second| {
-            health.sees_wal(Lsn(8), true, at(second));
-            health.sees_login(Some("no memory".to_owned()), at(second));
+            health.record_wal_flush(Lsn(8), true, at(second));
+            health.record_login(Some("no memory".to_owned()), at(second));
         };
         observe(health, 0);
-        health.advances(None, at(0));
+        health.record_progress(None, at(0));
         health.tick(at(0), false, &WORKS);
         for second in (1..20).filter(|_| !is_pause) {
             health.tick(at(second), true, &WORKS);
@@ -93,7 +93,7 @@ fn one_good_login_ends_a_streak_of_failures() {
     let mut health = Health::default();
     for second in 0..=16 {
         assert_eq!(health.login_problem(), None, "{second}");
-        health.sees_login((second != 5).then(|| "no memory".to_owned()), at(second));
+        health.record_login((second != 5).then(|| "no memory".to_owned()), at(second));
     }
     assert_eq!(health.login_problem(), Some("no memory"));
 }

@@ -9,8 +9,8 @@ use crate::{ClusterState, Epoch, MemberName, Mono, RaftId};
 
 /// P6: between two states of one member's state machine epochs grow, and a timeline that was
 /// assigned keeps its parent and its fork id.
-pub fn order(before: &ClusterState, after: &ClusterState) -> Result<(), Violation> {
-    let broken = |why: String| Err(Violation::Order(why));
+pub fn check_monotonic(before: &ClusterState, after: &ClusterState) -> Result<(), Violation> {
+    let broken = |why: String| Err(Violation::Ordering(why));
     if after.epoch < before.epoch {
         return broken(format!("epoch {} after {}", after.epoch, before.epoch));
     }
@@ -51,7 +51,7 @@ pub struct StartView<'a> {
 
 /// P6: no PostgreSQL is started as primary or promoted without a held lease of its epoch, nor below
 /// an epoch that its member adopted.
-pub fn start(view: &StartView<'_>) -> Result<(), Violation> {
+pub fn check_start(view: &StartView<'_>) -> Result<(), Violation> {
     let why = if !view.lease_held {
         "its lease is not held".to_owned()
     } else if view.epoch < view.adopted {
@@ -68,11 +68,15 @@ pub fn start(view: &StartView<'_>) -> Result<(), Violation> {
 
 /// P6: a command of one epoch has no effect on a PostgreSQL that a later epoch's command started or
 /// made primary.
-pub fn obeyed(member: &MemberName, ordered: Epoch, runs_by: Epoch) -> Result<(), Violation> {
+pub fn check_command_epoch(
+    member: &MemberName,
+    ordered: Epoch,
+    runs_by: Epoch,
+) -> Result<(), Violation> {
     if ordered >= runs_by {
         return Ok(());
     }
-    Err(Violation::OldOrder {
+    Err(Violation::StaleCommand {
         member: member.clone(),
         ordered,
         runs_by,
@@ -80,7 +84,7 @@ pub fn obeyed(member: &MemberName, ordered: Epoch, runs_by: Epoch) -> Result<(),
 }
 
 /// P9: no member votes under a Raft id that was ruled out when the quorum was recovered.
-pub fn quorum<'a>(
+pub fn check_voters<'a>(
     state: &ClusterState,
     voters: impl IntoIterator<Item = &'a RaftId>,
 ) -> Result<(), Violation> {
@@ -113,7 +117,7 @@ impl GateView<'_> {
 }
 
 /// P1: at most one member's gate is open.
-pub fn one_gate<'a>(gates: impl IntoIterator<Item = GateView<'a>>) -> Result<(), Violation> {
+pub fn check_one_gate<'a>(gates: impl IntoIterator<Item = GateView<'a>>) -> Result<(), Violation> {
     let mut open = gates.into_iter().filter(GateView::is_open);
     let (Some(first), Some(second)) = (open.next(), open.next()) else {
         return Ok(());
@@ -128,7 +132,7 @@ pub fn one_gate<'a>(gates: impl IntoIterator<Item = GateView<'a>>) -> Result<(),
 
 /// P5: while a quorum has granted `held` to `holder`, no other member's gate is open for an earlier
 /// epoch.
-pub fn one_promise<'a>(
+pub fn check_one_lease<'a>(
     holder: &MemberName,
     held: Epoch,
     gates: impl IntoIterator<Item = GateView<'a>>,
@@ -148,7 +152,7 @@ pub fn one_promise<'a>(
 }
 
 /// P10: no wait lasts longer than `most`. `what` names what is still awaited, if anything.
-pub fn no_endless_wait(
+pub fn check_wait_bounded(
     what: Option<&str>,
     waited: Duration,
     most: Duration,
@@ -165,7 +169,7 @@ pub fn no_endless_wait(
 
 /// P11: while the Raft leader changes, dies or is slow, and nothing is taken from the primary, no
 /// epoch begins. `begun` are the epochs that did.
-pub fn role_kept(begun: impl IntoIterator<Item = Epoch>) -> Result<(), Violation> {
+pub fn check_primary_stable(begun: impl IntoIterator<Item = Epoch>) -> Result<(), Violation> {
     match begun.into_iter().next() {
         Some(epoch) => Err(Violation::RoleChanged { epoch }),
         None => Ok(()),
@@ -174,7 +178,10 @@ pub fn role_kept(begun: impl IntoIterator<Item = Epoch>) -> Result<(), Violation
 
 /// P15: while all members share an outage, or a Revoke is committed late, the primary keeps its
 /// PostgreSQL and its sessions. `does` is what `member` does to them.
-pub fn sessions_kept(member: &MemberName, does: Option<&'static str>) -> Result<(), Violation> {
+pub fn check_sessions_kept(
+    member: &MemberName,
+    does: Option<&'static str>,
+) -> Result<(), Violation> {
     let ended = |does| Violation::SessionsEnded {
         member: member.clone(),
         does,
@@ -187,17 +194,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wait_is_endless_once_it_is_longer_than_it_may_be() {
+    fn a_wait_beyond_its_limit_is_a_violation() {
         let second = Duration::from_secs(1);
-        assert!(no_endless_wait(Some("n1 streams"), second, second).is_ok());
-        assert!(no_endless_wait(Some("n1 streams"), second * 2, second).is_err());
-        assert!(no_endless_wait(None, second * 2, second).is_ok());
+        assert!(check_wait_bounded(Some("n1 streams"), second, second).is_ok());
+        assert!(check_wait_bounded(Some("n1 streams"), second * 2, second).is_err());
+        assert!(check_wait_bounded(None, second * 2, second).is_ok());
     }
 
     #[test]
-    fn an_epoch_that_nothing_asked_for_is_seen() {
-        assert!(role_kept([]).is_ok());
-        let broken = role_kept([Epoch(4), Epoch(5)]);
+    fn an_unprovoked_epoch_is_a_violation() {
+        assert!(check_primary_stable([]).is_ok());
+        let broken = check_primary_stable([Epoch(4), Epoch(5)]);
         assert_eq!(broken, Err(Violation::RoleChanged { epoch: Epoch(4) }));
     }
 }

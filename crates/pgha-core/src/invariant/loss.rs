@@ -23,7 +23,7 @@ pub struct MissingWrite {
 /// P3: a missing write lies in the journaled range of the epoch that lost it. `final_only` means
 /// that the old primary has returned, so the range must cover the write. Otherwise the write only
 /// must not be below the range.
-pub fn loss_reported(
+pub fn check_loss_reported(
     missing: &MissingWrite,
     journal: &[JournalEntry],
     final_only: bool,
@@ -33,7 +33,7 @@ pub fn loss_reported(
     };
     let losing = journal.iter().find(|entry| entry.epoch == missing.epoch);
     let left_at = losing.and_then(|entry| entry.fork_lsn);
-    let tells = |entry: &&JournalEntry| {
+    let is_relevant = |entry: &&JournalEntry| {
         // A primary that was named and never opened may have lost the write. And if two epochs lack
         // the same tail, from that point or before, the journal has it for the later one.
         let before = entry.epoch <= missing.epoch;
@@ -42,11 +42,11 @@ pub fn loss_reported(
             .is_some_and(|lost| left_at.is_none_or(|left| lost.from <= left));
         entry.epoch > missing.written && (before || same)
     };
-    let told: Vec<_> = journal.iter().filter(tells).collect();
-    let mut ranges = told.iter().filter_map(|entry| entry.lost);
+    let entries: Vec<_> = journal.iter().filter(is_relevant).collect();
+    let mut ranges = entries.iter().filter_map(|entry| entry.lost);
     // If only a later epoch has a range, the journal is silent about this write, and does not
     // contradict it.
-    let silent = !told
+    let silent = !entries
         .iter()
         .any(|entry| entry.lost.is_some() && entry.epoch <= missing.epoch);
     if ranges.clone().any(covered) || (silent && !final_only) {
@@ -65,7 +65,10 @@ pub fn loss_reported(
 }
 
 /// A restart, a reinstatement and a switchover lose no acknowledged write.
-pub fn kept_in_place(entry: &JournalEntry, missing: &[MissingWrite]) -> Result<(), Violation> {
+pub fn check_no_loss_in_place(
+    entry: &JournalEntry,
+    missing: &[MissingWrite],
+) -> Result<(), Violation> {
     let in_place = matches!(
         entry.kind,
         Some(StartKind::Restart | StartKind::Reinstatement)
@@ -90,7 +93,7 @@ pub struct LossBound {
     /// `max_lag_on_failover` when the next primary was chosen.
     pub max_lag: u64,
     /// The highest flush position that a quorum of the voters knew by then.
-    pub told: Lsn,
+    pub reported_flush: Lsn,
     /// How long after that position was read the write was acknowledged.
     pub acknowledged_after: Duration,
     /// The timing of the lease under which the write was acknowledged.
@@ -100,25 +103,25 @@ pub struct LossBound {
 /// P3: how much an asynchronous failover may lose. Unless an operator accepted the loss, a lost
 /// write was one of the last `max_lag` bytes before the highest flush position that a quorum of the
 /// voters knew; or it came after that, and was acknowledged within two thirds of the lease, one
-/// renewal interval and [`LeaseTiming::figure_age`] from when that position was read. Both hold for
+/// renewal interval and [`LeaseTiming::flush_lsn_max_age`] from when that position was read. Both hold for
 /// the clocks that P1 allows.
-pub fn loss_bounded(missing: &MissingWrite, bound: &LossBound) -> Result<(), Violation> {
-    let behind = missing.end.bytes_behind(bound.told);
+pub fn check_loss_bounded(missing: &MissingWrite, bound: &LossBound) -> Result<(), Violation> {
+    let behind = missing.end.bytes_behind(bound.reported_flush);
     let timing = bound.timing;
-    let most = timing.close_after()
+    let limit = timing.close_after()
         + timing.renew_interval()
-        + timing.figure_age()
+        + timing.flush_lsn_max_age()
         + (timing.promise() - timing.lease());
-    let why = if missing.end <= bound.told {
+    let why = if missing.end <= bound.reported_flush {
         // The surviving history ends where the first missing write begins.
         if behind < bound.max_lag {
             return Ok(());
         }
         format!(
             "{behind} bytes below {}, which a quorum was told; max_lag_on_failover is {}",
-            bound.told, bound.max_lag
+            bound.reported_flush, bound.max_lag
         )
-    } else if bound.acknowledged_after <= most {
+    } else if bound.acknowledged_after <= limit {
         return Ok(());
     } else {
         format!(
@@ -139,7 +142,7 @@ mod tests {
     use super::*;
     use crate::{Epoch, TimelineId};
 
-    fn judged(end: u64, max_lag: u64, acknowledged_after_ms: u64) -> bool {
+    fn is_within_bound(end: u64, max_lag: u64, acknowledged_after_ms: u64) -> bool {
         let missing = MissingWrite {
             end: Lsn(end),
             written: Epoch(1),
@@ -148,15 +151,15 @@ mod tests {
         };
         let bound = LossBound {
             max_lag,
-            told: Lsn(0x1000),
+            reported_flush: Lsn(0x1000),
             acknowledged_after: Duration::from_millis(acknowledged_after_ms),
             timing: LeaseTiming::from_millis(1500).expect("valid"),
         };
-        loss_bounded(&missing, &bound).is_ok()
+        check_loss_bounded(&missing, &bound).is_ok()
     }
 
     #[test]
-    fn what_a_quorum_was_told_is_lost_up_to_the_limit_only() {
+    fn loss_of_reported_wal_is_bounded_by_max_lag() {
         for (end, max_lag, good) in [
             (0x1000, 0, false),
             (0x1000, 1, true),
@@ -164,14 +167,18 @@ mod tests {
             (0x0F00, 0x100, false),
             (0x0001, 0x1000, true),
         ] {
-            assert_eq!(judged(end, max_lag, 0), good, "{end:#x} {max_lag:#x}");
+            assert_eq!(
+                is_within_bound(end, max_lag, 0),
+                good,
+                "{end:#x} {max_lag:#x}"
+            );
         }
     }
 
     #[test]
-    fn what_came_after_is_lost_up_to_the_closing_of_the_gate_only() {
+    fn loss_of_unreported_wal_is_bounded_by_the_gate_deadline() {
         for (ms, good) in [(0, true), (1000, true), (1451, true), (1452, false)] {
-            assert_eq!(judged(0x1008, 0, ms), good, "{ms}");
+            assert_eq!(is_within_bound(0x1008, 0, ms), good, "{ms}");
         }
     }
 }

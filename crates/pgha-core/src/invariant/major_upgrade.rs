@@ -8,7 +8,7 @@ use crate::{ClusterState, Epoch, MemberName, SystemIdentifier};
 
 /// P14: the data of `epoch` has every `acknowledged` commit of the former data, and none twice.
 /// `found` lists its commits, by any key that identifies a commit under both versions.
-pub fn each_commit_once<T: Ord>(
+pub fn check_each_commit_once<T: Ord>(
     epoch: Epoch,
     acknowledged: impl IntoIterator<Item = T>,
     found: impl IntoIterator<Item = T>,
@@ -29,9 +29,9 @@ pub fn each_commit_once<T: Ord>(
 /// P14: the new version begins with a replica, if the cluster has two data members. `before` is the
 /// state before the cutover, and `whole` the number of members with all WAL of the new data. A
 /// rollback needs no replica.
-pub fn replica_kept(before: &ClusterState, whole: usize) -> Result<(), Violation> {
-    let is_back = (before.upgrade.as_ref()).is_some_and(|it| it.former.is_some());
-    match is_back || whole >= before.data_members().count().min(2) {
+pub fn check_replica_kept(before: &ClusterState, whole: usize) -> Result<(), Violation> {
+    let is_rollback = (before.upgrade.as_ref()).is_some_and(|it| it.former.is_some());
+    match is_rollback || whole >= before.data_members().count().min(2) {
         true => Ok(()),
         false => Err(Violation::NoReplica {
             epoch: before.epoch.next(),
@@ -41,7 +41,7 @@ pub fn replica_kept(before: &ClusterState, whole: usize) -> Result<(), Violation
 
 /// P14: a shadow that `differed` from the primary when the cutover was requested does not take
 /// over. `before` is the state before the cutover.
-pub fn versions_equal(before: &ClusterState, differed: bool) -> Result<(), Violation> {
+pub fn check_versions_equal(before: &ClusterState, differed: bool) -> Result<(), Violation> {
     let is_compared = (before.upgrade.as_ref()).is_some_and(|it| it.comparison.is_some());
     match is_compared && differed {
         true => Err(Violation::VersionsDiffer {
@@ -53,7 +53,7 @@ pub fn versions_equal(before: &ClusterState, differed: bool) -> Result<(), Viola
 
 /// P14: a member that has applied a cutover neither serves nor reports the former data as the
 /// cluster's. `state` is what it has applied, and `data` what it relies on for what it `does`.
-pub fn given_up_unused(
+pub fn check_retired_data_unused(
     member: &MemberName,
     does: &'static str,
     state: &ClusterState,
@@ -63,23 +63,23 @@ pub fn given_up_unused(
         return Ok(());
     }
     let member = member.clone();
-    Err(Violation::GivenUpUsed { member, does })
+    Err(Violation::RetiredDataUsed { member, does })
 }
 
 /// P14: no member deletes its shadow, or writes to it as a shadow, while that is its only directory
 /// with the cluster's data. `state` includes every committed entry.
-pub fn twin_spared(
+pub fn check_shadow_preserved(
     member: &MemberName,
     does: &'static str,
     state: &ClusterState,
     data: Option<SystemIdentifier>,
-    twin: SystemIdentifier,
+    shadow: SystemIdentifier,
 ) -> Result<(), Violation> {
-    if state.system_identifier != Some(twin) || data == Some(twin) {
+    if state.system_identifier != Some(shadow) || data == Some(shadow) {
         return Ok(());
     }
     let member = member.clone();
-    Err(Violation::DataTakenForTwin { member, does })
+    Err(Violation::DataTakenForShadow { member, does })
 }
 
 #[cfg(test)]
@@ -89,7 +89,7 @@ mod tests {
     const OLD: SystemIdentifier = SystemIdentifier(1);
     const NEW: SystemIdentifier = SystemIdentifier(2);
 
-    fn changed() -> ClusterState {
+    fn upgraded_state() -> ClusterState {
         ClusterState {
             system_identifier: Some(NEW),
             given_up: [OLD].into(),
@@ -101,24 +101,27 @@ mod tests {
     #[test]
     fn a_commit_that_is_missing_or_there_twice_breaks_p14() {
         let epoch = Epoch(3);
-        let judged = |found: &[u8]| each_commit_once(epoch, &[1, 2], found);
+        let check = |found: &[u8]| check_each_commit_once(epoch, &[1, 2], found);
         let broken = |lost, twice| Err(Violation::CommitsChanged { epoch, lost, twice });
-        assert_eq!(judged(&[1, 2, 3]), Ok(()));
-        assert_eq!(judged(&[1, 3]), broken(1, 0));
-        assert_eq!(judged(&[1, 2, 3, 3]), broken(0, 1));
+        assert_eq!(check(&[1, 2, 3]), Ok(()));
+        assert_eq!(check(&[1, 3]), broken(1, 0));
+        assert_eq!(check(&[1, 2, 3, 3]), broken(0, 1));
     }
 
     #[test]
     fn only_the_former_data_is_barred() {
-        let judged = |data| given_up_unused(&"n1".into(), "reads", &changed(), data).is_ok();
-        assert_eq!([judged(NEW), judged(OLD)], [true, false]);
+        let check = |data| {
+            check_retired_data_unused(&"n1".into(), "reads", &upgraded_state(), data).is_ok()
+        };
+        assert_eq!([check(NEW), check(OLD)], [true, false]);
     }
 
     #[test]
-    fn a_twin_is_spared_until_the_member_has_the_data_in_its_place() {
-        let judged =
-            |data, twin| twin_spared(&"n1".into(), "deletes", &changed(), data, twin).is_ok();
-        assert!(!judged(Some(OLD), NEW) && !judged(None, NEW));
-        assert!(judged(Some(NEW), OLD) && judged(Some(NEW), NEW));
+    fn a_shadow_is_preserved_until_it_is_swapped_in() {
+        let check = |data, shadow| {
+            check_shadow_preserved(&"n1".into(), "deletes", &upgraded_state(), data, shadow).is_ok()
+        };
+        assert!(!check(Some(OLD), NEW) && !check(None, NEW));
+        assert!(check(Some(NEW), OLD) && check(Some(NEW), NEW));
     }
 }

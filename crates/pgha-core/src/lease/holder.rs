@@ -119,7 +119,7 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
     /// Renews with `timing` from `now` on. What was granted keeps the lease time that the voters
     /// have promised, unless the new one ends sooner.
     pub fn set_timing(&mut self, timing: LeaseTiming, now: Mono) {
-        if self.timing != timing && !self.has_no_end() {
+        if self.timing != timing && !self.is_unlimited() {
             let from_now = timing.deadlines(now);
             let shorter = |earned| std::cmp::min_by_key(earned, from_now, |at| at.close);
             self.earned = self.granted_deadlines().map(shorter);
@@ -164,16 +164,16 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
     /// voters have not yet been released from their promises to the previous holder. With the
     /// support of a learner that becomes a voter, it would not need those voters, and there would
     /// be two primaries.
-    pub fn asks(
+    pub fn renewal_targets(
         &mut self,
         members: impl IntoIterator<Item = RaftId>,
         now: Mono,
     ) -> BTreeSet<RaftId> {
-        let mut asked = self.grantors();
+        let mut targets = self.grantors();
         if self.is_held(now) {
-            asked.extend(members);
+            targets.extend(members);
         }
-        asked
+        targets
     }
 
     /// Whether the lease is held.
@@ -185,8 +185,8 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
     /// another membership no longer count, but the lease time that they earned stays, because the
     /// voters have promised it. An unlimited lease is cut to one lease time from `now`.
     pub fn set_membership(&mut self, membership: M, quorums: Quorums, now: Mono) {
-        if self.has_no_end() {
-            self.end_from(now);
+        if self.is_unlimited() {
+            self.limit_from(now);
         } else {
             self.earned = self.granted_deadlines();
         }
@@ -199,12 +199,12 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
     }
 
     /// Whether the lease, if held, never expires.
-    pub fn has_no_end(&self) -> bool {
-        self.quorums.are_only(self.me) && self.newest.contains_key(&self.me)
+    pub fn is_unlimited(&self) -> bool {
+        self.quorums.is_sole_voter(self.me) && self.newest.contains_key(&self.me)
     }
 
     /// Limits an unlimited lease to one lease time from `now`.
-    fn end_from(&mut self, now: Mono) {
+    fn limit_from(&mut self, now: Mono) {
         self.newest.clear();
         self.earned = Some(self.timing.deadlines(now));
         self.extended_at = self.extended_at.map(|_| now);
@@ -230,7 +230,7 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
     }
 
     /// Records that the voter `by` granted renewal number `send`, however late the answer is.
-    pub fn granted(&mut self, by: RaftId, send: u64, now: Mono) {
+    pub fn record_grant(&mut self, by: RaftId, send: u64, now: Mono) {
         if matches!(self.hold(now), Hold::Superseded | Hold::Over) {
             return;
         }
@@ -251,7 +251,7 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
 
     /// Records that a member has adopted `adopted`. If that epoch is newer than the holder's, the
     /// lease ends at once.
-    pub fn heard_epoch(&mut self, adopted: Epoch) {
+    pub fn observe_epoch(&mut self, adopted: Epoch) {
         self.superseded |= adopted > self.epoch;
     }
 
@@ -262,8 +262,8 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
 
     /// What the holder may do at `now`.
     pub fn hold(&mut self, now: Mono) -> Hold {
-        if (self.superseded || self.over) && self.has_no_end() {
-            self.end_from(now);
+        if (self.superseded || self.over) && self.is_unlimited() {
+            self.limit_from(now);
         }
         let deadlines = self.extended_at.and_then(|_| self.deadlines());
         self.over |= deadlines.is_some_and(|at| now >= at.expire);
@@ -281,7 +281,7 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
     /// would, but never gives up by time. So a model check that visits all states can treat the two
     /// as one.
     pub fn rebased(&self, now: Mono, to: Mono) -> Self {
-        let no_end = self.has_no_end();
+        let no_end = self.is_unlimited();
         let counts = |sent: Mono| sent + self.timing.end_after() > now;
         let newest = self.newest.iter().filter(|(by, sent)| {
             if no_end {
@@ -309,7 +309,7 @@ impl<M: PartialEq + Clone> LeaseHolder<M> {
     /// The deadlines that the answers so far give, whether passed or not.
     pub fn deadlines(&self) -> Option<Deadlines> {
         let granted = self.granted_deadlines()?;
-        if self.has_no_end() {
+        if self.is_unlimited() {
             return Some(Deadlines::NEVER);
         }
         // Counted from the answer, so that a long round trip alone holds no traffic.

@@ -10,7 +10,7 @@ mod timing;
 mod tests;
 
 pub use grantor::{
-    Answer, EPOCH_JUMP_MAX, Grantor, Release, ReleaseHash, Renewal, RenewalRefusal, is_believable,
+    Answer, EPOCH_JUMP_MAX, Grantor, Release, ReleaseHash, Renewal, RenewalRefusal, is_plausible,
     release_hash,
 };
 pub use holder::{Gap, Hold, LeaseHolder};

@@ -25,7 +25,7 @@ impl Quorums {
     /// not (Raft, section 6), its predecessor, and the applied one. `settled` means that the newest
     /// is applied. Otherwise the applied one may be far behind, so the predecessor, which is
     /// certainly committed, counts too. An additional set only makes the quorum stricter.
-    pub fn to_ask<'a>(
+    pub fn for_holder<'a>(
         settled: bool,
         before: impl IntoIterator<Item = &'a BTreeSet<RaftId>>,
         applied: impl IntoIterator<Item = &'a BTreeSet<RaftId>>,
@@ -47,7 +47,7 @@ impl Quorums {
     }
 
     /// Whether `id` is the only voter, and the voters do not change.
-    pub fn are_only(&self, id: RaftId) -> bool {
+    pub fn is_sole_voter(&self, id: RaftId) -> bool {
         matches!(self.0.as_slice(), [set] if set.len() == 1 && set.contains(&id))
     }
 
@@ -83,7 +83,7 @@ mod tests {
             [[1, 2, 3], [2, 3, 4], [3, 4, 5]].map(|set| vec![BTreeSet::from(set.map(RaftId))]);
         let [applied, before, newest] = &sets;
         let without_two = |id: RaftId| id.0 >= 4 || id.0 == 1 || id.0 == 3;
-        let unsettled = Quorums::to_ask(false, before, applied, newest);
+        let unsettled = Quorums::for_holder(false, before, applied, newest);
         assert!(unsettled.reached(without_two));
         assert!(
             !unsettled.reached(|id| [1, 3, 5].contains(&id.0)),
@@ -93,7 +93,7 @@ mod tests {
             !unsettled.reached(|id| [3, 4, 5].contains(&id.0)),
             "of 1, 2, 3 only one"
         );
-        let settled = Quorums::to_ask(true, before, newest, newest);
+        let settled = Quorums::for_holder(true, before, newest, newest);
         assert!(settled.reached(|id| [4, 5].contains(&id.0)));
         assert!(!settled.are_changing());
     }
@@ -110,7 +110,7 @@ mod tests {
             let sets = sets
                 .iter()
                 .map(|set| set.iter().copied().map(RaftId).collect());
-            Quorums::new(sets).are_only(RaftId(1))
+            Quorums::new(sets).is_sole_voter(RaftId(1))
         };
         assert!(alone(&[&[1]]) && alone(&[&[1], &[1]]));
         assert!(!alone(&[]) && !alone(&[&[2]]) && !alone(&[&[1, 2]]) && !alone(&[&[1], &[1, 2]]));

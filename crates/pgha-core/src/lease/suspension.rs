@@ -1,7 +1,7 @@
 //! The guard's rule: whether the process tree of a primary runs, is suspended, or is killed.
 
 use super::Deadlines;
-use super::timing::STOP;
+use super::timing::STOP_MARGIN;
 use crate::Mono;
 
 /// The deadlines of a lease that apply to PostgreSQL's processes.
@@ -58,10 +58,11 @@ impl TreeDeadlines {
     }
 
     /// What to do at `now`.
-    pub fn judge(&self, now: Mono, suspension: Option<Suspension>) -> TreeVerdict {
+    pub fn verdict(&self, now: Mono, suspension: Option<Suspension>) -> TreeVerdict {
         // A guard that was paused together with its tree begins late, while the tree may still be
         // waking up.
-        let is_overdue = |it: Suspension| it.escaped && now >= self.kill.max(it.since + STOP);
+        let is_overdue =
+            |it: Suspension| it.escaped && now >= self.kill.max(it.since + STOP_MARGIN);
         if now < self.suspend {
             TreeVerdict::Run
         } else if now >= self.expire {
@@ -80,41 +81,42 @@ mod tests {
     use super::*;
     use crate::lease::LeaseTiming;
 
-    fn judge(now: u64, suspension: Option<(u64, bool)>) -> TreeVerdict {
+    fn verdict(now: u64, suspension: Option<(u64, bool)>) -> TreeVerdict {
         let timing = LeaseTiming::from_millis(1500).expect("valid");
         let suspension = suspension.map(|(since, escaped)| Suspension {
             since: Mono::from_millis(since),
             escaped,
         });
-        TreeDeadlines::from(timing.deadlines(Mono::ZERO)).judge(Mono::from_millis(now), suspension)
+        TreeDeadlines::from(timing.deadlines(Mono::ZERO))
+            .verdict(Mono::from_millis(now), suspension)
     }
 
     #[test]
     fn a_tree_is_suspended_at_the_lapse_and_killed_30_seconds_later() {
-        assert_eq!(judge(999, None), Run);
-        assert_eq!(judge(1000, None), Suspend);
-        assert_eq!(judge(30_999, Some((1000, false))), Suspend);
-        assert_eq!(judge(31_000, Some((1000, false))), Expired);
+        assert_eq!(verdict(999, None), Run);
+        assert_eq!(verdict(1000, None), Suspend);
+        assert_eq!(verdict(30_999, Some((1000, false))), Suspend);
+        assert_eq!(verdict(31_000, Some((1000, false))), Expired);
     }
 
     #[test]
     fn a_process_that_runs_after_the_deadline_kills_the_tree() {
-        assert_eq!(judge(1199, Some((1000, true))), Suspend);
-        assert_eq!(judge(1200, Some((1000, true))), Escaped);
-        assert_eq!(judge(9000, Some((1000, true))), Escaped);
+        assert_eq!(verdict(1199, Some((1000, true))), Suspend);
+        assert_eq!(verdict(1200, Some((1000, true))), Escaped);
+        assert_eq!(verdict(9000, Some((1000, true))), Escaped);
     }
 
     #[test]
     fn a_guard_that_was_paused_suspends_instead_of_killing() {
-        assert_eq!(judge(20_000, None), Suspend);
-        assert_eq!(judge(20_099, Some((20_000, true))), Suspend);
-        assert_eq!(judge(20_100, Some((20_000, true))), Escaped);
+        assert_eq!(verdict(20_000, None), Suspend);
+        assert_eq!(verdict(20_099, Some((20_000, true))), Suspend);
+        assert_eq!(verdict(20_100, Some((20_000, true))), Escaped);
     }
 
     #[test]
     fn a_plain_deadline_suspends_nothing() {
         let deadlines = TreeDeadlines::kill_at(Mono::from_millis(5));
-        assert_eq!(deadlines.judge(Mono::from_millis(4), None), Run);
-        assert_eq!(deadlines.judge(Mono::from_millis(5), None), Expired);
+        assert_eq!(deadlines.verdict(Mono::from_millis(4), None), Run);
+        assert_eq!(deadlines.verdict(Mono::from_millis(5), None), Expired);
     }
 }

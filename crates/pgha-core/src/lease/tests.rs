@@ -55,7 +55,7 @@ impl Voters {
                 answer = grantor.renew(now, &renewal);
             }
             if answer == Answer::Granted {
-                holder.granted(RaftId(*id), send, now);
+                holder.record_grant(RaftId(*id), send, now);
             }
         }
     }
@@ -64,7 +64,7 @@ impl Voters {
 /// The voters change from 1, 2, 3 to 1, 2, 4. The holder 1 acknowledges the change to the Raft
 /// leader 2, and is then partitioned off with 3. Returns when both holders held the lease, if ever,
 /// and whether the new holder ever did.
-fn change_of_voters(told: &[u64]) -> (Option<Mono>, bool) {
+fn change_of_voters(informed: &[u64]) -> (Option<Mono>, bool) {
     let timing = LeaseTiming::from_millis(1500).expect("valid");
     let mut voters = Voters::new();
     let mut old = LeaseHolder::new(
@@ -87,7 +87,7 @@ fn change_of_voters(told: &[u64]) -> (Option<Mono>, bool) {
     for ms in (0..4000).step_by(50) {
         let now = Mono::from_millis(ms);
         if ms == 200 {
-            for id in told {
+            for id in informed {
                 let grantor = voters.0.get_mut(id).expect("a voter");
                 grantor.set_membership(NEW, now, timing.promise());
             }
@@ -109,7 +109,7 @@ fn change_of_voters(told: &[u64]) -> (Option<Mono>, bool) {
 }
 
 #[test]
-fn who_acknowledges_a_membership_grants_by_no_older_one() {
+fn a_voter_never_grants_under_an_older_membership() {
     assert_eq!(change_of_voters(&[1, 2, 4]), (None, true));
     // Control: a grantor that learns of the change later than the Raft leader grants to both.
     let (both, _) = change_of_voters(&[2, 4]);
@@ -119,7 +119,7 @@ fn who_acknowledges_a_membership_grants_by_no_older_one() {
 /// Of five voters, 3 holds a lease that was doubled while 1 (the old Raft leader) and 5 were
 /// partitioned off. Then 5 restarts and catches up from 1, so it assumes the shorter lease.
 #[test]
-fn a_started_voter_waits_as_long_as_the_next_holder_has_read() {
+fn a_restarted_voter_honours_the_start_wait_of_the_next_holder() {
     let [short, long] = [1500, 3000].map(|ms| LeaseTiming::from_millis(ms).expect("valid"));
     let grantor = |wait| {
         let mut grantor = Grantor::started(Epoch(1), None, Some(OLD), Mono::ZERO, wait);
@@ -155,7 +155,7 @@ fn a_started_voter_waits_as_long_as_the_next_holder_has_read() {
             granted.renew(begin, &renewal(1, long.promise())),
             Answer::Granted
         );
-        old.granted(RaftId(id), send, begin);
+        old.record_grant(RaftId(id), send, begin);
     }
     let mut started = Grantor::started(Epoch(1), None, Some(OLD), begin, short.promise());
     started.set_caught_up(short.promise());

@@ -16,9 +16,9 @@ pub const FAILOVER_DELAY_MS_MAX: u64 = 600_000;
 
 /// How long a suspended primary waits for a quorum, on top of `failover_delay_ms`.
 const SUSPENSION_MAX: Duration = Duration::from_secs(30);
-const STALL: Duration = Duration::from_millis(150);
-pub(super) const STOP: Duration = Duration::from_millis(100);
-const KILL_AND_WAKE: Duration = Duration::from_millis(200);
+const STALL_MARGIN: Duration = Duration::from_millis(150);
+pub(super) const STOP_MARGIN: Duration = Duration::from_millis(100);
+const KILL_MARGIN: Duration = Duration::from_millis(200);
 
 /// A lease time, checked, and the deadlines that follow from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -103,13 +103,13 @@ impl LeaseTiming {
             lease_ms,
             failover_delay_ms: 0,
         };
-        if timing.close_after() < timing.renew_interval() * 3 + STALL * 2 {
+        if timing.close_after() < timing.renew_interval() * 3 + STALL_MARGIN * 2 {
             return refused("three renewals and two stalls do not fit before the gate closes");
         }
-        if timing.kill_after().saturating_sub(timing.close_after()) < STOP {
+        if timing.kill_after().saturating_sub(timing.close_after()) < STOP_MARGIN {
             return refused("PostgreSQL's stop does not fit before the kill");
         }
-        if timing.end_after().saturating_sub(timing.kill_after()) < KILL_AND_WAKE {
+        if timing.end_after().saturating_sub(timing.kill_after()) < KILL_MARGIN {
             return refused("the kill does not fit before the lease's end");
         }
         Ok(timing)
@@ -145,7 +145,7 @@ impl LeaseTiming {
     }
 
     /// The flush position that a renewal carries was read no longer ago than this (P3).
-    pub fn figure_age(self) -> Duration {
+    pub fn flush_lsn_max_age(self) -> Duration {
         self.renew_interval() * 2
     }
 
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failover_delay_lets_the_holder_serve_no_longer() {
+    fn a_failover_delay_does_not_extend_the_lease() {
         let timing = LeaseTiming::from_millis(1500).expect("the default is valid");
         let patient = timing.with_failover_delay(60_000);
         let expire = Mono::from_millis(91_000);
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_leaves_no_room() {
+    fn rejects_lease_times_out_of_range() {
         for lease_ms in [0, 1, 999, 1009, 60_001, u64::MAX] {
             let error = LeaseTiming::from_millis(lease_ms).expect_err("out of range");
             assert!(error.to_string().contains(&lease_ms.to_string()), "{error}");

@@ -27,7 +27,7 @@ pub struct Position {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// On the target's history, so it may follow or be promoted.
-    OnLine,
+    OnHistory,
     /// Diverged at this point, and can be rewound to it.
     Diverged {
         /// The last common position.
@@ -43,8 +43,8 @@ pub enum Verdict {
 
 impl Lineage {
     /// Checks a position against the history that ends in `target`.
-    pub fn judge(&self, position: &Position, target: TimelineId) -> Verdict {
-        if let Some(why) = self.impostor(position) {
+    pub fn check(&self, position: &Position, target: TimelineId) -> Verdict {
+        if let Some(why) = self.fork_id_mismatch(position) {
             return Verdict::Impostor { why };
         }
         let Some(path) = self.path_to(target) else {
@@ -58,7 +58,7 @@ impl Lineage {
         {
             return match end {
                 Some(end) if position.end > *end => Verdict::Diverged { at: *end },
-                Some(_) | None => Verdict::OnLine,
+                Some(_) | None => Verdict::OnHistory,
             };
         }
         Verdict::Diverged {
@@ -70,10 +70,10 @@ impl Lineage {
     /// on a timeline assigned after the head opened. Such a timeline was a committed decision. It
     /// may have forked from an ancestor of the head, if no member had more, and may have served
     /// although the log does not record it.
-    pub fn may_lead(&self, position: &Position) -> Verdict {
+    pub fn check_promotable(&self, position: &Position) -> Verdict {
         let newer = position.timeline > self.head && self.forks.contains_key(&position.timeline);
         let target = if newer { position.timeline } else { self.head };
-        self.judge(position, target)
+        self.check(position, target)
     }
 
     /// Whether the position's only defect is the missing fork row of its last timeline, which is
@@ -90,12 +90,12 @@ impl Lineage {
             .is_none();
         missing
             && fork.fork_row_lsn.is_none()
-            && matches!(self.may_lead(&with_row), Verdict::OnLine)
+            && matches!(self.check_promotable(&with_row), Verdict::OnHistory)
     }
 
     /// Why a position cannot prove its timelines, if so. An ancestor that is not known to have
     /// opened may never have got its row; a timeline that grew out of it has a row of its own.
-    fn impostor(&self, position: &Position) -> Option<String> {
+    fn fork_id_mismatch(&self, position: &Position) -> Option<String> {
         let path = self.path_to(position.timeline)?;
         path.iter()
             .filter_map(|(timeline, _)| Some((timeline, self.forks.get(timeline)?)))
@@ -121,7 +121,7 @@ impl Lineage {
 
     /// How much of the history ending in `timeline` a position has: its end, or the point of
     /// divergence.
-    pub fn shared(&self, position: &Position, timeline: TimelineId) -> Lsn {
+    pub fn shared_lsn(&self, position: &Position, timeline: TimelineId) -> Lsn {
         let paths = self.path_to(timeline).zip(self.path_to(position.timeline));
         let parted = paths.and_then(|(path, own)| {
             own.iter().rev().find_map(|(candidate, left)| {

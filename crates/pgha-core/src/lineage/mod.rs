@@ -81,7 +81,7 @@ impl Lineage {
 
     /// The next timeline to assign: one more than any that was assigned, or seen on a member, which
     /// may have been promoted manually.
-    pub fn next(&self, seen: impl IntoIterator<Item = TimelineId>) -> TimelineId {
+    pub fn next_timeline(&self, seen: impl IntoIterator<Item = TimelineId>) -> TimelineId {
         seen.into_iter().fold(self.highest, TimelineId::max).next()
     }
 }
@@ -89,13 +89,17 @@ impl Lineage {
 impl Lineage {
     /// The WAL that a position has beyond the history ending in `target`, and the epoch in which
     /// that history diverged from it. The member reports both before it discards the WAL.
-    pub fn given_up(&self, position: &Position, target: TimelineId) -> Option<(Epoch, LostRange)> {
-        let at = match self.judge(position, target) {
-            Verdict::OnLine => return None,
+    pub fn discarded_wal(
+        &self,
+        position: &Position,
+        target: TimelineId,
+    ) -> Option<(Epoch, LostRange)> {
+        let at = match self.check(position, target) {
+            Verdict::OnHistory => return None,
             Verdict::Diverged { at } if self.path_to(position.timeline).is_some() => at,
             Verdict::Diverged { .. } | Verdict::Impostor { .. } => {
-                let (before, is_exact) = self.before(position)?;
-                let (epoch, range) = self.given_up(&before, target)?;
+                let (before, is_exact) = self.position_before_promotion(position)?;
+                let (epoch, range) = self.discarded_wal(&before, target)?;
                 let is_final = range.is_final && is_exact;
                 return Some((epoch, LostRange { is_final, ..range }));
             }
@@ -124,7 +128,7 @@ impl Lineage {
     /// history file has the fork point. If that is missing, or the file is truncated before a
     /// timeline whose row is in the data, the fork may be anywhere up to the end of WAL, so the
     /// loss is overestimated rather than omitted.
-    fn before(&self, position: &Position) -> Option<(Position, bool)> {
+    fn position_before_promotion(&self, position: &Position) -> Option<(Position, bool)> {
         let proven = self.proven_before(position);
         let mut left = position.left.clone();
         let known = left.pop_last().filter(|(parent, _)| *parent >= proven);

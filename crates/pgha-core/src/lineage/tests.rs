@@ -39,27 +39,27 @@ fn lineage() -> Lineage {
 }
 
 #[test]
-fn an_ancestor_is_on_line_up_to_its_end() {
+fn an_ancestor_is_on_the_history_up_to_its_fork_point() {
     let lineage = lineage();
     assert_eq!(
-        lineage.judge(&position(1, 100, &[]), TimelineId(4)),
-        Verdict::OnLine
+        lineage.check(&position(1, 100, &[]), TimelineId(4)),
+        Verdict::OnHistory
     );
     assert_eq!(
-        lineage.judge(&position(1, 101, &[]), TimelineId(4)),
+        lineage.check(&position(1, 101, &[]), TimelineId(4)),
         Verdict::Diverged { at: Lsn(100) }
     );
     assert_eq!(
-        lineage.judge(&position(2, 200, &[(2, "b")]), TimelineId(4)),
-        Verdict::OnLine
+        lineage.check(&position(2, 200, &[(2, "b")]), TimelineId(4)),
+        Verdict::OnHistory
     );
 }
 
 #[test]
-fn a_twin_with_the_same_number_is_an_impostor() {
+fn a_forked_timeline_with_the_same_id_is_an_impostor() {
     let lineage = lineage();
     for ids in [&[][..], &[(2, "other")][..]] {
-        let verdict = lineage.judge(&position(2, 120, ids), TimelineId(4));
+        let verdict = lineage.check(&position(2, 120, ids), TimelineId(4));
         assert!(matches!(verdict, Verdict::Impostor { .. }), "{verdict:?}");
     }
 }
@@ -69,17 +69,17 @@ fn an_attempt_that_never_opened_is_rewound_to_its_fork() {
     let lineage = lineage();
     let attempt = position(3, 170, &[(2, "b"), (3, "x")]);
     assert_eq!(
-        lineage.judge(&attempt, TimelineId(4)),
+        lineage.check(&attempt, TimelineId(4)),
         Verdict::Diverged { at: Lsn(150) }
     );
     assert_eq!(
-        lineage.may_lead(&attempt),
+        lineage.check_promotable(&attempt),
         Verdict::Diverged { at: Lsn(150) }
     );
 }
 
 #[test]
-fn an_attempt_out_of_the_head_may_lead_when_it_proves_itself() {
+fn an_unopened_child_of_the_head_is_promotable_with_its_fork_id() {
     let mut lineage = lineage();
     lineage.forks.insert(TimelineId(5), fork(4, 300, "y"));
     lineage.highest = TimelineId(5);
@@ -87,14 +87,17 @@ fn an_attempt_out_of_the_head_may_lead_when_it_proves_itself() {
         attempt.fork_row_lsn = None;
     }
     let ids = [(2, "b"), (4, "c"), (5, "y")];
-    assert_eq!(lineage.may_lead(&position(5, 310, &ids)), Verdict::OnLine);
+    assert_eq!(
+        lineage.check_promotable(&position(5, 310, &ids)),
+        Verdict::OnHistory
+    );
     assert!(matches!(
-        lineage.may_lead(&position(5, 310, &ids[..2])),
+        lineage.check_promotable(&position(5, 310, &ids[..2])),
         Verdict::Impostor { .. }
     ));
     assert_eq!(
-        lineage.may_lead(&position(4, 310, &ids[..2])),
-        Verdict::OnLine
+        lineage.check_promotable(&position(4, 310, &ids[..2])),
+        Verdict::OnHistory
     );
     assert!(lineage.lacks_only_own_row(&position(5, 310, &ids[..2])));
     assert!(!lineage.lacks_only_own_row(&position(5, 310, &ids[..1])));
@@ -102,9 +105,9 @@ fn an_attempt_out_of_the_head_may_lead_when_it_proves_itself() {
 }
 
 #[test]
-fn what_is_given_up_is_told_with_the_epoch_that_left_it() {
+fn discarded_wal_is_reported_with_the_epoch_that_lost_it() {
     let lineage = lineage();
-    let told = |p: &Position| lineage.given_up(p, TimelineId(4));
+    let reported = |p: &Position| lineage.discarded_wal(p, TimelineId(4));
     let range = |from, to| LostRange {
         from: Lsn(from),
         to: Lsn(to),
@@ -112,21 +115,21 @@ fn what_is_given_up_is_told_with_the_epoch_that_left_it() {
     };
     // Timeline 2 was assigned for epoch 2, timelines 3 and 4 for epoch 3 (see `fork`).
     assert_eq!(
-        told(&position(1, 130, &[])),
+        reported(&position(1, 130, &[])),
         Some((Epoch(2), range(100, 130)))
     );
     assert_eq!(
-        told(&position(2, 230, &[(2, "b")])),
+        reported(&position(2, 230, &[(2, "b")])),
         Some((Epoch(3), range(200, 230)))
     );
-    assert_eq!(told(&position(2, 200, &[(2, "b")])), None);
+    assert_eq!(reported(&position(2, 200, &[(2, "b")])), None);
     // A promotion that died before its row was stored had the tail of its parent.
     let mut attempt = lineage.clone();
     attempt.forks.insert(TimelineId(5), fork(2, 240, "y"));
     let mut without_row = position(5, 245, &[(2, "b")]);
     without_row.left = BTreeMap::from([(TimelineId(1), Lsn(100)), (TimelineId(2), Lsn(240))]);
     assert_eq!(
-        attempt.given_up(&without_row, TimelineId(4)),
+        attempt.discarded_wal(&without_row, TimelineId(4)),
         Some((Epoch(3), range(200, 240)))
     );
     // An operator who goes back to timeline 4 gives up what was written on a later one.
@@ -136,63 +139,73 @@ fn what_is_given_up_is_told_with_the_epoch_that_left_it() {
     let row = attempt.forks.get_mut(&TimelineId(5)).unwrap();
     row.epoch = Epoch(6);
     assert_eq!(
-        attempt.given_up(&position(5, 260, &[(2, "b"), (5, "y")]), TimelineId(6)),
+        attempt.discarded_wal(&position(5, 260, &[(2, "b"), (5, "y")]), TimelineId(6)),
         Some((Epoch(7), range(200, 260)))
     );
 }
 
 #[test]
-fn what_a_promotion_by_hand_left_behind_is_told() {
+fn wal_from_before_a_manual_promotion_is_reported() {
     let lineage = lineage();
-    let told = |timeline, ids: &[(u32, &str)], left: &[(u32, u64)]| {
-        let mut by_hand = position(timeline, 900, ids);
+    let reported = |timeline, ids: &[(u32, &str)], left: &[(u32, u64)]| {
+        let mut manual = position(timeline, 900, ids);
         let left = left.iter().map(|(t, end)| (TimelineId(*t), Lsn(*end)));
-        by_hand.left = left.collect();
-        let (epoch, range) = lineage.given_up(&by_hand, TimelineId(4))?;
+        manual.left = left.collect();
+        let (epoch, range) = lineage.discarded_wal(&manual, TimelineId(4))?;
         Some((epoch.0, range.from.0, range.to.0))
     };
     // The number was assigned to no member, or to another one: for timeline 3 and for timeline 4.
     for number in [7, 3, 4] {
         let left = [(1, 100), (2, 230)];
-        assert_eq!(told(number, &[(2, "b")], &left), Some((3, 200, 230)));
+        assert_eq!(reported(number, &[(2, "b")], &left), Some((3, 200, 230)));
     }
     // Promoted manually twice, and with a row from another member's promotion.
     let twice = [(1, 100), (2, 230), (3, 300)];
-    assert_eq!(told(4, &[(2, "b"), (4, "x")], &twice), Some((3, 200, 230)));
+    assert_eq!(
+        reported(4, &[(2, "b"), (4, "x")], &twice),
+        Some((3, 200, 230))
+    );
     // The member had nothing that the cluster's history lacks.
-    assert_eq!(told(7, &[(2, "b")], &[(1, 100), (2, 200)]), None);
-    assert_eq!(told(7, &[], &[(1, 90)]), None);
+    assert_eq!(reported(7, &[(2, "b")], &[(1, 100), (2, 200)]), None);
+    assert_eq!(reported(7, &[], &[(1, 90)]), None);
 }
 
 /// The member's history file is missing, corrupt or truncated.
 #[test]
-fn where_nobody_knows_when_a_promotion_left_all_of_it_may_be_lost() {
+fn an_unknown_fork_point_reports_the_largest_possible_loss() {
     let lineage = lineage();
-    let told = |timeline, ids: &[(u32, &str)], left: &[(u32, u64)]| {
-        let mut by_hand = position(timeline, 900, ids);
+    let reported = |timeline, ids: &[(u32, &str)], left: &[(u32, u64)]| {
+        let mut manual = position(timeline, 900, ids);
         let left = left.iter().map(|(t, end)| (TimelineId(*t), Lsn(*end)));
-        by_hand.left = left.collect();
-        let (epoch, range) = lineage.given_up(&by_hand, TimelineId(4))?;
+        manual.left = left.collect();
+        let (epoch, range) = lineage.discarded_wal(&manual, TimelineId(4))?;
         Some((epoch.0, range.from.0, range.to.0, range.is_final))
     };
     for number in [7, 3, 4] {
         for left in [&[][..], &[(1, 100)]] {
             let all = Some((3, 200, 900, false));
-            assert_eq!(told(number, &[(2, "b")], left), all, "{number} {left:?}");
+            assert_eq!(
+                reported(number, &[(2, "b")], left),
+                all,
+                "{number} {left:?}"
+            );
         }
         let known = [(1, 100), (2, 230)];
-        assert_eq!(told(number, &[(2, "b")], &known), Some((3, 200, 230, true)));
+        assert_eq!(
+            reported(number, &[(2, "b")], &known),
+            Some((3, 200, 230, true))
+        );
     }
     // A row with another fork id proves nothing.
-    assert_eq!(told(7, &[(2, "x")], &[]), Some((2, 100, 900, false)));
-    assert_eq!(told(7, &[], &[]), Some((2, 100, 900, false)));
+    assert_eq!(reported(7, &[(2, "x")], &[]), Some((2, 100, 900, false)));
+    assert_eq!(reported(7, &[], &[]), Some((2, 100, 900, false)));
 }
 
 #[test]
-fn what_two_lines_share() {
+fn two_histories_share_wal_up_to_their_fork_point() {
     let lineage = lineage();
     // Timeline 1 was left at 100, timeline 2 at 150 for 3 and at 200 for 4.
-    let shared = |timeline, end, with| lineage.shared(&position(timeline, end, &[]), with);
+    let shared = |timeline, end, with| lineage.shared_lsn(&position(timeline, end, &[]), with);
     assert_eq!(shared(1, 90, TimelineId(4)), Lsn(90));
     assert_eq!(shared(1, 130, TimelineId(4)), Lsn(100));
     assert_eq!(shared(2, 230, TimelineId(2)), Lsn(230));
@@ -211,11 +224,11 @@ fn a_decision_for_an_ancestor_of_the_head_holds() {
     lineage.forks.insert(TimelineId(5), fork(2, 200, "y"));
     lineage.highest = TimelineId(5);
     let attempt = position(5, 260, &[(2, "b"), (5, "y")]);
-    assert_eq!(lineage.may_lead(&attempt), Verdict::OnLine);
+    assert_eq!(lineage.check_promotable(&attempt), Verdict::OnHistory);
 }
 
 #[test]
-fn what_grew_out_of_an_attempt_without_a_row_proves_itself() {
+fn a_child_of_an_unopened_timeline_needs_only_its_own_fork_id() {
     let mut lineage = lineage();
     lineage.forks.insert(TimelineId(5), fork(4, 300, "y"));
     if let Some(attempt) = lineage.forks.get_mut(&TimelineId(5)) {
@@ -223,28 +236,28 @@ fn what_grew_out_of_an_attempt_without_a_row_proves_itself() {
     }
     lineage.forks.insert(TimelineId(6), fork(5, 320, "w"));
     let ids = [(2, "b"), (4, "c"), (6, "w")];
-    let judged = lineage.judge(&position(6, 400, &ids), TimelineId(6));
-    assert_eq!(judged, Verdict::OnLine);
+    let verdict = lineage.check(&position(6, 400, &ids), TimelineId(6));
+    assert_eq!(verdict, Verdict::OnHistory);
     let wrong = [(2, "b"), (4, "c"), (5, "other"), (6, "w")];
-    let judged = lineage.judge(&position(6, 400, &wrong), TimelineId(6));
-    assert!(matches!(judged, Verdict::Impostor { .. }), "{judged:?}");
+    let verdict = lineage.check(&position(6, 400, &wrong), TimelineId(6));
+    assert!(matches!(verdict, Verdict::Impostor { .. }), "{verdict:?}");
 }
 
 #[test]
-fn a_promotion_by_hand_is_off_the_line_and_its_number_is_skipped() {
+fn a_manual_promotion_diverges_and_its_timeline_id_is_skipped() {
     let lineage = lineage();
-    let by_hand = position(7, 90, &[]);
+    let manual = position(7, 90, &[]);
     assert!(matches!(
-        lineage.may_lead(&by_hand),
+        lineage.check_promotable(&manual),
         Verdict::Diverged { .. }
     ));
-    assert_eq!(lineage.next([by_hand.timeline]), TimelineId(8));
-    assert_eq!(lineage.next([]), TimelineId(5));
+    assert_eq!(lineage.next_timeline([manual.timeline]), TimelineId(8));
+    assert_eq!(lineage.next_timeline([]), TimelineId(5));
 }
 
 #[test]
-fn a_promotion_by_hand_that_took_an_assigned_number_is_an_impostor() {
+fn a_manual_promotion_to_an_assigned_timeline_id_is_an_impostor() {
     let lineage = lineage();
-    let verdict = lineage.may_lead(&position(4, 90, &[(2, "b")]));
+    let verdict = lineage.check_promotable(&position(4, 90, &[(2, "b")]));
     assert!(matches!(verdict, Verdict::Impostor { .. }));
 }

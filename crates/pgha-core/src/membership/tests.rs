@@ -46,7 +46,7 @@ impl Scene {
         }
     }
 
-    fn next(&self, passed: Option<u64>) -> Option<(String, Step)> {
+    fn next(&self, passed: Option<u64>) -> Option<(String, MembershipStep)> {
         let voters: BTreeSet<_> = self.voters.iter().copied().map(RaftId).collect();
         let voting = self.voters.iter().map(|id| (RaftId(*id), name(*id)));
         let learning = self.learners.iter().map(|(n, id)| (RaftId(*id), name(*n)));
@@ -62,7 +62,7 @@ impl Scene {
             gone: self.gone.contains(&id.0),
         };
         let passed = passed.map(name);
-        let (name, step) = next(&self.state, &group, presence, passed.as_ref())?;
+        let (name, step) = next_change(&self.state, &group, presence, passed.as_ref())?;
         Some((name.0, step))
     }
 
@@ -73,26 +73,26 @@ impl Scene {
             let number = name[1..].parse().expect("a number");
             let learn = |learners: &mut Vec<_>, id: RaftId| learners.push((id.0, id.0));
             match step {
-                Step::AddLearner(id) => self.learners.push((number, id.0)),
-                Step::Promote(id) => {
+                MembershipStep::AddLearner(id) => self.learners.push((number, id.0)),
+                MembershipStep::Promote(id) => {
                     self.learners.retain(|(_, learner)| *learner != id.0);
                     self.voters.push(id.0);
                 }
-                Step::Swap { out, into } => {
+                MembershipStep::Swap { out, into } => {
                     self.learners.retain(|(_, learner)| *learner != into.0);
                     self.voters.retain(|voter| *voter != out.0);
                     self.voters.push(into.0);
                     learn(&mut self.learners, out);
                 }
-                Step::Demote(id) => {
+                MembershipStep::Demote(id) => {
                     self.voters.retain(|voter| *voter != id.0);
                     learn(&mut self.learners, id);
                 }
-                Step::Remove(id) => {
+                MembershipStep::Remove(id) => {
                     self.voters.retain(|voter| *voter != id.0);
                     self.learners.retain(|(_, learner)| *learner != id.0);
                 }
-                Step::Replace { .. } => unreachable!("no store was lost"),
+                MembershipStep::Replace { .. } => unreachable!("no store was lost"),
             }
             counts.push(self.voters.len());
             assert!(counts.len() < 30, "it never ends: {counts:?}");
@@ -117,7 +117,7 @@ fn learners_get_their_votes_in_pairs() {
 }
 
 #[test]
-fn no_vote_moves_while_the_loss_of_a_primary_is_judged() {
+fn voters_do_not_change_during_a_failover() {
     let mut scene = Scene::new(5, 3);
     scene.state.last_primary = Some(LastPrimary {
         node: name(3),
@@ -147,7 +147,7 @@ fn an_even_number_of_voters_becomes_odd() {
     dead.gone = vec![2];
     assert_eq!(
         dead.next(None),
-        Some(("n2".into(), Step::Demote(RaftId(2))))
+        Some(("n2".into(), MembershipStep::Demote(RaftId(2))))
     );
     // A learner that is about to be ready makes the number odd by itself.
     let mut fifth = Scene::new(5, 4);
@@ -159,7 +159,7 @@ fn an_even_number_of_voters_becomes_odd() {
 fn a_learner_takes_the_vote_of_a_member_that_is_gone_or_removed() {
     let swap = Some((
         "n4".to_owned(),
-        Step::Swap {
+        MembershipStep::Swap {
             out: RaftId(3),
             into: RaftId(4),
         },
@@ -184,7 +184,7 @@ fn a_removed_member_leaves_the_group() {
     scene.caught_up = true;
     assert_eq!(
         scene.next(None),
-        Some(("n2".into(), Step::Remove(RaftId(2))))
+        Some(("n2".into(), MembershipStep::Remove(RaftId(2))))
     );
     // The Raft leader cannot remove itself; it hands the leadership over first.
     let mut leader = Scene::new(3, 3);
@@ -193,19 +193,19 @@ fn a_removed_member_leaves_the_group() {
 }
 
 #[test]
-fn below_the_level_of_members_each_one_gets_a_vote() {
+fn at_the_first_level_every_member_gets_a_vote() {
     let mut scene = Scene::new(4, 1);
     scene.state.level = Level::FIRST;
     assert_eq!(scene.settle(), [2, 3, 4]);
 }
 
 #[test]
-fn a_change_that_fails_does_not_keep_the_others_from_theirs() {
+fn a_failing_change_does_not_starve_other_members() {
     let mut scene = Scene::new(4, 1);
     scene.state.level = Level::FIRST;
     scene.learners.pop();
-    let promote = |id: u64| Some((format!("n{id}"), Step::Promote(RaftId(id))));
-    let add = Some(("n4".to_owned(), Step::AddLearner(RaftId(4))));
+    let promote = |id: u64| Some((format!("n{id}"), MembershipStep::Promote(RaftId(id))));
+    let add = Some(("n4".to_owned(), MembershipStep::AddLearner(RaftId(4))));
     assert_eq!(scene.next(None), promote(2));
     assert_eq!(scene.next(Some(2)), promote(3));
     assert_eq!(scene.next(Some(3)), add);
@@ -217,7 +217,7 @@ fn a_change_that_fails_does_not_keep_the_others_from_theirs() {
 fn a_member_with_a_new_store_takes_the_place_of_its_old_self() {
     let mut scene = Scene::new(3, 3);
     scene.state = cluster(Level::SECOND, &[(1, 1), (2, 2), (3, 4)]);
-    let replace = Step::Replace {
+    let replace = MembershipStep::Replace {
         old: RaftId(3),
         new: RaftId(4),
     };
@@ -234,7 +234,7 @@ fn a_member_that_was_ruled_out_gets_no_vote_before_it_has_another_id() {
     scene.state.members = cluster(Level::SECOND, &[(1, 1), (2, 4)]).members;
     assert_eq!(
         scene.next(None),
-        Some(("n2".into(), Step::AddLearner(RaftId(4))))
+        Some(("n2".into(), MembershipStep::AddLearner(RaftId(4))))
     );
 }
 
@@ -248,10 +248,10 @@ fn a_learner_that_is_gone_gets_no_vote() {
 }
 
 #[test]
-fn members_are_taken_out_one_by_one_and_only_where_most_answer() {
+fn members_expire_one_at_a_time_and_only_while_a_majority_answers() {
     let away = |scene: &Scene, seconds: &[(u64, u64)]| {
         let of = |who: &MemberName| seconds.iter().find(|(n, _)| name(*n) == *who);
-        let change = overdue(&scene.state, |who| {
+        let change = expired_member_removal(&scene.state, |who| {
             Duration::from_secs(of(who).map_or(0, |(_, seconds)| *seconds))
         });
         change.map(|change| match change {
@@ -306,7 +306,7 @@ fn serve(state: &mut ClusterState) {
 /// Two of three members are removed, and the second one's host is turned off at once. The last
 /// member needs that vote to complete the removal.
 #[test]
-fn a_member_that_was_taken_out_keeps_its_store_while_it_has_a_vote() {
+fn a_removed_member_keeps_its_store_while_it_is_a_voter() {
     let mut state = cluster(Level::SECOND, &[(1, 1)]);
     state.removed.push(crate::operation::Removed {
         name: name(3),

@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 
 /// A PostgreSQL parameter whose new value takes effect at the next start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WaitingValue {
+pub struct PendingValue {
     /// What PostgreSQL runs with.
     pub running: String,
     /// The value after the next start.
     pub configured: String,
 }
 
-impl WaitingValue {
+impl PendingValue {
     /// The name under which an installed minor version waits for a restart.
     pub const SERVER_VERSION: &str = "server_version";
 }
@@ -22,7 +22,7 @@ impl WaitingValue {
 /// A cluster-wide parameter value with which a member's PostgreSQL does not start, so it runs
 /// without it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeftOut {
+pub struct RejectedParameter {
     /// The value.
     pub value: String,
     /// PostgreSQL's error message.
@@ -55,7 +55,7 @@ pub struct Facts {
     /// Its disks. Empty for a member of an earlier release.
     pub disks: Vec<Disk>,
     /// What still works but will soon need an operator, keyed by stable names.
-    pub warnings: BTreeMap<String, Trouble>,
+    pub warnings: BTreeMap<String, Finding>,
     /// Recent round-trip time to each other member that answers, by name, in microseconds.
     pub round_trip_us: BTreeMap<String, u64>,
     /// Recent duration of an fsync in the Raft store, in microseconds. While an fsync hangs, this
@@ -67,7 +67,7 @@ pub struct Facts {
     /// The version of its running PostgreSQL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub postgres_version: Option<String>,
-    /// The sidecar's [`Residence`], as a string.
+    /// The sidecar's [`MemoryResidency`], as a string.
     pub memory: Option<String>,
     /// The last times that this sidecar lost contact with a quorum while it was primary, oldest
     /// first.
@@ -88,7 +88,7 @@ pub struct Hiccup {
 
 /// How a sidecar keeps its code in memory under memory pressure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Residence {
+pub enum MemoryResidency {
     /// By `mlockall`.
     Locked,
     /// In anonymous pages, on a host without swap.
@@ -97,9 +97,9 @@ pub enum Residence {
     Unlocked,
 }
 
-impl Residence {
+impl MemoryResidency {
     /// The name used in reports.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Locked => "locked",
             Self::Copied => "copied",
@@ -140,7 +140,7 @@ pub struct Disk {
 /// An operator's operation on a member's local PostgreSQL. It changes no replicated state, so it is
 /// not in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OwnOrder {
+pub struct LocalOperation {
     /// The last entry of the log that the member had applied by then.
     pub index: u64,
     /// When, by the member's clock (RFC 3339).
@@ -155,11 +155,12 @@ pub struct OwnOrder {
 
 /// A problem to show to operators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trouble {
+pub struct Finding {
     /// What is wrong, with names and values.
     pub text: String,
     /// How to fix it. Commands are in backquotes.
-    pub way_out: String,
+    #[serde(rename = "way_out")]
+    pub hint: String,
 }
 
 /// What a member with a repository for backups reports.
@@ -171,21 +172,23 @@ pub struct BackupReport {
     /// When it was seen there, in seconds since 1970.
     pub archived_at: Option<u64>,
     /// A primary: the backups in the repository.
-    pub kept: Option<KeptBackups>,
+    pub kept: Option<BackupSummary>,
     /// A description of the backup job that is running here.
     pub runs: Option<String>,
     /// Its last restore test.
-    pub proof: Option<Proof>,
+    #[serde(rename = "proof")]
+    pub restore_test: Option<RestoreTest>,
     /// Restored data that awaits an operator's confirmation.
     pub restored: Option<Restored>,
     /// Problems by name, each with its description and hint.
-    pub troubles: BTreeMap<String, (String, String)>,
+    #[serde(rename = "troubles")]
+    pub findings: BTreeMap<String, (String, String)>,
 }
 
 /// A summary of the backups in the repository. Times are in seconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct KeptBackups {
+pub struct BackupSummary {
     /// How many there are.
     pub count: u64,
     /// The earliest possible target of a point-in-time recovery.
@@ -199,7 +202,8 @@ pub struct KeptBackups {
     /// The size of all backups in the repository, without WAL.
     pub stored_bytes: u64,
     /// The label of the newest backup, if it has corrupt pages.
-    pub damaged: Option<String>,
+    #[serde(rename = "damaged")]
+    pub corrupt: Option<String>,
     /// The label of the newest backup without corrupt pages.
     pub sound: Option<String>,
 }
@@ -217,7 +221,7 @@ pub struct Restored {
 /// The result of a test restore.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Proof {
+pub struct RestoreTest {
     /// When it ended, in seconds since 1970.
     pub at: u64,
     /// How long it took.

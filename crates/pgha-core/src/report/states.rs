@@ -51,7 +51,7 @@ pub enum MemberState {
 /// Whether a member's replica may serve reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Reading {
+pub enum ReadStatus {
     /// No replica runs, or its data has diverged or has not been checked against the cluster's
     /// history yet.
     #[default]

@@ -27,8 +27,8 @@ pub struct SettingsChange {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub scoped: BTreeMap<String, Option<String>>,
     /// The changes by user-facing key; for display only.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub told: BTreeMap<String, ValueChange>,
+    #[serde(rename = "told", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub summary: BTreeMap<String, ValueChange>,
 }
 
 /// The old and new value of a setting, as typed. Absent if unset.
@@ -49,22 +49,23 @@ pub struct ValueChange {
 impl SettingsChange {
     /// The part that the cluster's events keep. The rest is already applied, and may be large.
     #[must_use]
-    pub(crate) fn for_people(&self) -> Self {
+    pub(crate) fn for_event(&self) -> Self {
         Self {
             expected_version: self.expected_version,
-            told: self.told.clone(),
+            summary: self.summary.clone(),
             ..Self::default()
         }
     }
 
     /// The size of the summary, in bytes.
-    pub(crate) fn told_bytes(&self) -> usize {
+    pub(crate) fn summary_bytes(&self) -> usize {
         let length = |text: &Option<String>| text.as_ref().map_or(0, String::len);
-        let told = self.told.iter();
-        told.map(|(key, told)| {
-            key.len() + length(&told.from) + length(&told.to) + length(&told.why)
-        })
-        .sum()
+        let summary = self.summary.iter();
+        summary
+            .map(|(key, summary)| {
+                key.len() + length(&summary.from) + length(&summary.to) + length(&summary.why)
+            })
+            .sum()
     }
 }
 
@@ -90,7 +91,7 @@ impl Settings {
             parameters: delta(&self.postgres_parameters, &changed.postgres_parameters),
             lines: delta(&self.lines, &changed.lines),
             scoped: delta(&self.scoped_parameters, &changed.scoped_parameters),
-            told: self.told_to(changed),
+            summary: self.summarize_changes(changed),
             settings: Self {
                 postgres_parameters: BTreeMap::new(),
                 lines: BTreeMap::new(),
@@ -103,7 +104,7 @@ impl Settings {
     /// Refuses a key that some member's binary may not know, because it would be missing from that
     /// member's state.
     pub(crate) fn check_level(&self, level: Level) -> Result<(), SettingError> {
-        match self.newest().filter(|(needs, _)| *needs > level) {
+        match self.highest_level_key().filter(|(needs, _)| *needs > level) {
             Some((_, key)) => Err(SettingError {
                 value: self.values().remove(&key).unwrap_or_default(),
                 key,
@@ -114,11 +115,11 @@ impl Settings {
     }
 
     /// The setting that needs the highest feature level, if it is above the first.
-    pub fn newest(&self) -> Option<(Level, String)> {
+    pub fn highest_level_key(&self) -> Option<(Level, String)> {
         let defaults = Self::default();
         let is_set = |key: &&Key| (key.show)(self) != (key.show)(&defaults);
         let own = KEYS.iter().filter(is_set);
-        let own = own.map(|key| (key.level_of_others(), key.name.to_owned()));
+        let own = own.map(|key| (key.non_default_level(), key.name.to_owned()));
         let slots = self.declared_slots();
         let slots = slots.map(|(name, _)| format!("{SLOT_PREFIX}{name}"));
         let lines = self.lines.keys().cloned();
@@ -129,14 +130,14 @@ impl Settings {
         newer.max_by_key(|(level, _)| *level)
     }
 
-    fn told_to(&self, changed: &Self) -> BTreeMap<String, ValueChange> {
+    fn summarize_changes(&self, changed: &Self) -> BTreeMap<String, ValueChange> {
         let (mut old, new) = (self.values(), changed.values());
-        let mut told = BTreeMap::new();
+        let mut summary = BTreeMap::new();
         for (key, to) in new {
             let from = old.remove(&key);
             if from.as_ref() != Some(&to) {
                 let to = Some(to);
-                told.insert(
+                summary.insert(
                     key,
                     ValueChange {
                         from,
@@ -147,7 +148,7 @@ impl Settings {
             }
         }
         let gone = old.into_iter();
-        told.extend(gone.map(|(key, from)| {
+        summary.extend(gone.map(|(key, from)| {
             let from = Some(from);
             let gone = ValueChange {
                 from,
@@ -155,7 +156,7 @@ impl Settings {
             };
             (key, gone)
         }));
-        told
+        summary
     }
 
     /// The change by key, as members of the first release take it: what to set, and what to unset.
@@ -173,13 +174,13 @@ impl Settings {
     }
 
     /// Applies the change without validation.
-    pub(crate) fn take(&mut self, change: &SettingsChange) {
+    pub(crate) fn apply_change(&mut self, change: &SettingsChange) {
         let mut parameters = std::mem::take(&mut self.postgres_parameters);
         let mut lines = std::mem::take(&mut self.lines);
-        take_delta(&mut parameters, &change.parameters);
-        take_delta(&mut lines, &change.lines);
+        apply_delta(&mut parameters, &change.parameters);
+        apply_delta(&mut lines, &change.lines);
         let mut scoped = std::mem::take(&mut self.scoped_parameters);
-        take_delta(&mut scoped, &change.scoped);
+        apply_delta(&mut scoped, &change.scoped);
         *self = Self {
             version: change.expected_version + 1,
             postgres_parameters: parameters,
@@ -204,7 +205,7 @@ fn delta(old: &Texts, new: &Texts) -> Delta {
         .collect()
 }
 
-fn take_delta(texts: &mut Texts, delta: &Delta) {
+fn apply_delta(texts: &mut Texts, delta: &Delta) {
     for (name, value) in delta {
         match value {
             Some(value) => texts.insert(name.clone(), value.clone()),

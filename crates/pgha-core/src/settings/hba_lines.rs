@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_names_and_lines_that_are_none() {
+    fn rejects_invalid_names_and_lines() {
         let long = "x".repeat(LINE_BYTES_MAX + 1);
         for (key, line, word) in [
             ("postgres.hba.", "host", "name of a line"),

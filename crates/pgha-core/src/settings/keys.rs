@@ -48,7 +48,7 @@ impl Settings {
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), SettingError> {
         let known = KEYS.iter().find(|known| known.name == key);
         let done = if let Some(known) = known {
-            (known.read)(self, kind::number(key, value.trim()))
+            (known.read)(self, kind::resolve_keyword(key, value.trim()))
         } else if let Some(name) = key.strip_prefix(PARAMETER_PREFIX) {
             self.set_parameter(name, value)
         } else if let Some(name) = key.strip_prefix(SLOT_PREFIX) {

@@ -262,7 +262,7 @@ impl<T: Copy + PartialEq> Kind for Word<T> {
 const NO_LIMIT: &str = "18446744073709551615";
 
 /// Keywords for special values: setting key, keyword and number.
-const WORDS: [(&str, &str, &str); 9] = [
+const KEYWORDS: [(&str, &str, &str); 9] = [
     ("clone.max_rate", "any", "0"),
     ("max_lag_on_failover", "any", NO_LIMIT),
     ("max_lag_on_failover", "none", "0"),
@@ -275,23 +275,26 @@ const WORDS: [(&str, &str, &str); 9] = [
 ];
 
 /// Replaces a keyword of the setting `key` with its number. Other text is returned unchanged.
-pub(super) fn number<'a>(key: &str, text: &'a str) -> &'a str {
+pub(super) fn resolve_keyword<'a>(key: &str, text: &'a str) -> &'a str {
     let is_it = |(known, word, _): &&(&str, &str, &str)| *known == key && *word == text;
-    WORDS
+    KEYWORDS
         .iter()
         .find(is_it)
         .map_or(text, |(_, _, number)| *number)
 }
 
 /// The value of the setting `key` for display, as a keyword if it has one.
-pub fn for_people<'a>(key: &str, value: &'a str) -> &'a str {
+pub fn display_value<'a>(key: &str, value: &'a str) -> &'a str {
     let is_it = |(known, _, number): &&(&str, &str, &str)| *known == key && *number == value;
-    WORDS.iter().find(is_it).map_or(value, |(_, word, _)| *word)
+    KEYWORDS
+        .iter()
+        .find(is_it)
+        .map_or(value, |(_, word, _)| *word)
 }
 
 /// The keywords that the setting `key` accepts besides numbers.
-pub(super) fn of(key: &str) -> Vec<&'static str> {
-    let own = WORDS.iter().filter(|(known, ..)| *known == key);
+pub(super) fn keywords(key: &str) -> Vec<&'static str> {
+    let own = KEYWORDS.iter().filter(|(known, ..)| *known == key);
     own.map(|(_, word, _)| *word).collect()
 }
 
@@ -338,15 +341,15 @@ mod tests {
     use crate::Settings;
 
     #[test]
-    fn a_word_is_taken_for_its_number_and_shown_for_it() {
-        for (key, word, number) in WORDS {
+    fn keywords_round_trip_with_their_numbers() {
+        for (key, word, number) in KEYWORDS {
             let mut settings = Settings::default();
             settings.set(key, word).expect(key);
             assert_eq!(settings.values()[key], number, "{key}");
-            assert_eq!(for_people(key, number), word);
+            assert_eq!(display_value(key, number), word);
             settings.set(key, number).expect("as before");
         }
-        assert_eq!(for_people("lease_ms", "0"), "0");
+        assert_eq!(display_value("lease_ms", "0"), "0");
         Settings::default()
             .set("slot_ttl", "never")
             .expect_err("that of another");

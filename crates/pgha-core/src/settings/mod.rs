@@ -21,9 +21,9 @@ use crate::lease::{LEASE_MS_MAX, LeaseTiming};
 pub use change::{SettingsChange, ValueChange};
 pub use hba_lines::{HBA_PREFIX, IDENT_PREFIX};
 pub use keys::{PARAMETER_PREFIX, SettingError, split_pair};
-pub use kind::{for_people, format_size, parse_size};
-pub use parameters::{ParameterNameError, parameter_name, switch, waits_for_replicas};
-pub use scoped::{MEMBER_PREFIX, ROLE_PREFIX, members_meant};
+pub use kind::{display_value, format_size, parse_size};
+pub use parameters::{ParameterNameError, parameter_name, parse_pg_bool, waits_for_replicas};
+pub use scoped::{MEMBER_PREFIX, ROLE_PREFIX, matching_members};
 pub use slots::SLOT_PREFIX;
 pub use table::{KEYS, Key, Settings};
 
@@ -80,7 +80,7 @@ impl Sizes {
 /// How often the cluster runs a failover drill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Every {
+pub enum DrillInterval {
     /// Only on request.
     #[default]
     Never,
@@ -92,7 +92,7 @@ pub enum Every {
     Monthly,
 }
 
-impl Every {
+impl DrillInterval {
     const WORDS: &[(&str, Self)] = &[
         ("never", Self::Never),
         ("daily", Self::Daily),
@@ -133,7 +133,7 @@ impl SyncMode {
     ];
 
     /// The value as written in the settings.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Async => "async",
             Self::Sync => "sync",

@@ -53,7 +53,7 @@ const OWNED: [(&str, &str); 28] = [
 ];
 
 /// Parses a boolean as PostgreSQL does, accepting any unambiguous prefix.
-pub fn switch(value: &str) -> Option<bool> {
+pub fn parse_pg_bool(value: &str) -> Option<bool> {
     let value = value.trim().to_ascii_lowercase();
     let begins = |word: &str| !value.is_empty() && word.starts_with(&value);
     match value.as_str() {
@@ -67,7 +67,7 @@ pub fn switch(value: &str) -> Option<bool> {
 
 /// Whether a commit with this value of `synchronous_commit` gets the guarantee of `sync.mode`.
 pub fn waits_for_replicas(value: &str) -> bool {
-    switch(value) != Some(false) && !value.trim().eq_ignore_ascii_case("local")
+    parse_pg_bool(value) != Some(false) && !value.trim().eq_ignore_ascii_case("local")
 }
 
 /// Whole families that pgha owns: the recovery target, and pgha's own entries in PostgreSQL's
@@ -84,10 +84,10 @@ pub enum ParameterNameError {
     #[error("accepted as a name are up to 63 letters, digits and _, and one dot between them")]
     Malformed,
     /// pgha owns the parameter.
-    #[error("pgha owns this parameter; {way_out}")]
+    #[error("pgha owns this parameter; {hint}")]
     Owned {
         /// What to do instead.
-        way_out: &'static str,
+        hint: &'static str,
     },
 }
 
@@ -102,16 +102,16 @@ pub fn parameter_name(name: &str) -> Result<String, ParameterNameError> {
         return Err(ParameterNameError::Malformed);
     }
     let name = name.to_ascii_lowercase();
-    match way_out(&name) {
-        Some(way_out) => Err(ParameterNameError::Owned { way_out }),
+    match hint(&name) {
+        Some(way_out) => Err(ParameterNameError::Owned { hint: way_out }),
         None => Ok(name),
     }
 }
 
 /// The hint, if pgha owns the parameter.
-fn way_out(name: &str) -> Option<&'static str> {
-    if let Some((_, way_out)) = OWNED.iter().find(|(owned, _)| *owned == name) {
-        return Some(way_out);
+fn hint(name: &str) -> Option<&'static str> {
+    if let Some((_, hint)) = OWNED.iter().find(|(owned, _)| *owned == name) {
+        return Some(hint);
     }
     let of_family = OWNED_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
     (of_family && !NOT_OWNED.contains(&name)).then_some(LEAVE_OUT)
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn how_recovery_reads_is_the_users() {
+    fn recovery_tuning_parameters_are_not_owned() {
         for name in NOT_OWNED {
             assert_eq!(parameter_name(name).as_deref(), Ok(name));
         }
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn names_stay_on_their_line() {
+    fn rejects_malformed_names() {
         for name in [
             "",
             "a b",
@@ -181,7 +181,7 @@ mod tests {
             let name: String = OWNED[index].0.chars().enumerate()
                 .map(|(at, c)| if upper.get(at).copied().unwrap_or(false) { c.to_ascii_uppercase() } else { c })
                 .collect();
-            let refused = Err(ParameterNameError::Owned { way_out: OWNED[index].1 });
+            let refused = Err(ParameterNameError::Owned { hint: OWNED[index].1 });
             prop_assert_eq!(parameter_name(&name), refused);
         }
     }

@@ -20,7 +20,7 @@ pub(super) fn is_scoped(key: &str) -> bool {
 }
 
 /// The key as stored. Parameter names are case-insensitive, but member names are not.
-fn stored(key: &str) -> String {
+fn normalize_key(key: &str) -> String {
     key.rsplit_once('.')
         .map_or_else(String::new, |(scope, name)| {
             format!("{scope}.{}", name.to_ascii_lowercase())
@@ -63,7 +63,7 @@ impl Settings {
         if value.chars().any(char::is_control) {
             return Err("a value has no line breaks or other control characters".to_owned());
         }
-        let key = stored(key);
+        let key = normalize_key(key);
         if !self.scoped_parameters.contains_key(&key) && self.scoped_parameters.len() >= SCOPED_MAX
         {
             return Err(format!(
@@ -75,11 +75,11 @@ impl Settings {
     }
 
     pub(super) fn unset_scoped(&mut self, key: &str) {
-        self.scoped_parameters.remove(&stored(key));
+        self.scoped_parameters.remove(&normalize_key(key));
     }
 
     /// The names of the role parameters that were added or changed since `before`.
-    pub fn new_of_roles(&self, before: &Self) -> BTreeSet<String> {
+    pub fn changed_role_parameters(&self, before: &Self) -> BTreeSet<String> {
         let of_roles = |settings: &Self| -> BTreeSet<(String, String)> {
             let scopes = ["primary", "replica"].map(|role| format!("{ROLE_PREFIX}{role}."));
             let given = scopes.iter().flat_map(|scope| settings.scoped_to(scope));
@@ -105,16 +105,16 @@ impl Settings {
 
 /// The members whose parameter the key may name. More than one where the name of one begins with
 /// another's and a dot.
-pub fn members_meant<'a>(
+pub fn matching_members<'a>(
     key: &str,
     members: impl IntoIterator<Item = &'a MemberName>,
 ) -> Vec<(&'a MemberName, String)> {
     let rest = key.strip_prefix(MEMBER_PREFIX).unwrap_or_default();
-    let meant = members.into_iter().filter_map(|member| {
+    let matching = members.into_iter().filter_map(|member| {
         let name = rest.strip_prefix(member.as_str())?.strip_prefix('.')?;
         Some((member, parameter_name(name).ok()?))
     });
-    meant.collect()
+    matching.collect()
 }
 
 #[cfg(test)]

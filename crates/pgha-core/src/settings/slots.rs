@@ -138,8 +138,8 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_what_is_accepted() {
-        for (name, value, says) in [
+    fn errors_name_the_accepted_values() {
+        for (name, value, expected) in [
             ("slots.Orders", "physical", "lower-case"),
             ("slots.", "physical", "lower-case"),
             ("slots.pgha_t4_n2", "physical", "belong to members"),
@@ -156,7 +156,7 @@ mod tests {
             ),
         ] {
             let refused = Settings::default().set(name, value).expect_err(value);
-            assert!(refused.to_string().contains(says), "{refused}");
+            assert!(refused.to_string().contains(expected), "{refused}");
         }
         let mut full = Settings::default();
         for number in 0..SLOTS_MAX {

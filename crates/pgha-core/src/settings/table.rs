@@ -11,7 +11,7 @@ use super::kind::{
     Switch, Word,
 };
 use super::{
-    DeclaredSlot, Every, HolderKind, OnPrimaryCrash, Preferred, ReadMode, Sizes, SyncMode,
+    DeclaredSlot, DrillInterval, HolderKind, OnPrimaryCrash, Preferred, ReadMode, Sizes, SyncMode,
     SyncSite, kind,
 };
 use crate::Level;
@@ -70,7 +70,7 @@ pub struct Key {
 
 impl Key {
     /// The lowest feature level that supports non-default values.
-    pub(super) fn level_of_others(&self) -> Level {
+    pub(super) fn non_default_level(&self) -> Level {
         match self.name {
             // Release 0.1.0 has the key, and shows it, but accepts nothing but `async`.
             "sync.mode" => Level::SECOND,
@@ -80,7 +80,7 @@ impl Key {
 
     /// Describes the accepted values.
     pub fn accepted(&self) -> String {
-        let words = kind::of(self.name).into_iter().map(str::to_owned);
+        let words = kind::keywords(self.name).into_iter().map(str::to_owned);
         words
             .chain([(self.accepted)()])
             .collect::<Vec<_>>()
@@ -238,8 +238,8 @@ settings! {
         "failover.prefer", Word(Preferred::WORDS), Level::THIRD,
         "What counts first among replicas that lose nothing: the `site` of the last primary, or `priority`";
     #[serde(skip_serializing_if = "is_default")]
-    rehearse: Every = Every::Never,
-        "rehearse", Word(Every::WORDS), Level::THIRD,
+    rehearse: DrillInterval = DrillInterval::Never,
+        "rehearse", Word(DrillInterval::WORDS), Level::THIRD,
         "How often the primary goes to each replica and back by itself, in a quiet minute";
     #[serde(skip_serializing_if = "is::<QUIET_WRITES>")]
     rehearse_max_writes: u64 = QUIET_WRITES,

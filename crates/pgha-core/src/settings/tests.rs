@@ -29,7 +29,7 @@ fn settings_are_written_as_release_0_1_0_wrote_them() {
 }
 
 #[test]
-fn refuses_with_key_value_and_way_out() {
+fn errors_name_the_key_and_value() {
     let mut settings = Settings::default();
     for (key, value) in [
         ("lease_ms", "1009"),
@@ -99,7 +99,7 @@ fn value() -> impl Strategy<Value = String> {
 proptest! {
     /// No change is applied partially, and every accepted value can be shown, set again and unset.
     #[test]
-    fn any_key_and_value_are_taken_whole_or_not_at_all(
+    fn any_change_is_applied_atomically(
         changes in prop::collection::vec((key(), value(), any::<bool>()), 1..6),
     ) {
         let mut settings = Settings::default();

@@ -18,7 +18,7 @@ impl ClusterState {
             Command::Bootstrap { expected, node } => self.bootstrap(*expected, node),
             Command::Revoke(revoke) => self.revoke(index, revoke),
             Command::Primary(primary) => self.name_primary(index, primary),
-            Command::Opened(opened) => self.opened(opened),
+            Command::Opened(opened) => self.apply_opened(opened),
             Command::Handover {
                 epoch,
                 target,
@@ -32,7 +32,7 @@ impl ClusterState {
             } => self.raise_level(*expected, *level, members),
             Command::ChangeSettings(change) => {
                 self.expect_version(change.expected_version)?;
-                self.settings.take(change);
+                self.settings.apply_change(change);
                 Ok(())
             }
             Command::SetSettings {
@@ -54,15 +54,17 @@ impl ClusterState {
                 member,
                 knows,
             } => self.put_member(name, *replaces, member, *knows),
-            Command::Order(order) => self.order(index, order),
+            Command::Operation(operation) => self.apply_operation(index, operation),
             Command::Recover(recover) => self.recover(index, recover),
-            Command::Lost { epoch, range, by } => self.lost(*epoch, *range, by),
-            Command::LostCommits { epoch, commits, by } => self.lost_commits(*epoch, *commits, by),
+            Command::Lost { epoch, range, by } => self.record_loss(*epoch, *range, by),
+            Command::LostCommits { epoch, commits, by } => {
+                self.record_lost_commits(*epoch, *commits, by)
+            }
             Command::Synchronize(change) => self.synchronize(index, change),
-            Command::Unconfirmed { epoch, commits } => self.unconfirmed(*epoch, *commits),
-            Command::Source { index, line } => self.takes_line(*index, line),
-            Command::Notice(notice) => self.notice(index, notice),
-            Command::Notified { target, upto } => self.notified(target, *upto),
+            Command::Unconfirmed { epoch, commits } => self.record_unconfirmed(*epoch, *commits),
+            Command::Source { index, history } => self.adopt_history(*index, history),
+            Command::Notification(notification) => self.add_notification(index, notification),
+            Command::Notified { target, upto } => self.mark_notified(target, *upto),
         }
     }
 

@@ -48,20 +48,23 @@ impl ClusterState {
             return true;
         };
         match entry.lost {
-            Some(known) => known.holds(range) && (known.is_final || !self.ends(epoch, range, by)),
+            Some(known) => {
+                known.contains(range)
+                    && (known.is_final || !self.is_complete_loss(epoch, range, by))
+            }
             None => range.bytes() == 0,
         }
     }
 
     /// Whether `range` is the whole loss: `by` served last, and read it from data that shows where
     /// its WAL ended.
-    fn ends(&self, epoch: Epoch, range: &LostRange, by: &MemberName) -> bool {
-        range.is_final && self.served(epoch, by)
+    fn is_complete_loss(&self, epoch: Epoch, range: &LostRange, by: &MemberName) -> bool {
+        range.is_final && self.was_last_to_serve(epoch, by)
     }
 
     /// Whether `who` was the last primary that is known to have opened before that epoch, and no
     /// other member was named since. Then no other member has lost WAL that only it could report.
-    fn served(&self, before: Epoch, who: &MemberName) -> bool {
+    fn was_last_to_serve(&self, before: Epoch, who: &MemberName) -> bool {
         for entry in self.journal.iter().rev().filter(|e| e.epoch < before) {
             if entry.primary.as_ref().is_some_and(|named| named != who) {
                 return false;
@@ -75,13 +78,19 @@ impl ClusterState {
 
     /// Whether the journal still lacks the number of commits that `by` counted. Only the primary
     /// that served last had all of them.
-    pub fn lacks_commits(&self, epoch: Epoch, commits: u64, by: &MemberName) -> bool {
+    pub fn lacks_commit_count(&self, epoch: Epoch, commits: u64, by: &MemberName) -> bool {
         let entry = self.journal.iter().find(|entry| entry.epoch == epoch);
-        entry.is_some_and(|entry| entry.lost_commits < Some(commits)) && self.served(epoch, by)
+        entry.is_some_and(|entry| entry.lost_commits < Some(commits))
+            && self.was_last_to_serve(epoch, by)
     }
 
-    pub(super) fn lost_commits(&mut self, epoch: Epoch, commits: u64, by: &MemberName) -> Applied {
-        let lacks = self.lacks_commits(epoch, commits, by);
+    pub(super) fn record_lost_commits(
+        &mut self,
+        epoch: Epoch,
+        commits: u64,
+        by: &MemberName,
+    ) -> Applied {
+        let lacks = self.lacks_commit_count(epoch, commits, by);
         let entry = self
             .journal_entry(epoch)
             .ok_or(Refusal::NoSuchEpoch(epoch))?;
@@ -91,7 +100,7 @@ impl ClusterState {
         Ok(())
     }
 
-    pub(super) fn unconfirmed(&mut self, epoch: Epoch, commits: u64) -> Applied {
+    pub(super) fn record_unconfirmed(&mut self, epoch: Epoch, commits: u64) -> Applied {
         let entry = self
             .journal_entry(epoch)
             .ok_or(Refusal::NoSuchEpoch(epoch))?;
@@ -99,17 +108,22 @@ impl ClusterState {
         Ok(())
     }
 
-    pub(super) fn lost(&mut self, epoch: Epoch, range: LostRange, by: &MemberName) -> Applied {
-        let told = LostRange {
-            is_final: self.ends(epoch, &range, by),
+    pub(super) fn record_loss(
+        &mut self,
+        epoch: Epoch,
+        range: LostRange,
+        by: &MemberName,
+    ) -> Applied {
+        let reported = LostRange {
+            is_final: self.is_complete_loss(epoch, &range, by),
             ..range
         };
         let entry = self
             .journal_entry(epoch)
             .ok_or(Refusal::NoSuchEpoch(epoch))?;
         entry.lost = match entry.lost {
-            Some(known) => Some(known.with(told)),
-            None => (told.bytes() > 0).then_some(told),
+            Some(known) => Some(known.union(reported)),
+            None => (reported.bytes() > 0).then_some(reported),
         };
         Ok(())
     }
@@ -123,7 +137,7 @@ mod tests {
     fn entry(epoch: u64, cause: Cause, kind: Option<StartKind>) -> JournalEntry {
         JournalEntry {
             kind,
-            ..JournalEntry::begun(Epoch(epoch), cause, String::new())
+            ..JournalEntry::new(Epoch(epoch), cause, String::new())
         }
     }
 

@@ -7,9 +7,10 @@ use crate::command::Primary;
 use crate::journal::{self, Cause, JournalEntry};
 use crate::lineage::Lineage;
 use crate::major_upgrade::{
-    ComparisonRequest, Former, IN_PLACE_MAX_MS, LostRollback, Seal, Stage, Step, TwinTask, Upgrade,
+    ComparisonRequest, CutoverProof, FormerData, IN_PLACE_TIMEOUT_MS, LostRollback, ShadowTask,
+    Stage, Upgrade, UpgradeStep,
 };
-use crate::operation::{Change, Order};
+use crate::operation::{Change, Operation};
 use crate::{Epoch, Level, MemberName, SystemIdentifier};
 
 impl ClusterState {
@@ -19,27 +20,31 @@ impl ClusterState {
     /// A state that is still being replayed does not describe the directories. It is older than
     /// `adopted`, the highest epoch on the member's disk. A new Raft store has no such epoch, so
     /// `caught_up` ([`crate::decide::RaftFacts::caught_up`]) is checked too.
-    pub fn twin_task(
+    pub fn shadow_task(
         &self,
         name: &MemberName,
         data: Option<SystemIdentifier>,
         adopted: Epoch,
         caught_up: bool,
-    ) -> TwinTask {
+    ) -> ShadowTask {
         let is_replayed = adopted > self.epoch || !caught_up;
         let has_primary = matches!(self.phase, Phase::Primary(_));
         if is_replayed || data.is_none() || data != self.system_identifier || !has_primary {
-            return TwinTask::Wait;
+            return ShadowTask::Wait;
         }
-        match self.upgrade.as_ref().filter(|upgrade| upgrade.has_twins()) {
-            Some(upgrade) if upgrade.lead == *name => TwinTask::Lead,
-            Some(upgrade) if !upgrade.rehearsal => TwinTask::Follow,
-            _ => TwinTask::Remove,
+        match self
+            .upgrade
+            .as_ref()
+            .filter(|upgrade| upgrade.has_shadows())
+        {
+            Some(upgrade) if upgrade.subscriber == *name => ShadowTask::Subscriber,
+            Some(upgrade) if !upgrade.rehearsal => ShadowTask::Follow,
+            _ => ShadowTask::Remove,
         }
     }
 
     /// The major upgrade, if the primary is stopping or has stopped for its cutover.
-    pub fn switching(&self) -> Option<&Upgrade> {
+    pub fn cutover_in_progress(&self) -> Option<&Upgrade> {
         let upgrade = self.upgrade.as_ref();
         upgrade.filter(|upgrade| upgrade.stage == Stage::Switching)
     }
@@ -48,27 +53,32 @@ impl ClusterState {
     pub fn hold_ms(&self) -> u64 {
         let converts = |upgrade: &Upgrade| upgrade.in_place && upgrade.is_live();
         match self.upgrade.as_ref().is_some_and(converts) {
-            true => self.settings.proxy_hold_ms.max(IN_PLACE_MAX_MS),
+            true => self.settings.proxy_hold_ms.max(IN_PLACE_TIMEOUT_MS),
             false => self.settings.proxy_hold_ms,
         }
     }
 }
 
 impl ClusterState {
-    pub(super) fn upgrade_step(&mut self, at: u64, order: &Order, step: &Step) -> Applied {
+    pub(super) fn upgrade_step(
+        &mut self,
+        at: u64,
+        operation: &Operation,
+        step: &UpgradeStep,
+    ) -> Applied {
         let request = |rows| ComparisonRequest { index: at, rows };
         let next = match step {
-            Step::Begin {
+            UpgradeStep::Begin {
                 epoch,
                 from,
                 to,
-                lead,
+                subscriber,
                 in_place,
                 rows,
                 rehearsal,
             } => {
                 self.expect_epoch(*epoch)?;
-                self.expect_data_member(lead)?;
+                self.expect_data_member(subscriber)?;
                 let is_free = self.upgrade.is_none() && self.source.is_none();
                 let record = self.primary().filter(|record| record.opened && is_free);
                 let record = record.ok_or_else(|| self.out_of_phase("a new major version"))?;
@@ -77,7 +87,7 @@ impl ClusterState {
                     serves: *from,
                     other: *to,
                     primary: record.node.clone(),
-                    lead: lead.clone(),
+                    subscriber: subscriber.clone(),
                     in_place: *in_place,
                     stage: Stage::Preparing,
                     tries: 0,
@@ -86,7 +96,7 @@ impl ClusterState {
                     rehearsal: *rehearsal,
                 }
             }
-            Step::Switch {
+            UpgradeStep::Cutover {
                 index,
                 epoch,
                 deadline_ms,
@@ -97,26 +107,28 @@ impl ClusterState {
                 // Without a cutover proof the same primary continues, because only it has the
                 // slots.
                 self.begin_handover(at, *epoch, Some(&upgrade.primary), *deadline_ms)?;
-                upgrade.at(Stage::Switching)
+                upgrade.with_stage(Stage::Switching)
             }
-            Step::Exchange {
+            UpgradeStep::Exchange {
                 index,
-                seal,
+                proof,
                 waited_ms,
                 ..
             } => {
                 let upgrade = self.expect_upgrade(*index, |it| it.stage == Stage::Switching)?;
-                self.exchange(at, order, upgrade, (seal, *waited_ms))?
+                self.apply_cutover(at, operation, upgrade, (proof, *waited_ms))?
             }
-            Step::Back { index, rows } => {
+            UpgradeStep::Rollback { index, rows } => {
                 let is_open = |it: &Upgrade| it.stage == Stage::Switched && it.former.is_some();
                 Upgrade {
                     tries: 0,
                     comparison: rows.map(request),
-                    ..self.expect_upgrade(*index, is_open)?.at(Stage::Preparing)
+                    ..self
+                        .expect_upgrade(*index, is_open)?
+                        .with_stage(Stage::Preparing)
                 }
             }
-            Step::Accept { index } => {
+            UpgradeStep::Accept { index } => {
                 if self
                     .lost_rollback
                     .take_if(|it| it.index == *index)
@@ -126,19 +138,19 @@ impl ClusterState {
                 }
                 let upgrade = self.expect_upgrade(*index, |it| it.stage == Stage::Switched)?;
                 let why = format!("PostgreSQL {} was accepted", upgrade.serves);
-                upgrade.at(Stage::Ending { why })
+                upgrade.with_stage(Stage::Ending { why })
             }
-            Step::Stay { index, .. } => {
+            UpgradeStep::Stay { index, .. } => {
                 let upgrade =
                     self.expect_upgrade(*index, |it| it.is_live() && it.former.is_some())?;
-                self.stays(upgrade, Stage::Switched)
+                self.cancel_cutover(upgrade, Stage::Switched)
             }
-            Step::End { index, why } => {
+            UpgradeStep::End { index, why } => {
                 let upgrade = self.expect_upgrade(*index, Upgrade::is_live)?;
                 self.record_lost_rollback(why);
-                self.stays(upgrade, Stage::Ending { why: why.clone() })
+                self.cancel_cutover(upgrade, Stage::Ending { why: why.clone() })
             }
-            Step::Done { index, .. } => {
+            UpgradeStep::Done { index, .. } => {
                 self.expect_upgrade(*index, |it| !it.is_live())?;
                 self.upgrade = None;
                 return Ok(());
@@ -182,27 +194,27 @@ impl ClusterState {
     }
 
     /// Keeps the serving version, and cancels the handover that would stop its primary.
-    fn stays(&mut self, upgrade: Upgrade, stage: Stage) -> Upgrade {
+    fn cancel_cutover(&mut self, upgrade: Upgrade, stage: Stage) -> Upgrade {
         self.handover.take_if(|_| upgrade.stage == Stage::Switching);
-        upgrade.at(stage)
+        upgrade.with_stage(stage)
     }
 
     /// Makes the shadows the cluster's data, and begins an epoch whose primary is one of them.
     /// Returns the upgrade's next state.
-    fn exchange(
+    fn apply_cutover(
         &mut self,
         at: u64,
-        order: &Order,
+        operation: &Operation,
         upgrade: Upgrade,
-        (seal, waited_ms): (&Seal, u64),
+        (proof, waited_ms): (&CutoverProof, u64),
     ) -> Result<Upgrade, Refusal> {
         let previous = match &self.phase {
-            Phase::Revoked(revoked) if revoked.index == seal.revoke => revoked.previous.clone(),
+            Phase::Revoked(revoked) if revoked.index == proof.revoke => revoked.previous.clone(),
             _ => None,
         };
-        let (timeline, end) = seal.end;
+        let (timeline, end) = proof.end;
         let is_meant = upgrade.former.as_ref().is_none_or(|former| {
-            former.system_identifier == seal.system_identifier && former.lineage.head == timeline
+            former.system_identifier == proof.system_identifier && former.lineage.head == timeline
         });
         let (Some(previous), Some(before), true) = (previous, self.system_identifier, is_meant)
         else {
@@ -216,17 +228,17 @@ impl ClusterState {
                 .former
                 .map_or_else(|| Lineage::new(timeline), |former| former.lineage)
         };
-        let former = Former {
+        let former = FormerData {
             system_identifier: before,
             lineage: std::mem::replace(&mut self.lineage, lineage),
-            end: seal.has.1,
+            end: proof.has.1,
             since: end,
         };
-        self.system_identifier = Some(seal.system_identifier);
+        self.system_identifier = Some(proof.system_identifier);
         self.given_up.insert(before);
-        self.given_up.remove(&seal.system_identifier);
+        self.given_up.remove(&proof.system_identifier);
         self.major = Some(upgrade.other);
-        self.sealed_end = Some(end);
+        self.cutover_end = Some(end);
         self.lost_rollback = None;
         self.epoch = self.epoch.next();
         let cause = Cause::VersionChanged {
@@ -246,38 +258,42 @@ impl ClusterState {
             .max()
             .unwrap_or(0)
             .saturating_add(waited_ms);
-        steps.push(journal::Step {
+        steps.push(journal::TimedStep {
             name: "sealed".to_owned(),
             ms,
         });
-        let is_order = |it: &&Order| {
+        let is_request = |it: &&Operation| {
             matches!(
                 it.change,
-                Change::Upgrade(Step::Begin { .. } | Step::Back { .. })
+                Change::Upgrade(UpgradeStep::Begin { .. } | UpgradeStep::Rollback { .. })
             )
         };
-        let ordered = self.events.iter().map(|event| &event.order).rfind(is_order);
+        let requested = self
+            .events
+            .iter()
+            .map(|event| &event.operation)
+            .rfind(is_request);
         self.journal_push(JournalEntry {
             previous_primary: Some(previous.node.clone()),
             leader: stopped.and_then(|entry| entry.leader),
-            by: ordered.map(|order| order.by.clone()),
+            by: requested.map(|operation| operation.by.clone()),
             steps,
-            ..JournalEntry::begun(self.epoch, cause.clone(), order.at.clone())
+            ..JournalEntry::new(self.epoch, cause.clone(), operation.at.clone())
         });
         self.phase = Phase::Revoked(Revoked {
             index: at,
             cause,
             // No position of the former data means anything here.
             previous: None,
-            target: Some(upgrade.lead.clone()),
-            told: None,
+            target: Some(upgrade.subscriber.clone()),
+            reported_flush: None,
         });
         Ok(Upgrade {
             index: at,
             serves: upgrade.other,
             other: upgrade.serves,
-            primary: upgrade.lead,
-            lead: previous.node,
+            primary: upgrade.subscriber,
+            subscriber: previous.node,
             in_place: upgrade.in_place,
             stage: Stage::Switched,
             tries: 0,
@@ -289,11 +305,11 @@ impl ClusterState {
 
     /// Updates the upgrade when a primary is named. The shadows are discarded if the slots that
     /// feed them are gone, or if they may have commits that were lost.
-    pub(super) fn upgrade_meets(&mut self, primary: &Primary) {
-        self.switch_is_over();
+    pub(super) fn update_upgrade_for_primary(&mut self, primary: &Primary) {
+        self.record_failed_cutover();
         // Only an operator who accepts the loss names a member that has less.
-        self.sealed_end = self.sealed_end.map(|end| end.min(primary.lsn));
-        let Some(upgrade) = self.upgrade.as_mut().filter(|it| it.has_twins()) else {
+        self.cutover_end = self.cutover_end.map(|end| end.min(primary.lsn));
+        let Some(upgrade) = self.upgrade.as_mut().filter(|it| it.has_shadows()) else {
             return;
         };
         if upgrade.primary != primary.node || primary.lost.is_some() {
@@ -308,7 +324,7 @@ impl ClusterState {
 
     /// Counts a failed cutover attempt: the primary did not stop in time, or continues on the same
     /// version.
-    pub(super) fn switch_is_over(&mut self) {
+    pub(super) fn record_failed_cutover(&mut self) {
         if let Some(upgrade) = self
             .upgrade
             .as_mut()
@@ -321,7 +337,7 @@ impl ClusterState {
 }
 
 impl Upgrade {
-    fn at(self, stage: Stage) -> Self {
+    fn with_stage(self, stage: Stage) -> Self {
         Self { stage, ..self }
     }
 }

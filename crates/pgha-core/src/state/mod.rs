@@ -21,7 +21,7 @@ use crate::command::Adopted;
 use crate::journal::{Cause, JournalEntry};
 use crate::lineage::{Lineage, Position, Verdict};
 use crate::major_upgrade::{LostRollback, Upgrade};
-use crate::notification::Notices;
+use crate::notification::Notifications;
 use crate::operation::{Event, Removed, Scheduled, SlotMade};
 use crate::{
     ClusterId, Epoch, Generation, Level, Lsn, Member, MemberName, Nonce, RaftId, Secret, Settings,
@@ -113,8 +113,8 @@ pub struct ClusterState {
     /// The end of the shadow's WAL at the cutover. Every commit of the former data lies before it.
     /// A standby shadow that was unreachable may lack some, so no election chooses a member behind
     /// this LSN, however many epochs later (P14).
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub sealed_end: Option<Lsn>,
+    #[serde(rename = "sealed_end", skip_serializing_if = "Option::is_none")]
+    pub cutover_end: Option<Lsn>,
     /// The major upgrade in progress.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Upgrade>,
@@ -122,11 +122,11 @@ pub struct ClusterState {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_rollback: Option<LostRollback>,
     /// The last failover drill.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub rehearsal: Option<crate::drill::Rehearsal>,
+    #[serde(rename = "rehearsal", skip_serializing_if = "Option::is_none")]
+    pub drill: Option<crate::drill::DrillReport>,
     /// Notifications for operators.
-    #[serde(skip_serializing_if = "Notices::is_unused")]
-    pub notices: Notices,
+    #[serde(rename = "notices", skip_serializing_if = "Notifications::is_unused")]
+    pub notifications: Notifications,
 }
 
 /// The phase of the newest epoch.
@@ -162,15 +162,15 @@ pub struct Revoked {
     /// The target of a switchover or failover.
     pub target: Option<MemberName>,
     /// The old primary's last flush LSN, if only a process that has since exited knew it.
-    #[serde(default)]
-    pub told: Option<Lsn>,
+    #[serde(rename = "told", default)]
+    pub reported_flush: Option<Lsn>,
 }
 
 impl Revoked {
     /// The target that an operator requested. A handover's target does not count if a crash came
     /// first: it may lack WAL that others have, and the request was to lose nothing.
-    pub fn ordered(&self) -> Option<&MemberName> {
-        self.target.as_ref().filter(|_| self.cause.is_ordered())
+    pub fn requested_target(&self) -> Option<&MemberName> {
+        self.target.as_ref().filter(|_| self.cause.is_manual())
     }
 }
 
@@ -298,10 +298,10 @@ impl ClusterState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fitness {
     /// On the cluster's timeline history.
-    OnLine,
+    OnHistory,
     /// Diverged, on a timeline that the cluster assigned. Only an operator who accepts the loss may
     /// choose it.
-    Left {
+    Diverged {
         /// The last LSN that it shares with the cluster's history.
         at: Lsn,
     },
@@ -316,17 +316,19 @@ impl ClusterState {
     /// Whether the data of `member` may be a primary's.
     pub fn fitness(&self, member: &MemberName, position: &Position) -> Fitness {
         let timeline = position.timeline;
-        match self.lineage.may_lead(position) {
-            Verdict::OnLine => Fitness::OnLine,
+        match self.lineage.check_promotable(position) {
+            Verdict::OnHistory => Fitness::OnHistory,
             Verdict::Diverged { at } if self.lineage.path_to(timeline).is_some() => {
-                Fitness::Left { at }
+                Fitness::Diverged { at }
             }
             Verdict::Diverged { .. } => Fitness::Unfit {
                 why: format!(
                     "the cluster never assigned its timeline {timeline}: it was promoted by hand"
                 ),
             },
-            Verdict::Impostor { .. } if self.is_own_attempt(member, position) => Fitness::OnLine,
+            Verdict::Impostor { .. } if self.is_own_interrupted_promotion(member, position) => {
+                Fitness::OnHistory
+            }
             Verdict::Impostor { why } => Fitness::Unfit { why },
         }
     }
@@ -334,7 +336,7 @@ impl ClusterState {
     /// Whether the member's own promotion was interrupted after PostgreSQL switched timelines and
     /// before the fork id was stored. The timeline was assigned to no other member, so the data is
     /// valid. Otherwise the last copy would be refused permanently.
-    fn is_own_attempt(&self, member: &MemberName, position: &Position) -> bool {
+    fn is_own_interrupted_promotion(&self, member: &MemberName, position: &Position) -> bool {
         let fork = self.lineage.forks.get(&position.timeline);
         let is_its = fork.is_some_and(|fork| fork.node.as_ref() == Some(member));
         is_its && self.lineage.lacks_only_own_row(position)

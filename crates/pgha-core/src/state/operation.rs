@@ -4,53 +4,53 @@ use std::collections::BTreeSet;
 
 use super::refusal::{Applied, Refusal};
 use super::{ClusterState, Phase};
-use crate::operation::{Change, Event, Order, Removed};
+use crate::operation::{Change, Event, Operation, Removed};
 use crate::{MemberName, RaftId, Tags};
 
 /// How many recent operations are kept, and separately how many changes of settings.
 const EVENTS_MAX: usize = 100;
 /// The limit on retained text about changes of settings. Every snapshot contains it.
-const TOLD_BYTES_MAX: usize = 256 << 10;
+const SUMMARY_BYTES_MAX: usize = 256 << 10;
 /// How many removed members are remembered. A forgotten one is unknown, and may not join either.
 const REMOVED_MAX: usize = 50;
 /// The maximum number of revoked identity names. Every snapshot contains them.
 const REVOKED_MAX: usize = 1000;
 
 impl ClusterState {
-    pub(super) fn order(&mut self, index: u64, order: &Order) -> Applied {
+    pub(super) fn apply_operation(&mut self, index: u64, operation: &Operation) -> Applied {
         let before = self.clone();
-        self.carry_out(index, order)?;
+        self.apply_change(index, operation)?;
         if *self == before {
             // A proposal that is retried after a lost answer counts as one operation.
             return Err(Refusal::Unchanged);
         }
-        let change = match &order.change {
-            Change::Settings(change) => Change::Settings(Box::new(change.for_people())),
-            Change::DemoteCluster(source) => Change::DemoteCluster(Box::new(source.for_people())),
+        let change = match &operation.change {
+            Change::Settings(change) => Change::Settings(Box::new(change.for_event())),
+            Change::DemoteCluster(source) => Change::DemoteCluster(Box::new(source.redacted())),
             other => other.clone(),
         };
-        let order = Order {
+        let operation = Operation {
             change,
-            ..order.clone()
+            ..operation.clone()
         };
-        self.events.push(Event { index, order });
-        self.forget_events();
+        self.events.push(Event { index, operation });
+        self.prune_events();
         Ok(())
     }
 
     /// Keeps the newest operations. Changes of settings are counted separately, so that a busy week
     /// does not push out the history of a setting.
-    fn forget_events(&mut self) {
-        let (mut orders, mut settings, mut bytes) = (0, 0, 0);
-        let is_new = |event: &Event| match &event.order.change {
+    fn prune_events(&mut self) {
+        let (mut operations, mut settings, mut bytes) = (0, 0, 0);
+        let is_new = |event: &Event| match &event.operation.change {
             Change::Settings(change) => {
                 settings += 1;
-                bytes += change.told_bytes();
-                settings == 1 || (settings <= EVENTS_MAX && bytes <= TOLD_BYTES_MAX)
+                bytes += change.summary_bytes();
+                settings == 1 || (settings <= EVENTS_MAX && bytes <= SUMMARY_BYTES_MAX)
             }
             _ => {
-                orders += 1;
-                orders <= EVENTS_MAX
+                operations += 1;
+                operations <= EVENTS_MAX
             }
         };
         let newest_first = std::mem::take(&mut self.events).into_iter().rev();
@@ -58,8 +58,8 @@ impl ClusterState {
         self.events.reverse();
     }
 
-    fn carry_out(&mut self, index: u64, order: &Order) -> Applied {
-        match &order.change {
+    fn apply_change(&mut self, index: u64, operation: &Operation) -> Applied {
+        match &operation.change {
             Change::Admit(name) => self.admit(name),
             Change::Remove {
                 name,
@@ -102,7 +102,7 @@ impl ClusterState {
                 };
                 self.begin_handover(index, *epoch, scheduled.to.as_ref(), *deadline_ms)?;
                 self.scheduled = None;
-                self.handover_is_by(&order.by);
+                self.set_handover_requester(&operation.by);
                 Ok(())
             }
             Change::Switchover {
@@ -111,13 +111,13 @@ impl ClusterState {
                 deadline_ms,
             } => {
                 self.begin_handover(index, *epoch, to.as_ref(), *deadline_ms)?;
-                self.handover_is_by(&order.by);
+                self.set_handover_requester(&operation.by);
                 Ok(())
             }
             Change::Failover(revoke) => {
                 self.revoke(index, revoke)?;
                 if let Some(entry) = self.journal.last_mut() {
-                    entry.by = Some(order.by.clone());
+                    entry.by = Some(operation.by.clone());
                 }
                 Ok(())
             }
@@ -129,7 +129,7 @@ impl ClusterState {
             }
             Change::Settings(change) => {
                 self.expect_version(change.expected_version)?;
-                self.settings.take(change);
+                self.settings.apply_change(change);
                 Ok(())
             }
             Change::RotateSecret { to } => {
@@ -147,17 +147,17 @@ impl ClusterState {
                 self.revoked_identities.remove(name);
                 Ok(())
             }
-            Change::DemoteCluster(source) => self.demote(index, source, &order.by),
-            Change::PromoteCluster => self.promote(index, order),
-            Change::Upgrade(step) => self.upgrade_step(index, order, step),
-            Change::Rehearsal(report) => {
-                self.rehearsal = Some(*report.clone());
+            Change::DemoteCluster(source) => self.demote(index, source, &operation.by),
+            Change::PromoteCluster => self.promote(index, operation),
+            Change::Upgrade(step) => self.upgrade_step(index, operation, step),
+            Change::Drill(report) => {
+                self.drill = Some(*report.clone());
                 Ok(())
             }
         }
     }
 
-    fn handover_is_by(&mut self, by: &str) {
+    fn set_handover_requester(&mut self, by: &str) {
         if let Some(handover) = &mut self.handover {
             handover.by = Some(by.to_owned());
         }
@@ -165,7 +165,7 @@ impl ClusterState {
 
     fn admit(&mut self, name: &MemberName) -> Applied {
         if self.members.contains_key(name) {
-            return Err(wrong(name, "it is a member already"));
+            return Err(member_refusal(name, "it is a member already"));
         }
         // Keep the record of its removal, so that its old Raft id is never reused.
         self.admitted.insert(name.clone());
@@ -182,14 +182,17 @@ impl ClusterState {
         }
         let known = self.members.get(name).map(|member| member.raft_id);
         if known != Some(raft_id) {
-            return Err(wrong(name, "it is not the one that was to be removed"));
+            return Err(member_refusal(
+                name,
+                "it is not the one that was to be removed",
+            ));
         }
         match &self.phase {
             Phase::Primary(record) if record.opened && record.node != *name => {}
             Phase::Primary(record) if record.node == *name => {
-                return Err(wrong(name, "it is the primary"));
+                return Err(member_refusal(name, "it is the primary"));
             }
-            _ => return Err(wrong(name, "there is no primary now")),
+            _ => return Err(member_refusal(name, "there is no primary now")),
         }
         self.members.remove(name);
         self.removed.retain(|removed| removed.name != *name);
@@ -205,7 +208,7 @@ impl ClusterState {
 
     fn tag(&mut self, name: &MemberName, priority: u32, tags: &Tags) -> Applied {
         let known = self.members.get_mut(name);
-        let member = known.ok_or_else(|| wrong(name, "there is no such member"))?;
+        let member = known.ok_or_else(|| member_refusal(name, "there is no such member"))?;
         member.priority = priority;
         member.tags = Tags {
             stopped: member.tags.stopped,
@@ -234,7 +237,7 @@ impl ClusterState {
     }
 }
 
-fn wrong(name: &MemberName, why: &str) -> Refusal {
+fn member_refusal(name: &MemberName, why: &str) -> Refusal {
     Refusal::Member {
         name: name.clone(),
         why: why.to_owned(),

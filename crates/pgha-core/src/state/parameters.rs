@@ -41,47 +41,47 @@ impl ClusterState {
     /// The changes of settings that are remembered, newest first.
     fn settings_changes(&self) -> impl Iterator<Item = &SettingsChange> {
         let newest_first = self.events.iter().rev();
-        newest_first.filter_map(|event| match &event.order.change {
+        newest_first.filter_map(|event| match &event.operation.change {
             Change::Settings(change) => Some(change.as_ref()),
             _ => None,
         })
     }
 
     /// What pgha has reverted since an operator last changed settings, newest first.
-    pub fn taken_back(&self) -> impl Iterator<Item = (&String, &ValueChange)> {
+    pub fn reverted_settings(&self) -> impl Iterator<Item = (&String, &ValueChange)> {
         let by_pgha =
-            |change: &&SettingsChange| change.told.values().any(|told| told.why.is_some());
+            |change: &&SettingsChange| change.summary.values().any(|summary| summary.why.is_some());
         self.settings_changes()
             .take_while(by_pgha)
-            .flat_map(|change| &change.told)
+            .flat_map(|change| &change.summary)
     }
 
     /// Whether pgha reverted this value before. It does so only once, because an operator who sets
     /// the value again insists on it.
-    pub(crate) fn took_back(&self, key: &str, value: &str) -> bool {
-        let mut told = self
+    pub(crate) fn was_reverted(&self, key: &str, value: &str) -> bool {
+        let mut summary = self
             .settings_changes()
-            .filter_map(|change| change.told.get(key));
-        told.any(|told| told.why.is_some() && told.from.as_deref() == Some(value))
+            .filter_map(|change| change.summary.get(key));
+        summary.any(|summary| summary.why.is_some() && summary.from.as_deref() == Some(value))
     }
 
     /// Whether the setting had this value at some time, as far as changes are remembered.
     pub(crate) fn had_value(&self, key: &str, value: &str) -> bool {
-        let mut told = self
+        let mut summary = self
             .settings_changes()
-            .filter_map(|change| change.told.get(key));
-        told.any(|told| told.from.as_deref() == Some(value))
+            .filter_map(|change| change.summary.get(key));
+        summary.any(|summary| summary.from.as_deref() == Some(value))
     }
 
     /// The setting's value before this one, unless that was reverted too.
     pub(crate) fn value_before(&self, key: &str, value: &str) -> Option<&str> {
-        let told = self
+        let summary = self
             .settings_changes()
-            .filter_map(|change| change.told.get(key));
-        let before = told
-            .filter(|told| told.to.as_deref() == Some(value))
-            .find_map(|told| told.from.as_deref())?;
-        (before != value && !self.took_back(key, before)).then_some(before)
+            .filter_map(|change| change.summary.get(key));
+        let before = summary
+            .filter(|summary| summary.to.as_deref() == Some(value))
+            .find_map(|summary| summary.from.as_deref())?;
+        (before != value && !self.was_reverted(key, before)).then_some(before)
     }
 }
 
@@ -91,13 +91,13 @@ mod tests {
     use crate::Epoch;
     use crate::state::LastPrimary;
 
-    fn of(state: &ClusterState, member: &str, name: &str) -> Option<String> {
+    fn value_of(state: &ClusterState, member: &str, name: &str) -> Option<String> {
         let given = state.parameter_of(&member.into(), name);
         given.map(|(_, value)| value)
     }
 
     #[test]
-    fn a_member_goes_before_its_role_and_the_role_before_the_cluster() {
+    fn member_overrides_role_and_role_overrides_cluster() {
         let mut state = ClusterState {
             last_primary: Some(LastPrimary {
                 node: "n1".into(),
@@ -117,14 +117,17 @@ mod tests {
         ] {
             state.settings.set(key, value).expect(key);
         }
-        assert_eq!(of(&state, "n1", "work_mem").as_deref(), Some("1MB"));
-        assert_eq!(of(&state, "n2", "work_mem").as_deref(), Some("3MB"));
-        assert_eq!(of(&state, "n3", "work_mem").as_deref(), Some("2MB"));
+        assert_eq!(value_of(&state, "n1", "work_mem").as_deref(), Some("1MB"));
+        assert_eq!(value_of(&state, "n2", "work_mem").as_deref(), Some("3MB"));
+        assert_eq!(value_of(&state, "n3", "work_mem").as_deref(), Some("2MB"));
         let name = "auto_explain.log_min_duration";
-        assert_eq!(of(&state, "n1", name).as_deref(), Some("1s"));
-        assert_eq!(of(&state, "n2", name), None);
+        assert_eq!(value_of(&state, "n1", name).as_deref(), Some("1s"));
+        assert_eq!(value_of(&state, "n2", name), None);
         let name = "auto_explain.log_level";
-        assert_eq!(of(&state, "db.example.org", name).as_deref(), Some("log"));
+        assert_eq!(
+            value_of(&state, "db.example.org", name).as_deref(),
+            Some("log")
+        );
         for key in state.settings.values().keys() {
             state.settings.unset(key).expect(key);
         }

@@ -9,25 +9,25 @@ use crate::lineage::{Fork, Lineage};
 use crate::{Epoch, MemberName, StartKind};
 
 /// After this many consecutive attempts that did not open, other members go first.
-const TURNS_MAX: u32 = 2;
+const FAILED_ATTEMPTS_MAX: u32 = 2;
 
 impl ClusterState {
     /// How often `name` was named primary by a restart or a promotion and did not come to serve,
     /// since a primary last served.
-    pub fn futile_turns(&self, name: &MemberName) -> u32 {
-        let turns = self.journal.iter().rev();
-        let turns = turns.filter(|entry| entry.primary.is_some());
-        let futile = turns.take_while(|entry| {
+    pub fn failed_attempts(&self, name: &MemberName) -> u32 {
+        let attempts = self.journal.iter().rev();
+        let attempts = attempts.filter(|entry| entry.primary.is_some());
+        let failed = attempts.take_while(|entry| {
             let begins = matches!(entry.kind, Some(StartKind::Restart | StartKind::Promotion));
             begins && !entry.opened
         });
-        let own = futile.filter(|entry| entry.primary.as_ref() == Some(name));
+        let own = failed.filter(|entry| entry.primary.as_ref() == Some(name));
         u32::try_from(own.count()).unwrap_or(u32::MAX)
     }
 
     /// Whether `name` has used up its attempts, so that other candidates go first.
-    pub fn keeps_failing(&self, name: &MemberName) -> bool {
-        self.futile_turns(name) >= TURNS_MAX
+    pub fn is_failing_repeatedly(&self, name: &MemberName) -> bool {
+        self.failed_attempts(name) >= FAILED_ATTEMPTS_MAX
     }
 
     pub(super) fn revoke(&mut self, index: u64, revoke: &Revoke) -> Applied {
@@ -72,14 +72,14 @@ impl ClusterState {
             previous_primary: previous.as_ref().map(|record| record.node.clone()),
             steps: revoke.steps.clone(),
             by: switched.and_then(|handover| handover.by),
-            ..JournalEntry::begun(self.epoch, revoke.cause.clone(), revoke.at.clone())
+            ..JournalEntry::new(self.epoch, revoke.cause.clone(), revoke.at.clone())
         });
         self.phase = Phase::Revoked(Revoked {
             index,
             cause: revoke.cause.clone(),
             previous,
             target,
-            told: None,
+            reported_flush: None,
         });
         Ok(())
     }
@@ -112,7 +112,7 @@ impl ClusterState {
         self.assign_timeline(primary)?;
         if let (StartKind::Initial, Some(identifier)) = (primary.kind, primary.system_identifier) {
             self.system_identifier = Some(identifier);
-            self.journal_push(JournalEntry::begun(
+            self.journal_push(JournalEntry::new(
                 primary.epoch,
                 Cause::Formation,
                 primary.at.clone(),
@@ -132,8 +132,8 @@ impl ClusterState {
         };
         // After a cutover, the epoch has no previous primary.
         let previous = previous.or_else(|| Some(self.last_primary.as_ref()?.node.clone()));
-        self.synchronous_moves(index, previous.as_ref(), &primary.node);
-        self.upgrade_meets(primary);
+        self.change_synchronous_primary(index, previous.as_ref(), &primary.node);
+        self.update_upgrade_for_primary(primary);
         self.phase = Phase::Primary(PrimaryRecord {
             epoch: primary.epoch,
             node: primary.node.clone(),
@@ -180,7 +180,7 @@ impl ClusterState {
         Ok(())
     }
 
-    pub(super) fn opened(&mut self, opened: &Opened) -> Applied {
+    pub(super) fn apply_opened(&mut self, opened: &Opened) -> Applied {
         self.expect_epoch(opened.epoch)?;
         let Phase::Primary(record) = &mut self.phase else {
             return Err(self.out_of_phase("an opening"));
@@ -258,7 +258,7 @@ impl ClusterState {
         self.expect_epoch(epoch)?;
         match self.handover.take() {
             Some(_) => {
-                self.switch_is_over();
+                self.record_failed_cutover();
                 Ok(())
             }
             None => Err(self.out_of_phase("the end of a handover")),

@@ -41,14 +41,14 @@ impl ClusterState {
         };
         self.journal_push(JournalEntry {
             previous_primary: previous.as_ref().map(|record| record.node.clone()),
-            ..JournalEntry::begun(self.epoch, cause.clone(), recover.at.clone())
+            ..JournalEntry::new(self.epoch, cause.clone(), recover.at.clone())
         });
         self.phase = Phase::Revoked(Revoked {
             index,
             cause,
             previous,
             target: Some(recover.survivor.clone()),
-            told: recover.told,
+            reported_flush: recover.reported_flush,
         });
         Ok(())
     }
@@ -80,12 +80,12 @@ mod tests {
         state
     }
 
-    fn order(generation: u64, epoch: u64, survivor: &str) -> Command {
+    fn recover_command(generation: u64, epoch: u64, survivor: &str) -> Command {
         Command::Recover(Recover {
             generation: Generation(generation),
             epoch: Epoch(epoch),
             survivor: survivor.into(),
-            told: None,
+            reported_flush: None,
             at: String::new(),
         })
     }
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn takes_every_other_vote_and_revokes() {
         let mut state = cluster();
-        state.apply(9, &order(2, 5, "n1")).unwrap();
+        state.apply(9, &recover_command(2, 5, "n1")).unwrap();
         assert_eq!((state.generation, state.epoch), (Generation(2), Epoch(5)));
         assert_eq!(state.ruled_out, BTreeSet::from([RaftId(2), RaftId(3)]));
         let Phase::Revoked(revoked) = &state.phase else {
@@ -106,17 +106,17 @@ mod tests {
             (entry.epoch, entry.cause.code()),
             (Epoch(5), "quorum_recovered")
         );
-        let votes = |id| crate::invariant::quorum(&state, &[RaftId(1), RaftId(id)]);
+        let votes = |id| crate::invariant::check_voters(&state, &[RaftId(1), RaftId(id)]);
         assert!(votes(4).is_ok() && votes(2).is_err());
         // A second time, too: the quorum of the new generation may be lost as well.
-        state.apply(10, &order(3, 6, "n1")).unwrap();
+        state.apply(10, &recover_command(3, 6, "n1")).unwrap();
         assert_eq!(state.generation, Generation(3));
     }
 
     #[test]
-    fn who_was_ruled_out_comes_back_under_another_id_only() {
+    fn an_excluded_member_rejoins_only_under_a_new_id() {
         let mut state = cluster();
-        state.apply(9, &order(2, 5, "n1")).unwrap();
+        state.apply(9, &recover_command(2, 5, "n1")).unwrap();
         let returns = |id: u64| Command::PutMember {
             name: "n2".into(),
             replaces: Some(RaftId(2)),
@@ -135,20 +135,20 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_changes_nothing() {
+    fn an_invalid_recovery_changes_nothing() {
         let before = cluster();
         for wrong in [
-            order(1, 5, "n1"),
-            order(3, 5, "n1"),
-            order(2, 1, "n1"),
-            order(2, 5, "n3"),
-            order(2, 5, "n9"),
+            recover_command(1, 5, "n1"),
+            recover_command(3, 5, "n1"),
+            recover_command(2, 1, "n1"),
+            recover_command(2, 5, "n3"),
+            recover_command(2, 5, "n9"),
         ] {
             let mut state = before.clone();
             assert!(state.apply(9, &wrong).is_err(), "{wrong:?}");
             assert_eq!(state, before);
         }
         let mut empty = ClusterState::default();
-        assert!(empty.apply(1, &order(1, 5, "n1")).is_err());
+        assert!(empty.apply(1, &recover_command(1, 5, "n1")).is_err());
     }
 }

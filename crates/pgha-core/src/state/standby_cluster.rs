@@ -4,12 +4,12 @@ use super::refusal::{Applied, Refusal};
 use super::{ClusterState, Handover, Phase, Revoked};
 use crate::command::Command;
 use crate::journal::{Cause, JournalEntry};
-use crate::operation::Order;
-use crate::{Source, SourceLine};
+use crate::operation::Operation;
+use crate::{Source, SourceHistory};
 
 /// How long a demoted primary may take to checkpoint and stop. After that it stops without the
 /// checkpoint.
-const STEP_DOWN_MS: u64 = 60_000;
+const STEP_DOWN_TIMEOUT_MS: u64 = 60_000;
 
 impl ClusterState {
     /// The cluster follows `source` from now on. Its primary stops as for a switchover, so that the
@@ -37,7 +37,7 @@ impl ClusterState {
         self.handover = self.primary().map(|record| Handover {
             epoch: record.epoch,
             target: None,
-            deadline_ms: STEP_DOWN_MS,
+            deadline_ms: STEP_DOWN_TIMEOUT_MS,
             index,
             by: Some(by.to_owned()),
         });
@@ -46,7 +46,7 @@ impl ClusterState {
 
     /// Promotes a standby cluster. A new epoch begins, so that every member reports its WAL
     /// position again.
-    pub(super) fn promote(&mut self, index: u64, order: &Order) -> Applied {
+    pub(super) fn promote(&mut self, index: u64, operation: &Operation) -> Applied {
         if self.source.take().is_none() {
             return Err(self.out_of_phase("the end of a standby cluster"));
         }
@@ -55,25 +55,25 @@ impl ClusterState {
             let previous = revoked.previous.clone();
             self.epoch = self.epoch.next();
             self.journal_push(JournalEntry {
-                by: Some(order.by.clone()),
-                ..JournalEntry::begun(self.epoch, Cause::ClusterPromoted, order.at.clone())
+                by: Some(operation.by.clone()),
+                ..JournalEntry::new(self.epoch, Cause::ClusterPromoted, operation.at.clone())
             });
             self.phase = Phase::Revoked(Revoked {
                 index,
                 cause: Cause::ClusterPromoted,
                 previous,
                 target: None,
-                told: None,
+                reported_flush: None,
             });
         }
         Ok(())
     }
 
     /// Adopts the source's timeline history. Whatever this cluster had beyond it is discarded.
-    pub(super) fn takes_line(&mut self, index: u64, line: &SourceLine) -> Applied {
+    pub(super) fn adopt_history(&mut self, index: u64, history: &SourceHistory) -> Applied {
         let source = self.source.as_ref().filter(|source| source.index == index);
-        let is_its = source.is_some_and(|s| s.system_identifier == line.system_identifier);
-        if !is_its || self.follows(line) {
+        let is_its = source.is_some_and(|s| s.system_identifier == history.system_identifier);
+        if !is_its || self.has_history_of(history) {
             return Err(self.out_of_phase("this line of a source"));
         }
         let Phase::Revoked(revoked) = &mut self.phase else {
@@ -81,27 +81,27 @@ impl ClusterState {
         };
         // An election's loss is not measured against a discarded history.
         revoked.previous = None;
-        revoked.told = None;
-        let before = self.system_identifier.replace(line.system_identifier);
+        revoked.reported_flush = None;
+        let before = self.system_identifier.replace(history.system_identifier);
         self.given_up
-            .extend(before.filter(|before| *before != line.system_identifier));
-        self.given_up.remove(&line.system_identifier);
-        self.lineage = line.lineage(&self.lineage);
+            .extend(before.filter(|before| *before != history.system_identifier));
+        self.given_up.remove(&history.system_identifier);
+        self.lineage = history.lineage(&self.lineage);
         self.synchronous = None;
-        (self.major, self.sealed_end) = (None, None);
+        (self.major, self.cutover_end) = (None, None);
         Ok(())
     }
 
     /// Whether the cluster has already adopted this history of its source.
-    pub fn follows(&self, line: &SourceLine) -> bool {
-        self.system_identifier == Some(line.system_identifier)
-            && line.lineage(&self.lineage) == self.lineage
+    pub fn has_history_of(&self, history: &SourceHistory) -> bool {
+        self.system_identifier == Some(history.system_identifier)
+            && history.lineage(&self.lineage) == self.lineage
     }
 
     /// The command that adopts the source's history, if the cluster's differs.
-    pub(crate) fn line_to_take(&self, line: &SourceLine) -> Option<Command> {
+    pub(crate) fn adopt_history_command(&self, history: &SourceHistory) -> Option<Command> {
         let index = self.source.as_ref()?.index;
-        let line = line.clone();
-        (!self.follows(&line)).then_some(Command::Source { index, line })
+        let history = history.clone();
+        (!self.has_history_of(&history)).then_some(Command::Source { index, history })
     }
 }

@@ -19,7 +19,8 @@ pub struct Synchronous {
     /// Whether elections must respect the sets in force. Until the first set has been in force
     /// alone, acknowledged commits may be on no standby, and a failover may lose what
     /// `max_lag_on_failover` allows.
-    pub is_promised: bool,
+    #[serde(rename = "is_promised")]
+    pub is_guaranteed: bool,
     /// When commits began to wait for these standbys, by the wall clock of the Raft leader.
     pub since: String,
 }
@@ -27,7 +28,7 @@ pub struct Synchronous {
 impl Synchronous {
     /// Puts the old primary in the new primary's place among the standbys. A receiver is removed
     /// until it reconnects, which it cannot do before the new primary has opened.
-    fn moves(&mut self, index: u64, from: Option<&MemberName>, to: &MemberName) {
+    fn change_primary(&mut self, index: u64, from: Option<&MemberName>, to: &MemberName) {
         let newest = self.in_force.newest();
         let from = from.filter(|from| *from != to && !newest.lists(from));
         let names = newest.names().iter().filter_map(|name| match name == to {
@@ -44,9 +45,9 @@ impl Synchronous {
 
 impl ClusterState {
     /// The sets that an election must respect, so that no acknowledged commit is lost (P2).
-    pub fn promised(&self) -> Option<&InForce<MemberName>> {
+    pub fn guaranteed_sets(&self) -> Option<&InForce<MemberName>> {
         let synchronous = self.synchronous.as_ref()?;
-        synchronous.is_promised.then_some(&synchronous.in_force)
+        synchronous.is_guaranteed.then_some(&synchronous.in_force)
     }
 
     /// The receiver of WAL outside of the cluster that commits are to wait for.
@@ -87,14 +88,14 @@ impl ClusterState {
             SyncStep::To(set) => Some(match &self.synchronous {
                 Some(synchronous) => Synchronous {
                     index,
-                    in_force: synchronous.in_force.instead(set.clone()),
-                    is_promised: synchronous.is_promised,
+                    in_force: synchronous.in_force.replace_step(set.clone()),
+                    is_guaranteed: synchronous.is_guaranteed,
                     since: change.at.clone(),
                 },
                 None => Synchronous {
                     index,
-                    in_force: InForce::settled(SyncSet::empty()).instead(set.clone()),
-                    is_promised: false,
+                    in_force: InForce::settled(SyncSet::empty()).replace_step(set.clone()),
+                    is_guaranteed: false,
                     since: change.at.clone(),
                 },
             }),
@@ -103,7 +104,7 @@ impl ClusterState {
                 let waits = in_force.newest().count() > 0;
                 Synchronous {
                     index,
-                    is_promised: synchronous.is_promised || waits,
+                    is_guaranteed: synchronous.is_guaranteed || waits,
                     in_force,
                     since: synchronous.since.clone(),
                 }
@@ -112,25 +113,27 @@ impl ClusterState {
         Ok(())
     }
 
-    pub(super) fn synchronous_moves(
+    pub(super) fn change_synchronous_primary(
         &mut self,
         index: u64,
         from: Option<&MemberName>,
         to: &MemberName,
     ) {
         if let Some(synchronous) = &mut self.synchronous {
-            synchronous.moves(index, from, to);
+            synchronous.change_primary(index, from, to);
         }
     }
 
     /// Why commits could not wait for as many replicas as the settings ask for, whichever member is
     /// the primary.
-    pub fn lacks_standbys(&self) -> Option<String> {
+    pub fn standby_shortage(&self) -> Option<String> {
         let settings = &self.settings;
         if settings.sync_mode == SyncMode::Async {
             return None;
         }
-        let able = self.data_members().filter(|(_, member)| member.counts());
+        let able = self
+            .data_members()
+            .filter(|(_, member)| member.can_be_sync_standby());
         let able: Vec<_> = able.collect();
         let beside = |primary: &MemberName| {
             let counts = |(name, member): &&(&MemberName, &Member)| {
@@ -138,10 +141,10 @@ impl ClusterState {
             };
             able.iter().filter(counts).count() as u64
         };
-        let leads = self
+        let promotable = self
             .data_members()
-            .filter(|(_, m)| m.kept_from_leading().is_none());
-        let least = leads.map(|(name, _)| (beside(name), name)).min()?;
+            .filter(|(_, m)| m.no_failover_reason().is_none());
+        let least = promotable.map(|(name, _)| (beside(name), name)).min()?;
         let (others, primary) = least;
         let site = match settings.sync_site {
             SyncSite::Any => "",
@@ -151,7 +154,7 @@ impl ClusterState {
             format!(
                 "sync.mode = {} with sync.count = {}, and there would be {others}{site} for commits to wait for beside the \
                  primary {primary}",
-                settings.sync_mode.word(),
+                settings.sync_mode.as_str(),
                 settings.sync_count
             )
         })
@@ -164,7 +167,7 @@ impl ClusterState {
     }
 
     /// Whether every member understands sets of standbys.
-    pub fn knows_synchronous(&self) -> bool {
+    pub fn supports_synchronous(&self) -> bool {
         self.level >= Level::SECOND
     }
 }
@@ -181,7 +184,7 @@ mod tests {
         SyncSet::new(names, count, Method::Quorum).expect("valid")
     }
 
-    fn serves(node: &str) -> ClusterState {
+    fn with_primary(node: &str) -> ClusterState {
         ClusterState {
             epoch: Epoch(1),
             phase: crate::Phase::Primary(record(node)),
@@ -199,25 +202,31 @@ mod tests {
     }
 
     #[test]
-    fn it_is_promised_once_a_set_was_in_force_alone() {
-        let mut state = serves("n1");
+    fn the_guarantee_begins_once_a_set_was_in_force_alone() {
+        let mut state = with_primary("n1");
         let begins = change(&state, SyncStep::To(set(&["n2", "n3"], 1)));
         state.synchronize(5, &begins).expect("it begins");
         assert_eq!(
-            state.promised(),
+            state.guaranteed_sets(),
             None,
             "commits of before are on no standby"
         );
         assert!(state.synchronize(5, &begins).is_err(), "it is under way");
         let done = change(&state, SyncStep::Done);
         state.synchronize(6, &done).expect("it is done");
-        assert_eq!(state.promised().map(InForce::reports_needed), Some(Some(2)));
+        assert_eq!(
+            state.guaranteed_sets().map(InForce::reports_needed),
+            Some(Some(2))
+        );
         // Without a standby the guarantee stays: only the last primary has every commit.
         let alone = change(&state, SyncStep::To(set(&["n2", "n3"], 0)));
         state.synchronize(7, &alone).expect("it begins");
         let done = change(&state, SyncStep::Done);
         state.synchronize(6, &done).expect("it is done");
-        assert_eq!(state.promised().map(InForce::reports_needed), Some(None));
+        assert_eq!(
+            state.guaranteed_sets().map(InForce::reports_needed),
+            Some(None)
+        );
         let off = change(&state, SyncStep::Off);
         state.synchronize(9, &off).expect("it ends");
         assert_eq!(state.synchronous, None);
@@ -226,15 +235,18 @@ mod tests {
     /// A receiver cannot connect before the new primary has opened.
     #[test]
     fn no_new_primary_waits_for_a_receiver() {
-        let mut state = serves("n1");
+        let mut state = with_primary("n1");
         let standbys = SyncSet::new(vec!["n2".into()], 1, Method::Priority).expect("valid");
         let received = standbys.with_receiver("wal".into()).expect("valid");
         let begins = change(&state, SyncStep::To(received));
         state.synchronize(5, &begins).expect("it begins");
         let done = change(&state, SyncStep::Done);
         state.synchronize(6, &done).expect("it is done");
-        assert_eq!(state.promised().map(InForce::reports_needed), Some(Some(1)));
-        state.synchronous_moves(8, Some(&"n1".into()), &"n2".into());
+        assert_eq!(
+            state.guaranteed_sets().map(InForce::reports_needed),
+            Some(Some(1))
+        );
+        state.change_synchronous_primary(8, Some(&"n1".into()), &"n2".into());
         assert_eq!(state.sync_set().receiver(), None);
         assert!(
             state.may_confirm(&"wal".into()),
@@ -244,17 +256,17 @@ mod tests {
 
     #[test]
     fn the_old_primary_takes_the_place_of_the_new_one() {
-        let mut state = serves("n1");
+        let mut state = with_primary("n1");
         let begins = change(&state, SyncStep::To(set(&["n2", "n3"], 1)));
         state.synchronize(5, &begins).expect("it begins");
         let done = change(&state, SyncStep::Done);
         state.synchronize(6, &done).expect("it is done");
-        state.synchronous_moves(8, Some(&"n1".into()), &"n2".into());
+        state.change_synchronous_primary(8, Some(&"n1".into()), &"n2".into());
         assert_eq!(state.sync_set(), set(&["n1", "n3"], 1));
         // Until n1 or n3 has what n2 had, a commit may be on n2 alone.
-        let in_force = state.promised().expect("it stays promised");
+        let in_force = state.guaranteed_sets().expect("it stays promised");
         assert_eq!((in_force.names().len(), in_force.count()), (3, 1));
-        state.synchronous_moves(8, Some(&"n2".into()), &"n2".into());
+        state.change_synchronous_primary(8, Some(&"n2".into()), &"n2".into());
         assert_eq!(state.sync_set(), set(&["n1", "n3"], 1), "it starts again");
     }
 }

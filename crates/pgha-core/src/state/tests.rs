@@ -11,7 +11,7 @@ use crate::RaftId;
 use crate::command::Command;
 use crate::journal::{JOURNAL_ENTRIES_MAX, LostRange};
 use crate::lineage::Lineage;
-use crate::operation::{Change, Order};
+use crate::operation::{Change, Operation};
 use draw::{Draw, command, draw, name};
 
 pub(super) use draw::{create, member, record};
@@ -37,23 +37,23 @@ fn counts_once(command: &Command) -> bool {
         | Command::Synchronize(_)
         | Command::Unconfirmed { .. }
         | Command::Source { .. }
-        | Command::Notice(_)
+        | Command::Notification(_)
         | Command::Notified { .. }
-        | Command::Order(_) => false,
+        | Command::Operation(_) => false,
     }
 }
 
 /// Two members: one keeps its state in memory, and the other restores it from a snapshot before
 /// each command.
 #[derive(Default)]
-struct Two {
+struct MemberPair {
     state: ClusterState,
     other: ClusterState,
     index: u64,
     accepted: Vec<Command>,
 }
 
-impl Two {
+impl MemberPair {
     fn deliver(&mut self, command: &Command) -> Applied {
         self.index += 1;
         let before = self.state.clone();
@@ -79,11 +79,11 @@ impl Two {
 
 proptest! {
     #[test]
-    fn commands_count_once_and_for_all_alike(
+    fn commands_apply_once_and_identically_on_all_members(
         draws in prop::collection::vec((draw(), 0_usize..4, any::<prop::sample::Index>()), 1..80),
     ) {
         // The first entry of every log.
-        let mut two = Two::default();
+        let mut two = MemberPair::default();
         prop_assert!(two.deliver(&create(0)).is_ok());
         let mut sent: Vec<Command> = Vec::new();
         for (draw, copies, late) in draws {
@@ -105,16 +105,16 @@ proptest! {
 /// Checks that generated commands can reach the interesting states.
 #[test]
 fn a_drawn_sequence_opens_a_promoted_primary() {
-    let mut two = Two::default();
-    let step = |two: &mut Two, what, node, small| {
+    let mut pair = MemberPair::default();
+    let step = |pair: &mut MemberPair, what, node, small| {
         let draw = Draw {
             what,
             node,
             beyond: 0,
             small,
         };
-        let command = command(&two.state, draw);
-        two.deliver(&command).expect("accepted");
+        let command = command(&pair.state, draw);
+        pair.deliver(&command).expect("accepted");
     };
     for (what, node, small) in [
         (0, 1, 0),
@@ -129,10 +129,10 @@ fn a_drawn_sequence_opens_a_promoted_primary() {
         (8, 2, 2),
         (15, 4, 0),
     ] {
-        step(&mut two, what, node, small);
+        step(&mut pair, what, node, small);
     }
-    assert_eq!(two.state.epoch, Epoch(2));
-    assert_eq!(two.state.lineage.head, TimelineId(2));
+    assert_eq!(pair.state.epoch, Epoch(2));
+    assert_eq!(pair.state.lineage.head, TimelineId(2));
     let range = LostRange {
         from: Lsn(1),
         to: Lsn(2),
@@ -143,7 +143,7 @@ fn a_drawn_sequence_opens_a_promoted_primary() {
         range,
         by: "n1".into(),
     };
-    two.deliver(&lost).expect("accepted");
+    pair.deliver(&lost).expect("accepted");
 }
 
 /// A returning replica has fewer lost commits than the primary that it followed.
@@ -152,7 +152,7 @@ fn only_the_primary_that_served_last_counts_lost_commits() {
     let entry = |epoch, primary: &str| JournalEntry {
         primary: Some(primary.into()),
         opened: true,
-        ..JournalEntry::begun(Epoch(epoch), Cause::Formation, String::new())
+        ..JournalEntry::new(Epoch(epoch), Cause::Formation, String::new())
     };
     let mut state = ClusterState {
         journal: vec![entry(1, "n1"), entry(2, "n3")],
@@ -160,17 +160,21 @@ fn only_the_primary_that_served_last_counts_lost_commits() {
     };
     for (by, commits, known) in [("n2", 0, None), ("n1", 7, Some(7)), ("n2", 9, Some(7))] {
         let by = MemberName::from(by);
-        state.lost_commits(Epoch(2), commits, &by).unwrap();
-        assert!(!state.lacks_commits(Epoch(2), commits, &by));
+        state.record_lost_commits(Epoch(2), commits, &by).unwrap();
+        assert!(!state.lacks_commit_count(Epoch(2), commits, &by));
         assert_eq!(state.journal[1].lost_commits, known, "{by} tells {commits}");
     }
-    assert!(state.lost_commits(Epoch(5), 1, &"n1".into()).is_err());
+    assert!(
+        state
+            .record_lost_commits(Epoch(5), 1, &"n1".into())
+            .is_err()
+    );
 }
 
 /// A renewal reported how far the old primary came, and its data is gone: the shorter tail of
 /// another member is not all that was lost.
 #[test]
-fn only_who_served_last_tells_all_that_was_lost() {
+fn only_the_last_serving_primary_reports_a_final_loss() {
     let range = |to, is_final| LostRange {
         from: Lsn(1000),
         to: Lsn(to),
@@ -180,7 +184,7 @@ fn only_who_served_last_tells_all_that_was_lost() {
         primary: Some(primary.into()),
         opened,
         lost,
-        ..JournalEntry::begun(Epoch(epoch), Cause::Formation, String::new())
+        ..JournalEntry::new(Epoch(epoch), Cause::Formation, String::new())
     };
     let mut state = ClusterState {
         journal: vec![
@@ -189,27 +193,27 @@ fn only_who_served_last_tells_all_that_was_lost() {
         ],
         ..ClusterState::default()
     };
-    let tells = |state: &mut ClusterState, to, by: &str| {
+    let report = |state: &mut ClusterState, to, by: &str| {
         let by = MemberName::from(by);
         let known = state.has_journaled(Epoch(3), &range(to, true), &by);
-        state.lost(Epoch(3), range(to, true), &by).unwrap();
+        state.record_loss(Epoch(3), range(to, true), &by).unwrap();
         assert!(state.has_journaled(Epoch(3), &range(to, true), &by));
         (known, state.journal[1].lost)
     };
     assert_eq!(
-        tells(&mut state, 1050, "n2"),
+        report(&mut state, 1050, "n2"),
         (true, Some(range(1200, false)))
     );
     assert_eq!(
-        tells(&mut state, 1250, "n4"),
+        report(&mut state, 1250, "n4"),
         (false, Some(range(1250, false)))
     );
     assert_eq!(
-        tells(&mut state, 1230, "n1"),
+        report(&mut state, 1230, "n1"),
         (false, Some(range(1250, true)))
     );
     assert_eq!(
-        tells(&mut state, 1300, "n4"),
+        report(&mut state, 1300, "n4"),
         (false, Some(range(1300, true)))
     );
     // n1 served last, but its data does not show where its WAL ended, so the reported loss may be
@@ -218,14 +222,14 @@ fn only_who_served_last_tells_all_that_was_lost() {
     let by = MemberName::from("n1");
     state.journal[1].lost = Some(range(1250, false));
     assert!(!state.has_journaled(Epoch(3), &open, &by));
-    state.lost(Epoch(3), open, &by).unwrap();
+    state.record_loss(Epoch(3), open, &by).unwrap();
     assert!(state.has_journaled(Epoch(3), &open, &by));
     assert_eq!(state.journal[1].lost, Some(open));
     // A member that was named since may have served without an entry in the log.
     state.journal[1].lost = None;
     state.journal.insert(1, entry(2, "n2", false, None));
     state
-        .lost(Epoch(3), range(1200, true), &"n1".into())
+        .record_loss(Epoch(3), range(1200, true), &"n1".into())
         .unwrap();
     assert_eq!(state.journal[2].lost, Some(range(1200, false)));
 }
@@ -237,7 +241,7 @@ fn starts_in_place_that_fail_push_nothing_out_of_the_journal() {
     let entry = |epoch, primary: &str, kind| JournalEntry {
         primary: Some(primary.into()),
         kind: Some(kind),
-        ..JournalEntry::begun(Epoch(epoch), Cause::Formation, String::new())
+        ..JournalEntry::new(Epoch(epoch), Cause::Formation, String::new())
     };
     let lost = LostRange {
         from: Lsn(1000),
@@ -269,7 +273,7 @@ fn starts_in_place_that_fail_push_nothing_out_of_the_journal() {
 /// A failed promotion may still have written on its timeline (P6).
 #[test]
 fn a_timeline_is_assigned_once() {
-    let mut two = Two::default();
+    let mut pair = MemberPair::default();
     let draw = |what, node, small| Draw {
         what,
         node,
@@ -285,15 +289,18 @@ fn a_timeline_is_assigned_once() {
         (5, 2, 1),
         (2, 1, 2),
     ] {
-        let command = command(&two.state, draw(what, node, small));
-        two.deliver(&command).expect("accepted");
+        let command = command(&pair.state, draw(what, node, small));
+        pair.deliver(&command).expect("accepted");
     }
-    assert_eq!(two.state.lineage.head, TimelineId(1));
-    assert_eq!(two.state.lineage.highest, TimelineId(2));
-    let again = command(&two.state, draw(5, 1, 0));
-    assert!(matches!(two.deliver(&again), Err(Refusal::Timeline { .. })));
-    let next = command(&two.state, draw(5, 1, 1));
-    two.deliver(&next).expect("a new number");
+    assert_eq!(pair.state.lineage.head, TimelineId(1));
+    assert_eq!(pair.state.lineage.highest, TimelineId(2));
+    let again = command(&pair.state, draw(5, 1, 0));
+    assert!(matches!(
+        pair.deliver(&again),
+        Err(Refusal::Timeline { .. })
+    ));
+    let next = command(&pair.state, draw(5, 1, 1));
+    pair.deliver(&next).expect("a new number");
 }
 
 /// A member that comes back under an id that it had before would take its old removal for a new
@@ -304,8 +311,8 @@ fn the_raft_id_of_a_removed_member_is_never_used_again() {
     state.apply(1, &create(1)).unwrap();
     state.level = Level::SECOND;
     state.phase = Phase::Primary(record("n1"));
-    let order = |change| {
-        Command::Order(Order {
+    let operation = |change| {
+        Command::Operation(Operation {
             by: String::new(),
             at: String::new(),
             change,
@@ -316,8 +323,8 @@ fn the_raft_id_of_a_removed_member_is_never_used_again() {
         raft_id: RaftId(2),
         may_return: false,
     };
-    state.apply(2, &order(removes)).unwrap();
-    state.apply(3, &order(Change::Admit(name(2)))).unwrap();
+    state.apply(2, &operation(removes)).unwrap();
+    state.apply(3, &operation(Change::Admit(name(2)))).unwrap();
     assert!(state.removal(RaftId(2)).is_some());
     let returns = |id| Command::PutMember {
         name: name(2),
@@ -332,13 +339,13 @@ fn the_raft_id_of_a_removed_member_is_never_used_again() {
 /// The operations of a busy week do not push out the history of a setting, and large values do not
 /// bloat snapshots.
 #[test]
-fn changes_of_settings_are_remembered_apart_from_other_orders() {
+fn settings_changes_are_retained_separately_from_other_operations() {
     let mut state = ClusterState {
         level: Level::SECOND,
         ..ClusterState::default()
     };
-    let order = |change| {
-        Command::Order(Order {
+    let operation = |change| {
+        Command::Operation(Operation {
             by: "ann@desk".to_owned(),
             at: String::new(),
             change,
@@ -353,7 +360,7 @@ fn changes_of_settings_are_remembered_apart_from_other_orders() {
             panic!("{command:?}");
         };
         index += 1;
-        let command = order(Change::Settings(Box::new(change)));
+        let command = operation(Change::Settings(Box::new(change)));
         state.apply(index, &command).unwrap();
     };
     set(&mut state, "8MB");
@@ -361,16 +368,16 @@ fn changes_of_settings_are_remembered_apart_from_other_orders() {
     for number in 0..150 {
         let name = MemberName(format!("x{number}"));
         state
-            .apply(1000 + number, &order(Change::Admit(name)))
+            .apply(1000 + number, &operation(Change::Admit(name)))
             .unwrap();
     }
     assert_eq!(state.events.len(), 102);
-    let told = |state: &ClusterState| match &state.events[1].order.change {
-        Change::Settings(change) => change.told["postgres.parameters.work_mem"].clone(),
+    let summary = |state: &ClusterState| match &state.events[1].operation.change {
+        Change::Settings(change) => change.summary["postgres.parameters.work_mem"].clone(),
         other => panic!("{other:?}"),
     };
     let wanted = (Some("8MB".to_owned()), Some("9MB".to_owned()));
-    let last = told(&state);
+    let last = summary(&state);
     assert_eq!((last.from, last.to), wanted);
     for number in 0..120 {
         set(&mut state, &format!("{number}{}", " ".repeat(4000)));

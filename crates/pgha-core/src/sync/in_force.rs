@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::set::SyncSet;
-use super::walsender::{Walsender, enough_have};
+use super::walsender::{Walsender, has_enough_flushed};
 use crate::Lsn;
 
 /// The set by which commits may be acknowledged, and during a change those before it too.
@@ -59,7 +59,7 @@ impl<N: Ord + Clone> InForce<N> {
 
     /// Replaces an unfinished step, whose standbys may be gone. All earlier sets stay in force, so
     /// that an election needs enough reports from their union, as after a change of primary.
-    pub fn instead(&self, to: SyncSet<N>) -> Self {
+    pub fn replace_step(&self, to: SyncSet<N>) -> Self {
         self.at_change_of_primary(to)
     }
 
@@ -84,12 +84,12 @@ impl<N: Ord + Clone> InForce<N> {
     /// Backends wait for a confirmation only if the checkpointer signals that there are synchronous
     /// standbys. Until it has reloaded, commits that no standby has are acknowledged, whatever the
     /// walsenders require.
-    pub fn is_acted_on(&self, walsenders: &[Walsender<'_, N>], checkpointer: &SyncSet<N>) -> bool {
+    pub fn is_applied(&self, walsenders: &[Walsender<'_, N>], checkpointer: &SyncSet<N>) -> bool {
         let newest = &self.newest;
         checkpointer == newest && walsenders.iter().all(|one| one.set == newest)
     }
 
-    /// Whether the step may end: the primary acts on the newest set ([`InForce::is_acted_on`]), and
+    /// Whether the step may end: the primary acts on the newest set ([`InForce::is_applied`]), and
     /// as many members of that set as a commit waits for have flushed `written`. That is the end of
     /// the primary's WAL, read *after* the primary acted on the set.
     ///
@@ -102,7 +102,8 @@ impl<N: Ord + Clone> InForce<N> {
         checkpointer: &SyncSet<N>,
         written: Lsn,
     ) -> bool {
-        self.is_acted_on(walsenders, checkpointer) && enough_have(&self.newest, walsenders, written)
+        self.is_applied(walsenders, checkpointer)
+            && has_enough_flushed(&self.newest, walsenders, written)
     }
 
     /// All standbys whose confirmation may have counted for a commit.
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_is_done_when_all_act_on_it_and_its_members_have_what_was_there() {
+    fn a_step_is_done_once_applied_and_its_standbys_have_caught_up() {
         let (old, new) = (set(&[1, 2], 1), set(&[2], 1));
         let step = InForce::settled(old.clone()).begin(new.clone());
         let step = step.expect("one step");
@@ -165,12 +166,12 @@ mod tests {
         let behind = [one(&1, &new, 20), one(&2, &new, 10)];
         assert!(!step.is_done(&behind, &new, Lsn(20)), "1 is not listed");
         let mixed = [one(&1, &old, 20), one(&2, &new, 20)];
-        assert!(!step.is_acted_on(&mixed, &new));
+        assert!(!step.is_applied(&mixed, &new));
         assert!(!step.is_done(&mixed, &new, Lsn(20)));
     }
 
     #[test]
-    fn who_leaves_async_waits_for_the_checkpointer() {
+    fn leaving_async_mode_waits_for_the_checkpointer() {
         let (nobody, new) = (set(&[2], 0), set(&[2], 1));
         let step = InForce::settled(nobody.clone()).begin(new.clone());
         let step = step.expect("one step");
@@ -179,7 +180,7 @@ mod tests {
             set: &new,
             flushed: Lsn(20),
         }];
-        assert!(!step.is_acted_on(&all, &nobody), "backends do not wait yet");
+        assert!(!step.is_applied(&all, &nobody), "backends do not wait yet");
         assert!(!step.is_done(&all, &nobody, Lsn(20)));
         assert!(step.is_done(&all, &new, Lsn(20)));
     }

@@ -21,7 +21,7 @@ mod tests;
 mod walsender;
 
 pub use in_force::{InForce, NotOneStep};
-pub use loaded::{Given, Shown, acts_on};
+pub use loaded::{LoadedSet, WalsenderStatus, effective_set};
 pub use promotion::{PromotionRefused, SyncReport, may_promote};
 pub use set::{Method, SyncSet, SyncSetError};
 pub use steps::next_step;

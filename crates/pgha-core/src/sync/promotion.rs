@@ -79,7 +79,7 @@ mod tests {
     use super::super::{Method, SyncSet};
     use super::*;
 
-    fn of(names: &[u8], count: usize) -> InForce<u8> {
+    fn quorum_of(names: &[u8], count: usize) -> InForce<u8> {
         InForce::settled(SyncSet::new(names.to_vec(), count, Method::Quorum).expect("valid"))
     }
 
@@ -92,8 +92,8 @@ mod tests {
     }
 
     #[test]
-    fn each_commit_is_on_one_of_those_who_reported() {
-        let one_of_two = of(&[1, 2], 1);
+    fn reports_must_cover_every_commit() {
+        let one_of_two = quorum_of(&[1, 2], 1);
         assert_eq!(
             may_promote(&one_of_two, &[report(1, 10)], &1),
             Err(PromotionRefused::TooFewReports {
@@ -107,7 +107,10 @@ mod tests {
             may_promote(&one_of_two, &both, &1),
             Err(PromotionRefused::Behind { .. })
         ));
-        assert_eq!(may_promote(&of(&[1, 2], 2), &[report(1, 10)], &1), Ok(()));
+        assert_eq!(
+            may_promote(&quorum_of(&[1, 2], 2), &[report(1, 10)], &1),
+            Ok(())
+        );
         // A member that is not listed may have everything, and counts for no other.
         assert!(may_promote(&one_of_two, &[report(1, 10), report(3, 20)], &3).is_err());
         // A duplicate report counts once.
@@ -115,12 +118,12 @@ mod tests {
     }
 
     #[test]
-    fn the_fenced_primary_stands_for_everybody() {
+    fn the_report_of_the_fenced_primary_suffices() {
         let former = SyncReport {
             former_primary: true,
             ..report(9, 20)
         };
-        let nobody_waits = of(&[1, 2], 0);
+        let nobody_waits = quorum_of(&[1, 2], 0);
         assert_eq!(
             may_promote(&nobody_waits, &[report(1, 30), report(2, 30)], &1),
             Err(PromotionRefused::OnlyLastPrimary)

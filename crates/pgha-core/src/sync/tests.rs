@@ -48,7 +48,7 @@ fn acknowledged(old: &SyncSet<u8>, new: &SyncSet<u8>, acts: u8, flushed: u8) -> 
         flushed: Lsn(u64::from(flushed >> standby & 1)),
     };
     let walsenders: Vec<_> = NAMES.iter().map(of).collect();
-    (0..walsenders.len()).any(|judge| released_by(judge, &walsenders) == Some(Lsn(1)))
+    (0..walsenders.len()).any(|sender| released_by(sender, &walsenders) == Some(Lsn(1)))
 }
 
 /// Counts all combinations of joint sets, mixtures and commits, and those in which `enough`
@@ -102,7 +102,7 @@ fn some_may_be_promoted(joint: &InForce<u8>, who: u8) -> bool {
 }
 
 #[test]
-fn each_acknowledgement_meets_each_promotion() {
+fn no_allowed_promotion_loses_an_acknowledged_commit() {
     for single_steps in [true, false] {
         let (all, lost) = lost(single_steps, |old, new, who| {
             let joint = InForce::settled(old.clone()).at_change_of_primary(new.clone());
@@ -114,7 +114,7 @@ fn each_acknowledgement_meets_each_promotion() {
 }
 
 #[test]
-fn what_others_might_ask_for_loses_commits() {
+fn weaker_promotion_rules_lose_commits() {
     let both = |old: &_, new: &_, who| enough_of(old, who) && enough_of(new, who);
     assert!(lost(false, both).1 > 0, "enough of both sets");
     // Where only one thing changes, the larger of both numbers is that of the union, unless a
@@ -145,7 +145,7 @@ fn no_change_of_primary_forgets_a_set_that_was_in_force() {
 }
 
 #[test]
-fn who_has_every_commit() {
+fn always_waits_for_names_the_standbys_with_every_commit() {
     let always = |count, method| {
         let set = SyncSet::new(vec![1, 2, 3], count, method).expect("valid");
         [1, 2, 3].map(|name| set.always_waits_for(&name))

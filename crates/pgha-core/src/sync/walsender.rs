@@ -19,9 +19,9 @@ pub struct Walsender<'a, N> {
 ///
 /// It takes count and method from its own configuration. Which standbys it counts depends on the
 /// priority that each other walsender has set for its own standby, by its own configuration.
-pub fn released_by<N: Ord + Clone>(judge: usize, walsenders: &[Walsender<'_, N>]) -> Option<Lsn> {
-    let own = walsenders.get(judge)?.set;
-    own.priority(walsenders[judge].standby)?;
+pub fn released_by<N: Ord + Clone>(sender: usize, walsenders: &[Walsender<'_, N>]) -> Option<Lsn> {
+    let own = walsenders.get(sender)?.set;
+    own.priority(walsenders[sender].standby)?;
     if own.confirmations() == 0 {
         return None;
     }
@@ -41,7 +41,7 @@ pub fn released_by<N: Ord + Clone>(judge: usize, walsenders: &[Walsender<'_, N>]
         Method::Priority => {
             candidates.sort_unstable();
             candidates.truncate(own.confirmations());
-            let chosen = candidates.iter().any(|(_, index, _)| *index == judge);
+            let chosen = candidates.iter().any(|(_, index, _)| *index == sender);
             let slowest = candidates.iter().map(|(_, _, flushed)| *flushed).min();
             slowest.filter(|_| chosen)
         }
@@ -59,12 +59,12 @@ pub fn may_open<N: Ord + Clone>(
     walsenders: &[Walsender<'_, N>],
     begun_at: Lsn,
 ) -> bool {
-    enough_have(set, walsenders, begun_at)
+    has_enough_flushed(set, walsenders, begun_at)
 }
 
 /// Whether as many of the standbys that `set` lists as a commit waits for have flushed WAL up to
 /// `end`.
-pub(super) fn enough_have<N: Ord + Clone>(
+pub(super) fn has_enough_flushed<N: Ord + Clone>(
     set: &SyncSet<N>,
     walsenders: &[Walsender<'_, N>],
     end: Lsn,
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_walsender_counts_whom_others_have_listed_by_its_own_count() {
+    fn a_walsender_applies_its_own_count_to_standbys_listed_by_others() {
         let old = set(&[1, 2], 2, Method::Quorum);
         let new = set(&[1, 2, 3], 1, Method::Quorum);
         let one = |standby, set, flushed| Walsender {

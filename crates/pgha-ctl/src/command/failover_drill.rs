@@ -1,7 +1,7 @@
 //! `pgha-ctl rehearse`: a failover drill that switches over to each replica and back. The primary's
 //! sidecar runs it.
 
-use pgha_core::drill::{Rehearsal, Switchover};
+use pgha_core::drill::{DrillReport, Switchover};
 use pgha_proto::v1;
 
 use super::change::warn_before_handover;
@@ -66,7 +66,7 @@ async fn watch(
 }
 
 fn print(session: &Session, json: &str) -> Result {
-    let report: Rehearsal = serde_json::from_str(json).map_err(|error| {
+    let report: DrillReport = serde_json::from_str(json).map_err(|error| {
         CtlError::Failed(format!(
             "the report is not understood ({error}): use the members' version of pgha-ctl"
         ))
@@ -79,7 +79,7 @@ fn print(session: &Session, json: &str) -> Result {
         .ok_or(CtlError::Told(1))
 }
 
-fn text(report: &Rehearsal) -> String {
+fn text(report: &DrillReport) -> String {
     let row = |switchover: &Switchover| {
         let missing = switchover
             .missing
@@ -106,6 +106,6 @@ fn text(report: &Rehearsal) -> String {
         "{}{}: {}\n",
         table.unwrap_or_default(),
         output::cell(at),
-        output::on_one_line(&report.sentence())
+        output::on_one_line(&report.summary())
     )
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use pgha_core::report::WaitingValue;
+use pgha_core::report::PendingValue;
 use pgha_proto::json::status::{Member, Status};
 use pgha_proto::v1;
 
@@ -83,7 +83,7 @@ fn data_members(status: &Status) -> impl Iterator<Item = &Member> {
 }
 
 fn installed(member: &Member) -> Option<&str> {
-    let pending = member.restart_values.get(WaitingValue::SERVER_VERSION);
+    let pending = member.restart_values.get(PendingValue::SERVER_VERSION);
     let pending = pending.map(|it| it.configured.as_str());
     pending.or(member.facts.postgres_version.as_deref())
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use pgha_core::settings::for_people;
+use pgha_core::settings::display_value;
 use pgha_proto::json::outcome::{SettingsChange, SettingsEntry, Trial};
 use pgha_proto::v1;
 use pgha_proto::v1::{ChangedSetting, SettingsReply as Settings};
@@ -165,7 +165,7 @@ impl Change {
         let mut text = String::new();
         for (key, value) in self.items() {
             let old = shown(before, key);
-            let value = for_people(key, value);
+            let value = display_value(key, value);
             // Writing to a string cannot fail.
             let _ = writeln!(text, "  {key}: {old} -> {value}");
         }
@@ -205,14 +205,14 @@ fn done(before: &Settings, after: &Settings, change: &Change) -> String {
 
 fn shown<'a>(settings: &'a Settings, key: &str) -> &'a str {
     let value = settings.values.get(key);
-    value.map_or("unset", |value| for_people(key, value))
+    value.map_or("unset", |value| display_value(key, value))
 }
 
 fn text(settings: &Settings) -> String {
     let rows = settings.values.iter().map(|(key, value)| {
         let is_changed = settings.changed.contains(key);
         let by = if is_changed { "by you" } else { "default" };
-        [key.as_str(), for_people(key, value), by]
+        [key.as_str(), display_value(key, value), by]
     });
     let table = output::of(&["KEY", "VALUE", "SET"], rows);
     let (version, own, pending) = (settings.version, own(settings), pending(settings));
@@ -316,7 +316,7 @@ pub(super) async fn merge(
         } else {
             ""
         };
-        let (old, new) = (shown(&before, key), for_people(key, value));
+        let (old, new) = (shown(&before, key), display_value(key, value));
         format!("setting {key}: {old} -> {new}{when}")
     };
     Ok(change.items().map(line).collect())

@@ -315,7 +315,7 @@ fn hiccups(member: &Member) -> Option<String> {
 
 fn warnings(member: &Member) -> impl Iterator<Item = String> {
     let warnings = member.facts.warnings.values();
-    warnings.map(|it| format!("{}: {}; {}", member.name, it.text, it.way_out))
+    warnings.map(|it| format!("{}: {}; {}", member.name, it.text, it.hint))
 }
 
 fn sentence(who: &str, reason: Option<&str>, detail: Option<&str>) -> Option<String> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pgha_core::membership::is_worth_a_vote;
+use pgha_core::membership::should_promote_learners;
 use pgha_core::{Level, Reason};
 use pgha_proto::json::status::{Member, Status};
 use pgha_proto::v1;
@@ -211,7 +211,7 @@ fn missing(status: &Status, args: &WaitForArgs) -> Result<Option<String>> {
 fn awaits_vote(status: &Status) -> Option<&String> {
     let (voters, learners) = (&status.raft.voters, &status.raft.learners);
     let all_vote = status.feature_level < Some(Level::SECOND.0);
-    let gets_votes = all_vote || is_worth_a_vote(voters.len(), learners.len());
+    let gets_votes = all_vote || should_promote_learners(voters.len(), learners.len());
     let replaces = |name: &&String| voters.contains(name);
     learners.iter().find(|name| gets_votes || replaces(name))
 }

@@ -191,7 +191,7 @@ mod tests {
             let found = clients(place).expect(place);
             let other = "127.9.9.9".parse().expect("an address");
             assert_eq!(
-                (found.has(here), found.has(other)),
+                (found.contains(here), found.contains(other)),
                 (true, nearby),
                 "{place}"
             );

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::sync::Arc;
 
-use pgha_core::alias_address::Turn;
+use pgha_core::alias_address::AliasRange;
 
 use super::clients::{HbaAddress, OwnNetworks};
 use super::hba_line::HbaLine;
@@ -170,7 +170,7 @@ impl HbaOptions {
     }
 
     /// The rules for proxy clients that are matched by their real addresses.
-    pub fn port_rules(&self, turn: Turn) -> Result<PortRules, HbaError> {
+    pub fn port_rules(&self, turn: AliasRange) -> Result<PortRules, HbaError> {
         let own = self.own.clone().unwrap_or_default();
         let others = self.server_lines.is_empty().then_some(self.client_auth);
         HostRules::read(&self.lines(), &own)?.of_ports(turn, others)

@@ -10,7 +10,7 @@
 use std::io;
 use std::net::IpAddr;
 
-use pgha_core::alias_address::TooMany;
+use pgha_core::alias_address::TooManyRules;
 
 use super::clients::{HbaAddress, OwnNetworks};
 use super::hba_line::{HbaLine, fields};
@@ -39,7 +39,7 @@ pub enum HbaError {
     },
     /// The lines in combination exceed what alias addresses can represent.
     #[error(transparent)]
-    TooMany(TooMany),
+    TooMany(TooManyRules),
 }
 
 impl From<HbaError> for io::Error {

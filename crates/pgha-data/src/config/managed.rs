@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 
 use pgha_core::decide::slot_name;
-use pgha_core::settings::switch;
+use pgha_core::settings::parse_pg_bool;
 use pgha_core::sync::{Method, SyncSet};
 use pgha_core::{MemberName, TimelineId};
 
@@ -272,7 +272,7 @@ impl ManagedSettings {
             return Vec::new();
         };
         let given = |name| self.parameters.get(name);
-        let is_on = given("ssl").and_then(switch) == Some(true);
+        let is_on = given("ssl").and_then(parse_pg_bool) == Some(true);
         let names_some = ["ssl", "ssl_cert_file", "ssl_key_file"].into_iter();
         let names_some = names_some.filter_map(given).next().is_some();
         if is_on || names_some && !self.require_tls {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use pgha_core::alias_address::{Block, Clients, POOLED, StandIns, Turn};
+use pgha_core::alias_address::{AliasMap, AliasRange, Block, Clients, POOLED};
 
 use super::clients::OwnNetworks;
 use super::hba_line::{HbaLine, elements};
@@ -18,7 +18,7 @@ pub const PROBE: &str = "pgha_rules";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PortRules {
     /// The mapping from clients to alias addresses.
-    pub stand_ins: Arc<StandIns>,
+    pub stand_ins: Arc<AliasMap>,
     /// The lines.
     pub text: String,
 }
@@ -48,7 +48,7 @@ impl<'a> HostRules<'a> {
     /// match no rule; `None` rejects them.
     pub(super) fn of_ports(
         &self,
-        turn: Turn,
+        turn: AliasRange,
         others: Option<ClientAuth>,
     ) -> Result<PortRules, HbaError> {
         let rules = || {
@@ -57,7 +57,7 @@ impl<'a> HostRules<'a> {
         };
         let pooled = Clients::In(vec![POOLED.into()]);
         let all = rules().map(|(_, _, clients)| clients).chain([&pooled]);
-        let stand_ins = StandIns::new(turn, all).map_err(HbaError::TooMany)?;
+        let stand_ins = AliasMap::new(turn, all).map_err(HbaError::TooMany)?;
         let mut lines = vec![
             "# Clients of the ports, by the addresses that stand in for them. Behind each line stands that of the users.".to_owned(),
             format!("host {PROBE} {PROBE} {} scram-sha-256", place(turn.network())),
@@ -70,12 +70,12 @@ impl<'a> HostRules<'a> {
                 by.asking()
             ));
         };
-        for block in stand_ins.written(&pooled) {
+        for block in stand_ins.blocks_for(&pooled) {
             // Roles may have an MD5 or a SCRAM password.
             admit(block, others.unwrap_or_default().max(ClientAuth::Md5));
         }
         for (line, rule, clients) in rules() {
-            let mut blocks = stand_ins.written(clients);
+            let mut blocks = stand_ins.blocks_for(clients);
             // Also reject unidentified clients, which the rule might match.
             if rule.method.is("reject") && *clients != Clients::All {
                 blocks.push(stand_ins.unknown());
@@ -124,7 +124,7 @@ impl<'a> HostRules<'a> {
             let is_meant = |host: &&ipnet::IpNet| match clients {
                 // The name may refer to this host.
                 Clients::Named(_) => rule.method.is("reject"),
-                clients => clients.has(host.addr()),
+                clients => clients.contains(host.addr()),
             };
             let hosts: Vec<_> = own.hosts.iter().filter(is_meant).collect();
             let places = match hosts.len() == own.hosts.len() {
@@ -144,7 +144,7 @@ fn place(Block(address, mask): Block) -> String {
 }
 
 /// Returns true if the `pg_hba.conf` text has rules for this range of alias addresses.
-pub fn has_turn(text: &str, turn: Turn) -> bool {
+pub fn has_turn(text: &str, turn: AliasRange) -> bool {
     text.contains(&format!(" {} reject", place(turn.network())))
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pgha_core::free_space::Room;
+use pgha_core::free_space::FreeSpace;
 use pgha_core::report::Disk;
 
 use crate::volumes::has_postgres;
@@ -27,10 +27,10 @@ pub(crate) enum Level {
 }
 
 impl Level {
-    pub(crate) fn of(disk: &Disk, room: Room) -> Option<Self> {
+    pub(crate) fn of(disk: &Disk, room: FreeSpace) -> Option<Self> {
         let within = |seconds| disk.full_in_seconds.is_some_and(|full| full < seconds);
         match disk.spare_bytes {
-            0 if room == Room::Exhausted && has_postgres(disk) => Some(Self::Exhausted),
+            0 if room == FreeSpace::Exhausted && has_postgres(disk) => Some(Self::Exhausted),
             0 => Some(Self::Full),
             _ if is_short(disk) || within(6 * HOUR) => Some(Self::Short),
             spare if spare < (disk.total_bytes / 10).min(50 * GIB) => Some(Self::Low),
@@ -122,7 +122,7 @@ mod tests {
                 full_in_seconds: hours.map(|hours| hours * HOUR),
                 ..Disk::default()
             };
-            Level::of(&disk, Room::Enough)
+            Level::of(&disk, FreeSpace::Enough)
         };
         assert_eq!(level(100, 10, None), None);
         assert_eq!(level(100, 9, None), Some(Level::Low));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pgha_core::Lsn;
 use pgha_core::decide::is_member_slot;
-use pgha_core::free_space::{Keeper, Room, WalRoom};
+use pgha_core::free_space::{FreeSpace, WalRetainer, WalSpace};
 
 use crate::sql::KeepingSlot;
 
@@ -16,7 +16,7 @@ const FILES_MAX: usize = 3;
 
 /// WAL that a slot or the archive retains, and the limit that the disk sets for it.
 pub(crate) struct Retention {
-    pub(crate) retainer: Keeper,
+    pub(crate) retainer: WalRetainer,
     pub(crate) name: String,
     pub(crate) bytes: u64,
     pub(crate) limit: u64,
@@ -24,14 +24,16 @@ pub(crate) struct Retention {
 
 impl Retention {
     /// `None` if the disk sets this slot no limit.
-    pub(crate) fn of_slot(slot: &KeepingSlot, space: WalRoom) -> Option<Self> {
-        let idle_limit = space.limit(Keeper::IdleSlot)?;
+    pub(crate) fn of_slot(slot: &KeepingSlot, space: WalSpace) -> Option<Self> {
+        let idle_limit = space.limit(WalRetainer::IdleSlot)?;
         let retainer = match slot.is_read {
-            true => Keeper::SlowReader,
+            true => WalRetainer::SlowReader,
             // A member that is reachable but does not stream loses its slot with the other idle
             // ones.
-            false if is_member_slot(&slot.name) && slot.bytes <= idle_limit => Keeper::AbsentMember,
-            false => Keeper::IdleSlot,
+            false if is_member_slot(&slot.name) && slot.bytes <= idle_limit => {
+                WalRetainer::AbsentMember
+            }
+            false => WalRetainer::IdleSlot,
         };
         Some(Self {
             retainer,
@@ -49,7 +51,7 @@ pub(crate) fn slot_cutoff(slots: &[Retention], segment: u64) -> Option<u64> {
     // other slots too.
     let over = slots
         .iter()
-        .filter(|slot| slot.bytes > slot.limit && slot.retainer != Keeper::AbsentMember);
+        .filter(|slot| slot.bytes > slot.limit && slot.retainer != WalRetainer::AbsentMember);
     // Half a file less, because PostgreSQL counts whole files.
     over.map(|slot| slot.limit - segment / 2).max()
 }
@@ -63,7 +65,7 @@ pub(crate) fn first_at_risk<'a>(all: impl Iterator<Item = &'a Retention>) -> Opt
 /// Returns true if a checkpoint would free space that is needed. `last` has what was needed at the
 /// last forced checkpoint, and its age.
 pub(crate) fn should_checkpoint(
-    space: WalRoom,
+    space: WalSpace,
     needed_from: Lsn,
     is_replica: bool,
     last: Option<(Lsn, Duration)>,
@@ -86,8 +88,8 @@ pub(crate) fn outruns_checkpoints(redo: Lsn, end: Lsn, limit: Lsn, segment: u64)
 
 /// Returns true if PostgreSQL lacks the space for a checkpoint, so that pgha has to delete WAL
 /// itself.
-pub(crate) fn must_delete_wal(free: Room, space: WalRoom) -> bool {
-    free == Room::Exhausted && space.is_urgent
+pub(crate) fn must_delete_wal(free: FreeSpace, space: WalSpace) -> bool {
+    free == FreeSpace::Exhausted && space.is_urgent
 }
 
 /// The oldest files that may be deleted, from the segment numbers and names in `pg_wal`. Stops at
@@ -111,18 +113,18 @@ mod tests {
     use super::*;
 
     /// An absent member may retain 400 bytes here, and an idle slot 600.
-    const SPACE: WalRoom = WalRoom {
+    const SPACE: WalSpace = WalSpace {
         used: 700,
         spare: 100,
         segment: 10,
         is_urgent: false,
     };
-    const URGENT: WalRoom = WalRoom {
+    const URGENT: WalSpace = WalSpace {
         is_urgent: true,
         ..SPACE
     };
 
-    fn slot(name: &str, is_read: bool, bytes: u64, space: WalRoom) -> Option<Retention> {
+    fn slot(name: &str, is_read: bool, bytes: u64, space: WalSpace) -> Option<Retention> {
         let name = name.to_owned();
         Retention::of_slot(
             &KeepingSlot {
@@ -165,8 +167,8 @@ mod tests {
             ];
             first_at_risk(slots.iter().flatten()).map(|it| it.retainer)
         };
-        assert_eq!(named(200), Some(Keeper::IdleSlot));
-        assert_eq!(named(201), Some(Keeper::AbsentMember));
+        assert_eq!(named(200), Some(WalRetainer::IdleSlot));
+        assert_eq!(named(201), Some(WalRetainer::AbsentMember));
     }
 
     #[test]
@@ -174,7 +176,7 @@ mod tests {
         let last = Some((Lsn(100), RESTARTPOINT_INTERVAL));
         assert!(!should_checkpoint(SPACE, Lsn(124), false, last));
         assert!(should_checkpoint(SPACE, Lsn(125), false, last));
-        let [full, half] = [0, 700].map(|spare| WalRoom { spare, ..SPACE });
+        let [full, half] = [0, 700].map(|spare| WalSpace { spare, ..SPACE });
         assert!(!should_checkpoint(half, Lsn(900), false, None));
         assert!(!should_checkpoint(full, Lsn(100), false, last));
         assert!(should_checkpoint(full, Lsn(100), true, last));
@@ -192,9 +194,9 @@ mod tests {
 
     #[test]
     fn wal_is_deleted_only_when_its_own_disk_is_exhausted() {
-        assert!(must_delete_wal(Room::Exhausted, URGENT));
-        assert!(!must_delete_wal(Room::Exhausted, SPACE));
-        assert!(!must_delete_wal(Room::Full, URGENT));
+        assert!(must_delete_wal(FreeSpace::Exhausted, URGENT));
+        assert!(!must_delete_wal(FreeSpace::Exhausted, SPACE));
+        assert!(!must_delete_wal(FreeSpace::Full, URGENT));
     }
 
     #[test]

@@ -273,7 +273,7 @@ impl Guard {
         let deadlines = primary.deadlines;
         let judge = |guard: &Self| {
             let suspension = guard.suspended.as_ref().map(SuspendedTree::state);
-            deadlines.judge(clock::now(), suspension)
+            deadlines.verdict(clock::now(), suspension)
         };
         if judge(self) == TreeVerdict::Suspend {
             self.suspend();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use pgha_core::report::{MemberState, Role, Trouble};
+use pgha_core::report::{Finding, MemberState, Role};
 use pgha_core::{Reason, StartKind};
 use pgha_data::config::quote_identifier;
 use pgha_node::context::{Joined, Published};
@@ -138,9 +138,9 @@ impl Look<'_> {
         if let Part::Primary(occasion) = self.part {
             let status = session.note_sorting(occasion, STATEMENT_MAX).await?;
             indexes = status.stale;
-            let warning = status.amcheck_error.map(|error| Trouble {
+            let warning = status.amcheck_error.map(|error| Finding {
 text: format!("amcheck could not verify that indexes built without pgha match this host's collations: {error}"),
-way_out: "install PostgreSQL's contrib modules if amcheck is missing; pgha retries automatically".to_owned(),
+hint: "install PostgreSQL's contrib modules if amcheck is missing; pgha retries automatically".to_owned(),
 });
             monitor.node.troubles.warn_unchecked(AMCHECK, warning);
         }
@@ -163,7 +163,7 @@ way_out: "install PostgreSQL's contrib modules if amcheck is missing; pgha retri
         Ok(versions_are_well && !is_being_mended)
     }
 
-    fn trouble(&self, differing: &[String], indexes: &Indexes) -> Option<Trouble> {
+    fn trouble(&self, differing: &[String], indexes: &Indexes) -> Option<Finding> {
         let name = &self.monitor.node.config.name;
         let (rebuild, accept) = (
             rebuild(indexes),
@@ -173,7 +173,7 @@ way_out: "install PostgreSQL's contrib modules if amcheck is missing; pgha retri
             "this host sorts text in another order than the indexes have ({})",
             differing.join(", ")
         );
-        let (text, way_out) = match self.part {
+        let (text, hint) = match self.part {
             Part::Primary(Occasion::Serves) if !indexes.is_empty() => (
                 "indexes were built in another order of text than this host's: they may miss rows, and unique ones take duplicates".to_owned(),
                 rebuild,
@@ -196,7 +196,7 @@ way_out: "install PostgreSQL's contrib modules if amcheck is missing; pgha retri
                 format!("give it the primary's locales and libraries, and `pgha-ctl restart {name}`. Or {accept}, make it the primary, and then {rebuild}"),
             ),
         };
-        Some(Trouble { text, way_out })
+        Some(Finding { text, hint })
     }
 
     /// Checks collation versions. Returns true if there is nothing that operators could repair now.
@@ -244,7 +244,7 @@ fn rebuild(indexes: &Indexes) -> String {
     some_of(each, DATABASES_MAX, ", ")
 }
 
-fn versions_warning(found: &BTreeMap<String, Vec<String>>, writes: bool) -> Option<Trouble> {
+fn versions_warning(found: &BTreeMap<String, Vec<String>>, writes: bool) -> Option<Finding> {
     let each = found
         .iter()
         .map(|(name, statements)| format!("in {name} `{}`", statements.join("; ")));
@@ -253,12 +253,12 @@ fn versions_warning(found: &BTreeMap<String, Vec<String>>, writes: bool) -> Opti
     } else {
         "once this member is the primary, "
     };
-    (!found.is_empty()).then(|| Trouble {
+    (!found.is_empty()).then(|| Finding {
         text: format!(
             "another version of a library than this host's has sorted the text of {}: the order may differ",
             some_of(found.keys().cloned(), DATABASES_MAX, ", ")
         ),
-        way_out: format!("{when}run {}", some_of(each, DATABASES_MAX, ", ")),
+        hint: format!("{when}run {}", some_of(each, DATABASES_MAX, ", ")),
     })
 }
 

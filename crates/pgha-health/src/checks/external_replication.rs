@@ -5,8 +5,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use pgha_core::journal::JournalEntry;
-use pgha_core::report::Trouble;
-use pgha_core::settings::switch;
+use pgha_core::report::Finding;
+use pgha_core::settings::parse_pg_bool;
 use pgha_core::{ClusterState, Epoch, MemberName, StartKind};
 use pgha_node::postgres::{STATEMENT_MAX, opened_here};
 use pgha_postgres::{Session, SessionError};
@@ -45,8 +45,8 @@ pub(super) async fn watch(
             if std::mem::replace(&mut reported, primary.epoch) != primary.epoch
                 && !events.any(|event| event.kind == DIVERGED_EVENT && event.index >= primary.index)
             {
-                for Trouble { text, way_out } in divergence(state, &found) {
-                    note_event(monitor, DIVERGED_EVENT, &format!("{text}; {way_out}")).await;
+                for Finding { text, hint } in divergence(state, &found) {
+                    note_event(monitor, DIVERGED_EVENT, &format!("{text}; {hint}")).await;
                 }
             }
             if state.synchronous.is_some() && protect(monitor, session, &found).await {
@@ -68,7 +68,7 @@ pub(super) fn clear(monitor: &HealthMonitor) {
 /// Replaces PostgreSQL's default of `off`; any other value is the user's choice. Returns true if it
 /// changed a subscription.
 async fn protect(monitor: &HealthMonitor, session: &Session, found: &ExternalReplication) -> bool {
-    let is_off = |it: &&Subscription| switch(&it.synchronous_commit) == Some(false);
+    let is_off = |it: &&Subscription| parse_pg_bool(&it.synchronous_commit) == Some(false);
     let mut changed = Vec::new();
     for subscription in found.subscriptions.iter().filter(is_off) {
         match sql::durability::make_synchronous(session, subscription, STATEMENT_MAX).await {
@@ -82,8 +82,8 @@ async fn protect(monitor: &HealthMonitor, session: &Session, found: &ExternalRep
         "set synchronous_commit = on, as sync.mode requires, for subscriptions",
         "set it to local to opt out",
     );
-    if let Some(Trouble { text, way_out }) = &event {
-        note_event(monitor, "subscription", &format!("{text}; {way_out}")).await;
+    if let Some(Finding { text, hint }) = &event {
+        note_event(monitor, "subscription", &format!("{text}; {hint}")).await;
     }
     event.is_some()
 }
@@ -97,7 +97,7 @@ fn describe(subscription: &Subscription) -> String {
 
 fn waits_for_flush(subscription: &Subscription) -> bool {
     let value = &subscription.synchronous_commit;
-    switch(value) == Some(true) || value.eq_ignore_ascii_case("remote_apply")
+    parse_pg_bool(value) == Some(true) || value.eq_ignore_ascii_case("remote_apply")
 }
 
 fn slots(
@@ -112,7 +112,7 @@ fn warnings(
     state: &ClusterState,
     member: &MemberName,
     found: &ExternalReplication,
-) -> [Option<Trouble>; 4] {
+) -> [Option<Finding>; 4] {
     let is_primary = opened_here(state, member).is_some();
     let is_replica = state.source.is_some() || state.primary().is_some_and(|it| it.node != *member);
     let is_synchronous = is_primary && state.sync_set().count() > 0;
@@ -155,7 +155,7 @@ fn warnings(
 }
 
 /// What the failover to the current primary may have done to consumers and subscriptions.
-fn divergence(state: &ClusterState, found: &ExternalReplication) -> Vec<Trouble> {
+fn divergence(state: &ClusterState, found: &ExternalReplication) -> Vec<Finding> {
     // Promotions that did not open are part of the same failover.
     let entries = state.journal.iter().rev();
     let mut entries = entries.take_while(|entry| entry.epoch == state.epoch || !entry.opened);
@@ -166,8 +166,8 @@ fn divergence(state: &ClusterState, found: &ExternalReplication) -> Vec<Trouble>
     if !entries.clone().any(is_failover) {
         return Vec::new();
     }
-    let kept_promise =
-        state.promised().is_some() && entries.all(|entry| entry.cause.accepts_loss_for().is_none());
+    let kept_promise = state.guaranteed_sets().is_some()
+        && entries.all(|entry| entry.cause.accepts_loss_for().is_none());
     let subscriptions = found.subscriptions.iter();
     // A declared slot without a usable copy may not have been recreated yet.
     let missing = state.settings.declared_slots().filter(|(name, declared)| {
@@ -219,7 +219,7 @@ mod tests {
             target: "n2".into(),
             allow_data_loss: true,
         };
-        for (cause, kind, is_promised, events) in [
+        for (cause, kind, is_guaranteed, events) in [
             (Cause::Switchover, StartKind::Promotion, false, 0),
             (Cause::HolderRestarted, StartKind::Restart, false, 0),
             (Cause::HolderRestarted, StartKind::Promotion, false, 2),
@@ -229,7 +229,7 @@ mod tests {
             let entry = JournalEntry {
                 kind: Some(kind),
                 opened: true,
-                ..JournalEntry::begun(Epoch(2), cause, String::new())
+                ..JournalEntry::new(Epoch(2), cause, String::new())
             };
             let state = ClusterState {
                 epoch: entry.epoch,
@@ -237,7 +237,7 @@ mod tests {
                 synchronous: Some(Synchronous {
                     index: 1,
                     in_force: InForce::settled(SyncSet::empty()),
-                    is_promised,
+                    is_guaranteed,
                     since: String::new(),
                 }),
                 ..ClusterState::default()

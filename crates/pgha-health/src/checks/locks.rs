@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 use pgha_core::text::single_line;
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::{Session, SessionError};
@@ -63,9 +63,9 @@ impl Queues {
             .0
             .iter()
             .find(|seen| seen.since.elapsed() >= TOLD_AFTER);
-        let trouble = lasting.map(|seen| Trouble {
+        let trouble = lasting.map(|seen| Finding {
             text: format!("sessions queue behind a statement that waits: {}", seen.text),
-            way_out: format!(
+            hint: format!(
                 "`SELECT pg_cancel_backend({})` lets them go on; `pgha-ctl settings set lock_queue_max=2s` does that from now on",
                 seen.queue.pid
             ),

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use pgha_core::Settings;
-use pgha_core::report::{OwnOrder, Trouble};
+use pgha_core::report::{Finding, LocalOperation};
 use pgha_core::text::single_line;
 use pgha_node::context::wall_clock;
 use pgha_node::operations::local_operations::note_order;
@@ -105,7 +105,7 @@ pub(crate) async fn note_event(monitor: &HealthMonitor, kind: &str, text: &str) 
     let text = single_line(text);
     tracing::warn!("{text}");
     let joined = monitor.node.joined();
-    let order = OwnOrder {
+    let order = LocalOperation {
         index: joined.map_or(0, |joined| joined.raft.state().borrow().applied_index()),
         at: wall_clock(),
         by: "pgha".to_owned(),
@@ -129,10 +129,10 @@ pub(crate) fn some_of(
 }
 
 /// A warning that lists `names` after `text`, unless there are none.
-fn warning_about(names: impl Iterator<Item = String>, text: &str, hint: &str) -> Option<Trouble> {
+fn warning_about(names: impl Iterator<Item = String>, text: &str, hint: &str) -> Option<Finding> {
     let names: Vec<_> = names.collect();
-    (!names.is_empty()).then(|| Trouble {
+    (!names.is_empty()).then(|| Finding {
         text: format!("{text}: {}", some_of(names.into_iter(), NAMED_MAX, ", ")),
-        way_out: hint.to_owned(),
+        hint: hint.to_owned(),
     })
 }

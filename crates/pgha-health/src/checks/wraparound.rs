@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pgha_core::Settings;
 use pgha_core::decide::is_member_slot;
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 use pgha_core::settings::HolderKind;
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::{Session, SessionError};
@@ -83,13 +83,13 @@ async fn end(
 }
 
 /// Publishes the findings. A holder explains unfrozen rows, so it takes precedence.
-pub(super) fn tell(monitor: &HealthMonitor, holders: &[Holder], unfrozen: Option<Trouble>) {
-    let held = holders.first().map(|_| Trouble {
+pub(super) fn tell(monitor: &HealthMonitor, holders: &[Holder], unfrozen: Option<Finding>) {
+    let held = holders.first().map(|_| Finding {
         text: format!(
             "vacuum is held back by {}",
             some_of(holders.iter().map(describe), TOLD_MAX, "; ")
         ),
-        way_out: some_of(holders.iter().map(way_out), TOLD_MAX, "; "),
+        hint: some_of(holders.iter().map(way_out), TOLD_MAX, "; "),
     });
     let (problem, warning) = match holders.first() {
         Some(oldest) if oldest.age >= PROBLEM_AT => (held, None),
@@ -99,13 +99,13 @@ pub(super) fn tell(monitor: &HealthMonitor, holders: &[Holder], unfrozen: Option
     monitor.node.troubles.warn(NAME, warning);
 }
 
-async fn too_old(session: &Session) -> Result<Option<Trouble>, SessionError> {
+async fn too_old(session: &Session) -> Result<Option<Finding>, SessionError> {
     let Unfrozen { database, age } = sql::horizon::unfrozen(session, STATEMENT_MAX).await?;
     if age < UNFROZEN_MAX {
         return Ok(None);
     }
     let table = sql::horizon::oldest_table(session, &database, STATEMENT_MAX).await;
-    let way_out = match table.ok().flatten() {
+    let hint = match table.ok().flatten() {
         Some(table) if table.contains("_temp_") => {
             format!(
                 "end the session with the temporary table {table} in {database}: no vacuum reaches it"
@@ -118,7 +118,7 @@ async fn too_old(session: &Session) -> Result<Option<Trouble>, SessionError> {
         "database {database} has rows that are {} transactions old and not frozen: writes stop at 2,100 million",
         rounded(age)
     );
-    Ok(Some(Trouble { text, way_out }))
+    Ok(Some(Finding { text, hint }))
 }
 
 fn describe(holder: &Holder) -> String {

@@ -90,7 +90,7 @@ pub async fn own(monitor: &HealthMonitor, changed: Option<&Settings>) -> v1::Exa
             ..v1::ExamineReply::default()
         };
     };
-    let of_roles = changed.new_of_roles(&state.settings);
+    let of_roles = changed.changed_role_parameters(&state.settings);
     let old_lines = std::mem::replace(&mut state.settings, changed.clone()).lines;
     let wanted = server.parameters(&state);
     let memory = MEMORY

@@ -30,17 +30,17 @@ pub(super) fn add<'a>(
     reports: &[&MemberReport],
 ) {
     let gates = || reports.iter().filter_map(|report| gate(report));
-    let one_gate = invariant::one_gate(gates());
+    let one_gate = invariant::check_one_gate(gates());
     findings.promise("P1", "at most one gate is open", one_gate);
     let promoted = state.journal.iter().filter(|entry| is_judged(entry));
-    let promoted = promoted.map(|entry| invariant::promoted(entry, ordered(entry)));
+    let promoted = promoted.map(|entry| invariant::check_promotion(entry, ordered(entry)));
     let text = "each promotion took the member with the most data";
     findings.promise("P4", text, promoted.collect());
     if let Some(record) = state.primary().filter(|record| record.opened) {
-        let earlier = invariant::one_promise(&record.node, record.epoch, gates());
+        let earlier = invariant::check_one_lease(&record.node, record.epoch, gates());
         findings.promise("P5", "no gate of an earlier epoch is open", earlier);
     }
-    let quorum = invariant::quorum(state, voters);
+    let quorum = invariant::check_voters(state, voters);
     findings.promise("P9", "no member votes that was ruled out", quorum);
 }
 

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pgha_config::Warning;
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 use pgha_core::{MemberName, Reason, Severity};
 use pgha_node::access::Access;
 use pgha_node::context::Joined;
@@ -65,7 +65,7 @@ async fn links(monitor: &HealthMonitor, before: Option<&Links>) -> Links {
 }
 
 /// The problems that this member can detect without calling others, by name.
-pub fn problems(monitor: &HealthMonitor) -> BTreeMap<String, Trouble> {
+pub fn problems(monitor: &HealthMonitor) -> BTreeMap<String, Finding> {
     let mut findings = Findings::default();
     if let Some(joined) = monitor.node.joined() {
         look(joined, &mut findings);
@@ -75,7 +75,7 @@ pub fn problems(monitor: &HealthMonitor) -> BTreeMap<String, Trouble> {
 
 /// What would keep a member from taking over. Each member does a trial start of PostgreSQL to find
 /// out.
-pub async fn obstacles(monitor: &HealthMonitor) -> BTreeMap<String, Trouble> {
+pub async fn obstacles(monitor: &HealthMonitor) -> BTreeMap<String, Finding> {
     let mut findings = Findings::default();
     Takeover::ask(monitor).await.judge(monitor, &mut findings);
     findings.problems()
@@ -98,8 +98,8 @@ fn judge(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1::Doc
             let state = joined.raft.state().borrow().state.clone();
             let server = monitor.node.server.as_ref();
             let hidden = server.and_then(|server| server.hidden_clients(&state));
-            if let Some(Trouble { text, way_out }) = hidden {
-                findings.add(Verdict::Warning, "addresses of clients", &text, &way_out);
+            if let Some(Finding { text, hint }) = hidden {
+                findings.add(Verdict::Warning, "addresses of clients", &text, &hint);
             }
         }
     }
@@ -117,12 +117,12 @@ fn judge(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1::Doc
     };
     let warnings = monitor.node.config.warnings.iter();
     for warning in warnings.filter(|warning| !may_be_over(warning)) {
-        let way_out = "see docs/configuration.md";
+        let hint = "see docs/configuration.md";
         findings.add(
             Verdict::Warning,
             "configuration",
             &warning.to_string(),
-            way_out,
+            hint,
         );
     }
     v1::DoctorReply {
@@ -136,7 +136,7 @@ fn judge(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1::Doc
 const fn level(reason: Reason) -> Verdict {
     match reason.severity() {
         Severity::Normal => Verdict::Warning,
-        Severity::Notice | Severity::Trouble => Verdict::Problem,
+        Severity::Notice | Severity::Problem => Verdict::Problem,
     }
 }
 
@@ -171,16 +171,16 @@ impl Findings {
         });
     }
 
-    fn problems(self) -> BTreeMap<String, Trouble> {
+    fn problems(self) -> BTreeMap<String, Finding> {
         let found = self.0.into_iter();
         let problems = found.filter(|found| found.level == Verdict::Problem.as_str());
         let each = problems.map(|found| {
             let text = format!("{}: {}", found.check, found.text);
             (
                 found.check,
-                Trouble {
+                Finding {
                     text,
-                    way_out: found.way_out,
+                    hint: found.way_out,
                 },
             )
         });

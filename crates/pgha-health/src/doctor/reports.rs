@@ -118,7 +118,7 @@ fn rehearsal(joined: &Joined, findings: &mut Findings) {
     let text = format!(
         "{}: {}",
         pgha_node::operations::describe::time(last.at),
-        last.sentence()
+        last.summary()
     );
     let way_out = "mend that, and run `pgha-ctl rehearse`";
     let bad = (!last.faults().is_empty()).then(|| (Verdict::Problem, text.clone(), way_out));
@@ -234,11 +234,19 @@ fn backups(seen: &LatestReports, view: &StateView, findings: &mut Findings) {
     let reports = reports.filter_map(|report| Some((report, report.backup.as_ref()?)));
     let primary = seen.primary(view);
     let mut state = None;
-    for (MemberReport { name, troubles, .. }, report) in reports {
-        for (trouble, (text, way_out)) in &report.troubles {
+    for (
+        MemberReport {
+            name,
+            findings: member_findings,
+            ..
+        },
+        report,
+    ) in reports
+    {
+        for (trouble, (text, way_out)) in &report.findings {
             // Newer members include it in their other findings.
             let trouble = format!("backup {trouble}");
-            if !troubles.contains_key(&trouble) {
+            if !member_findings.contains_key(&trouble) {
                 findings.add(
                     Verdict::Problem,
                     &format!("{trouble} on {name}"),
@@ -247,7 +255,7 @@ fn backups(seen: &LatestReports, view: &StateView, findings: &mut Findings) {
                 );
             }
         }
-        if primary.as_ref() == Some(name) && report.troubles.is_empty() {
+        if primary.as_ref() == Some(name) && report.findings.is_empty() {
             state = Some(match &report.kept {
                 Some(kept) if kept.count > 0 => "WAL and backups arrive where they are kept",
                 _ => "the first backup is being made",
@@ -328,13 +336,13 @@ fn reported(report: &MemberReport, findings: &mut Findings) {
         };
         findings.add(level, &check, &text, way_out);
     }
-    for (name, trouble) in &report.troubles {
+    for (name, trouble) in &report.findings {
         let check = format!("{name} on {}", report.name);
-        findings.add(Verdict::Problem, &check, &trouble.text, &trouble.way_out);
+        findings.add(Verdict::Problem, &check, &trouble.text, &trouble.hint);
     }
     for (name, warning) in &report.facts.warnings {
         let check = format!("{name} on {}", report.name);
-        findings.add(Verdict::Warning, &check, &warning.text, &warning.way_out);
+        findings.add(Verdict::Warning, &check, &warning.text, &warning.hint);
     }
     if !report.restart_pending.is_empty() {
         let text = format!("waits for a restart: {}", report.restart_pending.join(", "));

@@ -1,7 +1,7 @@
 //! Compares the measured round-trip and fsync times with what the settings tolerate, and checks
 //! that sidecars stay in memory.
 
-use pgha_core::report::{Residence, human_micros};
+use pgha_core::report::{MemoryResidency, human_micros};
 use pgha_node::context::Joined;
 use pgha_node::latency::{Measured, of_voters, slow};
 
@@ -77,7 +77,7 @@ fn memory(voters: &Measured, findings: &mut Findings) {
         .filter_map(|(name, it)| Some((name, it.memory.as_deref()?)));
     let unlocked = known
         .clone()
-        .filter(|it| it.1 == Residence::Unlocked.word());
+        .filter(|it| it.1 == MemoryResidency::Unlocked.as_str());
     let unlocked = unlocked
         .map(|it| it.0.as_str())
         .collect::<Vec<_>>()
@@ -133,14 +133,14 @@ mod tests {
 
     #[test]
     fn a_slow_disk_and_refused_locking_are_warnings() {
-        let facts = |fsync_us, residence: Residence| Facts {
+        let facts = |fsync_us, residence: MemoryResidency| Facts {
             fsync_us: Some(fsync_us),
-            memory: Some(residence.word().to_owned()),
+            memory: Some(residence.as_str().to_owned()),
             ..Facts::default()
         };
         let (good, bad) = (
-            facts(2000, Residence::Copied),
-            facts(400_000, Residence::Unlocked),
+            facts(2000, MemoryResidency::Copied),
+            facts(400_000, MemoryResidency::Unlocked),
         );
         assert_eq!(found(good.clone(), fsyncs).level, "ok");
         assert_eq!(found(good, memory).level, "ok");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use pgha_core::Lsn;
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 use pgha_core::text::single_line;
 use pgha_node::context::Event;
 use pgha_node::postgres::STATEMENT_MAX;
@@ -55,9 +55,9 @@ pub(super) async fn watch(
                 .await
                 .err();
             failures = error.as_ref().map_or(0, |_| failures + 1);
-            let warning = error.filter(|_| failures >= FAILURES_MIN).map(|error| Trouble {
+            let warning = error.filter(|_| failures >= FAILURES_MIN).map(|error| Finding {
                 text: format!("it is unknown whether this host has the files that the databases need: {error:#}"),
-                way_out: "check that a superuser can connect to each database; until then this member is the last choice as primary".to_owned(),
+                hint: "check that a superuser can connect to each database; until then this member is the last choice as primary".to_owned(),
             });
             monitor.node.troubles.warn_unchecked("catalog", warning);
         }

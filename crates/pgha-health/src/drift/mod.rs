@@ -12,7 +12,7 @@ use anyhow::Context as _;
 use futures_util::future::join_all;
 use pgha_core::MemberName;
 use pgha_core::profile::{Profile, differences};
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 use pgha_node::context::Joined;
 use pgha_node::findings::DIFFERS;
 use pgha_postgres::Session;
@@ -123,19 +123,19 @@ async fn compare_continuously(monitor: Arc<HealthMonitor>) {
     }
 }
 
-fn problem(joined: &Joined, me: &MemberName, known: &Known) -> Option<Trouble> {
+fn problem(joined: &Joined, me: &MemberName, known: &Known) -> Option<Finding> {
     let view = joined.raft.state().borrow().clone();
     let primary = view.state.last_primary.as_ref().map(|last| &last.node);
     let compared =
         view.state.members.iter().filter(|(name, member)| {
-            member.kept_from_leading().is_none() || Some(*name) == primary
+            member.no_failover_reason().is_none() || Some(*name) == primary
         });
     let profiles =
         compared.filter_map(|(name, _)| Some((name.clone(), known.get(name)?.1.clone())));
     let found = differences(me, &profiles.collect(), primary);
-    (!found.is_empty()).then(|| Trouble {
+    (!found.is_empty()).then(|| Finding {
         text: format!("{me} {}", some_of(found.into_iter(), DIFFERENCES_SHOWN, "; ")),
-        way_out: format!(
+        hint: format!(
             "give all members the same settings, files and packages, and restart what was changed; until then {me} is the last choice as primary"
         ),
     })

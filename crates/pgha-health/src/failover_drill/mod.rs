@@ -8,7 +8,7 @@ mod schedule;
 
 use std::sync::Arc;
 
-use pgha_core::drill::Rehearsal;
+use pgha_core::drill::DrillReport;
 use pgha_node::prewarm;
 use pgha_node::rpc::tunnel::RemoteStream;
 use pgha_node::rpc::{Answer, RefusalCode, Refused, ReplyStream};
@@ -31,7 +31,7 @@ type Replies = ReplyStream<v1::RehearseReply>;
 #[derive(Clone)]
 pub struct ReadinessService(pub Arc<HealthMonitor>);
 
-fn reply(report: Option<&Rehearsal>) -> v1::RehearseReply {
+fn reply(report: Option<&DrillReport>) -> v1::RehearseReply {
     v1::RehearseReply {
         text: String::new(),
         report: report.and_then(|report| serde_json::to_string(report).ok()),

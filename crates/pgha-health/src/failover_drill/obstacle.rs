@@ -48,7 +48,7 @@ pub(super) fn candidates(joined: &Joined) -> Result<Vec<MemberName>, Refused> {
 fn meant(targets: &Targets<'_>) -> Result<Vec<MemberName>, Refused> {
     let mut names = Vec::new();
     for (name, member) in targets.state.data_members() {
-        if Some(name) == targets.primary || member.kept_from_leading().is_some() {
+        if Some(name) == targets.primary || member.no_failover_reason().is_some() {
             continue;
         }
         match targets.ready(name, None) {

@@ -13,7 +13,7 @@ pub(super) const OVERDUE_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Returns true if the setting `rehearse` asks for a drill at `now`, in seconds since 1970.
 pub(super) fn is_due(state: &ClusterState, now: u64) -> bool {
-    let last = state.rehearsal.as_ref().map_or(0, |last| last.at);
+    let last = state.drill.as_ref().map_or(0, |last| last.at);
     let interval = state.settings.rehearse.seconds();
     interval.is_some_and(|interval| now >= last + interval)
 }
@@ -76,7 +76,7 @@ pub(super) fn may_continue(switchovers: &[Switchover]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use pgha_core::drill::{Program, Rehearsal};
+    use pgha_core::drill::{Application, DrillReport};
     use pgha_core::report::BackupReport;
 
     use super::*;
@@ -89,9 +89,9 @@ mod tests {
         assert!(!is_due(&state, 100 * WEEK));
         state.settings.set("rehearse", "weekly").unwrap();
         assert!(is_due(&state, 100 * WEEK));
-        state.rehearsal = Some(Rehearsal {
+        state.drill = Some(DrillReport {
             at: 100 * WEEK,
-            ..Rehearsal::default()
+            ..DrillReport::default()
         });
         assert!(!is_due(&state, 101 * WEEK - 1));
         assert!(is_due(&state, 101 * WEEK));
@@ -128,9 +128,9 @@ mod tests {
     #[test]
     fn a_drill_stops_when_an_active_application_does_not_reconnect() {
         let lost = |was_idle| Switchover {
-            missing: vec![Program {
+            missing: vec![Application {
                 was_idle,
-                ..Program::default()
+                ..Application::default()
             }],
             ..Switchover::default()
         };

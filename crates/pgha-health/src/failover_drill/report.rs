@@ -1,7 +1,7 @@
 //! Stores the report of a failover drill in the replicated state, where events, notifications,
 //! `doctor`, metrics and the web UI read it.
 
-use pgha_core::drill::Rehearsal;
+use pgha_core::drill::DrillReport;
 use pgha_core::operation::Change;
 use pgha_core::{Command, Refusal};
 use pgha_node::context::{Joined, PROPOSE_MAX};
@@ -16,7 +16,7 @@ use crate::HealthMonitor;
 pub(super) async fn note(
     monitor: &HealthMonitor,
     by: &str,
-    report: &Rehearsal,
+    report: &DrillReport,
 ) -> Result<(), Status> {
     let attempt = || async {
         let Some(leader) = monitor.node.leader().await? else {
@@ -36,9 +36,9 @@ pub(super) async fn note(
 pub(super) async fn commit(
     joined: &Joined,
     by: &str,
-    report: Rehearsal,
+    report: DrillReport,
 ) -> Answer<v1::RehearseReply> {
-    let command = Command::Order(ordered(by, Change::Rehearsal(Box::new(report))));
+    let command = Command::Operation(ordered(by, Change::Drill(Box::new(report))));
     match joined.raft.propose(command, PROPOSE_MAX).await {
         Ok(Ok(()) | Err(Refusal::Unchanged)) => Ok(Response::new(v1::RehearseReply::default())),
         Ok(Err(refusal)) => Err(Status::failed_precondition(refusal.to_string())),

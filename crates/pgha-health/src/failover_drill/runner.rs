@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use futures_util::StreamExt as _;
 use pgha_core::MemberName;
-use pgha_core::drill::{Program, Rehearsal, Switchover};
+use pgha_core::drill::{Application, DrillReport, Switchover};
 use pgha_core::profile::differences;
 use pgha_core::text::single_line;
 use pgha_node::context::Joined;
@@ -46,7 +46,7 @@ pub(super) async fn run(
     monitor: &HealthMonitor,
     by: &str,
     say: &ProgressFn<'_>,
-) -> Result<Rehearsal, Status> {
+) -> Result<DrillReport, Status> {
     let runs = RUNS.try_lock();
     let _runs = runs.map_err(|_| Refused::from("a rehearsal runs already: wait for its end"))?;
     let joined = monitor.node.require_joined()?;
@@ -56,22 +56,22 @@ pub(super) async fn run(
         joined,
         say,
         epoch: joined.raft.state().borrow().state.epoch.0,
-        report: Rehearsal {
+        report: DrillReport {
             at: now(),
             primary: monitor.node.config.name.clone(),
             runs_in: Some(monitor.node.nonce),
-            ..Rehearsal::default()
+            ..DrillReport::default()
         },
     };
     // Record the start first, so that a drill that crashes a sidecar does not start again at once.
     report::note(monitor, by, &run.report).await?;
     let stopped = run.visit(candidates).await.err();
-    let report = Rehearsal {
+    let report = DrillReport {
         runs_in: None,
         stopped: stopped.map(|error| short(&format!("{error:#}"))),
         ..run.report
     };
-    tracing::info!("{}", report.sentence());
+    tracing::info!("{}", report.summary());
     if let Err(status) = report::note(monitor, by, &report).await {
         tracing::warn!(
             why = status.message(),
@@ -93,7 +93,7 @@ struct Run<'a> {
     /// The expected epoch. After a change of primary that it did not request, the drill requests no
     /// more.
     epoch: u64,
-    report: Rehearsal,
+    report: DrillReport,
 }
 
 impl Run<'_> {
@@ -183,7 +183,7 @@ impl Run<'_> {
         &mut self,
         from: &MemberName,
         to: &MemberName,
-        programs: &mut Vec<Program>,
+        programs: &mut Vec<Application>,
     ) -> anyhow::Result<()> {
         let mut logs = Vec::new();
         for name in [from, to] {
@@ -266,8 +266,8 @@ impl Run<'_> {
     async fn missing(
         &self,
         primary: &MemberName,
-        mut before: Vec<Program>,
-    ) -> anyhow::Result<Vec<Program>> {
+        mut before: Vec<Application>,
+    ) -> anyhow::Result<Vec<Application>> {
         let wait = Duration::from_millis(
             self.joined
                 .raft
@@ -286,7 +286,8 @@ impl Run<'_> {
             for it in self.programs(primary, false).await? {
                 came.insert([&it.name, &it.user, &it.host].map(String::clone), it);
             }
-            let missing = Program::missing(&before, &came.values().cloned().collect::<Vec<_>>());
+            let missing =
+                Application::missing(&before, &came.values().cloned().collect::<Vec<_>>());
             let Some(busy) = missing
                 .first()
                 .filter(|it| !it.was_idle && Instant::now() < until)
@@ -300,7 +301,11 @@ impl Run<'_> {
         }
     }
 
-    async fn programs(&self, primary: &MemberName, lasting: bool) -> anyhow::Result<Vec<Program>> {
+    async fn programs(
+        &self,
+        primary: &MemberName,
+        lasting: bool,
+    ) -> anyhow::Result<Vec<Application>> {
         let request = v1::SurveyRequest {
             lasting,
             ..Default::default()

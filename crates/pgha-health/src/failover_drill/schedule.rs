@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 use pgha_node::postgres::STATEMENT_MAX;
 use pgha_postgres::Session;
 use tokio::time::{Instant, sleep};
@@ -35,9 +35,9 @@ async fn keep(monitor: Arc<HealthMonitor>) {
         }
         let unlogged = monitor.checks.unlogged.borrow().clone();
         if let Some(unlogged) = unlogged {
-            let warning = Trouble {
+            let warning = Finding {
                 text: format!("the scheduled rehearsal does not run: {unlogged}"),
-                way_out: "use ALTER TABLE ... SET LOGGED, or run `pgha-ctl rehearse` when their rows may be lost".to_owned(),
+                hint: "use ALTER TABLE ... SET LOGGED, or run `pgha-ctl rehearse` when their rows may be lost".to_owned(),
             };
             monitor.node.troubles.warn(NAME, Some(warning));
             sleep(QUIET_PERIOD / 10).await;
@@ -47,11 +47,11 @@ async fn keep(monitor: Arc<HealthMonitor>) {
         if let Err(error) =
             rehearse_if_quiet(&monitor, view.state.settings.rehearse_max_writes).await
         {
-            let trouble = Trouble {
+            let trouble = Finding {
                 text: format!(
                     "the rehearsal of the failover has been due for over a day: {error:#}"
                 ),
-                way_out:
+                hint:
                     "raise rehearse.max_writes, or run `pgha-ctl rehearse` at a time of your choice"
                         .to_owned(),
             };

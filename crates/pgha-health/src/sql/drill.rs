@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pgha_core::alias_address::POOLED;
-use pgha_core::drill::Program;
+use pgha_core::drill::Application;
 use pgha_core::text::single_line;
 use pgha_data::config::quote_literal;
 use pgha_postgres::session::{Session, SessionError};
@@ -17,7 +17,7 @@ pub async fn programs(
     session: &Session,
     lasting: bool,
     limit: Duration,
-) -> Result<Vec<Program>, SessionError> {
+) -> Result<Vec<Application>, SessionError> {
     session.ensure_clients_function(limit).await?;
     let sql = format!(
         "SELECT application_name AS name, usename, host(c.client_addr) AS host, count(*) AS sessions, \
@@ -29,7 +29,7 @@ pub async fn programs(
     );
     let rows = session.rows(&sql, limit).await?;
     let programs = rows.iter().map(|row| {
-        Ok(Program {
+        Ok(Application {
             name: row.required("name")?,
             user: single_line(&row.required::<String>("usename")?),
             host: row.required("host")?,

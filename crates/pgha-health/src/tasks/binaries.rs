@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::report::WaitingValue;
+use pgha_core::report::PendingValue;
 use pgha_data::Version;
 use pgha_data::postmaster::running_postmaster;
 use pgha_node::context::{Binaries, Event};
@@ -79,7 +79,7 @@ fn describe(running: Version, installed: Version, maps: &str) -> Binaries {
         let (running, configured) = (running.to_owned(), configured.to_owned());
         (
             name.to_owned(),
-            WaitingValue {
+            PendingValue {
                 running,
                 configured,
             },
@@ -92,7 +92,7 @@ fn describe(running: Version, installed: Version, maps: &str) -> Binaries {
             .map(|name| waiting(name, "old file", "new file"))
             .collect(),
         false => BTreeMap::from([waiting(
-            WaitingValue::SERVER_VERSION,
+            PendingValue::SERVER_VERSION,
             &version,
             &installed.to_string(),
         )]),
@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn another_version_is_named() {
         let found = describe(minor(18), minor(20), "");
-        let WaitingValue {
+        let PendingValue {
             running,
             configured,
         } = &found.pending["server_version"];

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::ClusterState;
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 use pgha_data::config::{
     self, UserParameters, altered, fingerprint, lines_left_out, restore_include,
 };
@@ -166,9 +166,9 @@ impl Watch {
     /// Reports manual changes to PostgreSQL's own files that have less effect than operators may
     /// expect.
     fn note_by_hand(&mut self, has_unread_rules: bool, altered: BTreeMap<String, String>) {
-        let unread = has_unread_rules.then(|| Trouble {
+        let unread = has_unread_rules.then(|| Finding {
             text: "pg_hba.conf in the data directory was edited, and PostgreSQL does not read it".to_owned(),
-            way_out: "`pgha-ctl settings set postgres.hba.NAME=LINE` for each rule, then put the file back as it was, or delete its first line".to_owned(),
+            hint: "`pgha-ctl settings set postgres.hba.NAME=LINE` for each rule, then put the file back as it was, or delete its first line".to_owned(),
         });
         self.monitor.node.troubles.note("pg_hba.conf", unread);
         let altered = altered.into_iter().map(|(name, value)| {
@@ -237,9 +237,9 @@ impl Watch {
             fingerprint,
             has_passed: obstacles.is_empty() && untried.is_none(),
         });
-        let warning = untried.map(|why| Trouble {
+        let warning = untried.map(|why| Finding {
             text: format!("it is unknown whether PostgreSQL would start again: {why}"),
-            way_out: "check its installation and the load of its host; until then this member is the last choice as primary".to_owned(),
+            hint: "check its installation and the load of its host; until then this member is the last choice as primary".to_owned(),
         });
         self.monitor.node.troubles.warn_unchecked("start", warning);
     }
@@ -247,28 +247,28 @@ impl Watch {
 
 /// Reports the configuration lines that PostgreSQL rejects, including those already commented out
 /// for that reason.
-pub async fn refused_lines(server: &Arc<LocalPostgres>) -> Option<Trouble> {
+pub async fn refused_lines(server: &Arc<LocalPostgres>) -> Option<Finding> {
     let server = Arc::clone(server);
     let asked = tokio::task::spawn_blocking(move || refused(&server)).await;
     asked.ok().flatten()
 }
 
-fn refused(server: &LocalPostgres) -> Option<Trouble> {
+fn refused(server: &LocalPostgres) -> Option<Finding> {
     let data_dir = &server.layout.data_dir;
     let program = server.installation().program("postgres");
     let mut lines = config::refused_lines(&program, data_dir).unwrap_or_default();
     lines.extend(lines_left_out(data_dir));
-    (!lines.is_empty()).then(|| Trouble {
+    (!lines.is_empty()).then(|| Finding {
         text: format!("PostgreSQL refuses a line of its files: {}", lines.join("; ")),
-        way_out: "correct the line, then `pgha-ctl reload`. pgha turns it into a comment where PostgreSQL has to read its files"
+        hint: "correct the line, then `pgha-ctl reload`. pgha turns it into a comment where PostgreSQL has to read its files"
             .to_owned(),
     })
 }
 
-fn keeps(obstacles: &[String]) -> Option<Trouble> {
-    (!obstacles.is_empty()).then(|| Trouble {
+fn keeps(obstacles: &[String]) -> Option<Finding> {
+    (!obstacles.is_empty()).then(|| Finding {
         text: obstacles.join("; "),
-        way_out: "mend it before the primary is lost: this member could not take over, or would not come back"
+        hint: "mend it before the primary is lost: this member could not take over, or would not come back"
             .to_owned(),
     })
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
-use pgha_core::formation::Found;
+use pgha_core::formation::ExistingData;
 use pgha_core::{Lsn, SystemIdentifier, TimelineId};
 use pgha_data::control::ClusterState;
 use pgha_data::existing::{Kept, rules_by_address, stored_superusers};
@@ -29,7 +29,7 @@ pub struct Existing {
     pub is_marked: bool,
     system_identifier: Option<SystemIdentifier>,
     /// Data that no cluster of pgha has marked.
-    pub found: Option<Found>,
+    pub found: Option<ExistingData>,
     /// PostgreSQL parameters of the existing data that can only be preserved as cluster settings.
     parameters: BTreeMap<String, String>,
 }
@@ -147,7 +147,7 @@ impl Existing {
 
 /// Inspects data that no cluster has marked. Unusable data is an error: if this member appeared
 /// empty, the others would form the cluster without its data.
-fn unmarked(server: &LocalPostgres) -> anyhow::Result<Option<Found>> {
+fn unmarked(server: &LocalPostgres) -> anyhow::Result<Option<ExistingData>> {
     if Marker::stands(&server.layout.run_dir)? {
         return Ok(None);
     }
@@ -202,7 +202,7 @@ fn refuse_superuser(server: &LocalPostgres) -> anyhow::Result<()> {
     )
 }
 
-fn found(server: &LocalPostgres, cluster: &Cluster) -> Found {
+fn found(server: &LocalPostgres, cluster: &Cluster) -> ExistingData {
     let control = &cluster.control;
     let data_dir = &server.layout.data_dir;
     let ran_as_standby = matches!(
@@ -221,7 +221,7 @@ fn found(server: &LocalPostgres, cluster: &Cluster) -> Found {
         tracing::warn!(%error, "how far the WAL of the existing data goes is not known");
         known
     });
-    Found {
+    ExistingData {
         system_identifier: control.system_identifier,
         timeline,
         end,

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 
 use super::running::Process;
 
@@ -27,7 +27,7 @@ const NAMED_BY: [&str; 6] = [
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The running managers of this data directory.
-pub(super) fn running(data_dir: &Path) -> Vec<Trouble> {
+pub(super) fn running(data_dir: &Path) -> Vec<Finding> {
     let running = Process::all();
     let managers: Vec<u32> = running
         .iter()
@@ -44,7 +44,7 @@ pub(super) fn running(data_dir: &Path) -> Vec<Trouble> {
         .collect()
 }
 
-fn manages(process: &Process, data_dir: &Path) -> Option<Trouble> {
+fn manages(process: &Process, data_dir: &Path) -> Option<Finding> {
     let name = manager(&process.words)?;
     let config = process.words.iter().skip(1).map(PathBuf::from);
     let told = config.filter(|path| path.is_absolute()).filter_map(read);
@@ -60,9 +60,9 @@ fn manages(process: &Process, data_dir: &Path) -> Option<Trouble> {
         .unit
         .as_ref()
         .map_or_else(|| format!("kill {}", process.pid), |unit| disable(unit));
-    Some(Trouble {
+    Some(Finding {
         text: format!("{name} runs (process {})", process.pid),
-        way_out: command,
+        hint: command,
     })
 }
 

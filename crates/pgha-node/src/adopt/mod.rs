@@ -12,7 +12,7 @@ use std::path::Path;
 use anyhow::bail;
 use clap::Args;
 use pgha_config::{Config, ConfigArgs, ReportFormat};
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 
 use crate::postgres::LocalPostgres;
 
@@ -55,7 +55,7 @@ pub fn refuse_managers(server: &LocalPostgres) -> anyhow::Result<()> {
     };
     let commands: Vec<String> = found
         .iter()
-        .map(|obstacle| format!("`{}`", obstacle.way_out))
+        .map(|obstacle| format!("`{}`", obstacle.hint))
         .collect();
     bail!(
         "postgres.data_dir = {} has another manager: {}. Take it away first, by {}",
@@ -67,10 +67,10 @@ pub fn refuse_managers(server: &LocalPostgres) -> anyhow::Result<()> {
 
 /// All managers that run, and the services that would start one or PostgreSQL itself at the next
 /// boot.
-fn obstacles(data_dir: &Path) -> Vec<Trouble> {
+fn obstacles(data_dir: &Path) -> Vec<Finding> {
     let mut found = managers::running(data_dir);
     found.extend(services::enabled(Path::new("/"), data_dir));
     let mut commands = BTreeSet::new();
-    found.retain(|obstacle| commands.insert(obstacle.way_out.clone()));
+    found.retain(|obstacle| commands.insert(obstacle.hint.clone()));
     found
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::bail;
 use pgha_config::Config;
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 use pgha_data::DataDirectory;
 use pgha_data::control::ClusterState;
 use pgha_data::existing::{Kept, rules_behind_ports, rules_by_address, stored_superusers};
@@ -24,7 +24,7 @@ pub(super) struct Plan {
     pub(super) is_primary: bool,
     /// Obstacles to remove before adoption.
     #[serde(serialize_with = "serialize_steps")]
-    pub(super) first: Vec<Trouble>,
+    pub(super) first: Vec<Finding>,
     /// The port that PostgreSQL had.
     pub(super) port: u16,
     /// PostgreSQL's new port, used for replication.
@@ -85,9 +85,9 @@ impl Plan {
             && managers::running(data_dir).is_empty()
         {
             let pg_ctl = server.installation().program("pg_ctl");
-            first.push(Trouble {
+            first.push(Finding {
                 text: format!("PostgreSQL runs (process {})", running.pid),
-                way_out: running::stop_command(&running, &pg_ctl, data_dir),
+                hint: running::stop_command(&running, &pg_ctl, data_dir),
             });
         }
         let mut kept = Kept::of(data_dir)?;
@@ -160,7 +160,7 @@ pub(super) fn text(plan: &Plan) -> String {
     };
     let first = plan.first.iter();
     let mut first: Vec<String> = first
-        .map(|obstacle| format!("{}: {}", obstacle.text, obstacle.way_out))
+        .map(|obstacle| format!("{}: {}", obstacle.text, obstacle.hint))
         .collect();
     if let Some(superuser) = &plan.superuser {
         first.push(format!(
@@ -220,10 +220,10 @@ fn shown(value: &str) -> &str {
 }
 
 /// Writes findings with the field names that the released JSON has.
-fn serialize_steps<S: Serializer>(steps: &[Trouble], serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_steps<S: Serializer>(steps: &[Finding], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_seq(
         steps
             .iter()
-            .map(|step| BTreeMap::from([("what", &step.text), ("command", &step.way_out)])),
+            .map(|step| BTreeMap::from([("what", &step.text), ("command", &step.hint)])),
     )
 }

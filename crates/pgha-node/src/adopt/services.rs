@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 
 use super::managers::{MANAGERS, disable, names_another, read};
 
@@ -25,11 +25,11 @@ const SCRIPTS: &str = "etc/rc3.d";
 
 /// Services that would start another manager or PostgreSQL on this data directory. `root` is `/`
 /// outside tests.
-pub(super) fn enabled(root: &Path, data_dir: &Path) -> Vec<Trouble> {
+pub(super) fn enabled(root: &Path, data_dir: &Path) -> Vec<Finding> {
     let wanted = list(&root.join(WANTED_IN)).into_iter();
     let wanted = wanted.filter(|path| path.extension().is_some_and(|kind| kind == "wants"));
     let units = wanted.flat_map(|directory| list(&directory));
-    let mut found: Vec<Trouble> = units
+    let mut found: Vec<Finding> = units
         .filter_map(|link| service(root, &link, data_dir))
         .collect();
     found.extend(debian(root, data_dir));
@@ -38,7 +38,7 @@ pub(super) fn enabled(root: &Path, data_dir: &Path) -> Vec<Trouble> {
     found
 }
 
-fn service(root: &Path, link: &Path, data_dir: &Path) -> Option<Trouble> {
+fn service(root: &Path, link: &Path, data_dir: &Path) -> Option<Finding> {
     let unit = link.file_name()?.to_str()?;
     let name = unit.strip_suffix(".service")?;
     let is_manager = MANAGERS
@@ -71,14 +71,14 @@ fn service(root: &Path, link: &Path, data_dir: &Path) -> Option<Trouble> {
                 && !names_another(&text, data_dir)
         }
     };
-    concerns.then(|| Trouble {
+    concerns.then(|| Finding {
         text: format!("the service {name} is enabled"),
-        way_out: disable(unit),
+        hint: disable(unit),
     })
 }
 
 /// The Debian cluster for this data directory, if it is started at boot.
-fn debian(root: &Path, data_dir: &Path) -> Option<Trouble> {
+fn debian(root: &Path, data_dir: &Path) -> Option<Finding> {
     let clusters = list(&root.join(DEBIAN)).into_iter();
     let mut clusters = clusters.flat_map(|version| list(&version));
     let cluster = clusters.find(|cluster| {
@@ -88,14 +88,14 @@ fn debian(root: &Path, data_dir: &Path) -> Option<Trouble> {
     let start = cluster.join("start.conf");
     let text = read(start.clone())?;
     let is_auto = text.lines().any(|line| line.trim() == "auto");
-    is_auto.then(|| Trouble {
+    is_auto.then(|| Finding {
         text: "Debian starts this PostgreSQL at boot".to_owned(),
-        way_out: format!("echo disabled > {}", start.display()),
+        hint: format!("echo disabled > {}", start.display()),
     })
 }
 
 /// Checks for repmgrd, which has an init script instead of a unit on Debian.
-fn repmgrd(root: &Path, data_dir: &Path) -> Option<Trouble> {
+fn repmgrd(root: &Path, data_dir: &Path) -> Option<Finding> {
     let text = read(root.join(REPMGRD))?;
     let value = |key: &str| {
         let mut lines = text.lines().rev();
@@ -110,9 +110,9 @@ fn repmgrd(root: &Path, data_dir: &Path) -> Option<Trouble> {
     let is_enabled = value("REPMGRD_ENABLED").is_some_and(|value| value == "yes");
     let config = value("REPMGRD_CONF").unwrap_or_default();
     let config = read(root.join(config.trim_start_matches('/'))).unwrap_or_default();
-    (is_started && is_enabled && !names_another(&config, data_dir)).then(|| Trouble {
+    (is_started && is_enabled && !names_another(&config, data_dir)).then(|| Finding {
         text: "the service repmgrd is enabled".to_owned(),
-        way_out: disable("repmgrd"),
+        hint: disable("repmgrd"),
     })
 }
 
@@ -137,7 +137,7 @@ mod tests {
         };
         let found = || {
             let found = enabled(root.path(), Path::new("/data/here")).into_iter();
-            found.map(|obstacle| obstacle.way_out).collect::<Vec<_>>()
+            found.map(|obstacle| obstacle.hint).collect::<Vec<_>>()
         };
         let unit = |name: &str, text: &str| {
             let wants = "etc/systemd/system/multi-user.target.wants";

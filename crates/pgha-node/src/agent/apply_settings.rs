@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pgha_core::ClusterState;
 use pgha_core::decide::Tree;
-use pgha_core::report::{LeftOut, Trouble};
+use pgha_core::report::{Finding, RejectedParameter};
 use pgha_core::settings::HBA_PREFIX;
 use pgha_data::config::hba_line::HbaLine;
 use pgha_postgres::SessionError;
@@ -97,7 +97,7 @@ impl Agent {
     /// are unaffected.
     fn forget_left_out(&mut self, state: &ClusterState) {
         let name = self.me.name.clone();
-        let stands = |parameter: &String, left_out: &LeftOut| {
+        let stands = |parameter: &String, left_out: &RejectedParameter| {
             let given = state.parameter_of(&name, parameter);
             given.is_some_and(|(_, value)| value == left_out.value)
         };
@@ -209,18 +209,18 @@ fn warn_of_samehost(context: &Context, state: &ClusterState) {
     let own = config.postgres.hba.iter().map(String::as_str);
     let shared = state.settings.lines_of(HBA_PREFIX).map(|(_, line)| line);
     let lines: Vec<&str> = own.chain(shared).filter(is_affected).collect();
-    let warning = (is_implicit && !lines.is_empty()).then(|| Trouble {
+    let warning = (is_implicit && !lines.is_empty()).then(|| Finding {
         text: format!(
             "these pg_hba.conf lines match only clients on the member's own host or network, not every client as in pgha 0.2: {lines:?}"
         ),
-        way_out: "write `all` as the address to match every client; if the lines are right, add `proxy.client_addresses=true` to \
+        hint: "write `all` as the address to match every client; if the lines are right, add `proxy.client_addresses=true` to \
                   `initial` in the member's configuration"
             .to_owned(),
     });
     if let Some(new) = &warning
         && context.node.troubles.warnings().get(NAME) != Some(new)
     {
-        tracing::warn!(way_out = new.way_out, "{}", new.text);
+        tracing::warn!(way_out = new.hint, "{}", new.text);
     }
     context.node.troubles.warn(NAME, warning);
 }

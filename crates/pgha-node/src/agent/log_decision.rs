@@ -1,6 +1,6 @@
 //! Logs decisions.
 
-use pgha_core::decide::{Decision, Why};
+use pgha_core::decide::{Decision, Rationale};
 use pgha_core::report::MemberState;
 use pgha_core::{Reason, Severity};
 use pgha_runtime::logging::field;
@@ -12,7 +12,7 @@ impl Agent {
     /// Logs what changed, once.
     pub(super) fn say(&mut self, decision: &Decision) {
         let why = &decision.why;
-        let told = |why: &Why| {
+        let told = |why: &Rationale| {
             let cluster = why.cluster.as_ref().map(|(reason, _)| *reason);
             (why.role, why.state, why.reason, cluster)
         };
@@ -41,12 +41,12 @@ impl Agent {
 
 /// The log level of a decision. Warnings alone must show this member's problems and a cluster
 /// without a primary, but not the members' steps in an ordinary failover.
-fn level(why: &Why) -> Level {
+fn level(why: &Rationale) -> Level {
     let of_member = why.reason.map(Reason::severity);
     let of_cluster = why.cluster.as_ref().map(|(reason, _)| reason.severity());
     if why.state == MemberState::Failed {
         Level::ERROR
-    } else if of_member >= Some(Severity::Trouble) || of_cluster >= Some(Severity::Notice) {
+    } else if of_member >= Some(Severity::Problem) || of_cluster >= Some(Severity::Notice) {
         Level::WARN
     } else {
         Level::INFO
@@ -59,8 +59,8 @@ mod tests {
 
     use super::*;
 
-    fn why(state: MemberState, reason: Option<Reason>, cluster: Option<Reason>) -> Why {
-        Why {
+    fn why(state: MemberState, reason: Option<Reason>, cluster: Option<Reason>) -> Rationale {
+        Rationale {
             role: Role::None,
             state,
             reason,
@@ -79,7 +79,7 @@ mod tests {
             let (of_member, of_cluster) = match reason.severity() {
                 Severity::Normal => (Level::INFO, Level::INFO),
                 Severity::Notice => (Level::INFO, Level::WARN),
-                Severity::Trouble => (Level::WARN, Level::WARN),
+                Severity::Problem => (Level::WARN, Level::WARN),
             };
             assert_eq!(
                 level(&why(stopped, Some(*reason), None)),

@@ -18,10 +18,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use pgha_core::decide::{
-    Data, Decision, JobKind, Local, Me, Noticed, Readers, SlotError, Tree, Why, decide,
+    Data, Decision, JobKind, Local, Me, PhaseTracker, Rationale, Readers, SlotError, Tree, decide,
 };
 use pgha_core::health::Health;
-use pgha_core::report::{LeftOut, WaitingValue};
+use pgha_core::report::{PendingValue, RejectedParameter};
 use pgha_core::{Epoch, Level, MemberKind, MemberName, Mono, TimelineId};
 use pgha_data::WAL_PAGE_BYTES;
 use pgha_guard::{GuardHandle, clock};
@@ -55,7 +55,7 @@ pub struct Agent {
     events: (mpsc::UnboundedSender<Event>, mpsc::UnboundedReceiver<Event>),
     publish: watch::Sender<Arc<Published>>,
     local: Local,
-    noticed: Noticed,
+    noticed: PhaseTracker,
     hiccups: hiccups::Hiccups,
     seen: Handled,
     guard: Option<Arc<GuardHandle>>,
@@ -75,7 +75,7 @@ pub struct Agent {
     synchronizing: CancellationToken,
     secrets: Secrets,
     busy: Busy,
-    restart_pending: BTreeMap<String, WaitingValue>,
+    restart_pending: BTreeMap<String, PendingValue>,
     binaries: Binaries,
     profile: Option<u64>,
     /// The epoch of a planned stop, until the next inspection records it.
@@ -87,7 +87,7 @@ pub struct Agent {
     reloading: Arc<()>,
     /// Parameters that are left out because PostgreSQL does not start with them on this node, by
     /// name.
-    left_out: BTreeMap<String, LeftOut>,
+    left_out: BTreeMap<String, RejectedParameter>,
     /// What `ALTER SYSTEM` has set here.
     altered: BTreeMap<String, u64>,
     /// The message with which PostgreSQL last refused to answer the prober.
@@ -129,7 +129,7 @@ struct Handled {
     /// be requested.
     opened: Option<TimelineId>,
     owes_opening: bool,
-    why: Option<Why>,
+    why: Option<Rationale>,
     /// The last error from reconciling user-declared slots.
     declared: Option<SlotError>,
     /// Why copies of logical slots could not be compared with the primary's.
@@ -210,7 +210,7 @@ impl Agent {
             events: mpsc::unbounded_channel(),
             publish,
             local,
-            noticed: Noticed::default(),
+            noticed: PhaseTracker::default(),
             hiccups: hiccups::Hiccups::default(),
             seen: Handled::default(),
             guard: None,
@@ -323,7 +323,7 @@ impl Agent {
         let mut decision = decide(&input);
         self.name_directory(&mut decision.why);
         let report = pgha_core::decide::report(&input, &decision.why);
-        let arrives = pgha_core::decide::arrives(&input);
+        let arrives = pgha_core::decide::replay_progress(&input);
         self.welcome_readers(report.as_ref(), arrives);
         self.publish(report, &decision, &state, &peers);
         decision
@@ -331,7 +331,7 @@ impl Agent {
 
     /// Adds the data directory's path, which `pgha_core` does not know, if an operator has to
     /// inspect the data.
-    fn name_directory(&self, why: &mut Why) {
+    fn name_directory(&self, why: &mut Rationale) {
         use pgha_core::Reason::{DataForeign, DataUnreadable, MajorVersionDiffers};
         let (Some(worker), Some(DataForeign | DataUnreadable | MajorVersionDiffers)) =
             (&self.worker, why.reason)

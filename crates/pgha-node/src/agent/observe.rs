@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use pgha_core::decide::{Fresh, Heard, RaftFacts, RaftView, SourceSeen, StopMode, Tree, latency};
+use pgha_core::decide::{
+    ExternalValues, ObservedSource, RaftFacts, RaftView, ReceivedReport, StopMode, Tree, latency,
+};
 use pgha_core::gate::GateSetting;
 use pgha_core::lease::Hold;
 use pgha_core::profile::Readiness;
@@ -35,11 +37,11 @@ impl Agent {
         local.shutting_down |= *self.shutdown.borrow();
         local.lease = self.lease.view();
         if local.lease.hold == Hold::Over {
-            local.given_up = local.given_up.max(local.lease.epoch);
+            local.resigned = local.resigned.max(local.lease.epoch);
         }
         if let Some(server) = &self.context.node.server {
-            local.flaws.sorts_differently = !server.differing_collations().is_empty();
-            local.flaws.sorting_accepted = server.is_sorting_accepted();
+            local.integrity.collation_mismatch = !server.differing_collations().is_empty();
+            local.integrity.collation_accepted = server.is_sorting_accepted();
             self.context
                 .node
                 .troubles
@@ -62,9 +64,9 @@ impl Agent {
         self.look_at_guard();
     }
 
-    pub(super) fn measure_latency(&mut self, peers: &BTreeMap<MemberName, Heard>) {
+    pub(super) fn measure_latency(&mut self, peers: &BTreeMap<MemberName, ReceivedReport>) {
         let (now, published) = (clock::now(), Arc::clone(&self.publish.borrow()));
-        let living = peers.values().filter(|heard| heard.lives(now));
+        let living = peers.values().filter(|heard| heard.is_alive(now));
         let reports = living.map(|heard| &heard.report).chain(&published.report);
         self.local.latency = latency(reports.map(|report| &report.facts));
     }
@@ -111,7 +113,7 @@ impl Agent {
         {
             let late = format!("the guard has not answered to a start within {STARTED_MAX:?}");
             let health = &self.local.health;
-            let until = health.awake(since) + health.with_flushes(STARTED_MAX);
+            let until = health.wait_start(since) + health.with_flushes(STARTED_MAX);
             self.expect_guard_by(until, &late);
         }
     }
@@ -147,7 +149,7 @@ impl Agent {
             // An operator may have changed or replaced the data meanwhile.
             self.inspect();
         }
-        let begins = self.noticed.look(&view.state, clock::now());
+        let begins = self.noticed.update(&view.state, clock::now());
         if let (true, Phase::Primary(record)) = (begins, &view.state.phase) {
             self.joined.grants.know_epoch(record.epoch);
         }
@@ -174,7 +176,7 @@ impl Agent {
         if let Some(before) = self.source.take() {
             before.end();
         }
-        self.local.forgets_source();
+        self.local.clear_source();
         self.source = wanted.map(|source| {
             let slot = source.slot(&state.cluster, &self.me.name);
             let events = self.events();
@@ -192,7 +194,7 @@ impl Agent {
         });
     }
 
-    pub(super) fn take_source(&mut self, index: u64, answer: Result<SourceSeen, String>) {
+    pub(super) fn take_source(&mut self, index: u64, answer: Result<ObservedSource, String>) {
         let is_present = self
             .source
             .as_ref()
@@ -200,19 +202,19 @@ impl Agent {
         if !is_present {
             return;
         }
-        let before = self.local.source_trouble.clone();
+        let before = self.local.source_error.clone();
         if let Err(why) = &answer
             && before.as_ref() != Some(why)
         {
             tracing::warn!(why, "the source of this standby cluster does not answer");
         }
-        self.local.hears_source(answer);
+        self.local.record_source(answer);
     }
 }
 
 /// The random value and the wall clock, which `pgha_core` must not read itself.
-pub(super) fn fresh() -> Fresh {
-    Fresh {
+pub(super) fn fresh() -> ExternalValues {
+    ExternalValues {
         fork_id: ForkId(format!("{:016x}", rand::random::<u64>())),
         at: wall_clock(),
         wall_seconds: u64::try_from(jiff::Timestamp::now().as_second()).unwrap_or_default(),

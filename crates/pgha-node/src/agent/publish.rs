@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use pgha_core::decide::{Action, Decision, Heard, Tree, paused_for, troubled_slots};
-use pgha_core::report::{Facts, MemberReport, Trouble};
+use pgha_core::decide::{Action, Decision, ReceivedReport, Tree, pools_paused_for, slot_finding};
+use pgha_core::report::{Facts, Finding, MemberReport};
 use pgha_core::{MemberName, Reason};
 use pgha_raft::StateView;
 
@@ -52,17 +52,17 @@ impl Agent {
         report: Option<MemberReport>,
         decision: &Decision,
         view: &StateView,
-        peers: &BTreeMap<MemberName, Heard>,
+        peers: &BTreeMap<MemberName, ReceivedReport>,
     ) {
         let probe = self.local.probe.as_ref().filter(|probe| !probe.in_recovery);
         let slots =
-            probe.and_then(|probe| troubled_slots(&view.state, probe, self.seen.declared.as_ref()));
+            probe.and_then(|probe| slot_finding(&view.state, probe, self.seen.declared.as_ref()));
         self.context.node.troubles.note("slots", slots);
         let paused = self.local.probe.as_ref().is_some_and(|probe| probe.paused);
-        let paused = paused.then(|| Trouble {
+        let paused = paused.then(|| Finding {
             text: "replay is paused by hand, so the data gets older: new readers are led to others"
                 .to_owned(),
-            way_out: "`SELECT pg_wal_replay_resume()` there".to_owned(),
+            hint: "`SELECT pg_wal_replay_resume()` there".to_owned(),
         });
         self.context.node.troubles.note(PAUSED, paused);
         let facts = self.publish.borrow().facts.clone();
@@ -80,9 +80,9 @@ impl Agent {
             secrets: self.context.node.access.marks(),
             profile: self.profile,
             altered: self.altered.clone(),
-            troubles: self.context.node.troubles.all(),
+            findings: self.context.node.troubles.all(),
             is_busy: self.is_busy(decision),
-            own_orders: self.publish.borrow().own_orders.clone(),
+            local_operations: self.publish.borrow().own_orders.clone(),
             facts: Facts {
                 hiccups: self.hiccups.recent.clone(),
                 postgres_version: self.binaries.version.clone(),
@@ -98,7 +98,7 @@ impl Agent {
         });
         self.set_routes(view, peers, report.as_ref());
         let reports = peers.values().map(|heard| &heard.report);
-        let paused = paused_for(&view.state, reports.chain(report.as_ref()));
+        let paused = pools_paused_for(&view.state, reports.chain(report.as_ref()));
         self.context.pools_paused.send_if_modified(|before| {
             let news = *before != paused;
             *before = paused;
@@ -109,7 +109,7 @@ impl Agent {
             let news = published.report != report
                 || published.why != decision.why
                 || published.position != *position
-                || published.gave_up != self.local.gave_up
+                || published.gave_up != self.local.maintenance_error
                 || (published.orders, published.maintenance)
                     != (self.orders, self.local.maintenance);
             if news {
@@ -123,7 +123,7 @@ impl Agent {
                     done: published.done,
                     orders: self.orders,
                     maintenance: self.local.maintenance,
-                    gave_up: self.local.gave_up.clone(),
+                    gave_up: self.local.maintenance_error.clone(),
                     facts: published.facts.clone(),
                     own_orders: published.own_orders.clone(),
                 });

@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::decide::{Arrives, Heard};
-use pgha_core::report::{MemberReport, MemberState, Reading, Role};
+use pgha_core::decide::{ReceivedReport, ReplayProgress};
+use pgha_core::report::{MemberReport, MemberState, ReadStatus, Role};
 use pgha_core::settings::ReadMode;
 use pgha_core::{ClusterState, Epoch, Member, MemberKind, MemberName, Mono, Phase, Reason};
 use pgha_guard::clock;
@@ -32,7 +32,7 @@ impl Agent {
     pub(super) fn set_routes(
         &mut self,
         view: &StateView,
-        peers: &BTreeMap<MemberName, Heard>,
+        peers: &BTreeMap<MemberName, ReceivedReport>,
         own: Option<&MemberReport>,
     ) {
         let settings = &view.state.settings;
@@ -93,16 +93,16 @@ impl Agent {
     }
 
     /// Sets the time until which health checks report this replica as readable.
-    pub(super) fn welcome_readers(&mut self, own: Option<&MemberReport>, arrives: Arrives) {
+    pub(super) fn welcome_readers(&mut self, own: Option<&MemberReport>, arrives: ReplayProgress) {
         let reading = own.and_then(|own| own.reading).unwrap_or_default();
         let readers = &mut self.readers;
-        let until = readers.are_welcome_until(reading, arrives, clock::now());
+        let until = readers.routable_until(reading, arrives, clock::now());
         self.context
             .admission
             .welcome_until(until.unwrap_or(Mono::ZERO));
     }
 
-    fn read_write(&self, view: &StateView, peers: &BTreeMap<MemberName, Heard>) -> Route {
+    fn read_write(&self, view: &StateView, peers: &BTreeMap<MemberName, ReceivedReport>) -> Route {
         let hold = |why: &str| Route::Hold {
             why: why.to_owned(),
         };
@@ -150,11 +150,12 @@ impl Agent {
     fn replicas(
         &mut self,
         view: &StateView,
-        peers: &BTreeMap<MemberName, Heard>,
+        peers: &BTreeMap<MemberName, ReceivedReport>,
         own: Option<&MemberReport>,
     ) -> (Vec<ReadOnlyTarget>, Vec<ReadOnlyTarget>) {
         let now = clock::now();
-        let fresh = |heard: &&Heard| heard.refused_at.is_none() && now < heard.at + HEARD_MAX;
+        let fresh =
+            |heard: &&ReceivedReport| heard.refused_at.is_none() && now < heard.at + HEARD_MAX;
         let reports = peers.values().map(|heard| &heard.report).chain(own);
         let end = end_of_primary(&view.state, reports);
         let max = view.state.settings.read_max_lag;
@@ -192,7 +193,7 @@ impl Agent {
             let left_out = left_out || !reads_from(&view.state, name);
             let is_ready = !is_own || self.knows_clients(&view.state);
             let good = |report: &MemberReport| {
-                let is_paused = report.troubles.contains_key(PAUSED);
+                let is_paused = report.findings.contains_key(PAUSED);
                 let works = !report.disk_hangs() && !report.health.logins_fail;
                 readable(report)
                     && near(report)
@@ -223,7 +224,7 @@ impl Agent {
     fn note_end(
         &mut self,
         view: &StateView,
-        peers: &BTreeMap<MemberName, Heard>,
+        peers: &BTreeMap<MemberName, ReceivedReport>,
         own: Option<&MemberReport>,
     ) {
         let longest = Duration::from_millis(view.state.settings.read_max_age_ms);
@@ -250,9 +251,9 @@ impl Agent {
 /// yet. The state does not advance while the Raft store's disk hangs.
 fn primary_ahead(
     state: &ClusterState,
-    peers: &BTreeMap<MemberName, Heard>,
+    peers: &BTreeMap<MemberName, ReceivedReport>,
 ) -> Option<(Epoch, Route)> {
-    let living = peers.values().filter(|heard| heard.lives(clock::now()));
+    let living = peers.values().filter(|heard| heard.is_alive(clock::now()));
     let report = &living.max_by_key(|heard| heard.report.gate_open)?.report;
     let is_ahead =
         |epoch: &Epoch| *epoch > state.epoch || *epoch == state.epoch && state.primary().is_none();
@@ -283,7 +284,7 @@ fn reads_from(state: &ClusterState, name: &MemberName) -> bool {
 fn readable(report: &MemberReport) -> bool {
     report.reading.map_or_else(
         || readable_by_state(report),
-        |reading| reading == Reading::Current,
+        |reading| reading == ReadStatus::Current,
     )
 }
 

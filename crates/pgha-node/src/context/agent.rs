@@ -3,14 +3,17 @@
 use std::collections::BTreeMap;
 
 use pgha_core::decide::{
-    Compared, JobDone, JobKind, Maintenance, SlotError, SourceSeen, Tree, Upstream, Why,
+    JobDone, JobKind, Maintenance, ObservedSource, Rationale, SlotComparison, SlotError, Tree,
+    Upstream,
 };
-use pgha_core::free_space::Room;
-use pgha_core::integrity::Flaws;
+use pgha_core::free_space::FreeSpace;
+use pgha_core::integrity::Integrity;
 use pgha_core::lineage::Position;
-use pgha_core::major_upgrade::TwinReport;
+use pgha_core::major_upgrade::ShadowReport;
 use pgha_core::operation::SlotMade;
-use pgha_core::report::{BackupReport, Facts, MemberReport, OwnOrder, PoolReport, WaitingValue};
+use pgha_core::report::{
+    BackupReport, Facts, LocalOperation, MemberReport, PendingValue, PoolReport,
+};
 use pgha_core::sync::SyncSet;
 use pgha_core::{Epoch, MemberName};
 
@@ -50,7 +53,7 @@ pub enum Event {
     /// User-declared slots were reconciled; contains the error, if any.
     Declared(Option<SlotError>),
     /// The outcome of comparing local logical slot copies with this primary's slots.
-    Compared(Upstream, Result<Compared, String>),
+    Compared(Upstream, Result<SlotComparison, String>),
     /// An attempt to create the replication role for this epoch has finished, successfully or not.
     RolesTried(Epoch),
     /// A proposal has finished, with or without an outcome.
@@ -58,7 +61,7 @@ pub enum Event {
     /// An attempt to persist this epoch has finished. If it failed, the next decision retries.
     Adopted(Epoch),
     /// Parameters were reloaded; these wait for a restart.
-    Reloaded(BTreeMap<String, WaitingValue>),
+    Reloaded(BTreeMap<String, PendingValue>),
     /// PostgreSQL has not reloaded its parameters: apply them again.
     ApplyParameters,
     /// The access rules could not be written: write them again.
@@ -80,20 +83,20 @@ pub enum Event {
     /// The facts that operators see about this member have changed.
     Facts(Facts),
     /// PostgreSQL's free space, and how many bytes of WAL its disk can retain for an absent member.
-    Room(Room, Option<u64>),
+    Room(FreeSpace, Option<u64>),
     /// The integrity of the data pages. Excludes collations, which the agent checks itself.
-    Pages(Flaws),
+    Pages(Integrity),
     /// The running PostgreSQL was compared with its files.
     Binaries(Binaries),
     /// This member's profile has this hash now.
     Profile(u64),
     /// The status of the shadow instance.
-    Twin(Option<TwinReport>),
+    Twin(Option<ShadowReport>),
     /// The latest operations on this member's PostgreSQL.
-    OwnOrders(Vec<OwnOrder>),
+    OwnOrders(Vec<LocalOperation>),
     /// A reply or error from the standby cluster's source, identified by the Raft index of the
     /// operation that set it.
-    Source(u64, Result<SourceSeen, String>),
+    Source(u64, Result<ObservedSource, String>),
 }
 
 /// How the running PostgreSQL differs from its files.
@@ -102,7 +105,7 @@ pub struct Binaries {
     /// The version that runs.
     pub version: Option<String>,
     /// What a restart would change.
-    pub pending: BTreeMap<String, WaitingValue>,
+    pub pending: BTreeMap<String, PendingValue>,
     /// Whether that includes the `postgres` binary.
     pub is_replaced: bool,
 }
@@ -126,7 +129,7 @@ pub struct Published {
     /// The report; absent before the cluster knows this member.
     pub report: Option<MemberReport>,
     /// Role, state and reasons, for display.
-    pub why: Why,
+    pub why: Rationale,
     /// The data's position, read after the WAL receiver stopped. Absent if no job had to read it.
     pub position: Option<Position>,
     /// Counts changes of the report.
@@ -140,5 +143,5 @@ pub struct Published {
     pub gave_up: Option<String>,
     /// Facts for operators, to be included in the next report.
     pub facts: Facts,
-    pub own_orders: Vec<OwnOrder>,
+    pub own_orders: Vec<LocalOperation>,
 }

@@ -24,7 +24,7 @@ impl Joined {
         Facts {
             round_trip_us: round_trips.collect(),
             fsync_us: fsync.map(|time| steady(before.and_then(|it| it.fsync_us), time)),
-            memory: resident::residence().map(|it| it.word().to_owned()),
+            memory: resident::residence().map(|it| it.as_str().to_owned()),
             ..facts
         }
     }

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use pgha_config::Config;
-use pgha_core::drill::Rehearsal;
+use pgha_core::drill::DrillReport;
 use pgha_core::{MemberName, Mono, RaftId};
 use pgha_proto::v1;
 use pgha_proxy::{Gate, ReadOnlyAdmission, Routes, Stats, Visits};
@@ -112,10 +112,10 @@ impl Joined {
     }
 
     /// The last failover drill.
-    pub fn rehearsal(&self) -> Option<Rehearsal> {
-        let last = self.raft.state().borrow().state.rehearsal.clone()?;
+    pub fn rehearsal(&self) -> Option<DrillReport> {
+        let last = self.raft.state().borrow().state.drill.clone()?;
         let sidecar = self.latest().report(&last.primary).map(|it| it.nonce);
-        Some(last.beside(sidecar))
+        Some(last.fail_if_orphaned(sidecar))
     }
 
     /// Connects to a member. `None` if no process answers there in time.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use futures_util::future::join_all;
 use pgha_core::command::Adopted;
-use pgha_core::formation::Standing;
+use pgha_core::formation::StorageState;
 use pgha_core::{ClusterId, Generation, Level, Member, MemberName, RaftId};
 use pgha_data::write_atomically;
 use pgha_guard::clock;
@@ -90,8 +90,8 @@ impl Formation {
         pgha_proto::check_form(&request).map_err(|error| error.to_string())?;
         let cluster_id = ClusterId(request.cluster_id.clone());
         match self.standing(false) {
-            Standing::Nothing => {}
-            Standing::Bound(bound) if bound == cluster_id => {}
+            StorageState::Nothing => {}
+            StorageState::Bound(bound) if bound == cluster_id => {}
             other => return Err(format!("this member is {other:?}")),
         }
         if request.cluster != self.config.cluster {

@@ -1,7 +1,7 @@
 //! Decides what happens to the data that this member had before it joined the cluster.
 
 use pgha_core::command::Adopted;
-use pgha_core::formation::Found;
+use pgha_core::formation::ExistingData;
 use pgha_core::{Level, Reason, SystemIdentifier};
 use pgha_proto::v1;
 
@@ -56,7 +56,7 @@ impl Formation {
     /// primary's history.
     async fn differs(
         &self,
-        found: &Found,
+        found: &ExistingData,
         adopted: &Adopted,
         doors: &Doors,
     ) -> anyhow::Result<Option<String>> {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use pgha_core::formation::Standing;
+use pgha_core::formation::StorageState;
 use pgha_core::{MemberName, Reason};
 use pgha_proto::v1;
 
@@ -136,8 +136,8 @@ impl Formation {
         let answers: Vec<_> = answers
             .filter(|answer| answer.cluster == self.config.cluster)
             .collect();
-        let lives = |standing: &Standing| matches!(standing, Standing::Member { .. });
-        if answers.iter().any(|answer| lives(&answer.standing)) {
+        let lives = |standing: &StorageState| matches!(standing, StorageState::Member { .. });
+        if answers.iter().any(|answer| lives(&answer.storage_state)) {
             return Ok(Found::Doors(doors));
         }
         // A member that does not answer yet may belong to a cluster.

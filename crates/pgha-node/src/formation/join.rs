@@ -79,8 +79,8 @@ impl Formation {
         }
         let members = answers
             .iter()
-            .filter_map(|(door, answer)| match &answer.standing {
-                pgha_core::formation::Standing::Member {
+            .filter_map(|(door, answer)| match &answer.storage_state {
+                pgha_core::formation::StorageState::Member {
                     cluster_id,
                     confirmed,
                 } => Some((*door, cluster_id, *confirmed)),

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use pgha_config::Config;
-use pgha_core::formation::{Hello, Standing};
+use pgha_core::formation::{Hello, StorageState};
 use pgha_core::{Generation, Level};
 use pgha_proto::v1;
 use pgha_raft::Store;
@@ -90,16 +90,16 @@ impl Formation {
         peers
     }
 
-    fn standing(&self, confirmed: bool) -> Standing {
+    fn standing(&self, confirmed: bool) -> StorageState {
         match self.store.binding() {
-            Some(binding) if self.store.has_committed() => Standing::Member {
+            Some(binding) if self.store.has_committed() => StorageState::Member {
                 cluster_id: binding.cluster_id,
                 confirmed,
             },
-            Some(binding) => Standing::Bound(binding.cluster_id),
-            None if self.damaged => Standing::Damaged,
-            None if self.existing.is_marked => Standing::Lost,
-            None => Standing::Nothing,
+            Some(binding) => StorageState::Bound(binding.cluster_id),
+            None if self.damaged => StorageState::Corrupt,
+            None if self.existing.is_marked => StorageState::Lost,
+            None => StorageState::Nothing,
         }
     }
 
@@ -116,11 +116,11 @@ impl Formation {
             name: self.config.name.clone(),
             store_id: self.store.store_id(),
             peers: self.peers(),
-            standing: self.standing(false),
+            storage_state: self.standing(false),
             generation: self.generation(),
             data: self.existing.found,
             knows: Level::KNOWN,
-            newest_setting: self.config.initial.newest(),
+            newest_setting: self.config.initial.highest_level_key(),
         }
     }
 
@@ -143,11 +143,11 @@ impl Formation {
         let me = self.me();
         let binding = self.store.binding();
         let state = match self.standing(confirmed) {
-            Standing::Nothing => State::Nothing,
-            Standing::Bound(_) => State::Bound,
-            Standing::Member { .. } => State::Member,
-            Standing::Damaged => State::Damaged,
-            Standing::Lost => State::Lost,
+            StorageState::Nothing => State::Nothing,
+            StorageState::Bound(_) => State::Bound,
+            StorageState::Member { .. } => State::Member,
+            StorageState::Corrupt => State::Damaged,
+            StorageState::Lost => State::Lost,
         };
         v1::HelloReply {
             cluster: me.cluster,

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use pgha_core::formation::{Next, Standing, next};
+use pgha_core::formation::{FormationStep, StorageState, next};
 use pgha_core::{Generation, RaftId, Reason};
 use pgha_proto::v1;
 use pgha_runtime::restart;
@@ -63,7 +63,7 @@ impl Formation {
                 .send_replace(matches!(outcome, Outcome::Member(_)));
             return Ok(outcome);
         }
-        if self.standing(false) == Standing::Lost {
+        if self.standing(false) == StorageState::Lost {
             let store = self.config.data_dir.join("raft");
             tracing::warn!(
                 "the Raft store {} is new, and the data directory is that of a member: the store was deleted, or is on \
@@ -117,8 +117,8 @@ impl Formation {
             .iter()
             .map(|(name, reply)| (name.clone(), reply.as_ref().map(hello)));
         match next(&me, own.as_ref(), &answers.collect()) {
-            Next::Wait(reason, text) => Err(Refusal::error(reason, text)),
-            Next::Form {
+            FormationStep::Wait(reason, text) => Err(Refusal::error(reason, text)),
+            FormationStep::Form {
                 cluster_id,
                 adopted,
             } => {
@@ -126,7 +126,7 @@ impl Formation {
                 formed.map_err(|error| Refusal::error(Reason::Forming, format!("{error:#}")))?;
                 Ok(None)
             }
-            Next::Start { initialize } => {
+            FormationStep::Start { initialize } => {
                 self.settle_data(&me.peers).await?;
                 Ok(Some(self.takes_part(Entry {
                     initialize,
@@ -134,7 +134,7 @@ impl Formation {
                     is_known: true,
                 })))
             }
-            Next::Rejoin { via, cluster_id } => {
+            FormationStep::Rejoin { via, cluster_id } => {
                 let address = me.peers.get(&via).context("an unknown member")?;
                 if let Err(error) = self.rejoin(address, cluster_id, &replies).await {
                     let refusal = error.downcast_ref::<Refusal>();
@@ -152,7 +152,7 @@ impl Formation {
                 let has_data = self.existing.found.is_some();
                 Ok((!has_data).then(|| self.takes_part(Entry::default())))
             }
-            Next::Unbind => {
+            FormationStep::Unbind => {
                 tracing::warn!("the formation that bound this member was lost: begun again");
                 self.store.unbind().await?;
                 if self.existing.is_rejected() {

@@ -1,7 +1,7 @@
 //! Converts names, addresses and members to and from their wire format.
 
 use pgha_core::command::Adopted;
-use pgha_core::formation::{Found, Hello, Standing};
+use pgha_core::formation::{ExistingData, Hello, StorageState};
 use pgha_core::{
     Addresses, ClusterId, Generation, Level, Lsn, Member, MemberKind, MemberName, RaftId, StoreId,
     SystemIdentifier, TimelineId,
@@ -25,18 +25,18 @@ pub(super) fn hello(reply: &v1::HelloReply) -> Hello {
             .iter()
             .map(|p| (p.name.as_str().into(), p.address.clone()))
             .collect(),
-        standing: match reply.state() {
-            State::Nothing => Standing::Nothing,
-            State::Bound => Standing::Bound(cluster_id),
-            State::Member => Standing::Member {
+        storage_state: match reply.state() {
+            State::Nothing => StorageState::Nothing,
+            State::Bound => StorageState::Bound(cluster_id),
+            State::Member => StorageState::Member {
                 cluster_id,
                 confirmed: reply.quorum_confirmed,
             },
-            State::Damaged | State::Unspecified => Standing::Damaged,
-            State::Lost => Standing::Lost,
+            State::Damaged | State::Unspecified => StorageState::Corrupt,
+            State::Lost => StorageState::Lost,
         },
         generation: Generation(reply.generation),
-        data: data.map(|data| Found {
+        data: data.map(|data| ExistingData {
             system_identifier: SystemIdentifier(data.system_identifier),
             timeline: TimelineId(data.timeline),
             end: Lsn(data.lsn),
@@ -140,13 +140,13 @@ mod tests {
             let heard = hello(&reply);
             let id = || ClusterId(reply.cluster_id.clone());
             let standing = match state {
-                1 => Standing::Nothing,
-                2 => Standing::Bound(id()),
-                3 => Standing::Member { cluster_id: id(), confirmed: quorum_confirmed },
-                5 => Standing::Lost,
-                _ => Standing::Damaged,
+                1 => StorageState::Nothing,
+                2 => StorageState::Bound(id()),
+                3 => StorageState::Member { cluster_id: id(), confirmed: quorum_confirmed },
+                5 => StorageState::Lost,
+                _ => StorageState::Corrupt,
             };
-            prop_assert_eq!(heard.standing, standing);
+            prop_assert_eq!(heard.storage_state, standing);
             prop_assert_eq!((heard.name.0, heard.store_id.0), (reply.name, reply.store_id));
             prop_assert_eq!((heard.cluster, heard.generation.0), (reply.cluster, generation));
             let found = heard.data.map(|found| found.system_identifier.0);

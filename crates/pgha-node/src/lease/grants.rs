@@ -78,7 +78,7 @@ impl Grants {
 
     /// The highest epoch that this member has adopted or read in the log.
     pub fn known(&self) -> Epoch {
-        self.lock().known()
+        self.lock().highest_known_epoch()
     }
 
     /// Notifies of changes of [`Self::adopted`]: a holder that sees a higher epoch closes its gate.
@@ -147,7 +147,7 @@ impl Grants {
 
     /// Records that the log named a primary for `epoch`.
     pub fn know_epoch(&self, epoch: Epoch) {
-        self.lock().know_epoch(epoch, clock::now());
+        self.lock().record_named_epoch(epoch, clock::now());
     }
 
     /// What this member knows about the holder of `epoch`.
@@ -164,7 +164,7 @@ impl Grants {
             released,
             flush_lsn: grantor.flush_lsn(epoch),
             remembers: grantor.remembers(epoch),
-            promised: grantor.promised(epoch),
+            promised: grantor.has_promised(epoch),
         }
     }
 
@@ -191,7 +191,7 @@ impl Grants {
         }
         // The holder thread may not have noticed yet that its lease was ended.
         let is_over = endless.others_since.is_some() || *self.watch_adopted().borrow() > epoch;
-        if !is_over && self.lock().promise_without_end(epoch) {
+        if !is_over && self.lock().make_promise_unlimited(epoch) {
             endless.given = Some((epoch, timing));
             self.shared.set_deadlines(&self.gate, epoch, deadlines);
         }
@@ -235,7 +235,7 @@ impl Grants {
         if let Some((epoch, timing)) = endless.given.take() {
             let deadlines = timing.deadlines(from);
             self.shared.set_deadlines(&self.gate, epoch, deadlines);
-            self.lock().end_promise(clock::now(), timing);
+            self.lock().limit_promise(clock::now(), timing);
         }
     }
 

@@ -179,7 +179,7 @@ impl ElectorateWatch {
         let log = self.log.borrow().clone();
         let settled = is_settled(&state, &log);
         Electorate {
-            quorums: Quorums::to_ask(settled, &log.previous_voters, &state.voters, &log.voters),
+            quorums: Quorums::for_holder(settled, &log.previous_voters, &state.voters, &log.voters),
             membership: membership_id(log.log_id.as_ref()),
             peers: log.members.clone(),
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use pgha_core::decide::slot_name;
-use pgha_core::operation::{Change, Order};
+use pgha_core::operation::{Change, Operation};
 use pgha_core::{
     ClusterState, Command, Generation, Level, Member, MemberName, RaftId, Reason, StoreId,
     TimelineId,
@@ -134,14 +134,14 @@ async fn newcomer(
     let is_found = !is_admitted && is_discovered(context, &listed.address).await;
     expect(state, &name, is_found)?;
     if !is_admitted {
-        let order = Order {
+        let order = Operation {
             by: name.to_string(),
             at: wall_clock(),
             change: Change::Admit(name.clone()),
         };
         joined
             .raft
-            .propose(Command::Order(order), PROPOSE_MAX)
+            .propose(Command::Operation(order), PROPOSE_MAX)
             .await??;
     }
     if let Some(other) = state
@@ -226,7 +226,7 @@ async fn is_alive(joined: &Joined, name: &MemberName, known: &Member) -> bool {
     let heard = joined.peers.heard();
     let lives = heard
         .get(name)
-        .is_some_and(|heard| heard.lives(clock::now()));
+        .is_some_and(|heard| heard.is_alive(clock::now()));
     if lives || joined.peers.me() == name {
         return true;
     }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::membership::{Group, Presence, Step, next, overdue};
-use pgha_core::operation::{Change, Order};
+use pgha_core::membership::{Group, MembershipStep, Presence, expired_member_removal, next_change};
+use pgha_core::operation::{Change, Operation};
 use pgha_core::{ClusterState, Command, MemberName, Mono, RaftId};
 use pgha_guard::clock;
 use pgha_raft::{MembershipChange, Peer, RaftNode, RoleView};
@@ -72,12 +72,12 @@ pub async fn follow_members(raft: Arc<RaftNode>, context: Arc<Context>) {
 
 /// Removes a member that has been absent for longer than `member_ttl`.
 async fn take_out(raft: &RaftNode, change: Change) {
-    let order = Order {
+    let order = Operation {
         by: "member_ttl".to_owned(),
         at: wall_clock(),
         change,
     };
-    match raft.propose(Command::Order(order), CHANGE_MAX).await {
+    match raft.propose(Command::Operation(order), CHANGE_MAX).await {
         Ok(Ok(())) => {
             tracing::warn!("a member was away for longer than member_ttl, and was taken out");
         }
@@ -147,7 +147,7 @@ impl Memory {
         if let Some(moved) = readdressed(state, role) {
             return Some(moved);
         }
-        let (name, step) = next(state, &group, presence, self.passed.as_ref())?;
+        let (name, step) = next_change(state, &group, presence, self.passed.as_ref())?;
         let change = change(state, &name, step)?;
         Some((name, change))
     }
@@ -166,7 +166,7 @@ impl Memory {
         let joined = joined?;
         let heard = joined.peers.heard();
         let now = clock::now();
-        overdue(state, |name| {
+        expired_member_removal(state, |name| {
             if joined.peers.me() == name {
                 return Duration::ZERO;
             }
@@ -199,7 +199,11 @@ fn readdressed(state: &ClusterState, role: &RoleView) -> Option<(MemberName, Mem
     })
 }
 
-fn change(state: &ClusterState, name: &MemberName, step: Step) -> Option<MembershipChange> {
+fn change(
+    state: &ClusterState,
+    name: &MemberName,
+    step: MembershipStep,
+) -> Option<MembershipChange> {
     let peer = || {
         let member = state.members.get(name)?;
         Some(Peer {
@@ -209,16 +213,16 @@ fn change(state: &ClusterState, name: &MemberName, step: Step) -> Option<Members
         })
     };
     Some(match step {
-        Step::AddLearner(id) => MembershipChange::AddLearner(id, peer()?),
-        Step::Promote(id) => MembershipChange::Promote(id),
-        Step::Replace { old, new } => MembershipChange::Replace {
+        MembershipStep::AddLearner(id) => MembershipChange::AddLearner(id, peer()?),
+        MembershipStep::Promote(id) => MembershipChange::Promote(id),
+        MembershipStep::Replace { old, new } => MembershipChange::Replace {
             old,
             new,
             peer: peer()?,
         },
-        Step::Swap { out, into } => MembershipChange::Swap { out, into },
-        Step::Demote(id) => MembershipChange::Demote(id),
-        Step::Remove(id) => MembershipChange::Remove(id),
+        MembershipStep::Swap { out, into } => MembershipChange::Swap { out, into },
+        MembershipStep::Demote(id) => MembershipChange::Demote(id),
+        MembershipStep::Remove(id) => MembershipChange::Remove(id),
     })
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use pgha_core::journal::Cause;
-use pgha_core::major_upgrade::Step;
+use pgha_core::major_upgrade::UpgradeStep;
 use pgha_core::operation::Change;
 use pgha_core::settings::ValueChange;
 use pgha_core::{Addresses, Member, MemberKind, MemberName, RaftId, StoreId};
@@ -68,7 +68,7 @@ pub fn change(change: &Change) -> String {
         Change::DemoteCluster(source) => format!("the cluster follows {}", source.name()),
         Change::PromoteCluster => "the cluster follows no other one any more".to_owned(),
         Change::Upgrade(step) => upgrade(step),
-        Change::Rehearsal(report) => report.sentence(),
+        Change::Drill(report) => report.summary(),
         Change::RevokeIdentity(name) => format!("the identity {name} is revoked"),
         Change::RestoreIdentity(name) => format!("the identity {name} counts again"),
         Change::SlotMade(made) => format!(
@@ -76,7 +76,7 @@ pub fn change(change: &Change) -> String {
             made.slot, made.node, made.from
         ),
         Change::Settings(change) => {
-            let told = change.told.iter();
+            let told = change.summary.iter();
             let told = told.map(|(key, told)| {
                 let (from, to) = (shown(told.from.as_ref()), shown(told.to.as_ref()));
                 let why = told.why.as_ref();
@@ -92,28 +92,41 @@ pub fn change(change: &Change) -> String {
     }
 }
 
-fn upgrade(step: &Step) -> String {
+fn upgrade(step: &UpgradeStep) -> String {
     match step {
-        Step::Begin {
+        UpgradeStep::Begin {
             rehearsal: true,
             to,
-            lead,
+            subscriber,
             ..
-        } => format!("{lead} rehearses the upgrade to PostgreSQL {to}"),
-        Step::Begin { from, to, lead, .. } => {
-            format!("PostgreSQL {to} is prepared on {lead}, to take the place of PostgreSQL {from}")
+        } => format!("{subscriber} rehearses the upgrade to PostgreSQL {to}"),
+        UpgradeStep::Begin {
+            from,
+            to,
+            subscriber,
+            ..
+        } => {
+            format!(
+                "PostgreSQL {to} is prepared on {subscriber}, to take the place of PostgreSQL {from}"
+            )
         }
-        Step::Switch {
+        UpgradeStep::Cutover {
             compared: Some(text),
             ..
         } => format!("the primary stops for the cutover; the comparison found {text}"),
-        Step::Switch { .. } => "the primary stops for the other version of PostgreSQL".to_owned(),
-        Step::Exchange { to, .. } => format!("PostgreSQL {to} takes over"),
-        Step::Back { .. } => "the former version of PostgreSQL is to take over again".to_owned(),
-        Step::Accept { .. } => "the new version of PostgreSQL is accepted".to_owned(),
-        Step::Stay { why, .. } => format!("the way back is not taken, and stays open: {why}"),
-        Step::End { why, .. } => format!("the change of version ends: {why}"),
-        Step::Done { why, .. } => format!("the change of version is over: {why}"),
+        UpgradeStep::Cutover { .. } => {
+            "the primary stops for the other version of PostgreSQL".to_owned()
+        }
+        UpgradeStep::Exchange { to, .. } => format!("PostgreSQL {to} takes over"),
+        UpgradeStep::Rollback { .. } => {
+            "the former version of PostgreSQL is to take over again".to_owned()
+        }
+        UpgradeStep::Accept { .. } => "the new version of PostgreSQL is accepted".to_owned(),
+        UpgradeStep::Stay { why, .. } => {
+            format!("the way back is not taken, and stays open: {why}")
+        }
+        UpgradeStep::End { why, .. } => format!("the change of version ends: {why}"),
+        UpgradeStep::Done { why, .. } => format!("the change of version is over: {why}"),
     }
 }
 
@@ -136,7 +149,7 @@ pub fn kind(change: &Change) -> &'static str {
         Change::DemoteCluster(_) => "demote_cluster",
         Change::PromoteCluster => "promote_cluster",
         Change::Upgrade(_) => "upgrade_postgres",
-        Change::Rehearsal(_) => "rehearsal",
+        Change::Drill(_) => "rehearsal",
         Change::RevokeIdentity(_) => "identity_revoke",
         Change::RestoreIdentity(_) => "identity_unrevoke",
         Change::SlotMade(_) => "slot_made",
@@ -165,7 +178,7 @@ pub fn settings(change: &Change) -> Option<v1::ChangedSettings> {
     let Change::Settings(change) = change else {
         return None;
     };
-    let told = change.told.iter();
+    let told = change.summary.iter();
     let changes = told.map(|(key, told)| v1::ChangedSetting {
         key: key.clone(),
         from: told.from.clone(),

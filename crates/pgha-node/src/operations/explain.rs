@@ -1,6 +1,6 @@
 //! History and explanations, from the replicated journal.
 
-use pgha_core::journal::{Cause, JournalEntry, Step};
+use pgha_core::journal::{Cause, JournalEntry, TimedStep};
 use pgha_core::report::Hiccup;
 use pgha_core::text::human_seconds;
 use pgha_core::{ClusterState, StartKind};
@@ -31,7 +31,7 @@ pub fn entry(entry: &JournalEntry) -> v1::HistoryEntry {
     }
 }
 
-fn step(step: &Step) -> v1::Step {
+fn step(step: &TimedStep) -> v1::Step {
     v1::Step {
         name: step.name.clone(),
         ms: step.ms,
@@ -173,11 +173,11 @@ mod tests {
         };
         let entry = JournalEntry {
             previous_primary: Some("db1".into()),
-            steps: vec![Step {
+            steps: vec![TimedStep {
                 name: "seen".to_owned(),
                 ms: 1125,
             }],
-            ..JournalEntry::begun(Epoch(2), expired, String::new())
+            ..JournalEntry::new(Epoch(2), expired, String::new())
         };
         let hiccup = |epoch, ms| Hiccup {
             epoch,
@@ -211,7 +211,7 @@ mod tests {
                 primary: Some("n2".into()),
                 kind: Some(kind),
                 evidence: vec![report(former_primary)],
-                ..JournalEntry::begun(Epoch(2), cause, String::new())
+                ..JournalEntry::new(Epoch(2), cause, String::new())
             };
             let mut said = lines(&entry, &[]).into_iter();
             said.find(|line| line.contains("known to be lost"))

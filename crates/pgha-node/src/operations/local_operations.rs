@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
-use pgha_core::report::OwnOrder;
+use pgha_core::report::LocalOperation;
 use pgha_data::write_atomically;
 
 use crate::context::{Event, Node};
@@ -18,7 +18,7 @@ const KEPT_MAX: usize = 10;
 static TURN: Mutex<()> = Mutex::new(());
 
 /// Records an operation and reports it to the other members.
-pub async fn note_order(node: &Node, order: OwnOrder) {
+pub async fn note_order(node: &Node, order: LocalOperation) {
     let path = path(node);
     let noted = tokio::task::spawn_blocking(move || add(&path, order)).await;
     node.send(Event::OwnOrders(noted.unwrap_or_default()));
@@ -33,12 +33,12 @@ fn path(node: &Node) -> PathBuf {
     node.config.data_dir.join(FILE)
 }
 
-fn noted(path: &Path) -> Vec<OwnOrder> {
+fn noted(path: &Path) -> Vec<LocalOperation> {
     let text = fs::read(path).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
 }
 
-fn add(path: &Path, order: OwnOrder) -> Vec<OwnOrder> {
+fn add(path: &Path, order: LocalOperation) -> Vec<LocalOperation> {
     let _turn = TURN.lock();
     let mut orders = noted(path);
     orders.push(order);
@@ -60,7 +60,7 @@ mod tests {
         let path = directory.path().join(FILE);
         assert_eq!(noted(&path), []);
         for index in 1..=12 {
-            let order = OwnOrder {
+            let order = LocalOperation {
                 index,
                 at: "2026-12-24T18:00:00.000Z".to_owned(),
                 by: "ann@db1".to_owned(),

@@ -8,15 +8,15 @@ pub mod primary_change;
 mod switchover;
 pub mod target;
 
-use pgha_core::operation::{Change, Order};
+use pgha_core::operation::{Change, Operation};
 
 use crate::context::wall_clock;
 
 const BY_CHARS_MAX: usize = 100;
 
 /// Creates an operation. `by` is the requester, as stated by the client.
-pub fn ordered(by: &str, change: Change) -> Order {
-    Order {
+pub fn ordered(by: &str, change: Change) -> Operation {
+    Operation {
         by: signed(by),
         at: wall_clock(),
         change,

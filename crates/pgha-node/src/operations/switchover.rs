@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pgha_core::command::Revoke;
-use pgha_core::journal::{Cause, JournalEntry, Step};
+use pgha_core::journal::{Cause, JournalEntry, TimedStep};
 use pgha_core::operation::Change;
 use pgha_core::{ClusterState, Command, Epoch, Level, MemberName};
 use pgha_guard::clock;
@@ -77,7 +77,7 @@ pub(super) async fn switch(
         .state
         .upgrade
         .as_ref()
-        .filter(|it| it.has_twins() && !request.restart)
+        .filter(|it| it.has_shadows() && !request.restart)
     {
         let text = format!(
             "PostgreSQL {} follows {}, and could follow no other primary: `pgha-ctl upgrade postgres accept` or `cancel` first",
@@ -141,7 +141,7 @@ pub(super) async fn fail_over(
     };
     // The election would refuse this target, but only after revoking the epoch of a possibly
     // healthy primary.
-    if let Some(why) = targets.answering(&target)?.unable_to_lead() {
+    if let Some(why) = targets.answering(&target)?.promotion_blocker() {
         let text = format!("{target} cannot take over, {why}");
         return Err(Refused::because(RefusalCode::NotEligible, text).into());
     }
@@ -159,7 +159,7 @@ pub(super) async fn fail_over(
         },
         leader: node.config.name.clone(),
         at: wall_clock(),
-        steps: vec![Step {
+        steps: vec![TimedStep {
             name: "seen".to_owned(),
             ms: 0,
         }],
@@ -318,7 +318,7 @@ mod tests {
         };
         let entry = JournalEntry {
             primary: Some("n2".into()),
-            ..JournalEntry::begun(Epoch(4), cause, String::new())
+            ..JournalEntry::new(Epoch(4), cause, String::new())
         };
         let this = |name: &str| Wanted::This(name.into());
         let any_but = |name: &str| Wanted::AnyBut(name.into());

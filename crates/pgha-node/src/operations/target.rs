@@ -38,17 +38,17 @@ impl Targets<'_> {
     pub fn ready(&self, target: &MemberName, told: Option<Lsn>) -> Result<(), Refused> {
         let report = self.answering(target)?;
         let member = self.state.members.get(target);
-        if let Some(why) = member.and_then(Member::kept_from_leading) {
+        if let Some(why) = member.and_then(Member::no_failover_reason) {
             let text = format!("{target} is not to become primary, {why}: change that");
             return Err(
                 Refused::because(RefusalCode::NotEligible, text).with_alternative(OTHER_MEMBER)
             );
         }
         let damaged = report
-            .flaws
-            .damage
+            .integrity
+            .corruption
             .map(|_| "it has damaged pages".to_owned());
-        if let Some(why) = report.unable_to_lead().or(damaged) {
+        if let Some(why) = report.promotion_blocker().or(damaged) {
             let text = format!("{target} cannot take over, {why}");
             return Err(
                 Refused::because(RefusalCode::NotEligible, text).with_alternative(OTHER_MEMBER)

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pgha_core::decide::Heard;
+use pgha_core::decide::ReceivedReport;
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, Lsn, MemberName, StoreId};
 use pgha_guard::clock;
@@ -102,13 +102,13 @@ impl Peers {
     }
 
     /// The last report of every member that has ever reported to this process.
-    pub fn heard(&self) -> BTreeMap<MemberName, Heard> {
+    pub fn heard(&self) -> BTreeMap<MemberName, ReceivedReport> {
         let table = self.table.lock();
         table
             .iter()
             .filter_map(|(name, known)| {
                 let report = known.report.clone()?;
-                let heard = Heard {
+                let heard = ReceivedReport {
                     report,
                     at: known.at,
                     since: known.since,
@@ -169,7 +169,7 @@ pub async fn ask_peers(peers: &Doors, request: &v1::HelloRequest, within: Durati
 /// A snapshot of the latest report of each member.
 pub struct LatestReports {
     own: Option<MemberReport>,
-    heard: BTreeMap<MemberName, Heard>,
+    heard: BTreeMap<MemberName, ReceivedReport>,
     /// The errors returned at the addresses of members that are not reporting.
     answers: BTreeMap<MemberName, String>,
 }
@@ -211,7 +211,7 @@ impl LatestReports {
             .map(|heard| &heard.report)
     }
 
-    fn answers(&self, heard: &Heard) -> bool {
+    fn answers(&self, heard: &ReceivedReport) -> bool {
         heard.refused_at.is_none() && clock::now().since(heard.at) < HEARD_MAX
     }
 

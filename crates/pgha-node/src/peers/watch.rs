@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use parking_lot::Mutex;
-use pgha_core::decide::Heard;
+use pgha_core::decide::ReceivedReport;
 use pgha_core::report::MemberReport;
 use pgha_core::{MemberName, Mono, Nonce, RaftId, StoreId};
 use pgha_guard::clock;
@@ -143,7 +143,7 @@ impl Watch {
         let known = table.entry(self.name.clone()).or_default();
         known.follow_store(&self.name, news.as_ref())?;
         let refused = known.refused_at.is_some();
-        known.since = Heard::since_after(known.since, known.at, refused, now);
+        known.since = ReceivedReport::since_after(known.since, known.at, refused, now);
         known.at = now;
         known.answer = None;
         known.cluster_reason.clone_from(&report.cluster_reason);
@@ -272,7 +272,7 @@ mod tests {
             store_sequence: 1,
             role: Role::Replica,
             state: MemberState::Streaming,
-            ..MemberReport::begun(name.into(), &member, Nonce(1))
+            ..MemberReport::initial(name.into(), &member, Nonce(1))
         };
         v1::Report {
             identity: None,

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use pgha_core::alias_address::Turn;
-use pgha_core::report::Trouble;
+use pgha_core::alias_address::AliasRange;
+use pgha_core::report::Finding;
 use pgha_core::settings::{HBA_PREFIX, IDENT_PREFIX, SettingError};
 use pgha_core::{ClusterState, Level, Settings};
 use pgha_data::Layout;
@@ -78,7 +78,9 @@ impl LocalPostgres {
         let ports = match *layout == self.layout {
             true => self.port_rules(&options)?,
             // A trial.
-            false if options.own.is_some() => vec![Arc::new(options.port_rules(Turn::default())?)],
+            false if options.own.is_some() => {
+                vec![Arc::new(options.port_rules(AliasRange::default())?)]
+            }
             false => Vec::new(),
         };
         Ok(write_authentication(layout, &options, &ports)?)
@@ -182,34 +184,34 @@ impl LocalPostgres {
 
     /// Reports lines in this member's configuration that are invalid or would admit every proxied
     /// client.
-    pub fn refused_own(&self, state: &ClusterState) -> Option<Trouble> {
+    pub fn refused_own(&self, state: &ClusterState) -> Option<Finding> {
         let members = addresses(state).ok()?;
         let members = (!state.settings.client_addresses).then_some(members.as_slice());
         if let Err(refused) = lint_hba(&self.config.postgres.hba, members) {
-            return Some(Trouble {
+            return Some(Finding {
                 text: format!("postgres.hba: {refused}; the line is left out"),
-                way_out: "correct it, or judge clients by their own addresses: `pgha-ctl settings set proxy.client_addresses=true`".to_owned(),
+                hint: "correct it, or judge clients by their own addresses: `pgha-ctl settings set proxy.client_addresses=true`".to_owned(),
             });
         }
         let kept = kept_access(&self.layout.data_dir).ok()?;
         let file = self.layout.data_dir.join("pgha.hba");
         let way_out = |what: &str| format!("{what} in {}, then `pgha-ctl reload`", file.display());
         if let Err(refused) = lint_hba(&kept.rules, None) {
-            return Some(Trouble {
+            return Some(Finding {
                 text: format!(
                     "{refused}; the rules before it stay in force, or else the line is left out"
                 ),
-                way_out: way_out("correct it"),
+                hint: way_out("correct it"),
             });
         }
         let is_widened = state.settings.client_addresses && !kept.widened.is_empty();
-        is_widened.then(|| Trouble {
+        is_widened.then(|| Finding {
             text: format!(
                 "these rules of an earlier version admit clients from everywhere, as the addresses that they were for are not known \
                  here: `{}`",
                 kept.widened.join("`, `")
             ),
-            way_out: way_out("write these addresses in the place of samehost"),
+            hint: way_out("write these addresses in the place of samehost"),
         })
     }
 
@@ -226,7 +228,7 @@ impl LocalPostgres {
 
     /// Reports lines that cannot match their intended clients because the proxy hides client
     /// addresses, and how to fix that.
-    pub fn hidden_clients(&self, state: &ClusterState) -> Option<Trouble> {
+    pub fn hidden_clients(&self, state: &ClusterState) -> Option<Finding> {
         if state.settings.client_addresses {
             return None;
         }
@@ -235,12 +237,12 @@ impl LocalPostgres {
         let lines = options.lines().into_iter().chain(kept.rules);
         let lines: BTreeSet<String> = lines.filter(|line| means_some(line)).collect();
         let lines: Vec<String> = lines.into_iter().collect();
-        (!lines.is_empty()).then(|| Trouble {
+        (!lines.is_empty()).then(|| Finding {
             text: format!(
                 "through the ports these lines of pg_hba.conf do not judge clients by their addresses: `{}`",
                 lines.join("`, `")
             ),
-            way_out: match state.level < Level::THIRD {
+            hint: match state.level < Level::THIRD {
                 true => "install this version on every member".to_owned(),
                 false => "`pgha-ctl settings set proxy.client_addresses=true` puts them in force as they are written; whom they do \
                           not mean is shut out then"
@@ -273,16 +275,16 @@ pub fn check_lines(state: &ClusterState, before: &Settings) -> anyhow::Result<()
 
 /// Reports lines in the cluster settings that are not in effect here, because the members or pgha's
 /// rules have changed.
-pub fn idle_lines(state: &ClusterState) -> Option<Trouble> {
+pub fn idle_lines(state: &ClusterState) -> Option<Finding> {
     let refused = refused_lines(state, &addresses(state).ok()?);
     let text: Vec<String> = refused.iter().map(ToString::to_string).collect();
     let keys: Vec<&str> = refused.iter().map(|error| error.key.as_str()).collect();
-    (!refused.is_empty()).then(|| Trouble {
+    (!refused.is_empty()).then(|| Finding {
         text: format!(
             "not in force, while all others are: {}",
             text.join("; and ")
         ),
-        way_out: format!("`pgha-ctl settings set --unset {}`", keys.join(" --unset ")),
+        hint: format!("`pgha-ctl settings set --unset {}`", keys.join(" --unset ")),
     })
 }
 

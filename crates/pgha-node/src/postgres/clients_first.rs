@@ -96,7 +96,7 @@ mod tests {
         view.state.synchronous = Some(Synchronous {
             index: 7,
             in_force: InForce::settled(set),
-            is_promised: true,
+            is_guaranteed: true,
             since: String::new(),
         });
         let (_state, watched) = watch::channel(Arc::new(view));

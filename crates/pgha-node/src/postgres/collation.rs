@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 use pgha_guard::clock;
 use pgha_postgres::session::collation::Occasion;
 use pgha_postgres::{Session, SessionError};
@@ -24,14 +24,13 @@ impl LocalPostgres {
     }
 
     /// The warning while the last comparison has no result.
-    pub fn collations_unchecked(&self) -> Option<Trouble> {
+    pub fn collations_unchecked(&self) -> Option<Finding> {
         let failure = self.known.sorting.lock().failure.clone()?;
-        Some(Trouble {
+        Some(Finding {
             text: format!(
                 "it is unknown whether this host's collations match the indexes: {failure}"
             ),
-            way_out: "pgha retries automatically; if this persists, check PostgreSQL's log"
-                .to_owned(),
+            hint: "pgha retries automatically; if this persists, check PostgreSQL's log".to_owned(),
         })
     }
 

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use pgha_core::ClusterState;
-use pgha_core::settings::switch;
+use pgha_core::settings::parse_pg_bool;
 use pgha_data::config::{
     INCLUDE_FILE, RefusedError, ServerCertificate, UserParameters, fingerprint, leave_out_refused,
 };
@@ -146,7 +146,7 @@ impl LocalPostgres {
     /// The user's server certificate file, if these parameters enable TLS.
     pub fn users_certificate(&self, parameters: &UserParameters) -> Option<PathBuf> {
         let file = parameters.get("ssl_cert_file").unwrap_or("server.crt");
-        let is_on = parameters.get("ssl").and_then(switch) == Some(true);
+        let is_on = parameters.get("ssl").and_then(parse_pg_bool) == Some(true);
         is_on.then(|| self.layout.data_dir.join(file))
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::MutexGuard;
-use pgha_core::alias_address::{StandIns, Turn};
+use pgha_core::alias_address::{AliasMap, AliasRange};
 use pgha_data::config::{HbaError, HbaOptions, OwnNetworks, PortRules, has_turn};
 use pgha_postgres::asks_for_password;
 use pgha_runtime::net::reachable;
@@ -76,7 +76,7 @@ impl LocalPostgres {
     fn next_rules(&self, known: &Rules, options: &HbaOptions) -> Result<Arc<PortRules>, HbaError> {
         let before = [&known.newest, &known.in_force].into_iter().flatten();
         for rules in before.clone() {
-            let again = options.port_rules(rules.stand_ins.turn())?;
+            let again = options.port_rules(rules.stand_ins.range())?;
             if again == **rules {
                 return Ok(Arc::clone(rules));
             }
@@ -88,7 +88,7 @@ impl LocalPostgres {
         let first = known
             .newest
             .as_ref()
-            .map(|rules| rules.stand_ins.turn().next());
+            .map(|rules| rules.stand_ins.range().next());
         let first = first.unwrap_or_default();
         let turns = || std::iter::successors(Some(first), |turn| Some(turn.next())).take(3);
         for turn in turns().filter(|turn| has_turn(&text, *turn)) {
@@ -97,8 +97,8 @@ impl LocalPostgres {
                 return Ok(Arc::new(rules));
             }
         }
-        let is_free = |turn: &Turn| {
-            let is_used = before.clone().any(|rules| rules.stand_ins.turn() == *turn);
+        let is_free = |turn: &AliasRange| {
+            let is_used = before.clone().any(|rules| rules.stand_ins.range() == *turn);
             !is_used && (known.newest.is_some() || !has_turn(&text, *turn))
         };
         let free = turns().find(is_free);
@@ -106,7 +106,7 @@ impl LocalPostgres {
     }
 
     /// The clients' alias addresses under the rules that PostgreSQL has loaded.
-    pub fn stand_ins(&self) -> Option<Arc<StandIns>> {
+    pub fn stand_ins(&self) -> Option<Arc<AliasMap>> {
         let rules = self.known.rules.lock();
         rules
             .in_force
@@ -121,7 +121,7 @@ impl LocalPostgres {
         known.written.notified().await;
         let (began, mut pause) = (Instant::now(), AGAIN_FIRST);
         while let Some(rules) = known.unread() {
-            let from = rules.stand_ins.of(None, None);
+            let from = rules.stand_ins.alias_for(None, None);
             let asked =
                 asks_for_password(reachable(self.config.postgres.listen), from, ANSWER_MAX).await;
             if let Ok(true) = asked {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pgha_core::decide::{CATCHES_UP_WITHIN, Probe};
+use pgha_core::decide::{CATCH_UP_TIMEOUT, Probe};
 use pgha_core::{Lsn, Mono, TimelineId};
 use pgha_data::control::ControlData;
 use pgha_data::files::on_disk;
@@ -232,7 +232,7 @@ impl Run {
             self.server.examine_sorting(&session).await;
         }
         self.server.follow_sorting(&session, true).await;
-        let catches_up_until = clock::now() + CATCHES_UP_WITHIN;
+        let catches_up_until = clock::now() + CATCH_UP_TIMEOUT;
         let mut replayed = None;
         let mut detached = Detached::default();
         loop {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use pgha_config::{Config, ConfigError};
-use pgha_core::settings::{MEMBER_PREFIX, ROLE_PREFIX, members_meant, parameter_name};
+use pgha_core::settings::{MEMBER_PREFIX, ROLE_PREFIX, matching_members, parameter_name};
 use pgha_core::{ClusterState, MemberName, Settings};
 use pgha_data::Installation;
 use pgha_data::config::{CheckError, ParameterTrust, UserParameters, check_parameters, is_shared};
@@ -82,7 +82,7 @@ fn name_meant(state: &ClusterState, key: &str) -> Result<String, String> {
         return parameter_name(name).map_err(|error| error.to_string());
     }
     let known: Vec<&MemberName> = state.members.keys().chain(&state.admitted).collect();
-    let mut meant = members_meant(key, known.iter().copied());
+    let mut meant = matching_members(key, known.iter().copied());
     let listed = |names: &[&MemberName]| {
         let names: Vec<&str> = names.iter().map(|name| name.as_str()).collect();
         names.join(", ")

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pgha_core::decide::Upstream;
-use pgha_core::report::{LeftOut, Trouble, WaitingValue};
+use pgha_core::report::{Finding, PendingValue, RejectedParameter};
 use pgha_core::settings::{MEMBER_PREFIX, PARAMETER_PREFIX};
 use pgha_core::{ClusterState, MemberName, Source, TimelineId};
 use pgha_data::config::{self, CheckError, ParameterTrust, Trial, UserParameters};
@@ -22,7 +22,7 @@ const KEEP: &str = "wal_keep_size";
 #[derive(Default)]
 pub(super) struct Startable {
     pub(super) good: UserParameters,
-    pub(super) left_out: BTreeMap<String, LeftOut>,
+    pub(super) left_out: BTreeMap<String, RejectedParameter>,
 }
 
 /// See [`config::ManagedSettings::opened`].
@@ -36,7 +36,7 @@ pub fn opened_here(state: &ClusterState, name: &MemberName) -> Option<TimelineId
 impl ExclusiveSession {
     /// Sets the cluster's PostgreSQL parameters, overridden by this member's own, for the next
     /// start or reload. Returns a finding for values that are not in effect here.
-    pub async fn set_parameters(&mut self, state: &ClusterState) -> Option<Trouble> {
+    pub async fn set_parameters(&mut self, state: &ClusterState) -> Option<Finding> {
         let own = state.members.get(&self.server.config.name);
         self.source.clone_from(&state.source);
         self.settings.apply_delay_ms = own.map_or(0, |member| member.tags.apply_delay_ms);
@@ -103,7 +103,7 @@ impl ExclusiveSession {
             self.unreadable = startable.left_out;
         }
         let unreadable = self.unreadable.iter();
-        idle.extend(unreadable.map(|(name, LeftOut { value, why })| {
+        idle.extend(unreadable.map(|(name, RejectedParameter { value, why })| {
             (
                 self.way_out(name, value),
                 format!("{name} = {value}: {why}"),
@@ -111,12 +111,12 @@ impl ExclusiveSession {
         }));
         self.note_unusable();
         let (ways_out, texts): (Vec<String>, Vec<String>) = idle.into_iter().unzip();
-        (!texts.is_empty()).then(|| Trouble {
+        (!texts.is_empty()).then(|| Finding {
             text: format!(
                 "not in force here, while all others are: {}",
                 texts.join("; and ")
             ),
-            way_out: ways_out.join(", "),
+            hint: ways_out.join(", "),
         })
     }
 
@@ -171,7 +171,7 @@ impl ExclusiveSession {
         }
         // Parameters can depend on each other: `ssl` needs the file that `ssl_cert_file` names. So
         // retry refused ones whenever another was accepted.
-        let mut left_out: BTreeMap<String, LeftOut> = BTreeMap::new();
+        let mut left_out: BTreeMap<String, RejectedParameter> = BTreeMap::new();
         let mut untried: Vec<(&str, &str)> = others.iter().collect();
         loop {
             let before = untried.len();
@@ -184,7 +184,7 @@ impl ExclusiveSession {
                         left_out.remove(name);
                     }
                     Some(why) => {
-                        let value_left_out = LeftOut {
+                        let value_left_out = RejectedParameter {
                             value: value.to_owned(),
                             why,
                         };
@@ -198,7 +198,7 @@ impl ExclusiveSession {
                 break;
             }
         }
-        for (name, LeftOut { value, why }) in &left_out {
+        for (name, RejectedParameter { value, why }) in &left_out {
             let way_out = self.way_out(name, value);
             tracing::error!(
                 why,
@@ -249,7 +249,7 @@ impl ExclusiveSession {
 
     /// Applies the managed settings to the running PostgreSQL. Returns the parameters that wait for
     /// a restart.
-    pub async fn reload(&mut self) -> anyhow::Result<BTreeMap<String, WaitingValue>> {
+    pub async fn reload(&mut self) -> anyhow::Result<BTreeMap<String, PendingValue>> {
         let server = Arc::clone(&self.server);
         self.session().await?;
         let database = self.database_to_name();
@@ -269,7 +269,7 @@ impl ExclusiveSession {
 
     /// The parameters that wait for a restart. If a standby runs with higher values than
     /// configured, to match its primary, they appear after its first reload.
-    pub async fn pending_restart(&mut self) -> anyhow::Result<BTreeMap<String, WaitingValue>> {
+    pub async fn pending_restart(&mut self) -> anyhow::Result<BTreeMap<String, PendingValue>> {
         Ok(self.session().await?.pending_restart(STATEMENT_MAX).await?)
     }
 
@@ -361,6 +361,6 @@ mod tests {
         let idle = idle.expect("one is not in force");
         assert!(idle.text.contains("archive_command"), "{idle:?}");
         let way_out = "`pgha-ctl settings set --unset postgres.parameters.archive_command`";
-        assert_eq!(idle.way_out, way_out);
+        assert_eq!(idle.hint, way_out);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pgha_core::ClusterState;
-use pgha_core::decide::{Compared, Copies, Upstream};
+use pgha_core::decide::{SlotComparison, SlotCopies, Upstream};
 use pgha_core::settings::DeclaredSlot;
 use pgha_postgres::slot_sync::{LogicalPosition, SlotFile, install};
 use pgha_postgres::{Session, SessionError};
@@ -28,7 +28,7 @@ impl Worker {
         copies: &[String],
         load: &[String],
         safe_before: &BTreeSet<String>,
-    ) -> anyhow::Result<Compared> {
+    ) -> anyhow::Result<SlotComparison> {
         let database = self.exclusive().await.database.clone();
         let mut comparing = self.comparing.lock().await;
         let source = comparing.source(self.server(), state, upstream, &database);
@@ -57,8 +57,8 @@ impl Worker {
                 safe.insert(name.clone());
             }
         }
-        Ok(Compared {
-            holds: held.is_some(),
+        Ok(SlotComparison {
+            retains_catalog_rows: held.is_some(),
             safe,
             ready,
         })
@@ -103,14 +103,14 @@ impl ExclusiveSession {
     pub(super) async fn drop_unsafe_copies(
         &mut self,
         state: &ClusterState,
-        copies: &Copies,
+        copies: &SlotCopies,
     ) -> anyhow::Result<()> {
         if self.server.installation().version.major >= SYNCS_SINCE {
             return Ok(());
         }
         let declared = state.settings.declared_slots();
         let logical = declared.filter(|(_, slot)| matches!(slot, DeclaredSlot::Logical { .. }));
-        let lacking = logical.filter(|(name, _)| !copies.serves(name));
+        let lacking = logical.filter(|(name, _)| !copies.is_usable(name));
         let names: Vec<String> = lacking.map(|(name, _)| name.clone()).collect();
         let session = self.session().await?;
         session.drop_slots(&names, STATEMENT_MAX).await?;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use pgha_core::decide::SourceSeen;
-use pgha_core::{HeardSource, Lsn, Secret, Source};
+use pgha_core::decide::ObservedSource;
+use pgha_core::{Lsn, Secret, Source, SourceStatus};
 use pgha_guard::clock;
 use pgha_postgres::{
     SourceAnswer, SourceError, SourceOptions, advance_source_slot, ask_source, drop_source_slot,
@@ -35,7 +35,7 @@ impl SourceWatch {
         source: Source,
         slot: Option<String>,
         relayed: impl Fn() -> Option<Lsn> + Send + 'static,
-        hears: impl Fn(u64, Result<SourceSeen, String>) -> bool + Send + 'static,
+        hears: impl Fn(u64, Result<ObservedSource, String>) -> bool + Send + 'static,
     ) -> Self {
         let (mut asked, own_slot) = (source.clone(), slot.clone());
         let task = tokio::spawn(async move {
@@ -105,7 +105,7 @@ impl Drop for SourceWatch {
     }
 }
 
-async fn release(source: &Source, seen: &SourceSeen, end: Lsn) -> anyhow::Result<()> {
+async fn release(source: &Source, seen: &ObservedSource, end: Lsn) -> anyhow::Result<()> {
     if let Some(slot) = &seen.slot {
         let options = options(source, &seen.address, None)?;
         advance_source_slot(&options, (slot, end), ANSWER_MAX).await?;
@@ -114,8 +114,8 @@ async fn release(source: &Source, seen: &SourceSeen, end: Lsn) -> anyhow::Result
 }
 
 /// Probes the source. Returns the first writable address, or else the first that answers.
-async fn ask(source: &Source, slot: Option<&str>) -> anyhow::Result<SourceSeen> {
-    let mut found: Option<SourceSeen> = None;
+async fn ask(source: &Source, slot: Option<&str>) -> anyhow::Result<ObservedSource> {
+    let mut found: Option<ObservedSource> = None;
     let mut failed = None;
     for address in &source.addresses {
         let options = options(source, address, slot.map(str::to_owned))?;
@@ -141,11 +141,11 @@ async fn ask(source: &Source, slot: Option<&str>) -> anyhow::Result<SourceSeen> 
     found.ok_or_else(|| failed.unwrap_or_else(|| anyhow::anyhow!("no address was named")))
 }
 
-fn seen(address: &str, answer: SourceAnswer, slot: Option<&str>) -> SourceSeen {
-    SourceSeen {
+fn seen(address: &str, answer: SourceAnswer, slot: Option<&str>) -> ObservedSource {
+    ObservedSource {
         address: address.to_owned(),
-        heard: HeardSource {
-            line: answer.line,
+        status: SourceStatus {
+            history: answer.line,
             end: answer.end,
         },
         checkpointed: answer.checkpointed,

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pgha_core::ClusterState;
-use pgha_core::report::LeftOut;
+use pgha_core::report::RejectedParameter;
 use pgha_data::Layout;
 use pgha_data::config::{CheckError, ManagedSettings, Trial, UserParameters, try_start};
 use pgha_postgres::Session;
@@ -38,7 +38,7 @@ pub enum StartJudged {
     /// PostgreSQL fails for this reason before it reads its data.
     Prevented(String),
     /// These parameters are the cause: without them, PostgreSQL gets as far as reading its data.
-    LeftOut(BTreeMap<String, LeftOut>),
+    LeftOut(BTreeMap<String, RejectedParameter>),
 }
 
 impl LocalPostgres {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use pgha_core::report::LeftOut;
+use pgha_core::report::RejectedParameter;
 use pgha_core::sync::SyncSet;
 use pgha_core::{ClusterState, Lsn, MemberName, Source};
 use pgha_data::config::{ManagedSettings, UserParameters};
@@ -63,9 +63,9 @@ pub struct ExclusiveSession {
     /// The parameters that PostgreSQL checked last.
     pub(super) judged: Option<UserParameters>,
     /// Parameters with which PostgreSQL did not start, by name.
-    pub(super) left_out: BTreeMap<String, LeftOut>,
+    pub(super) left_out: BTreeMap<String, RejectedParameter>,
     /// Parameters that PostgreSQL does not understand, by name.
-    pub(super) unreadable: BTreeMap<String, LeftOut>,
+    pub(super) unreadable: BTreeMap<String, RejectedParameter>,
     /// The source that a standby cluster follows.
     pub(super) source: Option<Source>,
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use pgha_core::report::{MemberState, Trouble};
+use pgha_core::report::{Finding, MemberState};
 use pgha_core::{ClusterState, Epoch, MemberName};
 use pgha_postgres::Session;
 use pgha_proto::v1;
@@ -71,9 +71,9 @@ pub async fn keep(context: Arc<Context>) {
             .as_ref()
             .err()
             .filter(|error| error.to_string().contains("pg_buffercache"));
-        context.node.troubles.warn(NAME, lacks.map(|error| Trouble {
+        context.node.troubles.warn(NAME, lacks.map(|error| Finding {
             text: format!("replicas do not know which pages to keep in memory: {error}"),
-            way_out: "install PostgreSQL's contrib package, or `pgha-ctl settings set prewarm.every=0`".to_owned(),
+            hint: "install PostgreSQL's contrib package, or `pgha-ctl settings set prewarm.every=0`".to_owned(),
         }));
         tracing::debug!(?done, took = ?began.elapsed(), "prewarm");
     }
@@ -107,7 +107,7 @@ impl Primary {
             .borrow()
             .report
             .as_ref()
-            .is_some_and(|it| it.room.is_enough());
+            .is_some_and(|it| it.free_space.is_enough());
         if work.abs_diff(self.work) < WORK_MIN || !has_room {
             return Ok(());
         }
@@ -153,7 +153,7 @@ async fn warm(
 ) -> anyhow::Result<()> {
     let own = state.members.get(&server.config.name);
     let streams = joined.published.borrow().why.state == MemberState::Streaming;
-    if !streams || own.is_none_or(|own| own.kept_from_leading().is_some()) {
+    if !streams || own.is_none_or(|own| own.no_failover_reason().is_some()) {
         return Ok(());
     }
     let path = path(server);

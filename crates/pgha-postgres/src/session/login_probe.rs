@@ -115,7 +115,9 @@ pub async fn asks_for_password(
 async fn ask(postgres: SocketAddr, from: Ipv4Addr) -> io::Result<bool> {
     let socket = TcpSocket::new_v4()?;
     socket.bind((from, 0).into())?;
-    let mut stream = socket.connect(alias_address::reach(postgres)).await?;
+    let mut stream = socket
+        .connect(alias_address::connect_address(postgres))
+        .await?;
     // A StartupMessage of protocol 3.0 (manual, 55.7 "Message Formats").
     let names = format!("user\0{PROBE}\0database\0{PROBE}\0\0");
     let length = u32::try_from(names.len() + 8).map_err(io::Error::other)?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use pgha_core::report::WaitingValue;
+use pgha_core::report::PendingValue;
 use tokio::time::Instant;
 
 use super::response::Row;
@@ -23,7 +23,7 @@ const TAKEN_WITHIN: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReloadReport {
     /// Parameters whose new value takes effect only after a restart.
-    pub pending_restart: BTreeMap<String, WaitingValue>,
+    pub pending_restart: BTreeMap<String, PendingValue>,
     /// Parameters whose value PostgreSQL does not accept; the others take effect. PostgreSQL would
     /// not start with these values: `check_parameters` finds them before they are committed.
     pub refused: Vec<String>,
@@ -165,7 +165,7 @@ impl Session {
     pub async fn pending_restart(
         &self,
         limit: Duration,
-    ) -> Result<BTreeMap<String, WaitingValue>, SessionError> {
+    ) -> Result<BTreeMap<String, PendingValue>, SessionError> {
         // A parameter removed from all files reverts to its default, which this view shows without
         // a unit.
         let sql = "SELECT s.name, pg_catalog.current_setting(s.name) AS running, COALESCE( \
@@ -178,7 +178,7 @@ impl Session {
         let rows = self.rows(sql, limit).await?;
         let text = |row: &Row, column| row.text(column).unwrap_or_default().to_owned();
         let waiting = rows.iter().map(|row| {
-            let value = WaitingValue {
+            let value = PendingValue {
                 running: text(row, "running"),
                 configured: text(row, "configured"),
             };

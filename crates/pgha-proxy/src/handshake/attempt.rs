@@ -3,7 +3,7 @@
 use std::io;
 use std::net::Ipv4Addr;
 
-use pgha_core::alias_address::StandIns;
+use pgha_core::alias_address::AliasMap;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until};
 
@@ -134,9 +134,9 @@ fn preamble_of(preamble: &Preamble, client: &Client, origins: &Origins) -> Vec<u
 }
 
 /// The alias address under which PostgreSQL sees the client.
-async fn stand_in(client: &Client, stand_ins: &StandIns, shared: &Shared) -> Ipv4Addr {
+async fn stand_in(client: &Client, stand_ins: &AliasMap, shared: &Shared) -> Ipv4Addr {
     let address = client.origin.map(|origin| origin.ip());
-    let name = match address.filter(|_| stand_ins.need_names()) {
+    let name = match address.filter(|_| stand_ins.needs_host_names()) {
         Some(address) => {
             let limit = shared.limits.resolve_timeout;
             shared.names.of(address, limit).await
@@ -146,7 +146,9 @@ async fn stand_in(client: &Client, stand_ins: &StandIns, shared: &Shared) -> Ipv
     // The rules may have changed since.
     let routes = shared.routes();
     let newest = routes.origins.stand_ins.as_deref();
-    newest.unwrap_or(stand_ins).of(address, name.as_deref())
+    newest
+        .unwrap_or(stand_ins)
+        .alias_for(address, name.as_deref())
 }
 
 async fn is_over(pass: &Pass, shared: &Shared) {

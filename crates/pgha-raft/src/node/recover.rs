@@ -64,7 +64,7 @@ impl RaftNode {
             generation: state.generation.next(),
             epoch: state.epoch.max(adopted).next(),
             survivor: me.name.clone(),
-            told: reported,
+            reported_flush: reported,
             at: at.clone(),
         };
         let tried = begin(&state, store.adopted_epoch());

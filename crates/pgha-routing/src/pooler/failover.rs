@@ -95,7 +95,7 @@ mod tests {
 
         let switchover = JournalEntry {
             kind: Some(StartKind::Promotion),
-            ..JournalEntry::begun(Epoch(2), Cause::Switchover, String::new())
+            ..JournalEntry::new(Epoch(2), Cause::Switchover, String::new())
         };
         set_state.send_modify(|view| Arc::make_mut(view).state.journal.push(switchover));
         assert_eq!((&mut loss).now_or_never(), None);

@@ -13,7 +13,7 @@ use crate::Routing;
 use anyhow::{Context as _, bail};
 use pgha_config::{Config, PoolMode, PoolerConfig};
 use pgha_core::alias_address::POOLED;
-use pgha_core::report::{PoolReport, Trouble};
+use pgha_core::report::{Finding, PoolReport};
 use pgha_node::context::Event;
 use pgha_node::rundir::end_stray;
 use pgha_postgres::Session;
@@ -117,9 +117,9 @@ impl Pooler {
             let began = tokio::time::Instant::now();
             if let Err(error) = self.serve().await {
                 let port = self.files.listen;
-                self.note(Some(Trouble {
+                self.note(Some(Finding {
                     text: format!("the pooler on {port} does not run: {error:#}"),
-                    way_out: "mend what it names; pgha starts it again by itself".to_owned(),
+                    hint: "mend what it names; pgha starts it again by itself".to_owned(),
                 }));
             }
             self.tell(Event::PoolEnded {
@@ -199,7 +199,7 @@ impl Pooler {
         }
     }
 
-    fn note(&self, trouble: Option<Trouble>) {
+    fn note(&self, trouble: Option<Finding>) {
         let name = match self.is_read_only() {
             true => "read-only pooler",
             false => "pooler",
@@ -211,10 +211,9 @@ impl Pooler {
     /// may be missing.
     fn note_refused(&self, process: &mut Process) {
         let port = self.files.listen;
-        self.note(process.refused().map(|why| Trouble {
+        self.note(process.refused().map(|why| Finding {
             text: format!("the pooler on {port} runs, and has refused a part of its files: {why}"),
-            way_out:
-                "rename what it names, or reach it through the port without a pooler".to_owned(),
+            hint: "rename what it names, or reach it through the port without a pooler".to_owned(),
         }));
     }
 

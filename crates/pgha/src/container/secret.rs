@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use nix::fcntl::{Flock, FlockArg};
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 use pgha_data::write_atomically;
 use pgha_node::context::Context;
 use pgha_tls::ClusterSecret;
@@ -81,13 +81,13 @@ pub(crate) fn watch(context: &Arc<Context>) {
     });
 }
 
-fn trouble(marks: &[String]) -> Option<Trouble> {
+fn trouble(marks: &[String]) -> Option<Finding> {
     let (_, whose) = KNOWN
         .iter()
         .find(|(mark, _)| marks.iter().any(|own| own == mark))?;
-    Some(Trouble {
+    Some(Finding {
         text: format!("everybody knows the secret of this cluster: it is the default of {whose}"),
-        way_out:
+        hint:
             "`pgha-ctl secret rotate` draws another one. Nodes that are added later need its file"
                 .to_owned(),
     })

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_config::watchdog_obstacle;
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 use pgha_guard::clock;
 use pgha_node::context::Context;
 use sd_notify::NotifyState;
@@ -59,12 +59,12 @@ pub(super) async fn watchdog(context: Arc<Context>) {
         return;
     };
     loop {
-        let trouble = watchdog_obstacle(device).map(|why| Trouble {
+        let trouble = watchdog_obstacle(device).map(|why| Finding {
             text: format!(
                 "watchdog.device = {}: {why}. This member does not become primary",
                 device.display()
             ),
-            way_out: "load the module of the device, for example `modprobe softdog`, and let this user write to it"
+            hint: "load the module of the device, for example `modprobe softdog`, and let this user write to it"
                 .to_owned(),
         });
         context.node.troubles.note("watchdog", trouble);

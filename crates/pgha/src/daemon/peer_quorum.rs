@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pgha_core::decide::Heard;
+use pgha_core::decide::ReceivedReport;
 use pgha_core::{MemberName, RaftId};
 use pgha_guard::clock;
 use pgha_node::context::Joined;
@@ -65,7 +65,7 @@ fn look(joined: &Joined, me: &MemberName) -> Look {
     let (now, lease) = (clock::now(), view.state.settings.lease().lease());
     let epoch = view.state.primary().filter(|record| record.opened);
     let epoch = epoch.map(|record| record.epoch);
-    let supports = |heard: &Heard| {
+    let supports = |heard: &ReceivedReport| {
         let grant = &heard.report.grant;
         let lives = heard.refused_at.is_none() && now < heard.at + lease / 2;
         lives && Some(grant.epoch) == epoch && grant.promised && !grant.silent

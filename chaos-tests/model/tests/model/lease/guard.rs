@@ -17,7 +17,7 @@ impl LeaseModel {
         for index in 0..self.nodes {
             let node = &state.nodes[index];
             let deadlines = node.holder.as_ref().and_then(|holder| holder.deadlines());
-            let verdict = deadlines.map(|at| TreeDeadlines::from(at).judge(now, None));
+            let verdict = deadlines.map(|at| TreeDeadlines::from(at).verdict(now, None));
             let runs = verdict == Some(TreeVerdict::Run)
                 || node.believes
                 || self.rules == Rules::NotSuspended;

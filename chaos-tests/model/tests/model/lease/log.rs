@@ -67,7 +67,7 @@ impl LeaseModel {
             && let Some(send) = holder.send(now)
         {
             for voter in holder.grantors() {
-                holder.granted(voter, send, now);
+                holder.record_grant(voter, send, now);
             }
         }
     }
@@ -86,7 +86,10 @@ impl LeaseModel {
                 // A node that skipped the Revoke as irrelevant has adopted its epoch too.
                 adopt(state.node(index), primary.epoch, now);
                 if self.rules == Rules::SilenceProves {
-                    state.node(index).grantor.know_epoch(primary.epoch, now);
+                    state
+                        .node(index)
+                        .grantor
+                        .record_named_epoch(primary.epoch, now);
                 }
             }
             Entry::Voters => {
@@ -159,11 +162,11 @@ impl LeaseModel {
         let node = state.node(index);
         node.grantor.set_membership(membership, now, wait);
         if let Some(holder) = &mut node.holder {
-            if self.rules == Rules::AloneForEver && holder.has_no_end() {
+            if self.rules == Rules::AloneForEver && holder.is_unlimited() {
                 return;
             }
-            if holder.has_no_end() {
-                node.grantor.end_promise(now, holder.timing());
+            if holder.is_unlimited() {
+                node.grantor.limit_promise(now, holder.timing());
             }
             holder.set_membership(membership, quorums, now);
             if changed {
@@ -243,8 +246,8 @@ impl LeaseModel {
 
 /// Limits a grant without expiry to one lease time from now.
 fn end_promise(node: &mut Node, now: Mono) {
-    if let Some(holder) = node.holder.as_ref().filter(|holder| holder.has_no_end()) {
-        node.grantor.end_promise(now, holder.timing());
+    if let Some(holder) = node.holder.as_ref().filter(|holder| holder.is_unlimited()) {
+        node.grantor.limit_promise(now, holder.timing());
     }
 }
 
@@ -259,7 +262,7 @@ pub(super) fn adopt(node: &mut Node, epoch: Epoch, now: Mono) {
     node.adopted = node.adopted.max(epoch);
     node.grantor.adopt(epoch);
     if let Some(holder) = &mut node.holder {
-        holder.heard_epoch(epoch);
+        holder.observe_epoch(epoch);
         if holder.epoch() < epoch {
             node.believes = false;
         }

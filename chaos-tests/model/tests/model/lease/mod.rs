@@ -77,7 +77,7 @@ impl LeaseModel {
         let mut grantor = Grantor::started(Epoch(1), None, looked, Mono::ZERO, Duration::ZERO);
         grantor.set_caught_up(Duration::ZERO);
         if self.rules == Rules::SilenceProves {
-            grantor.know_epoch(Epoch(1), BEGIN);
+            grantor.record_named_epoch(Epoch(1), BEGIN);
         }
         Node {
             applied: log,

@@ -23,7 +23,7 @@ impl LeaseModel {
                 let mut own = state.primaries().filter(|primary| primary.node == node);
                 own.next_back().map_or(INITIAL, |own| own.timeline).next()
             }
-            _ => before.lineage.next([]),
+            _ => before.lineage.next_timeline([]),
         };
         state.append(Entry::Primary(Primary {
             epoch: state.newest(),
@@ -31,7 +31,7 @@ impl LeaseModel {
             nonce: state.nodes[node].nonce,
             timeline,
         }));
-        if invariant::order(&before, &lineage(state.primaries())).is_err() {
+        if invariant::check_monotonic(&before, &lineage(state.primaries())).is_err() {
             state.wrong = Some(Wrong::Timeline);
         }
         state.node(node).named = true;
@@ -56,7 +56,7 @@ impl LeaseModel {
             lease_held: self.is_held(state, index),
             adopted: state.nodes[index].adopted,
         };
-        if invariant::start(&start).is_err() {
+        if invariant::check_start(&start).is_err() {
             state.wrong = Some(Wrong::Start);
         }
         state.node(index).promoted = true;

@@ -24,12 +24,12 @@ impl LeaseModel {
         vec![
             Property::always("P1 one gate", |model: &Self, state: &State| {
                 model.note(state);
-                invariant::one_gate(model.views(state)).is_ok()
+                invariant::check_one_gate(model.views(state)).is_ok()
             }),
             Property::always("P5 one promise at a time", |model: &Self, state: &State| {
                 let one = |gate: &Gate| {
                     let member = &NAMES[gate.node];
-                    invariant::one_promise(member, gate.epoch, model.views(state)).is_ok()
+                    invariant::check_one_lease(member, gate.epoch, model.views(state)).is_ok()
                 };
                 model.rights(state).count() < 2 && state.gates.iter().all(one)
             }),

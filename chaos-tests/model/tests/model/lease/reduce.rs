@@ -165,14 +165,14 @@ impl LeaseModel {
             return false;
         };
         let before = holder.hold(now);
-        holder.granted(RaftId(sent.to as u64), sent.send.number, now);
+        holder.record_grant(RaftId(sent.to as u64), sent.send.number, now);
         !matches!(before, Hold::Held(_)) && holder.is_held(now)
     }
 
     /// Whether the node has a grant or a lease. Restarting any other node only makes it wait.
     pub(super) fn has_something_to_lose(&self, state: &State, index: usize) -> bool {
         let node = &state.nodes[index];
-        let promised = |epoch: u64| node.grantor.promised(Epoch(epoch));
+        let promised = |epoch: u64| node.grantor.has_promised(Epoch(epoch));
         node.holder.is_some() || (1..=self.epochs).any(promised)
     }
 
@@ -194,6 +194,6 @@ fn forget_harmless_messages(state: &mut State) {
             .holder
             .as_ref()
             .is_some_and(|holder| holder.nonce() == answer.nonce),
-        Message::Release(to, epoch) => nodes[*to].grantor.promised(*epoch),
+        Message::Release(to, epoch) => nodes[*to].grantor.has_promised(*epoch),
     });
 }

@@ -156,10 +156,10 @@ impl LeaseModel {
             number = holder.send(now);
         }
         if let Some(number) = number {
-            holder.granted(RaftId(answer.by as u64), number, now);
-            if holder.has_no_end() {
+            holder.record_grant(RaftId(answer.by as u64), number, now);
+            if holder.is_unlimited() {
                 let epoch = holder.epoch();
-                node.grantor.promise_without_end(epoch);
+                node.grantor.make_promise_unlimited(epoch);
             }
             self.number_a_send(state, answer.to);
         }

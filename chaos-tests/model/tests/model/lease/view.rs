@@ -132,7 +132,7 @@ impl LeaseModel {
         }
         let settled = applied == effective;
         let before = self.sets(Self::before(effective));
-        Quorums::to_ask(settled, &before, &self.sets(applied), &self.sets(effective))
+        Quorums::for_holder(settled, &before, &self.sets(applied), &self.sets(effective))
     }
 
     fn tabulate(&self) -> Tables {

@@ -96,7 +96,7 @@ impl SyncModel {
     pub(super) fn is_acted_on(&self, state: &State, primary: &Serving) -> bool {
         let checkpointer = self.checkpointer(state, primary);
         let in_force = &state.in_force;
-        self.rules == Rules::DoneWhenTold || in_force.is_acted_on(&primary.senders(), &checkpointer)
+        self.rules == Rules::DoneWhenTold || in_force.is_applied(&primary.senders(), &checkpointer)
     }
 
     pub(super) fn is_done(&self, state: &State, primary: &Serving) -> bool {

@@ -190,7 +190,7 @@ impl World {
     pub(crate) fn assumed(&mut self, node: usize, epoch: Epoch) {
         let now = self.nodes[node].now(self.now);
         if let Some(sidecar) = &mut self.nodes[node].sidecar {
-            sidecar.local.assumes(epoch, now);
+            sidecar.local.assume_primary(epoch, now);
         }
         self.dirty(node);
     }

@@ -67,7 +67,7 @@ impl World {
         let Some(deadlines) = postgres.deadlines.filter(|_| !is_killed) else {
             return;
         };
-        let next = match deadlines.judge(now, None) {
+        let next = match deadlines.verdict(now, None) {
             TreeVerdict::Run => {
                 self.resume(node);
                 deadlines.suspend

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use pgha_core::decide::StopMode;
-use pgha_core::free_space::Room;
+use pgha_core::free_space::FreeSpace;
 use pgha_core::{Epoch, Fitness, MemberKind, MemberName};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -52,7 +52,10 @@ impl World {
         };
         // During a cutover, the data with which another member could take over is about to be
         // replaced.
-        if self.nodes.len() < 3 || !self.everybody_votes() || self.truth.switching().is_some() {
+        if self.nodes.len() < 3
+            || !self.everybody_votes()
+            || self.truth.cutover_in_progress().is_some()
+        {
             return;
         }
         let mut rng = StdRng::seed_from_u64(self.seed ^ 0xB0B0);
@@ -115,7 +118,7 @@ impl World {
         let n = &self.nodes[node];
         let position = n.disk.data.as_ref().map(DataDirectory::position);
         let fitness = position.map(|position| self.truth.fitness(&n.name, &position));
-        self.is_on_line(node) && fitness == Some(Fitness::OnLine)
+        self.is_on_line(node) && fitness == Some(Fitness::OnHistory)
     }
 
     /// Crashes the primary's PostgreSQL once more. Waits while all other members are replacing
@@ -160,23 +163,23 @@ impl World {
 
     /// The free space on the disks of `node`. It depends only on the seed and the time, so that the
     /// rest of the run stays the same.
-    pub(crate) fn room(&self, node: usize) -> Room {
+    pub(crate) fn room(&self, node: usize) -> FreeSpace {
         if !self.profile.full_disks || self.healed.is_some() {
             return self.nodes[node].room;
         }
         let spell = (self.now + node as u64 * 3 * SECOND) / ROOM_LASTS;
         let mut rng = StdRng::seed_from_u64(self.seed ^ (spell << 40) ^ ((node as u64) << 56));
         match rng.random_range(0..10) {
-            _ if spell == 0 => Room::Enough,
-            0..5 => Room::Enough,
-            5..8 => Room::Full,
-            _ => Room::Exhausted,
+            _ if spell == 0 => FreeSpace::Enough,
+            0..5 => FreeSpace::Enough,
+            5..8 => FreeSpace::Full,
+            _ => FreeSpace::Exhausted,
         }
     }
 
     /// Whether `node` can write the WAL that a new primary begins with.
     pub(crate) fn can_lead(&self, node: usize) -> bool {
-        !self.has(node, Trouble::Promotions) && self.room(node) != Room::Exhausted
+        !self.has(node, Trouble::Promotions) && self.room(node) != FreeSpace::Exhausted
     }
 
     /// Whether `node` has this permanent fault.

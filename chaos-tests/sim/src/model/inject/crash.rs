@@ -97,7 +97,11 @@ impl World {
         });
         let n = &self.nodes[node];
         // The subscriber may be the only member with the upgraded data.
-        let kept = kept && self.truth.switching().is_none_or(|it| it.lead != n.name);
+        let kept = kept
+            && self
+                .truth
+                .cutover_in_progress()
+                .is_none_or(|it| it.subscriber != n.name);
         if !kept || !n.up || self.nodes.iter().any(|n| n.wiped) || !self.line.has_begun() {
             return;
         }

@@ -2,7 +2,7 @@
 //! removal and readmission.
 
 use pgha_core::decide::Maintenance;
-use pgha_core::operation::{Change, Order, Scheduled};
+use pgha_core::operation::{Change, Operation, Scheduled};
 use pgha_core::{Command, Member, MemberKind, MemberName, Secret, Source, Tags};
 use rand::Rng;
 
@@ -13,8 +13,8 @@ use crate::model::event::Event;
 use crate::time::SECOND;
 
 /// Wraps a change as an operator's operation.
-pub(crate) fn as_order(change: Change) -> Order {
-    Order {
+pub(crate) fn as_order(change: Change) -> Operation {
+    Operation {
         by: OPERATOR.to_owned(),
         at: String::new(),
         change,
@@ -23,7 +23,7 @@ pub(crate) fn as_order(change: Change) -> Order {
 
 /// Wraps a change as the command for an operator's operation.
 pub(crate) fn ordered(change: Change) -> Command {
-    Command::Order(as_order(change))
+    Command::Operation(as_order(change))
 }
 
 impl World {
@@ -82,7 +82,7 @@ impl World {
         let from = self.rng.random_range(0..=all.len());
         tags.replicate_from = all.get(from).cloned();
         let leads = |(other, member): (&MemberName, &Member)| {
-            *other != name && member.kept_from_leading().is_none()
+            *other != name && member.no_failover_reason().is_none()
         };
         let another_leads = self.truth.data_members().any(leads);
         let priority = match another_leads && self.chance(30) {
@@ -187,7 +187,7 @@ impl World {
             Maintenance::Reinit => !is_named && serves,
         };
         if let Some(sidecar) = n.sidecar.as_mut().filter(|_| able && allows) {
-            sidecar.local.maintains(order);
+            sidecar.local.request_maintenance(order);
             self.struck(Fault::Order);
             self.count(&format!("maintenance {}", order.kind()));
             self.dirty(node);

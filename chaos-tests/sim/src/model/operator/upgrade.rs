@@ -1,6 +1,6 @@
 //! Operators start, cancel, roll back or accept a major upgrade.
 
-use pgha_core::major_upgrade::{RowCheck, Stage, Step};
+use pgha_core::major_upgrade::{RowCheck, Stage, UpgradeStep};
 use pgha_core::operation::Change;
 use pgha_core::{Level, MemberKind, MemberName};
 use rand::Rng;
@@ -21,14 +21,14 @@ impl World {
             Some(upgrade) => {
                 let (index, why) = (upgrade.index, "an operator ordered it".to_owned());
                 match roll {
-                    0..5 => Step::Accept { index },
-                    5..10 => Step::End { index, why },
-                    10..25 => Step::Stay { index, why },
-                    25..40 => Step::Back {
+                    0..5 => UpgradeStep::Accept { index },
+                    5..10 => UpgradeStep::End { index, why },
+                    10..25 => UpgradeStep::Stay { index, why },
+                    25..40 => UpgradeStep::Rollback {
                         index,
                         rows: self.row_check(RowCheck::SKIP),
                     },
-                    40..75 => Step::Back {
+                    40..75 => UpgradeStep::Rollback {
                         index,
                         rows: self.row_check(RowCheck::DEFAULT),
                     },
@@ -40,13 +40,13 @@ impl World {
     }
 
     /// The step that starts an upgrade to the next major version.
-    pub(crate) fn next_version(&self, lead: MemberName, in_place: bool) -> Step {
+    pub(crate) fn next_version(&self, subscriber: MemberName, in_place: bool) -> UpgradeStep {
         let from = self.truth.major.unwrap_or(FIRST_MAJOR);
-        Step::Begin {
+        UpgradeStep::Begin {
             epoch: self.truth.epoch,
             from,
             to: from + 1,
-            lead,
+            subscriber,
             in_place,
             rows: self.row_check(RowCheck::DEFAULT).filter(|_| !in_place),
             rehearsal: false,
@@ -64,7 +64,7 @@ impl World {
         let upgrade = self.truth.upgrade.as_ref().filter(|it| it.is_live())?;
         let (index, why) = (upgrade.index, "an operator accepted it".to_owned());
         let is_due = upgrade.stage == Stage::Switched || self.minority.is_some();
-        is_due.then_some(Change::Upgrade(Step::End { index, why }))
+        is_due.then_some(Change::Upgrade(UpgradeStep::End { index, why }))
     }
 
     /// May inject an extra fault, since a cutover is too short for planned faults to hit it.

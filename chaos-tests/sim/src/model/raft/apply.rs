@@ -116,9 +116,9 @@ impl World {
             return;
         }
         if let Phase::Primary(record) = &n.disk.state.phase {
-            sidecar.grantor.know_epoch(record.epoch, now);
+            sidecar.grantor.record_named_epoch(record.epoch, now);
         }
-        if matches!(command, Command::Order(_)) {
+        if matches!(command, Command::Operation(_)) {
             self.may_be_sent_away(node);
         }
     }

@@ -132,7 +132,7 @@ impl World {
             return;
         };
         let mut sidecars = self.nodes.iter().map(|node| node.sidecar.as_ref());
-        let supported = sidecars.all(|s| s.is_some_and(|s| s.grantor.promised(record.epoch)));
+        let supported = sidecars.all(|s| s.is_some_and(|s| s.grantor.has_promised(record.epoch)));
         if self.nodes[leader].name != record.node && supported {
             let whole = self.chance(50);
             self.die(leader, whole);

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pgha_core::membership::votes_are_missing;
+use pgha_core::membership::has_pending_voters;
 use pgha_core::{Addresses, Command, Member, MemberName, RaftId, StoreId};
 
 use crate::model::World;
@@ -104,7 +104,7 @@ impl World {
         };
         let members = self.truth.members.values().map(|member| member.raft_id);
         let members: BTreeSet<RaftId> = members.collect();
-        voters.is_subset(&members) && !votes_are_missing(&self.truth, voters, |_| true)
+        voters.is_subset(&members) && !has_pending_voters(&self.truth, voters, |_| true)
     }
 
     /// Replaces the node's Raft store with an empty one.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pgha_core::lease::Quorums;
-use pgha_core::membership::{Group, Presence, Step, next};
+use pgha_core::membership::{Group, MembershipStep, Presence, next_change};
 use pgha_core::{MemberName, RaftId};
 
 use super::Entry;
@@ -91,7 +91,7 @@ impl World {
         let sets = |membership: Option<&'_ Membership>| -> Vec<BTreeSet<RaftId>> {
             membership.map_or_else(Vec::new, |membership| membership.sets.clone())
         };
-        Quorums::to_ask(
+        Quorums::for_holder(
             self.is_settled(node),
             &sets(before.map(|(_, membership)| membership)),
             &sets(self.membership_at(disk.applied)),
@@ -217,7 +217,7 @@ impl World {
             return true;
         };
         let sidecar = self.nodes[learner].sidecar.as_ref();
-        sidecar.is_some_and(|s| s.grantor.promised(record.epoch))
+        sidecar.is_some_and(|s| s.grantor.has_promised(record.epoch))
     }
 
     /// The membership after the next step, which the rules of the core choose.
@@ -239,7 +239,7 @@ impl World {
         Some(next)
     }
 
-    fn next_step(&mut self, leader: usize, now: &Membership) -> Option<Step> {
+    fn next_step(&mut self, leader: usize, now: &Membership) -> Option<MembershipStep> {
         let names = now.nodes.iter();
         let names: BTreeMap<RaftId, MemberName> = names
             .map(|(id, node)| (*id, self.nodes[*node].name.clone()))
@@ -267,24 +267,24 @@ impl World {
             caught_up: disk.applied >= self.raft.log.len(),
         };
         let presence = |id| seen.get(&id).copied().unwrap_or_default();
-        next(&disk.state, &group, presence, None).map(|(_, step)| step)
+        next_change(&disk.state, &group, presence, None).map(|(_, step)| step)
     }
 
     /// The membership that a step leads to, joint where voters change; `None` while a newcomer
     /// lacks the log.
-    fn after(&mut self, step: Step, mut next: Membership) -> Option<Membership> {
+    fn after(&mut self, step: MembershipStep, mut next: Membership) -> Option<Membership> {
         let mut voters = next.sets.first()?.clone();
         let lacks_log =
             |world: &Self, node: usize| world.nodes[node].disk.stored < world.raft.log.len();
         match step {
-            Step::AddLearner(id) | Step::Replace { new: id, .. }
+            MembershipStep::AddLearner(id) | MembershipStep::Replace { new: id, .. }
                 if !next.nodes.contains_key(&id) =>
             {
                 next.nodes.insert(id, self.node_of(id)?);
                 return Some(next);
             }
-            Step::AddLearner(_) => return None,
-            Step::Replace { old, new } => {
+            MembershipStep::AddLearner(_) => return None,
+            MembershipStep::Replace { old, new } => {
                 if lacks_log(self, *next.nodes.get(&new)?) {
                     return None;
                 }
@@ -294,17 +294,17 @@ impl World {
                 }
                 voters.insert(new);
             }
-            Step::Promote(id) => {
+            MembershipStep::Promote(id) => {
                 voters.insert(id);
             }
-            Step::Swap { out, into } => {
+            MembershipStep::Swap { out, into } => {
                 voters.remove(&out);
                 voters.insert(into);
             }
-            Step::Demote(id) => {
+            MembershipStep::Demote(id) => {
                 voters.remove(&id);
             }
-            Step::Remove(id) => {
+            MembershipStep::Remove(id) => {
                 if !voters.remove(&id) {
                     next.nodes.remove(&id);
                     return Some(next);

@@ -1,6 +1,6 @@
 //! Proposing and committing commands, and the effects of a commit.
 
-use pgha_core::major_upgrade::Step;
+use pgha_core::major_upgrade::UpgradeStep;
 use pgha_core::operation::Change;
 use pgha_core::{Command, StartKind};
 
@@ -34,7 +34,7 @@ impl World {
         }
         sidecar.raft.proposal = Some((number, now));
         let nonce = sidecar.me.nonce;
-        sidecar.noticed.proposes(&command, now);
+        sidecar.noticed.record_proposal(&command, now);
         if let Command::Primary(primary) = &command {
             self.observe(Observation::Proposed(node, primary));
         }
@@ -134,9 +134,9 @@ impl World {
             }
             Command::Primary(primary) if primary.late_opening.is_some() => self.line_moves(),
             Command::Opened(_) => self.line_moves(),
-            Command::Order(order) => match order.change {
-                Change::Upgrade(Step::Switch { .. }) => self.fault_meets_switch(),
-                Change::Upgrade(Step::Exchange { .. }) => {
+            Command::Operation(order) => match order.change {
+                Change::Upgrade(UpgradeStep::Cutover { .. }) => self.fault_meets_switch(),
+                Change::Upgrade(UpgradeStep::Exchange { .. }) => {
                     self.line_changes_version();
                     self.fault_meets_switch();
                 }

@@ -77,7 +77,7 @@ impl World {
         if let Some(obstacle) = self.recovery_obstacle(node) {
             return Err(obstacle);
         }
-        let told = self.last_told(node);
+        let reported_lsn = self.last_told(node);
         // The disk may hold an entry that an earlier leader sent to some members. It counts
         // then: no other member is left that could know better.
         for (_, command) in std::mem::take(&mut self.raft.limbo) {
@@ -90,7 +90,7 @@ impl World {
             generation: self.truth.generation.next(),
             epoch: self.truth.epoch.max(adopted).next(),
             survivor: self.nodes[node].name.clone(),
-            told,
+            reported_flush: reported_lsn,
             at: String::new(),
         };
         let (generation, epoch) = (recover.generation, recover.epoch);
@@ -165,7 +165,7 @@ impl World {
             return Some("it has no data of this cluster".to_owned());
         }
         match n.disk.state.fitness(&n.name, &data.position()) {
-            Fitness::OnLine | Fitness::Left { .. } => None,
+            Fitness::OnHistory | Fitness::Diverged { .. } => None,
             Fitness::Unfit { why } => Some(why),
         }
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pgha_core::membership::may_leave;
-use pgha_core::operation::{Change, Order};
+use pgha_core::operation::{Change, Operation};
 use pgha_core::{Command, RaftId};
 
 use crate::model::World;
@@ -121,12 +121,12 @@ impl World {
         if !state.admitted.contains(&name) {
             let mut removed = state.removed.iter();
             if removed.any(|removed| removed.name == name && removed.may_return) {
-                let order = Order {
+                let order = Operation {
                     by: name.to_string(),
                     at: String::new(),
                     change: Change::Admit(name),
                 };
-                self.propose(leader, Command::Order(order));
+                self.propose(leader, Command::Operation(order));
             }
             return;
         }

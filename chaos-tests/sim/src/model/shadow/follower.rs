@@ -1,7 +1,7 @@
 //! The other members' shadow instances, which are physical standbys of the subscriber's.
 
 use pgha_core::Phase;
-use pgha_core::major_upgrade::{TwinState, Upgrade};
+use pgha_core::major_upgrade::{ShadowState, Upgrade};
 use rand::Rng;
 
 use super::{Twin, TwinWork, keeps_up};
@@ -14,12 +14,15 @@ impl World {
         node: usize,
         upgrade: &Upgrade,
         work: &mut TwinWork,
-    ) -> TwinState {
-        let lead = self.index_of(&upgrade.lead);
+    ) -> ShadowState {
+        let lead = self.index_of(&upgrade.subscriber);
         let lead = lead.filter(|lead| self.serves_twins(*lead, node, upgrade.index));
         let n = &self.nodes[node];
-        let heard = n.sidecar.as_ref().and_then(|s| s.peers.get(&upgrade.lead));
-        let told = heard.and_then(|heard| heard.report.twin.as_ref());
+        let heard = n
+            .sidecar
+            .as_ref()
+            .and_then(|s| s.peers.get(&upgrade.subscriber));
+        let told = heard.and_then(|heard| heard.report.shadow.as_ref());
         let told = told.filter(|told| told.index == upgrade.index);
         let wanted = told.and_then(|told| told.system_identifier);
         let source = lead.and_then(|lead| self.twin_data(lead));
@@ -38,15 +41,15 @@ impl World {
                 let data = self.twin_data(lead).map(DataDirectory::copy);
                 self.nodes[node].disk.twin = data.map(Twin::standby);
             }
-            return TwinState::Building;
+            return ShadowState::Building;
         };
         let most = self.rng.random_range(1..40);
         let has_all = lead.is_some_and(|lead| self.twin_streams(node, lead, most));
         let state = &self.nodes[node].disk.state;
         match &state.phase {
-            Phase::Revoked(_) if state.switching().is_some() => TwinState::Holds(end),
+            Phase::Revoked(_) if state.cutover_in_progress().is_some() => ShadowState::Holds(end),
             _ if has_all || work.runs() => keeps_up(state),
-            _ => TwinState::Building,
+            _ => ShadowState::Building,
         }
     }
 
@@ -57,33 +60,36 @@ impl World {
         node: usize,
         upgrade: &Upgrade,
         work: &mut TwinWork,
-    ) -> TwinState {
+    ) -> ShadowState {
         let n = &self.nodes[node];
         if n.disk.state.primary().is_some() {
             return self.lead_works(node, upgrade, work);
         }
-        let heard = n.sidecar.as_ref().and_then(|s| s.peers.get(&upgrade.lead));
-        let told = heard.and_then(|heard| heard.report.twin.as_ref());
+        let heard = n
+            .sidecar
+            .as_ref()
+            .and_then(|s| s.peers.get(&upgrade.subscriber));
+        let told = heard.and_then(|heard| heard.report.shadow.as_ref());
         let told = told.filter(|told| told.index == upgrade.index && work.runs());
-        let Some(TwinState::Sealed(seal)) = told.map(|told| told.state) else {
+        let Some(ShadowState::Proven(seal)) = told.map(|told| told.state) else {
             return work.state;
         };
         if !self.has_worked(work, 10, 1000) {
             return work.state;
         }
-        let lead = self.index_of(&upgrade.lead);
+        let lead = self.index_of(&upgrade.subscriber);
         let lead = lead.filter(|lead| self.linked(node, *lead));
         let converted = lead.and_then(|lead| self.twin_data(lead));
         let converted = converted.filter(|data| data.system_identifier == seal.system_identifier);
         let has_the_same = self.fed_until(node, upgrade.index) == Some(seal.has.1);
         let data = converted.filter(|_| has_the_same).map(DataDirectory::copy);
         let Some(data) = data.filter(|_| !self.fault_chance(self.profile.job_fails_percent)) else {
-            return TwinState::Failed;
+            return ShadowState::Failed;
         };
         self.count("conversion repeated");
         let end = data.end();
         self.nodes[node].disk.twin = Some(Twin::standby(data));
-        TwinState::Holds(end)
+        ShadowState::Holds(end)
     }
 
     fn twin_data(&self, node: usize) -> Option<&DataDirectory> {

@@ -6,7 +6,7 @@ mod follower;
 mod subscriber;
 
 use pgha_core::decide::{Data, JobDone};
-use pgha_core::major_upgrade::{TwinReport, TwinState, TwinTask, Upgrade, Verdict};
+use pgha_core::major_upgrade::{ComparisonResult, ShadowReport, ShadowState, ShadowTask, Upgrade};
 use pgha_core::{Lsn, SystemIdentifier};
 
 use crate::model::World;
@@ -46,8 +46,8 @@ pub struct TwinWork {
     /// When the running clone or conversion finishes.
     busy_until: Option<Nanos>,
     /// What it reports.
-    state: TwinState,
-    verdict: Option<Verdict>,
+    state: ShadowState,
+    verdict: Option<ComparisonResult>,
 }
 
 impl World {
@@ -58,7 +58,7 @@ impl World {
             return;
         }
         let upgrade = n.disk.state.upgrade.clone();
-        let wanted = upgrade.as_ref().filter(|upgrade| upgrade.has_twins());
+        let wanted = upgrade.as_ref().filter(|upgrade| upgrade.has_shadows());
         let work = n.sidecar.as_ref().and_then(|s| s.twin.clone());
         let work = work.filter(|work| wanted.is_some_and(|it| it.index == work.index));
         let mut work = work.or_else(|| self.twin_begins(node, upgrade.as_ref()));
@@ -72,11 +72,11 @@ impl World {
                 Some((work.index, work.state))
             }
             (None, Some(upgrade)) if !upgrade.is_live() && self.nodes[node].writable() => {
-                Some((upgrade.index, TwinState::Gone))
+                Some((upgrade.index, ShadowState::Gone))
             }
             _ => None,
         };
-        let report = report.map(|(index, state)| TwinReport {
+        let report = report.map(|(index, state)| ShadowReport {
             index,
             state,
             system_identifier: self.twin_identifier(node),
@@ -87,8 +87,8 @@ impl World {
             return;
         };
         sidecar.twin = work;
-        if sidecar.local.twin != report {
-            sidecar.local.twin.clone_from(&report);
+        if sidecar.local.shadow != report {
+            sidecar.local.shadow.clone_from(&report);
             self.trace(Some(node), || format!("its twin is {report:?}"));
             self.dirty(node);
         }
@@ -104,17 +104,17 @@ impl World {
         };
         let caught_up = sidecar.raft.told && n.disk.applied >= sidecar.raft.committed;
         let state = &n.disk.state;
-        match state.twin_task(&n.name, data, n.disk.adopted, caught_up) {
-            TwinTask::Wait => None,
-            TwinTask::Remove => {
+        match state.shadow_task(&n.name, data, n.disk.adopted, caught_up) {
+            ShadowTask::Wait => None,
+            ShadowTask::Remove => {
                 self.delete_twin(node);
                 None
             }
-            task @ (TwinTask::Lead | TwinTask::Follow) => Some(TwinWork {
+            task @ (ShadowTask::Subscriber | ShadowTask::Follow) => Some(TwinWork {
                 index: upgrade?.index,
-                is_lead: task == TwinTask::Lead,
+                is_lead: task == ShadowTask::Subscriber,
                 busy_until: None,
-                state: TwinState::Building,
+                state: ShadowState::Building,
                 verdict: None,
             }),
         }
@@ -170,9 +170,9 @@ impl World {
 }
 
 /// The state of a shadow instance that has caught up.
-fn keeps_up(state: &pgha_core::ClusterState) -> TwinState {
-    match state.switching().and(state.handover.as_ref()) {
-        Some(handover) => TwinState::Ready(handover.index),
-        None => TwinState::Following,
+fn keeps_up(state: &pgha_core::ClusterState) -> ShadowState {
+    match state.cutover_in_progress().and(state.handover.as_ref()) {
+        Some(handover) => ShadowState::Ready(handover.index),
+        None => ShadowState::Following,
     }
 }

@@ -5,7 +5,7 @@
 //! lack of its slots on another member; here only the core's rules keep it from such a primary.
 
 use pgha_core::journal::Cause;
-use pgha_core::major_upgrade::{Seal, TwinState, Upgrade, Verdict};
+use pgha_core::major_upgrade::{ComparisonResult, CutoverProof, ShadowState, Upgrade};
 use pgha_core::{Lsn, Phase, SystemIdentifier, TimelineId};
 use rand::Rng;
 
@@ -20,7 +20,7 @@ const COMMIT_BYTES: u64 = 80;
 impl TwinWork {
     /// Whether the shadow instance is running and applying commits.
     pub(super) fn runs(&self) -> bool {
-        matches!(self.state, TwinState::Following | TwinState::Ready(_))
+        matches!(self.state, ShadowState::Following | ShadowState::Ready(_))
     }
 }
 
@@ -30,15 +30,15 @@ impl World {
         node: usize,
         upgrade: &Upgrade,
         work: &mut TwinWork,
-    ) -> TwinState {
+    ) -> ShadowState {
         let state = &self.nodes[node].disk.state;
         let revoke = match (&state.phase, work.state) {
-            (_, TwinState::Failed)
-            | (Phase::Revoked(_), TwinState::Sealed(_) | TwinState::Unsealed(_)) => {
+            (_, ShadowState::Failed)
+            | (Phase::Revoked(_), ShadowState::Proven(_) | ShadowState::Unproven(_)) => {
                 return work.state;
             }
             (Phase::Revoked(revoked), _) if revoked.cause == Cause::Switchover => {
-                state.switching().map(|_| revoked.index)
+                state.cutover_in_progress().map(|_| revoked.index)
             }
             _ => None,
         };
@@ -48,7 +48,7 @@ impl World {
         }
         if upgrade.in_place && self.twin_identifier(node) != state.system_identifier {
             // It was converted without a cutover, and is no longer a standby.
-            return TwinState::Failed;
+            return ShadowState::Failed;
         }
         if let Some(revoke) = revoke {
             return self.seals(node, upgrade, work, revoke);
@@ -62,7 +62,7 @@ impl World {
         }
         match has_all || work.runs() {
             true => keeps_up(&self.nodes[node].disk.state),
-            false => TwinState::Building,
+            false => ShadowState::Building,
         }
     }
 
@@ -80,7 +80,7 @@ impl World {
                 "twin differs"
             });
             let text = String::new();
-            work.verdict = Some(Verdict {
+            work.verdict = Some(ComparisonResult {
                 request,
                 equal,
                 text,
@@ -101,7 +101,7 @@ impl World {
             .filter(|_| self.answers_as_primary(node, primary))
     }
 
-    fn builds_lead(&mut self, node: usize, upgrade: &Upgrade, work: &mut TwinWork) -> TwinState {
+    fn builds_lead(&mut self, node: usize, upgrade: &Upgrade, work: &mut TwinWork) -> ShadowState {
         let differs = self.fault_chance(15);
         if let Some(former) = &upgrade.former {
             let is_former = |twin: &&mut Twin| {
@@ -110,22 +110,22 @@ impl World {
                     && twin.data.end() >= former.end
             };
             let Some(twin) = self.nodes[node].disk.twin.as_mut().filter(is_former) else {
-                return TwinState::Failed;
+                return ShadowState::Failed;
             };
             twin.fed = Some((upgrade.index, former.since));
             twin.differs = differs;
-            return TwinState::Building;
+            return ShadowState::Building;
         }
         self.delete_twin(node);
         let source = self.feeding(node);
         let Some(from) = source.filter(|_| self.has_worked(work, 100, 1200)) else {
-            return TwinState::Building;
+            return ShadowState::Building;
         };
         if self.fault_chance(self.profile.job_fails_percent) {
-            return TwinState::Failed;
+            return ShadowState::Failed;
         }
         let Some(copy) = self.nodes[from].disk.data.as_ref().map(DataDirectory::copy) else {
-            return TwinState::Building;
+            return ShadowState::Building;
         };
         let fed = Some((upgrade.index, copy.end()));
         let data = match upgrade.in_place {
@@ -133,7 +133,7 @@ impl World {
             false => self.converted(&copy),
         };
         self.nodes[node].disk.twin = Some(Twin { data, fed, differs });
-        TwinState::Building
+        ShadowState::Building
     }
 
     /// What `pg_upgrade` makes: the same commits under a new system identifier, on the first
@@ -191,10 +191,10 @@ impl World {
         upgrade: &Upgrade,
         work: &mut TwinWork,
         revoke: u64,
-    ) -> TwinState {
+    ) -> ShadowState {
         let n = &self.nodes[node];
         let told = n.sidecar.as_ref().and_then(|sidecar| sidecar.told.as_ref());
-        let standing = told.and_then(|(report, _)| report.standing.as_ref());
+        let standing = told.and_then(|(report, _)| report.wal_position.as_ref());
         let standing = standing.filter(|it| it.index == revoke && !it.former_primary);
         let (Some(standing), Some(own)) = (standing, &n.disk.data) else {
             return work.state;
@@ -204,7 +204,7 @@ impl World {
         let is_missing = |record: &Record| record.end > until && record.end <= has.1;
         if own.wal.iter().any(|it| is_missing(it) && it.is_commit()) {
             self.count("twin not sealed");
-            return TwinState::Unsealed(revoke);
+            return ShadowState::Unproven(revoke);
         }
         let longest = if upgrade.in_place { 4000 } else { 80 };
         let twin = self.has_worked(work, 10, longest);
@@ -217,7 +217,7 @@ impl World {
         }
         let (data, origin) = (&mut twin.data, self.fresh_id());
         data.stop_cleanly(origin);
-        let seal = Seal {
+        let seal = CutoverProof {
             revoke,
             has,
             system_identifier: data.system_identifier,
@@ -225,7 +225,7 @@ impl World {
         };
         self.nodes[node].disk.twin = Some(twin);
         self.sends_the_rest(node, upgrade.index);
-        TwinState::Sealed(seal)
+        ShadowState::Proven(seal)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use pgha_core::ClusterState;
-use pgha_core::drill::Rehearsal;
+use pgha_core::drill::DrillReport;
 use pgha_core::journal::{Cause, JournalEntry};
 use pgha_core::report::{MemberReport, MemberState, Role};
 use pgha_node::context::Joined;
@@ -30,7 +30,7 @@ pub(super) fn of_the_cluster(joined: &Joined) -> Vec<MetricFamily> {
         .state
         .upgrade
         .as_ref()
-        .filter(|upgrade| upgrade.has_twins());
+        .filter(|upgrade| upgrade.has_shadows());
     families.push(gauge(
         "pgha_upgrade_twin_version",
         "The major version of PostgreSQL that is prepared, or kept as the way back; 0 without one.",
@@ -105,7 +105,7 @@ fn sample(member: &str, value: u64) -> Sample {
     (vec![member.to_owned()], value as f64)
 }
 
-fn last_rehearsal(last: Option<&Rehearsal>) -> [MetricFamily; 3] {
+fn last_rehearsal(last: Option<&DrillReport>) -> [MetricFamily; 3] {
     let last = last.filter(|last| last.runs_in.is_none());
     let of_it = |name, help, value: Option<f64>| {
         labelled(
@@ -130,7 +130,7 @@ fn last_rehearsal(last: Option<&Rehearsal>) -> [MetricFamily; 3] {
         of_it(
             "pgha_rehearsal_gap_seconds",
             "Its longest time without writes.",
-            last.and_then(Rehearsal::longest_gap_ms)
+            last.and_then(DrillReport::longest_gap_ms)
                 .map(|ms| ms as f64 / 1000.0),
         ),
     ]
@@ -178,7 +178,7 @@ fn last_change(journal: &[JournalEntry]) -> Vec<MetricFamily> {
 
 #[cfg(test)]
 mod tests {
-    use pgha_core::journal::{LostRange, Step};
+    use pgha_core::journal::{LostRange, TimedStep};
     use pgha_core::{Epoch, Lsn};
     use prometheus::TextEncoder;
 
@@ -225,14 +225,14 @@ mod tests {
     fn the_last_change_is_one_that_was_completed() {
         let entry = |epoch, cause| {
             let at = "2026-11-21T03:10:00.250Z".to_owned();
-            JournalEntry::begun(Epoch(epoch), cause, at)
+            JournalEntry::new(Epoch(epoch), cause, at)
         };
         let formed = JournalEntry {
             opened: true,
             ..entry(1, Cause::Formation)
         };
         assert!(last_change(std::slice::from_ref(&formed)).is_empty());
-        let step = |name: &str, ms| Step {
+        let step = |name: &str, ms| TimedStep {
             name: name.to_owned(),
             ms,
         };

@@ -215,7 +215,7 @@ pub(super) fn of_the_backups(http: &Context) -> Vec<MetricFamily> {
     let Some(report) = report.and_then(|report| report.backup) else {
         return Vec::new();
     };
-    let problems = report.troubles.len() as u64;
+    let problems = report.findings.len() as u64;
     let help = "What is wrong with the backups, as `pgha-ctl doctor` tells.";
     let mut families = vec![gauge("pgha_backup_problems", help, problems)];
     let mut add = |name: &str, help: &str, value: Option<u64>| {
@@ -227,7 +227,7 @@ pub(super) fn of_the_backups(http: &Context) -> Vec<MetricFamily> {
         "When the newest WAL file was seen in the repository.",
         report.archived_at,
     );
-    if let Some(proof) = &report.proof {
+    if let Some(proof) = &report.restore_test {
         let (at, seconds) = (proof.at, proof.seconds);
         let proven = proof.failed.is_none();
         add(

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use pgha_core::report::{BackupReport, KeptBackups, Proof};
+use pgha_core::report::{BackupReport, BackupSummary, RestoreTest};
 use pgha_node::context::Context;
 use pgha_proto::json::status::Status;
 use pgha_proto::v1;
@@ -106,7 +106,7 @@ impl Data {
             backups: Backups::of(&page.context),
             rehearsal: page.context.node.joined().and_then(|joined| {
                 let last = joined.rehearsal()?;
-                Some((last.at, last.sentence()))
+                Some((last.at, last.summary()))
             }),
             status,
         }
@@ -117,11 +117,11 @@ impl Data {
 #[derive(Debug, Default, PartialEq, Serialize)]
 struct Backups {
     /// As reported by the primary; null while there is none.
-    kept: Option<KeptBackups>,
+    kept: Option<BackupSummary>,
     /// When the newest WAL file arrived in the repository, in seconds since 1970.
     archived_at: Option<u64>,
     /// The latest restore test.
-    proof: Option<Proof>,
+    proof: Option<RestoreTest>,
     /// Descriptions of the running jobs.
     runs: Vec<String>,
 }
@@ -137,7 +137,9 @@ impl Backups {
     }
 
     fn told(reports: &[&BackupReport]) -> Option<Self> {
-        let proofs = reports.iter().filter_map(|report| report.proof.clone());
+        let proofs = reports
+            .iter()
+            .filter_map(|report| report.restore_test.clone());
         (!reports.is_empty()).then(|| Self {
             kept: reports.iter().find_map(|report| report.kept.clone()),
             archived_at: reports.iter().filter_map(|report| report.archived_at).max(),
@@ -154,19 +156,19 @@ mod tests {
     #[test]
     fn the_newest_of_what_the_members_know_is_shown() {
         assert_eq!(Backups::told(&[]), None);
-        let proof = |at| Proof {
+        let proof = |at| RestoreTest {
             at,
-            ..Proof::default()
+            ..RestoreTest::default()
         };
         let replica = BackupReport {
             archived_at: Some(5),
-            proof: Some(proof(9)),
+            restore_test: Some(proof(9)),
             ..BackupReport::default()
         };
         let primary = BackupReport {
             archived_at: Some(7),
-            kept: Some(KeptBackups::default()),
-            proof: Some(proof(3)),
+            kept: Some(BackupSummary::default()),
+            restore_test: Some(proof(3)),
             ..BackupReport::default()
         };
         let expected = Backups {

@@ -33,7 +33,7 @@ impl From<Severity> for Level {
         match severity {
             Severity::Normal => Self::Step,
             Severity::Notice => Self::Notice,
-            Severity::Trouble => Self::Trouble,
+            Severity::Problem => Self::Trouble,
         }
     }
 }

@@ -60,7 +60,7 @@ pub(super) fn command(
     let command = state.settings.change_to(changed, state.level);
     let command = match command.map_err(refused)? {
         Command::ChangeSettings(change) if state.level >= Level::SECOND => {
-            Command::Order(ordered(by, Change::Settings(Box::new(change))))
+            Command::Operation(ordered(by, Change::Settings(Box::new(change))))
         }
         older => older,
     };
@@ -100,7 +100,7 @@ pub(super) async fn try_on_members(
     let restarts = restarts.map(|(name, found)| (name.clone(), found.restarts.clone()));
     let restarts: Restarts = restarts.collect();
     // Such a parameter would require a restart of PostgreSQL at every change of role.
-    let of_roles = &changed.new_of_roles(current) & &all_of(&restarts);
+    let of_roles = &changed.changed_role_parameters(current) & &all_of(&restarts);
     if !of_roles.is_empty() {
         let names = of_roles.into_iter().collect::<Vec<_>>().join(", ");
         let text = format!(

@@ -55,7 +55,7 @@ pub(super) async fn carry_out(
         )));
     }
     let removed = removed.map(|(name, id)| (name.clone(), id));
-    let order = Command::Order(ordered(&request.by, change));
+    let order = Command::Operation(ordered(&request.by, change));
     match joined.raft.propose(order, PROPOSE_MAX).await {
         Ok(Ok(())) | Ok(Err(Refusal::Unchanged)) => {
             if let Some((name, id)) = removed {
@@ -82,13 +82,13 @@ fn keeps_standbys(state: &ClusterState, change: &Change) -> Result<(), String> {
     };
     if state.settings.sync_mode != SyncMode::Strict
         || takes_none
-        || state.lacks_standbys().is_some()
+        || state.standby_shortage().is_some()
     {
         return Ok(());
     }
     let mut after = state.clone();
-    let _refused = after.apply(0, &Command::Order(ordered("", change.clone())));
-    match after.lacks_standbys() {
+    let _refused = after.apply(0, &Command::Operation(ordered("", change.clone())));
+    match after.standby_shortage() {
         Some(lacks) => Err(format!(
             "{lacks}: no commit would end any more; add a data member first, or lower sync.count"
         )),
@@ -188,7 +188,7 @@ fn retag(
     let name = known(state, name)?;
     let mut member = state.members.get(&name).cloned().ok_or("unknown")?;
     set(&mut member)?;
-    if member.tags.no_sync && !state.knows_synchronous() {
+    if member.tags.no_sync && !state.supports_synchronous() {
         return Err("not every member knows the tag no_sync: upgrade every member first".into());
     }
     if let Some(source) = &member.tags.clone_from {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::decide::Maintenance;
-use pgha_core::report::{MemberState, OwnOrder, Role, Trouble};
+use pgha_core::report::{Finding, LocalOperation, MemberState, Role};
 use pgha_core::{ClusterState, MemberName, Reason};
 use pgha_health::state::Verifying;
 use pgha_health::{HealthMonitor, checks, tasks};
@@ -129,7 +129,7 @@ pub(super) async fn own(
     if context.node.agent().is_none() {
         return Err(Status::unavailable("the agent is starting"));
     }
-    let order = OwnOrder {
+    let order = LocalOperation {
         index: view.applied_index(),
         at: wall_clock(),
         by: signed(&request.by),
@@ -229,8 +229,8 @@ impl Here {
     /// The errors in PostgreSQL's configuration files. A reload does not return them, and
     /// PostgreSQL keeps its previous configuration.
     async fn refuses(&self, state: &ClusterState) -> Option<String> {
-        if let Some(Trouble { text, way_out }) = tasks::refused_lines(&self.server).await {
-            return Some(format!("{}: {text}; {way_out}", self.name()));
+        if let Some(Finding { text, hint }) = tasks::refused_lines(&self.server).await {
+            return Some(format!("{}: {text}; {hint}", self.name()));
         }
         // HBA rules and certificates are checked by a trial start.
         preflight::would_not_start(&self.server, &self.server.parameters(state)).await

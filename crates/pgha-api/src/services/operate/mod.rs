@@ -99,15 +99,18 @@ fn known(state: &ClusterState, name: String) -> Result<MemberName, Refused> {
 /// The events for the operations on one member's PostgreSQL.
 fn own_orders(report: MemberReport) -> impl Iterator<Item = v1::Event> {
     let name = report.name;
-    report.own_orders.into_iter().map(move |order| v1::Event {
-        index: order.index,
-        at: order.at,
-        by: order.by,
-        text: order.text,
-        settings: None,
-        kind: order.kind,
-        member: Some(name.to_string()),
-    })
+    report
+        .local_operations
+        .into_iter()
+        .map(move |order| v1::Event {
+            index: order.index,
+            at: order.at,
+            by: order.by,
+            text: order.text,
+            settings: None,
+            kind: order.kind,
+            member: Some(name.to_string()),
+        })
 }
 
 #[tonic::async_trait]
@@ -164,12 +167,12 @@ impl Operate for OperateService {
         let view = joined.raft.state().borrow().clone();
         let events = view.state.events.iter().map(|event| v1::Event {
             index: event.index,
-            at: event.order.at.clone(),
-            by: event.order.by.clone(),
-            text: describe::change(&event.order.change),
-            settings: describe::settings(&event.order.change),
-            kind: describe::kind(&event.order.change).to_owned(),
-            member: describe::member(&event.order.change).map(ToString::to_string),
+            at: event.operation.at.clone(),
+            by: event.operation.by.clone(),
+            text: describe::change(&event.operation.change),
+            settings: describe::settings(&event.operation.change),
+            kind: describe::kind(&event.operation.change).to_owned(),
+            member: describe::member(&event.operation.change).map(ToString::to_string),
         });
         // Include members that are unreachable now.
         let heard = joined.peers.heard().into_values().map(|heard| heard.report);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pgha_core::ClusterState;
-use pgha_core::report::Trouble;
+use pgha_core::report::Finding;
 use pgha_data::config::{CheckError, Trial, UserParameters};
 use pgha_data::{check_replaceable, staging_dir};
 use pgha_node::context::Context;
@@ -89,11 +89,11 @@ pub fn tell_what_cannot_be_copied(context: &Context) {
         return;
     };
     let checked = check_replaceable(&server.layout.data_dir);
-    let trouble = checked.err().map(|error| Trouble {
+    let trouble = checked.err().map(|error| Finding {
         text: format!(
             "its data could not be replaced by a copy, which it may need after a failover: {error}"
         ),
-        way_out: "make that link, and restart the sidecar".to_owned(),
+        hint: "make that link, and restart the sidecar".to_owned(),
     });
     context.node.troubles.note(COPY, trouble);
 }

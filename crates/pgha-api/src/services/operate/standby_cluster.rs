@@ -107,8 +107,8 @@ pub(super) async fn promote(
 fn can_be_copied(joined: &Joined, state: &ClusterState) -> Result<(), String> {
     let seen = joined.latest();
     let trouble = state.members.keys().find_map(|name| {
-        let trouble = seen.report(name)?.troubles.get(COPY)?;
-        Some(format!("{name}: {}: {}", trouble.text, trouble.way_out))
+        let trouble = seen.report(name)?.findings.get(COPY)?;
+        Some(format!("{name}: {}: {}", trouble.text, trouble.hint))
     });
     trouble.map_or(Ok(()), Err)
 }

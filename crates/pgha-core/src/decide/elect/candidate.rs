@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use super::{Input, Reports};
 use crate::profile::Readiness;
-use crate::report::{MemberReport, Standing};
+use crate::report::{MemberReport, WalPosition};
 use crate::settings::Preferred;
 use crate::state::{Fitness, Revoked};
 use crate::{ClusterState, Level, MemberName};
@@ -12,12 +12,12 @@ use crate::{ClusterState, Level, MemberName};
 /// A report, and whether its member may be promoted.
 pub(super) struct Candidate<'a> {
     pub(super) report: &'a MemberReport,
-    pub(super) standing: &'a Standing,
+    pub(super) wal_position: &'a WalPosition,
     pub(super) refused: Option<String>,
     /// Rejected because its data diverged, on a timeline that the cluster assigned.
     pub(super) diverged: bool,
     /// It is in the last primary's site, and the site preference is enabled.
-    is_near: bool,
+    is_same_site: bool,
 }
 
 /// Of two candidates with the same WAL, the one with the greater preference is promoted.
@@ -25,7 +25,7 @@ pub(super) type Preference = (Reverse<Readiness>, bool);
 
 impl Candidate<'_> {
     pub(super) const fn preference(&self) -> Preference {
-        (Reverse(self.report.readiness), self.is_near)
+        (Reverse(self.report.readiness), self.is_same_site)
     }
 }
 
@@ -34,44 +34,50 @@ pub(super) fn candidates<'a>(
     reports: &'a Reports<'_>,
     revoked: &Revoked,
 ) -> Vec<Candidate<'a>> {
-    let answered = current(input, reports, revoked).map(|(report, standing)| Candidate {
-        report,
-        standing,
-        refused: unfit(input, report, standing),
-        diverged: has_diverged(input, report, standing),
-        is_near: is_near(input.state, &report.name),
-    });
+    let answered =
+        current_answers(input, reports, revoked).map(|(report, wal_position)| Candidate {
+            report,
+            wal_position,
+            refused: rejection_reason(input, report, wal_position),
+            diverged: has_diverged(input, report, wal_position),
+            is_same_site: is_same_site(input.state, &report.name),
+        });
     let mut candidates: Vec<_> = answered.collect();
-    if input.state.paused && !revoked.cause.is_ordered() {
-        hold(input, revoked, &mut candidates);
+    if input.state.paused && !revoked.cause.is_manual() {
+        reject_while_paused(input, revoked, &mut candidates);
     }
     candidates
 }
 
 /// The members that have answered the current Revoke.
-pub(super) fn current<'a>(
+pub(super) fn current_answers<'a>(
     input: &Input<'_>,
     reports: &'a Reports<'_>,
     revoked: &Revoked,
-) -> impl Iterator<Item = (&'a MemberReport, &'a Standing)> {
+) -> impl Iterator<Item = (&'a MemberReport, &'a WalPosition)> {
     let (epoch, index) = (input.state.epoch, revoked.index);
     reports.all_fresh().filter_map(move |report| {
-        let standing = report.standing.as_ref()?;
-        (standing.epoch == epoch && standing.index == index).then_some((report, standing))
+        let position = report.wal_position.as_ref()?;
+        (position.epoch == epoch && position.index == index).then_some((report, position))
     })
 }
 
 /// While the cluster is paused, only an operator can make another member primary. If the last named
 /// member never came to serve, the primary before it is eligible too, because it may have more WAL.
 /// If a third member has more than both, continuing automatically would lose that WAL.
-fn hold(input: &Input<'_>, revoked: &Revoked, candidates: &mut [Candidate<'_>]) {
+fn reject_while_paused(input: &Input<'_>, revoked: &Revoked, candidates: &mut [Candidate<'_>]) {
     let Some(previous) = &revoked.previous else {
         return;
     };
     let served = input.state.last_primary.as_ref().map(|last| &last.node);
     let may_go_on =
         |c: &Candidate<'_>| [Some(&previous.node), served].contains(&Some(&c.report.name));
-    let data = |c: &Candidate<'_>| (c.standing.position.timeline, c.standing.position.end);
+    let data = |c: &Candidate<'_>| {
+        (
+            c.wal_position.position.timeline,
+            c.wal_position.position.end,
+        )
+    };
     let held = candidates
         .iter()
         .filter(|c| c.refused.is_none() && !may_go_on(c));
@@ -81,7 +87,7 @@ fn hold(input: &Input<'_>, revoked: &Revoked, candidates: &mut [Candidate<'_>]) 
         if !may_go_on(candidate) {
             candidate.refused = Some("the cluster is paused".to_owned());
         } else if let Some((most, name)) = &best
-            && !candidate.standing.former_primary
+            && !candidate.wal_position.former_primary
             && *most > data(candidate)
         {
             candidate.refused = Some(format!(
@@ -91,27 +97,31 @@ fn hold(input: &Input<'_>, revoked: &Revoked, candidates: &mut [Candidate<'_>]) 
     }
 }
 
-fn unfit(input: &Input<'_>, report: &MemberReport, standing: &Standing) -> Option<String> {
+fn rejection_reason(
+    input: &Input<'_>,
+    report: &MemberReport,
+    position: &WalPosition,
+) -> Option<String> {
     if report.system_identifier != input.state.system_identifier {
         return Some("its data is of another cluster".to_owned());
     }
-    if standing.former_primary {
+    if position.former_primary {
         return None;
     }
     let Some(member) = input.state.members.get(&report.name) else {
         return Some("it is no member any more".to_owned());
     };
-    if let Some(why) = member.kept_from_leading() {
+    if let Some(why) = member.no_failover_reason() {
         return Some(why.to_owned());
     }
-    match input.state.fitness(&report.name, &standing.position) {
-        Fitness::OnLine => None,
-        Fitness::Left { at } => Some(format!("it left the cluster's line at {at}")),
+    match input.state.fitness(&report.name, &position.position) {
+        Fitness::OnHistory => None,
+        Fitness::Diverged { at } => Some(format!("it left the cluster's line at {at}")),
         Fitness::Unfit { why } => Some(why),
     }
 }
 
-fn is_near(state: &ClusterState, name: &MemberName) -> bool {
+fn is_same_site(state: &ClusterState, name: &MemberName) -> bool {
     let site = |name| state.members.get(name).map(|member| &member.tags.site);
     let last = state.last_primary.as_ref();
     // Below this level operators cannot turn the preference off.
@@ -120,8 +130,8 @@ fn is_near(state: &ClusterState, name: &MemberName) -> bool {
         && last.is_some_and(|last| site(&last.node) == site(name))
 }
 
-fn has_diverged(input: &Input<'_>, report: &MemberReport, standing: &Standing) -> bool {
-    let left = input.state.fitness(&report.name, &standing.position);
+fn has_diverged(input: &Input<'_>, report: &MemberReport, position: &WalPosition) -> bool {
+    let left = input.state.fitness(&report.name, &position.position);
     report.system_identifier == input.state.system_identifier
-        && matches!(left, Fitness::Left { .. })
+        && matches!(left, Fitness::Diverged { .. })
 }

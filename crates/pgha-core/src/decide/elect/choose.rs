@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use super::candidate::{Candidate, Preference};
-use super::lag::{Behind, behind, is_complete};
+use super::lag::{ExcessLag, excess_lag, is_complete};
 use super::{Input, Reports, Wait};
 use crate::journal::Cause;
 use crate::settings::OnPrimaryCrash;
@@ -30,12 +30,12 @@ pub(super) fn choose<'a, 'b>(
     Wait { waiting, returning }: Wait,
 ) -> Choice<'a, 'b> {
     let fit = || candidates.iter().filter(|c| c.refused.is_none());
-    if let Some(former) = fit().find(|c| c.standing.stopped_cleanly)
-        && revoked.ordered().is_none()
+    if let Some(former) = fit().find(|c| c.wal_position.stopped_cleanly)
+        && revoked.requested_target().is_none()
     {
         return Choice::Elect(former);
     }
-    match (&revoked.cause, revoked.ordered()) {
+    match (&revoked.cause, revoked.requested_target()) {
         (Cause::Switchover, target) => {
             let complete = |c: &&Candidate<'_>| is_complete(input, reports, revoked, c);
             let wanted = |c: &&Candidate<'_>| target.is_none_or(|t| *t == c.report.name);
@@ -46,7 +46,7 @@ pub(super) fn choose<'a, 'b>(
                 return Choice::Elect(next);
             }
             // No replica has all WAL, so the primary that stopped for the switchover is re-elected.
-            if let Some(former) = fit().find(|c| c.standing.former_primary)
+            if let Some(former) = fit().find(|c| c.wal_position.former_primary)
                 && !waiting
             {
                 return Choice::Elect(former);
@@ -55,8 +55,8 @@ pub(super) fn choose<'a, 'b>(
         (_, Some(target)) => {
             let named = candidates.iter().find(|c| c.report.name == *target);
             if let Some(named) = named
-                && may_be_named(revoked, named)
-                && within_order(input, reports, revoked, named)
+                && is_eligible_target(revoked, named)
+                && is_within_allowed_loss(input, reports, revoked, named)
             {
                 return Choice::Elect(named);
             }
@@ -64,11 +64,11 @@ pub(super) fn choose<'a, 'b>(
             // has to become primary.
         }
         (_, None) => {
-            if let Some(former) = fit().find(|c| former_is_preferred(input, revoked, c)) {
+            if let Some(former) = fit().find(|c| is_former_preferred(input, revoked, c)) {
                 let others = fit().filter(|c| is_complete(input, reports, revoked, c));
                 let others = others.filter(|c| c.report.readiness <= former.report.readiness);
                 let other = others.max_by_key(|c| rank(input, revoked, c));
-                match auto(input, former, other, waiting) {
+                match choose_restart_or_promotion(input, former, other, waiting) {
                     Some(chosen) => return Choice::Elect(chosen),
                     None => return Choice::Wait,
                 }
@@ -79,39 +79,41 @@ pub(super) fn choose<'a, 'b>(
         return Choice::Wait;
     }
     let Some(best) = best(input, revoked, candidates) else {
-        return nobody(candidates);
+        return no_candidate(candidates);
     };
     let lacks_something =
-        !best.standing.former_primary && !is_complete(input, reports, revoked, best);
+        !best.wal_position.former_primary && !is_complete(input, reports, revoked, best);
     if returning && lacks_something {
         return Choice::Wait;
     }
-    let Some(behind) = behind(input, reports, revoked, best) else {
+    let Some(behind) = excess_lag(input, reports, revoked, best) else {
         return Choice::Elect(best);
     };
     // The former primary has all WAL, whatever its other drawbacks.
-    if let Some(former) = fit().find(|c| c.standing.former_primary) {
+    if let Some(former) = fit().find(|c| c.wal_position.former_primary) {
         return Choice::Elect(former);
     }
     let name = &best.report.name;
     let reason = match behind {
-        Behind::Promised(_) => Reason::StandbysMissing,
-        Behind::TooFar { .. } | Behind::Unsealed { .. } | Behind::Unknown => Reason::LagTooHigh,
+        ExcessLag::SyncGuarantee(_) => Reason::StandbysMissing,
+        ExcessLag::TooFar { .. } | ExcessLag::BehindCutover { .. } | ExcessLag::Unknown => {
+            Reason::LagTooHigh
+        }
     };
     let what = match behind {
-        Behind::Promised(why) => {
+        ExcessLag::SyncGuarantee(why) => {
             format!("{name} may lack commits that standbys had confirmed: {why}")
         }
-        Behind::TooFar {
+        ExcessLag::TooFar {
             lag_bytes,
             limit_bytes,
         } => format!(
             "the best candidate {name} is {lag_bytes} bytes behind, max_lag_on_failover is {limit_bytes}"
         ),
-        Behind::Unsealed { lag_bytes } => format!(
+        ExcessLag::BehindCutover { lag_bytes } => format!(
             "the best candidate {name} lacks {lag_bytes} bytes that were written before the change of version"
         ),
-        Behind::Unknown => {
+        ExcessLag::Unknown => {
             let former = revoked.previous.as_ref().map_or("?", |p| p.node.as_str());
             format!(
                 "no quorum here remembers how far {former} came, so what {name} lacks is not known: \
@@ -119,8 +121,8 @@ pub(super) fn choose<'a, 'b>(
             )
         }
     };
-    let way_out = format!("{} overrides", order_for(name));
-    Choice::Stuck(reason, format!("{what}; {way_out}"))
+    let hint = format!("{} overrides", failover_command(name));
+    Choice::Stuck(reason, format!("{what}; {hint}"))
 }
 
 /// The highest-ranked eligible candidate.
@@ -140,17 +142,17 @@ pub(super) fn preferred<'a, 'b>(
     candidates: &'b [Candidate<'a>],
     chosen: &Candidate<'_>,
 ) -> Option<&'b Candidate<'a>> {
-    if chosen.standing.former_primary || revoked.ordered().is_some() {
+    if chosen.wal_position.former_primary || revoked.requested_target().is_some() {
         return None;
     }
-    let most = &chosen.standing.position;
+    let most = &chosen.wal_position.position;
     let may = |c: &&Candidate<'_>| {
-        let own = &c.standing.position;
+        let own = &c.wal_position.position;
         let lacks = own.end.bytes_behind(most.end);
         let is_close = own.timeline == most.timeline && (1..=FETCH_BYTES_MAX).contains(&lacks);
         c.preference() > chosen.preference()
             && c.refused.is_none()
-            && !c.standing.former_primary
+            && !c.wal_position.former_primary
             && is_close
     };
     let better = candidates.iter().filter(may);
@@ -158,32 +160,32 @@ pub(super) fn preferred<'a, 'b>(
 }
 
 /// The `pgha-ctl` command for a forced failover, ready to paste.
-fn order_for(name: &MemberName) -> String {
+fn failover_command(name: &MemberName) -> String {
     format!("`pgha-ctl failover --to {name} --allow-data-loss`")
 }
 
 /// The command that promotes the member with the most data among these. `None` where it would be
 /// refused for each of them.
-pub(super) fn with_less_data<'a>(
+pub(super) fn lossy_failover_hint<'a>(
     candidates: impl Iterator<Item = &'a Candidate<'a>>,
 ) -> Option<String> {
     let able = candidates.filter(|c| c.refused.is_none() || c.diverged);
-    let best = able.max_by_key(|c| (c.refused.is_none(), c.standing.position.end))?;
-    let order = order_for(&best.report.name);
-    Some(format!("{order} goes on with less data"))
+    let best = able.max_by_key(|c| (c.refused.is_none(), c.wal_position.position.end))?;
+    let command = failover_command(&best.report.name);
+    Some(format!("{command} goes on with less data"))
 }
 
 /// Chooses between the fenced primary and a replica that has all WAL. A promotion takes a fraction
 /// of a second, while a restart first flushes the whole data directory. A replica that lacks
 /// anything would lose it, and a restart loses nothing.
-fn auto<'a, 'b>(
+fn choose_restart_or_promotion<'a, 'b>(
     input: &Input<'_>,
     former: &'b Candidate<'a>,
     complete: Option<&'b Candidate<'a>>,
     waiting: bool,
 ) -> Option<&'b Candidate<'a>> {
-    let decided = former.standing.running
-        || !former.standing.end_is_exact
+    let decided = former.wal_position.running
+        || !former.wal_position.end_is_exact
         || input.state.settings.on_primary_crash != OnPrimaryCrash::Auto;
     match complete {
         _ if decided => Some(former),
@@ -195,24 +197,24 @@ fn auto<'a, 'b>(
 /// Whether the target of a manual failover may be promoted. Diverged data may be all that is left,
 /// so an operator who accepts the loss may choose it. Data that cannot prove its timeline may not
 /// be chosen.
-fn may_be_named(revoked: &Revoked, candidate: &Candidate<'_>) -> bool {
+fn is_eligible_target(revoked: &Revoked, candidate: &Candidate<'_>) -> bool {
     let accepted = revoked.cause.accepts_loss_for() == Some(&candidate.report.name);
-    let can_write = candidate.report.unable_to_lead().is_none();
+    let can_write = candidate.report.promotion_blocker().is_none();
     candidate.refused.is_none() || (accepted && candidate.diverged && can_write)
 }
 
 /// Whether the target of a manual failover loses no more than was allowed.
-fn within_order(
+fn is_within_allowed_loss(
     input: &Input<'_>,
     reports: &Reports<'_>,
     revoked: &Revoked,
     named: &Candidate<'_>,
 ) -> bool {
     let allowed = revoked.cause.accepts_loss_for() == Some(&named.report.name);
-    allowed || behind(input, reports, revoked, named).is_none()
+    allowed || excess_lag(input, reports, revoked, named).is_none()
 }
 
-fn nobody<'a, 'b>(candidates: &'b [Candidate<'a>]) -> Choice<'a, 'b> {
+fn no_candidate<'a, 'b>(candidates: &'b [Candidate<'a>]) -> Choice<'a, 'b> {
     let refusals: Vec<String> = candidates
         .iter()
         .filter_map(|c| Some(format!("{}: {}", c.report.name, c.refused.as_ref()?)))
@@ -220,21 +222,21 @@ fn nobody<'a, 'b>(candidates: &'b [Candidate<'a>]) -> Choice<'a, 'b> {
     let text = if refusals.is_empty() {
         "no data member has reported".to_owned()
     } else {
-        let way_out = with_less_data(candidates.iter());
+        let hint = lossy_failover_hint(candidates.iter());
         refusals
             .into_iter()
-            .chain(way_out)
+            .chain(hint)
             .collect::<Vec<_>>()
             .join("; ")
     };
     Choice::Stuck(Reason::NoCandidate, text)
 }
 
-fn former_is_preferred(input: &Input<'_>, revoked: &Revoked, candidate: &Candidate<'_>) -> bool {
-    if !candidate.standing.former_primary {
+fn is_former_preferred(input: &Input<'_>, revoked: &Revoked, candidate: &Candidate<'_>) -> bool {
+    if !candidate.wal_position.former_primary {
         return false;
     }
-    if candidate.standing.running {
+    if candidate.wal_position.running {
         return true;
     }
     if candidate.report.shutting_down || restart_failed(input, revoked) {
@@ -244,7 +246,7 @@ fn former_is_preferred(input: &Input<'_>, revoked: &Revoked, candidate: &Candida
         OnPrimaryCrash::Restart => true,
         OnPrimaryCrash::Failover => false,
         OnPrimaryCrash::Auto => candidate
-            .standing
+            .wal_position
             .redo_bytes
             .is_some_and(|bytes| bytes <= QUICK_REDO_BYTES),
     }
@@ -275,7 +277,7 @@ fn rank(
     u32,
     Reverse<MemberName>,
 ) {
-    let position = &candidate.standing.position;
+    let position = &candidate.wal_position.position;
     let name = candidate.report.name.clone();
     let priority = input
         .state
@@ -284,8 +286,8 @@ fn rank(
         .map_or(0, |member| member.priority);
     let replica_preferred = input.state.settings.on_primary_crash == OnPrimaryCrash::Failover
         && input.state.data_members().count() > 1;
-    let stays =
-        candidate.standing.former_primary && (replica_preferred || restart_failed(input, revoked));
+    let stays = candidate.wal_position.former_primary
+        && (replica_preferred || restart_failed(input, revoked));
     // The former primary may be running as a replica again before the others have reported.
     let was_primary = revoked.previous.as_ref().is_some_and(|p| p.node == name);
     let comes_back = (replica_preferred || revoked.cause == Cause::Switchover) && was_primary;

@@ -2,16 +2,16 @@
 
 use super::super::input::step;
 use super::candidate::Candidate;
-use super::lag::{has, known_end};
+use super::lag::{known_end, shared_lsn};
 use super::{Input, Reports};
 use crate::command::Primary;
-use crate::journal::{Cause, Evidence, LostRange, Step};
+use crate::journal::{Cause, Evidence, LostRange, TimedStep};
 use crate::state::Revoked;
 use crate::{StartKind, TimelineId};
 
 /// Timeline ids skipped when a standby cluster is promoted. The former source can fail over this
 /// often before an id collides.
-const APART: u32 = 30;
+const TIMELINE_GAP: u32 = 30;
 
 pub(super) fn entry(
     input: &Input<'_>,
@@ -20,18 +20,18 @@ pub(super) fn entry(
     candidates: &[Candidate<'_>],
     chosen: &Candidate<'_>,
 ) -> Primary {
-    let standing = chosen.standing;
-    let own = standing.position.timeline;
-    let kind = match (standing.former_primary, standing.running) {
+    let position = chosen.wal_position;
+    let own = position.position.timeline;
+    let kind = match (position.former_primary, position.running) {
         (true, true) => StartKind::Reinstatement,
         (true, false) => StartKind::Restart,
         (false, _) => StartKind::Promotion,
     };
     let promoted = kind == StartKind::Promotion;
-    let end = standing.position.end;
+    let end = position.position.end;
     let known_end = known_end(reports, revoked).lsn;
     let lost = LostRange {
-        from: has(input, revoked, &standing.position),
+        from: shared_lsn(input, revoked, &position.position),
         to: known_end,
         is_final: false,
     };
@@ -48,7 +48,7 @@ pub(super) fn entry(
         nonce: chosen.report.nonce,
         kind,
         timeline: if promoted {
-            assigned(input, reports, revoked)
+            next_timeline(input, reports, revoked)
         } else {
             own
         },
@@ -68,10 +68,10 @@ pub(super) fn entry(
 /// The timeline for the promotion. A former source may return unaware of it, and keep counting from
 /// the same id. With a shared id, `pg_rewind` would find nothing to rewind, and all its data would
 /// have to be re-cloned.
-fn assigned(input: &Input<'_>, reports: &Reports<'_>, revoked: &Revoked) -> TimelineId {
-    let next = input.state.lineage.next(reports.timelines());
+fn next_timeline(input: &Input<'_>, reports: &Reports<'_>, revoked: &Revoked) -> TimelineId {
+    let next = input.state.lineage.next_timeline(reports.timelines());
     match revoked.cause {
-        Cause::ClusterPromoted => TimelineId(next.0.saturating_add(APART)),
+        Cause::ClusterPromoted => TimelineId(next.0.saturating_add(TIMELINE_GAP)),
         _ => next,
     }
 }
@@ -79,15 +79,15 @@ fn assigned(input: &Input<'_>, reports: &Reports<'_>, revoked: &Revoked) -> Time
 fn evidence(candidate: &Candidate<'_>) -> Evidence {
     Evidence {
         member: candidate.report.name.clone(),
-        timeline: candidate.standing.position.timeline,
-        end_of_wal: candidate.standing.position.end,
-        former_primary: candidate.standing.former_primary,
+        timeline: candidate.wal_position.position.timeline,
+        end_of_wal: candidate.wal_position.position.end,
+        former_primary: candidate.wal_position.former_primary,
         refused: candidate.refused.clone(),
     }
 }
 
 /// The Revoke's steps, then how long it took to commit and until the reports were in.
-fn steps(input: &Input<'_>) -> Vec<Step> {
+fn steps(input: &Input<'_>) -> Vec<TimedStep> {
     let entry = input
         .state
         .journal

@@ -16,11 +16,11 @@ use crate::{Lsn, Reason, TimelineId};
 
 /// How long an election waits for the WAL. If it cannot proceed without, it retries after a delay
 /// of the same length.
-const FETCH_MAX: Duration = Duration::from_secs(5);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Asks `chosen` to fetch WAL that only an unsuitable member has. `is_stuck` means that the
 /// election cannot proceed without it. Returns `None` if there is nothing to fetch or the fetch
 /// timed out.
-pub(super) fn before(
+pub(super) fn request(
     input: &Input<'_>,
     reports: &Reports<'_>,
     revoked: &Revoked,
@@ -29,23 +29,23 @@ pub(super) fn before(
     is_stuck: bool,
     decision: &mut Decision,
 ) -> Option<String> {
-    if chosen.is_some_and(|chosen| chosen.standing.former_primary) {
+    if chosen.is_some_and(|chosen| chosen.wal_position.former_primary) {
         return None;
     }
-    let ordered = input.local.fetch.as_ref();
-    let ordered = ordered.filter(|(fetch, _)| fetch.index == revoked.index);
-    let lasts = |fetch: &Fetch| reports.fresh(&fetch.member).is_some();
-    if let Some((fetch, at)) = ordered.filter(|(fetch, _)| lasts(fetch)) {
-        let until = *at + FETCH_MAX + input.local.latency * 2;
+    let requested = input.local.fetch.as_ref();
+    let requested = requested.filter(|(fetch, _)| fetch.index == revoked.index);
+    let is_active = |fetch: &Fetch| reports.fresh(&fetch.member).is_some();
+    if let Some((fetch, at)) = requested.filter(|(fetch, _)| is_active(fetch)) {
+        let until = *at + FETCH_TIMEOUT + input.local.latency * 2;
         if input.now < until {
             let member = candidates.iter().find(|c| c.report.name == fetch.member);
             if member.is_none_or(|member| source(input, candidates, member).is_some()) {
                 decision.wake(input.now, until);
-                return Some(text(fetch));
+                return Some(describe(fetch));
             }
             return None;
         }
-        let again = until + FETCH_MAX + input.local.latency * 2;
+        let again = until + FETCH_TIMEOUT + input.local.latency * 2;
         decision.wake(input.now, again);
         if !is_stuck || input.now < again {
             return None;
@@ -58,12 +58,12 @@ pub(super) fn before(
         member: chosen.report.name.clone(),
         from: source.report.name.clone(),
     };
-    let text = text(&fetch);
-    decision.act(Action::OrderFetch(fetch));
+    let text = describe(&fetch);
+    decision.act(Action::RequestFetch(fetch));
     Some(text)
 }
 
-fn text(fetch: &Fetch) -> String {
+fn describe(fetch: &Fetch) -> String {
     let Fetch { member, from, .. } = fetch;
     format!("{member} fetches WAL from {from}, which has more and is not to become primary")
 }
@@ -75,80 +75,80 @@ fn source<'a, 'b>(
     candidates: &'b [Candidate<'a>],
     candidate: &Candidate<'_>,
 ) -> Option<&'b Candidate<'a>> {
-    let own = &candidate.standing.position;
+    let own = &candidate.wal_position.position;
     let may_serve = |other: &&Candidate<'_>| {
-        let standing = other.standing;
-        let position = &standing.position;
+        let other_position = other.wal_position;
+        let position = &other_position.position;
         (other.refused.is_some() || candidate.preference() > other.preference())
-            && standing.running
-            && !standing.former_primary
-            && amount(position) > amount(own)
+            && other_position.running
+            && !other_position.former_primary
+            && wal_extent(position) > wal_extent(own)
             && may_stream(input, own, position)
     };
-    if candidate.standing.former_primary || !candidate.standing.running {
+    if candidate.wal_position.former_primary || !candidate.wal_position.running {
         return None;
     }
     let able = candidates.iter().filter(may_serve);
-    able.max_by_key(|other| amount(&other.standing.position))
+    able.max_by_key(|other| wal_extent(&other.wal_position.position))
 }
 
-fn amount(position: &Position) -> (TimelineId, Lsn) {
+fn wal_extent(position: &Position) -> (TimelineId, Lsn) {
     (position.timeline, position.end)
 }
 
 /// Whether data at `own` may stream up to the target position and be promoted afterwards (P7). A
 /// timeline without its fork id is not a valid source: only the member that was promoted to it may
 /// be primary on it.
-fn may_stream(input: &Input<'_>, own: &Position, there: &Position) -> bool {
+fn may_stream(input: &Input<'_>, own: &Position, target: &Position) -> bool {
     let lineage = &input.state.lineage;
-    lineage.may_lead(there) == Verdict::OnLine
-        && lineage.judge(own, there.timeline) == Verdict::OnLine
+    lineage.check_promotable(target) == Verdict::OnHistory
+        && lineage.check(own, target.timeline) == Verdict::OnHistory
 }
 
 /// The fetch request that the Raft leader includes in its report.
-pub(in crate::decide) fn told(input: &Input<'_>) -> Option<Fetch> {
+pub(in crate::decide) fn reported(input: &Input<'_>) -> Option<Fetch> {
     let (fetch, at) = input.local.fetch.as_ref()?;
-    let lasts = input.raft.leads && input.now < *at + FETCH_MAX + input.local.latency * 2;
-    lasts.then(|| fetch.clone())
+    let is_active = input.raft.leads && input.now < *at + FETCH_TIMEOUT + input.local.latency * 2;
+    is_active.then(|| fetch.clone())
 }
 
 /// Fetches WAL if the Raft leader asked this member to. Returns false if the member has everything
 /// or cannot get it, and then answers the Revoke.
-pub(in crate::decide) fn fetches(
+pub(in crate::decide) fn fetch_if_requested(
     input: &Input<'_>,
     revoked: &Revoked,
     decision: &mut Decision,
 ) -> bool {
     let others = input.peers.keys().filter_map(|name| input.fresh(name));
-    let mut orders = others
+    let mut requests = others
         .filter_map(|report| report.fetch.clone())
-        .chain(told(input));
+        .chain(reported(input));
     let is_mine = |fetch: &Fetch| fetch.index == revoked.index && fetch.member == input.me.name;
-    let Some(fetch) = orders.find(is_mine) else {
+    let Some(fetch) = requests.find(is_mine) else {
         return false;
     };
-    let source = input.peers.get(&fetch.from).map(|heard| &heard.report);
-    let standing = source.and_then(|report| report.standing.as_ref());
-    let Some(standing) = standing.filter(|standing| standing.index == revoked.index) else {
+    let source = input.peers.get(&fetch.from).map(|peer| &peer.report);
+    let position = source.and_then(|report| report.wal_position.as_ref());
+    let Some(position) = position.filter(|position| position.index == revoked.index) else {
         return false;
     };
-    let there = &standing.position;
+    let target = &position.position;
     let upstream = input.local.upstream.as_ref();
     match upstream {
         Some(upstream) if upstream.node == fetch.from && upstream.slot.is_empty() => {
             let probe = input.local.probe.as_ref();
-            if probe.is_some_and(|probe| probe.received >= there.end) {
+            if probe.is_some_and(|probe| probe.received >= target.end) {
                 return false;
             }
         }
         Some(_) => return false,
         None => {
-            let Some(own) = input.settled() else {
+            let Some(own) = input.settled_position() else {
                 return false;
             };
-            let lacks = amount(own) < amount(there);
-            let may = input.state.fitness(&input.me.name, own) == Fitness::OnLine
-                && may_stream(input, own, there);
+            let lacks = wal_extent(own) < wal_extent(target);
+            let may = input.state.fitness(&input.me.name, own) == Fitness::OnHistory
+                && may_stream(input, own, target);
             let Some(address) = input
                 .state
                 .members
@@ -166,7 +166,7 @@ pub(in crate::decide) fn fetches(
             }));
         }
     }
-    decision.is(Role::Replica, MemberState::Fenced, Reason::Revoking);
-    decision.why.detail = Some(text(&fetch));
+    decision.set_state(Role::Replica, MemberState::Fenced, Reason::Revoking);
+    decision.why.detail = Some(describe(&fetch));
     true
 }

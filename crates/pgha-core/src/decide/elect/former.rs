@@ -2,13 +2,13 @@
 //! replica that has all that the last renewal reported may still lack commits.
 
 use super::candidate::Candidate;
-use super::{Decision, Input, Reports, TARGET_MAX, may_answer};
+use super::{Decision, Input, Reports, TARGET_TIMEOUT, may_answer};
 use crate::journal::Cause;
 use crate::state::{PrimaryRecord, Revoked};
 use crate::{Mono, Reason};
 
 /// Whether to wait for the report of the former primary.
-pub(super) fn awaits(
+pub(super) fn wait_for_report(
     input: &Input<'_>,
     reports: &Reports<'_>,
     revoked: &Revoked,
@@ -31,10 +31,10 @@ fn deadline(
     previous: &PrimaryRecord,
 ) -> Option<Mono> {
     let was_silent = matches!(revoked.cause, Cause::Expired { why: None, .. });
-    if revoked.cause.is_ordered() || !(previous.opened || was_silent) {
+    if revoked.cause.is_manual() || !(previous.opened || was_silent) {
         return None;
     }
-    let for_report = input.since.phase + TARGET_MAX + input.local.latency;
+    let for_report = input.since.phase + TARGET_TIMEOUT + input.local.latency;
     if let Some(report) = reports.fresh(&previous.node) {
         let may_report = report.nonce == previous.nonce
             && report.reason != Some(Reason::Hung)

@@ -20,22 +20,22 @@ use crate::settings::OnPrimaryCrash;
 use crate::state::{PrimaryRecord, Revoked};
 use crate::{Command, MemberName, Mono, Reason};
 use candidate::Candidate;
-use choose::{Choice, with_less_data};
-use lag::behind;
+use choose::{Choice, lossy_failover_hint};
+use lag::excess_lag;
 
-pub(super) use fetch::{fetches, told as fetch_told};
+pub(super) use fetch::{fetch_if_requested, reported as reported_fetch};
 
 /// How long the election waits for the reports of members that answer.
-const COLLECT_MAX: Duration = Duration::from_millis(300);
+const COLLECT_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long the election waits for the fenced primary after its sidecar has restarted. It may have
 /// WAL that it reported to no other member.
-const FORMER_MAX: Duration = Duration::from_secs(3);
+const RESTARTED_PRIMARY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the election waits for a member that has come back, if the best of the others is not
 /// known to have all WAL.
-const RETURN_MAX: Duration = Duration::from_secs(1);
+const RETURNING_MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the election waits for an operator's target, or for a member that may outrank those
 /// that have reported.
-pub(super) const TARGET_MAX: Duration = Duration::from_secs(3);
+pub(super) const TARGET_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn elect(
     input: &Input<'_>,
@@ -44,27 +44,27 @@ pub(super) fn elect(
     decision: &mut Decision,
 ) {
     let mut candidates = candidate::candidates(input, reports, revoked);
-    impaired::pass_over(input, reports, revoked, &mut candidates);
-    pass_over(input, reports, revoked, &mut candidates);
-    let seen = input.state.epoch;
-    let waiting = waits(input, reports, revoked, &candidates, decision);
-    let returning = returns(input, reports, &candidates, decision);
+    impaired::reject(input, reports, revoked, &mut candidates);
+    reject_failing(input, reports, revoked, &mut candidates);
+    let epoch = input.state.epoch;
+    let waiting = wait_for_reports(input, reports, revoked, &candidates, decision);
+    let returning = wait_for_returning_member(input, reports, &candidates, decision);
     let wait = Wait { waiting, returning };
     let chosen = match choose::choose(input, reports, revoked, &candidates, wait) {
         Choice::Elect(best)
-            if impaired::awaits(input, reports, revoked, &candidates, best, decision) =>
+            if impaired::wait_for_better(input, reports, revoked, &candidates, best, decision) =>
         {
             Choice::Wait
         }
         chosen => chosen,
     };
-    if let Some(text) = fetches_first(input, reports, revoked, &candidates, &chosen, decision) {
-        decision.why.cluster = Some((Reason::NoPrimary, format!("epoch {seen}: {text}")));
+    if let Some(text) = fetch_first(input, reports, revoked, &candidates, &chosen, decision) {
+        decision.why.cluster = Some((Reason::NoPrimary, format!("epoch {epoch}: {text}")));
         return;
     }
     match chosen {
         Choice::Elect(candidate) => {
-            if let Some(text) = retry_pause(input, revoked, &candidates, candidate, decision) {
+            if let Some(text) = wait_for_retry(input, revoked, &candidates, candidate, decision) {
                 decision.why.cluster = Some((Reason::StartFailed, text));
                 return;
             }
@@ -72,7 +72,7 @@ pub(super) fn elect(
             decision.propose(Command::Primary(primary));
         }
         Choice::Wait => {
-            let text = format!("epoch {seen}: waiting for reports");
+            let text = format!("epoch {epoch}: waiting for reports");
             decision.why.cluster = Some((Reason::NoPrimary, text));
         }
         Choice::Stuck(reason, text) => decision.why.cluster = Some((reason, text)),
@@ -80,7 +80,7 @@ pub(super) fn elect(
 }
 
 /// Requests a WAL fetch if the election needs one first, and returns its description.
-fn fetches_first(
+fn fetch_first(
     input: &Input<'_>,
     reports: &Reports<'_>,
     revoked: &Revoked,
@@ -94,7 +94,7 @@ fn fetches_first(
         Choice::Wait => None,
     };
     let is_stuck = matches!(chosen, Choice::Stuck(..));
-    fetch::before(
+    fetch::request(
         input, reports, revoked, candidates, next, is_stuck, decision,
     )
 }
@@ -110,7 +110,7 @@ pub(super) struct Wait {
 
 /// Whether a data member has come back so recently that it cannot have answered yet. What it
 /// reports as a voter may be what shows a loss, while its data would avoid that loss.
-fn returns(
+fn wait_for_returning_member(
     input: &Input<'_>,
     reports: &Reports<'_>,
     candidates: &[Candidate<'_>],
@@ -122,7 +122,7 @@ fn returns(
         .filter(|(name, _)| candidates.iter().all(|c| c.report.name != **name))
         .filter(|(name, _)| may_answer(reports, name))
         .filter_map(|(name, _)| {
-            Some(input.peers.get(name)?.since + RETURN_MAX + input.local.latency)
+            Some(input.peers.get(name)?.since + RETURNING_MEMBER_TIMEOUT + input.local.latency)
         })
         .max();
     let returning = until.filter(|until| input.now < *until);
@@ -136,13 +136,13 @@ fn returns(
 /// none until there is a primary to clone from.
 fn may_answer(reports: &Reports<'_>, name: &MemberName) -> bool {
     let answers = |report: &MemberReport| {
-        !report.shutting_down && !report.says_it_has_no_data() && !report.disk_hangs()
+        !report.shutting_down && !report.reports_no_data() && !report.disk_hangs()
     };
     reports.fresh(name).is_some_and(answers)
 }
 
 /// Whether to wait for a member that is likely to report and has not done so yet.
-fn waits(
+fn wait_for_reports(
     input: &Input<'_>,
     reports: &Reports<'_>,
     revoked: &Revoked,
@@ -156,18 +156,21 @@ fn waits(
         .data_members()
         .any(|(name, _)| !reported(name) && lives(name));
     // Counted from the Revoke, as no report can be older.
-    let mut until = input.since.phase + COLLECT_MAX;
-    let untold = !lag::known_end(reports, revoked).is_told && reports.a_voter_may_tell();
-    let target_missing = revoked.ordered().is_some_and(|target| !reported(target));
+    let mut until = input.since.phase + COLLECT_TIMEOUT;
+    let end_unknown =
+        !lag::known_end(reports, revoked).is_certain && reports.has_voter_in_old_epoch();
+    let target_missing = revoked
+        .requested_target()
+        .is_some_and(|target| !reported(target));
     let replica_preferred = input.state.settings.on_primary_crash == OnPrimaryCrash::Failover;
     let takes_over = |c: &Candidate<'_>| {
-        !c.standing.former_primary && lag::is_complete(input, reports, revoked, c)
+        !c.wal_position.former_primary && lag::is_complete(input, reports, revoked, c)
     };
     // The primary may have stopped so that a replica takes over. Re-electing it because the
     // replicas are slow would make that stop pointless.
     let former_goes_on = revoked.cause != Cause::Switchover
         && !replica_preferred
-        && candidates.iter().any(|c| c.standing.former_primary);
+        && candidates.iter().any(|c| c.wal_position.former_primary);
     let former = revoked.previous.as_ref();
     let former = former.filter(|previous| !reported(&previous.node) && lives(&previous.node));
     // The former primary runs an external tool to find its end of WAL, which takes time on a busy
@@ -177,61 +180,67 @@ fn waits(
     // On a busy host a member is slow to find its end of WAL. It may have what the others lack.
     let replica_missing = missing && !former_goes_on && !candidates.iter().any(takes_over);
     if target_missing || former_preferred || replica_missing {
-        until = input.since.phase + TARGET_MAX;
+        until = input.since.phase + TARGET_TIMEOUT;
     }
-    let back_since = former.and_then(|previous| back_since(input, reports, previous));
+    let back_since = former.and_then(|previous| restarted_since(input, reports, previous));
     if let Some(since) = back_since {
         // If this process granted the old primary's lease, it knows a recent flush LSN. So it waits
         // only until that primary would count as silent: a node that returns at once must not take
         // longer to replace than one that stays down.
         let grant = &input.local.grant;
         let silent_at = grant.silent_at.filter(|_| grant.promised);
-        let most = since + FORMER_MAX;
-        until = until.max(silent_at.map_or(most, |silent_at| silent_at.min(most)));
+        let limit = since + RESTARTED_PRIMARY_TIMEOUT;
+        until = until.max(silent_at.map_or(limit, |silent_at| silent_at.min(limit)));
     }
     until = until + input.local.latency;
     decision.wake(input.now, until);
-    let expected = missing || target_missing || untold || back_since.is_some();
-    (expected && input.now < until) || former::awaits(input, reports, revoked, candidates, decision)
+    let expected = missing || target_missing || end_unknown || back_since.is_some();
+    (expected && input.now < until)
+        || former::wait_for_report(input, reports, revoked, candidates, decision)
 }
 
 /// Since when the previous primary has been answering from a new sidecar process.
-fn back_since(input: &Input<'_>, reports: &Reports<'_>, previous: &PrimaryRecord) -> Option<Mono> {
+fn restarted_since(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    previous: &PrimaryRecord,
+) -> Option<Mono> {
     let is_another = reports.fresh(&previous.node)?.nonce != previous.nonce;
-    let heard = input.peers.get(&previous.node);
-    is_another.then(|| heard.map_or(input.since.phase, |heard| heard.since))
+    let peer = input.peers.get(&previous.node);
+    is_another.then(|| peer.map_or(input.since.phase, |peer| peer.since))
 }
 
 /// The delay before the third consecutive start. It doubles with each failure. The second start has
 /// no delay, because a killed process that the kernel has not removed yet makes the first one fail.
-const REST: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The longest delay for the former primary, which bounds the wait after an operator has freed
 /// space for its WAL.
-const REST_MAX: Duration = Duration::from_secs(30);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// The longest delay between promotions. Each takes a new timeline id, and those must not be used
 /// up overnight.
-const PROMOTION_REST_MAX: Duration = Duration::from_secs(60);
+const PROMOTION_RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// Rejects members whose promotions keep failing, if another member can be promoted. A broken file
 /// system rarely repairs itself, and the member with the most data would be chosen forever.
-fn pass_over(
+fn reject_failing(
     input: &Input<'_>,
     reports: &Reports<'_>,
     revoked: &Revoked,
     candidates: &mut [Candidate<'_>],
 ) {
-    let turns = |c: &Candidate<'_>| input.state.futile_turns(&c.report.name);
-    let may_serve =
-        |c: &&Candidate<'_>| c.refused.is_none() && behind(input, reports, revoked, c).is_none();
-    let Some(fewest) = candidates.iter().filter(may_serve).map(turns).min() else {
+    let attempts = |c: &Candidate<'_>| input.state.failed_attempts(&c.report.name);
+    let may_serve = |c: &&Candidate<'_>| {
+        c.refused.is_none() && excess_lag(input, reports, revoked, c).is_none()
+    };
+    let Some(fewest) = candidates.iter().filter(may_serve).map(attempts).min() else {
         return;
     };
     for candidate in candidates.iter_mut().filter(|c| c.refused.is_none()) {
         let name = &candidate.report.name;
-        let is_ordered = revoked.ordered() == Some(name);
-        let fails = input.state.keeps_failing(name) && turns(candidate) > fewest;
-        if fails && !is_ordered && !candidate.standing.former_primary {
+        let is_requested = revoked.requested_target() == Some(name);
+        let fails = input.state.is_failing_repeatedly(name) && attempts(candidate) > fewest;
+        if fails && !is_requested && !candidate.wal_position.former_primary {
             let why = "its last promotions did not come to serve: see its run/postgres.log";
             candidate.refused = Some(why.to_owned());
         }
@@ -240,7 +249,7 @@ fn pass_over(
 
 /// Returns an explanation while `chosen` is backing off. Each start costs an epoch and a crash
 /// recovery, and a cause such as a full disk or a bad setting rarely clears on its own.
-fn retry_pause(
+fn wait_for_retry(
     input: &Input<'_>,
     revoked: &Revoked,
     candidates: &[Candidate<'_>],
@@ -248,29 +257,38 @@ fn retry_pause(
     decision: &mut Decision,
 ) -> Option<String> {
     let name = &chosen.report.name;
-    let former = chosen.standing.former_primary;
-    if (former && chosen.standing.running) || revoked.ordered() == Some(name) {
+    let former = chosen.wal_position.former_primary;
+    if (former && chosen.wal_position.running) || revoked.requested_target() == Some(name) {
         return None;
     }
-    let failed = input.state.futile_turns(name);
-    let rest = rest_after(failed, if former { REST_MAX } else { PROMOTION_REST_MAX });
-    let until = input.since.phase + rest;
+    let failed = input.state.failed_attempts(name);
+    let delay = retry_delay(
+        failed,
+        if former {
+            RETRY_DELAY_MAX
+        } else {
+            PROMOTION_RETRY_DELAY_MAX
+        },
+    );
+    let until = input.since.phase + delay;
     decision.wake(input.now, until);
     (input.now < until).then(|| {
         let others = candidates.iter().filter(|c| c.report.name != *name);
-        let way_out = with_less_data(others).unwrap_or_else(|| "no other member can go on".to_owned());
+        let hint = lossy_failover_hint(others).unwrap_or_else(|| "no other member can go on".to_owned());
         format!(
             "{name} failed {failed} times to become primary, and no other member has its data: it is tried again \
-             {} s after the last time. Its log and run/postgres.log say what is wrong; {way_out}",
-            rest.as_secs()
+             {} s after the last time. Its log and run/postgres.log say what is wrong; {hint}",
+            delay.as_secs()
         )
     })
 }
 
-fn rest_after(failed: u32, most: Duration) -> Duration {
+fn retry_delay(failed: u32, limit: Duration) -> Duration {
     match failed {
         0 | 1 => Duration::ZERO,
-        _ => REST.saturating_mul(1 << (failed - 2).min(9)).min(most),
+        _ => RETRY_DELAY
+            .saturating_mul(1 << (failed - 2).min(9))
+            .min(limit),
     }
 }
 
@@ -279,9 +297,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_rests_longer_after_each_failure() {
-        let seconds =
-            [0, 1, 2, 3, 4, 5, 6, 7, 8, u32::MAX].map(|n| rest_after(n, REST_MAX).as_secs());
+    fn retry_delay_grows_after_each_failure() {
+        let seconds = [0, 1, 2, 3, 4, 5, 6, 7, 8, u32::MAX]
+            .map(|n| retry_delay(n, RETRY_DELAY_MAX).as_secs());
         assert_eq!(seconds, [0, 0, 1, 2, 4, 8, 16, 30, 30, 30]);
     }
 }

@@ -11,30 +11,38 @@ use crate::{Lsn, MemberName, Reason, TimelineId};
 
 /// If the primary's slot keeps less WAL than is needed, this member tries to follow for this long
 /// all the same. Longer than `DETACHED_MAX`, so that it has tried once.
-const ATTACH_PATIENCE: Duration = Duration::from_secs(30);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Rewound data is re-cloned after this many consecutive inspections fail because it is not
 /// consistent. The WAL that it needs may be gone everywhere.
 const INCONSISTENT_MAX: u32 = 3;
 
-pub(super) fn judge(input: &Input<'_>, record: &PrimaryRecord, position: &Position) -> Verdict {
-    input.state.lineage.judge(position, record.timeline)
+pub(super) fn check_lineage(
+    input: &Input<'_>,
+    record: &PrimaryRecord,
+    position: &Position,
+) -> Verdict {
+    input.state.lineage.check(position, record.timeline)
 }
 
 /// Whether the journal has the loss that replacing this data causes. Otherwise a crash on the way
 /// could leave no member that knows of the loss (P3).
-pub(super) fn journaled(input: &Input<'_>) -> bool {
-    wal_position::untold(input).is_none()
+pub(super) fn is_loss_journaled(input: &Input<'_>) -> bool {
+    wal_position::unjournaled_loss(input).is_none()
 }
 
 /// Whether this member knows what WAL it has beyond the cluster's history, or cannot find out in
 /// time. An operator may request a re-clone before a returning former primary has read its data,
 /// and its loss would then never be reported (P3).
-pub(super) fn knows_its_end(input: &Input<'_>) -> bool {
+pub(super) fn is_end_inspected(input: &Input<'_>) -> bool {
     let local = input.local;
     let failure = local.failed.as_ref().map(|failure| &failure.kind);
     let fails = local.start_failures.count > 0 || failure == Some(&JobKind::DetachAndReadEnd);
     let is_late = local.has_had_time_to_answer(input.now);
-    local.compared || local.gone.is_some() || input.settled().is_some() || fails || is_late
+    local.lineage_checked
+        || local.lost_wal_end.is_some()
+        || input.settled_position().is_some()
+        || fails
+        || is_late
 }
 
 /// Whether `pg_rewind` works. Before its first checkpoint the primary's control file still names
@@ -45,24 +53,24 @@ pub(super) fn may_rewind(input: &Input<'_>, record: &PrimaryRecord) -> bool {
             .is_some_and(|report| report.checkpointed == Some(record.timeline))
 }
 
-pub(super) fn is_cut_off(input: &Input<'_>, record: &PrimaryRecord) -> bool {
+pub(super) fn lacks_required_wal(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let settled = input.local.settled.as_ref();
-    record.opened && settled.is_some_and(|position| wal_is_gone(input, record, position))
+    record.opened && settled.is_some_and(|position| is_wal_removed(input, record, position))
 }
 
 /// Whether the primary has removed the WAL after `position`: the slot is lost, or it begins later
 /// and the receivers were rejected or had enough time. With `no_fallback`, this applies to the
 /// configured upstream replica instead.
-fn wal_is_gone(input: &Input<'_>, record: &PrimaryRecord, position: &Position) -> bool {
-    let only = named(input, record).filter(|_| stays(input));
+fn is_wal_removed(input: &Input<'_>, record: &PrimaryRecord, position: &Position) -> bool {
+    let only = configured_upstream(input, record).filter(|_| has_no_fallback(input));
     let at = only.unwrap_or(&record.node);
     let left = input.local.left_upstream.as_ref();
-    let turned_away = input.local.receivers.are_turned_away();
+    let rejected = input.local.receivers.are_rejected();
     // With `use_slots` off the slot does not show how much WAL there is: only a receiver can find
     // out.
-    let is_late = input.now >= input.since.phase + ATTACH_PATIENCE;
+    let is_late = input.now >= input.since.phase + ATTACH_TIMEOUT;
     let tried = (is_late && input.state.settings.use_slots)
-        || (turned_away && left.is_none_or(|(node, _)| node == at));
+        || (rejected && left.is_none_or(|(node, _)| node == at));
     own_slot(input, record, at)
         .is_some_and(|slot| slot.lost || (tried && keeps_too_little(slot, position.end)))
 }
@@ -73,14 +81,14 @@ pub(super) fn keeps_too_little(slot: &SlotReport, end: Lsn) -> bool {
 
 /// Whether the upstream has removed the WAL that the configured receiver needs. Works before the
 /// data is inspected.
-pub(super) fn is_turned_away(input: &Input<'_>, record: &PrimaryRecord) -> bool {
+pub(super) fn is_receiver_rejected(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let received = input.local.probe.as_ref().map(|probe| probe.received);
     let at = input.local.upstream.as_ref().map(|upstream| &upstream.node);
     let slot = own_slot(input, record, at.unwrap_or(&record.node));
     let Some((slot, received)) = slot.zip(received) else {
         return false;
     };
-    slot.lost || (input.local.receivers.are_turned_away() && keeps_too_little(slot, received))
+    slot.lost || (input.local.receivers.are_rejected() && keeps_too_little(slot, received))
 }
 
 /// What the member `at` reports of the slot that it has for this one.
@@ -101,7 +109,7 @@ fn own_slot<'a>(
 /// as soon as it has its history file, and moves on only to descendants. If that timeline was
 /// abandoned before its WAL arrived, the standby asks for it until it is started with the history
 /// file of the present one.
-pub(super) fn awaits_dead_timeline(input: &Input<'_>, record: &PrimaryRecord) -> bool {
+pub(super) fn is_stuck_on_dead_timeline(input: &Input<'_>, record: &PrimaryRecord) -> bool {
     let (local, lineage) = (input.local, &input.state.lineage);
     let Some(probe) = &local.probe else {
         return false;
@@ -140,7 +148,7 @@ pub(super) fn primary_report<'a>(
     })
 }
 
-pub(super) fn wanted(input: &Input<'_>, record: &PrimaryRecord) -> Option<Upstream> {
+pub(super) fn primary_upstream(input: &Input<'_>, record: &PrimaryRecord) -> Option<Upstream> {
     Some(Upstream {
         node: record.node.clone(),
         epoch: record.epoch,
@@ -156,14 +164,17 @@ pub(super) fn wanted(input: &Input<'_>, record: &PrimaryRecord) -> Option<Upstre
 }
 
 /// The replica named by this member's `replicate_from` tag.
-pub(super) fn named<'a>(input: &Input<'a>, record: &PrimaryRecord) -> Option<&'a MemberName> {
+pub(super) fn configured_upstream<'a>(
+    input: &Input<'a>,
+    record: &PrimaryRecord,
+) -> Option<&'a MemberName> {
     let own = input.state.members.get(&input.me.name)?;
     let named = own.tags.replicate_from.as_ref();
     named.filter(|name| **name != record.node)
 }
 
 /// Whether this member may stream only from its configured upstream.
-pub(super) fn stays(input: &Input<'_>) -> bool {
+pub(super) fn has_no_fallback(input: &Input<'_>) -> bool {
     let own = input.state.members.get(&input.me.name);
     own.is_some_and(|own| own.tags.no_fallback)
 }

@@ -10,20 +10,24 @@ use std::time::Duration;
 
 use crate::Reason;
 use crate::decide::local::{DataCluster, JobKind};
-use crate::decide::maintenance::was_left_stopped;
+use crate::decide::maintenance::leave_stopped_while_paused;
 use crate::decide::{
-    Action, Data, Decision, Input, Maintenance, Tree, refuse_data, start_pause, start_standby,
+    Action, Data, Decision, Input, Maintenance, Tree, refuse_data, start_backoff_until,
+    start_standby,
 };
 use crate::lineage::Verdict;
 use crate::report::{MemberState, Role};
 use crate::state::PrimaryRecord;
-use facts::{is_cut_off, journaled, judge, knows_its_end, never_gets_consistent, wanted};
+use facts::{
+    check_lineage, is_end_inspected, is_loss_journaled, lacks_required_wal, never_gets_consistent,
+    primary_upstream,
+};
 use replace::{clone, rewind};
 
-pub(super) use upstream::{is_circle, is_due};
+pub(super) use upstream::{is_cycle, may_return_to};
 
 pub(super) fn follow(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
-    decision.is(Role::None, MemberState::Stopped, Reason::WaitingForPrimary);
+    decision.set_state(Role::None, MemberState::Stopped, Reason::WaitingForPrimary);
     if input.local.lease.epoch.0 > 0 && input.local.lease.epoch < record.epoch {
         decision.act(Action::DropLease);
     }
@@ -37,7 +41,7 @@ pub(super) fn follow(input: &Input<'_>, record: &PrimaryRecord, decision: &mut D
         Data::Unknown | Data::Unusable(_) => {}
         Data::Missing => clone(input, record, Reason::DataMissing, decision),
         Data::Unfinished => clone(input, record, Reason::Cloning, decision),
-        Data::Cluster(cluster) => with_data(input, record, cluster, decision),
+        Data::Cluster(cluster) => reconcile_with_data(input, record, cluster, decision),
     }
 }
 
@@ -47,7 +51,7 @@ fn is_promoting(input: &Input<'_>) -> bool {
     job.is_some_and(|job| matches!(job.kind, JobKind::Promote { .. }))
 }
 
-fn with_data(
+fn reconcile_with_data(
     input: &Input<'_>,
     record: &PrimaryRecord,
     cluster: &DataCluster,
@@ -63,40 +67,40 @@ fn with_data(
         return clone(input, record, Reason::DataMissing, decision);
     }
     let reinit = input.local.maintenance == Some(Maintenance::Reinit);
-    if reinit && knows_its_end(input) && journaled(input) {
+    if reinit && is_end_inspected(input) && is_loss_journaled(input) {
         return clone(input, record, Reason::Cloning, decision);
     }
     match &input.local.tree {
         Tree::Unknown | Tree::Primary { .. } => {}
-        Tree::Empty => stopped(input, record, decision),
-        Tree::Standby { .. } => running::running(input, record, decision),
+        Tree::Empty => reconcile_stopped(input, record, decision),
+        Tree::Standby { .. } => running::reconcile(input, record, decision),
     }
 }
 
 /// Without a quorum, a stopped replica waits this long for one before it starts to serve reads.
-const QUORUM_PATIENCE: Duration = Duration::from_secs(2);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Consecutive failed starts before the data is re-cloned.
 const START_FAILURES_MAX: u32 = 3;
 
-fn stopped(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
-    if !input.raft.quorum && input.now < input.since.phase + QUORUM_PATIENCE {
-        return decision.wake(input.now, input.since.phase + QUORUM_PATIENCE);
+fn reconcile_stopped(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
+    if !input.raft.quorum && input.now < input.since.phase + QUORUM_TIMEOUT {
+        return decision.wake(input.now, input.since.phase + QUORUM_TIMEOUT);
     }
-    if was_left_stopped(input, decision) {
+    if leave_stopped_while_paused(input, decision) {
         return;
     }
     let failures = &input.local.start_failures;
-    if failures.count > 0 && failures.elsewhere {
-        decision.is(Role::None, MemberState::Failed, Reason::StartFailed);
+    if failures.count > 0 && failures.unrelated_to_data {
+        decision.set_state(Role::None, MemberState::Failed, Reason::StartFailed);
         decision.why.detail = Some(failures.detail.clone());
         return start_standby(input, None, decision);
     }
     if input.raft.quorum && input.local.start_failures.count >= START_FAILURES_MAX {
-        if record.opened && !journaled(input) {
-            return decision.is(Role::None, MemberState::Stopped, Reason::StartFailed);
+        if record.opened && !is_loss_journaled(input) {
+            return decision.set_state(Role::None, MemberState::Stopped, Reason::StartFailed);
         }
-        if is_untouched_copy(input) {
-            decision.is(Role::None, MemberState::Failed, Reason::StartFailed);
+        if is_untouched_clone(input) {
+            decision.set_state(Role::None, MemberState::Failed, Reason::StartFailed);
             decision.why.detail = Some(input.local.start_failures.detail.clone());
             return start_standby(input, None, decision);
         }
@@ -108,21 +112,23 @@ fn stopped(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
     if let Some(epoch) = input.local.rewound {
         return start_rewound(input, record, epoch, decision);
     }
-    let verdict = input.settled().map(|p| judge(input, record, p));
+    let verdict = input
+        .settled_position()
+        .map(|p| check_lineage(input, record, p));
     match verdict {
-        Some(Verdict::Diverged { .. } | Verdict::Impostor { .. }) if !journaled(input) => {
-            decision.is(Role::None, MemberState::Stopped, Reason::Diverged);
+        Some(Verdict::Diverged { .. } | Verdict::Impostor { .. }) if !is_loss_journaled(input) => {
+            decision.set_state(Role::None, MemberState::Stopped, Reason::Diverged);
         }
         Some(Verdict::Diverged { .. }) if input.raft.quorum => rewind(input, record, decision),
         Some(Verdict::Impostor { why }) if input.raft.quorum => {
             clone(input, record, Reason::Diverged, decision);
             decision.why.detail.get_or_insert(why);
         }
-        Some(Verdict::OnLine) if input.raft.quorum && is_cut_off(input, record) => {
+        Some(Verdict::OnHistory) if input.raft.quorum && lacks_required_wal(input, record) => {
             clone(input, record, Reason::NotStreaming, decision);
         }
         Some(_) | None => {
-            decision.is(Role::None, MemberState::Starting, Reason::Starting);
+            decision.set_state(Role::None, MemberState::Starting, Reason::Starting);
             start_standby(input, None, decision);
         }
     }
@@ -130,7 +136,7 @@ fn stopped(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
 
 /// Whether the data is an unchanged clone. If PostgreSQL does not start on it, the data is not the
 /// cause, and another clone would replace the directory that was moved aside for this one (P8).
-fn is_untouched_copy(input: &Input<'_>) -> bool {
+fn is_untouched_clone(input: &Input<'_>) -> bool {
     let untouched = |data: &DataCluster| data.never_replayed && data.rewound.is_none();
     matches!(&input.local.data, Data::Cluster(data) if untouched(data))
 }
@@ -146,14 +152,15 @@ fn start_rewound(
 ) {
     if !input.raft.quorum {
         // Without an upstream the standby would never become consistent, and serve no reads.
-        return decision.is(Role::None, MemberState::Stopped, Reason::NoQuorum);
+        return decision.set_state(Role::None, MemberState::Stopped, Reason::NoQuorum);
     }
-    let upstream = wanted(input, record).filter(|_| epoch == record.epoch && record.opened);
+    let upstream =
+        primary_upstream(input, record).filter(|_| epoch == record.epoch && record.opened);
     let Some(upstream) = upstream else {
         return clone(input, record, Reason::Diverged, decision);
     };
-    decision.is(Role::None, MemberState::Starting, Reason::Starting);
-    match start_pause(input) {
+    decision.set_state(Role::None, MemberState::Starting, Reason::Starting);
+    match start_backoff_until(input) {
         Some(until) => decision.wake(input.now, until),
         None => decision.act(Action::StartAttached(upstream)),
     }

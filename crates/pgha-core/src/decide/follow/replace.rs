@@ -1,9 +1,9 @@
 //! Replaces the data with `pg_rewind`, or else with a base backup.
 
 use super::facts::{may_rewind, primary_report};
-use crate::decide::clones::has_turn;
+use crate::decide::clones::request_turn;
 use crate::decide::local::{JobKind, StopMode};
-use crate::decide::{Decision, Heard, Input, Tree, begin, pauses, stop};
+use crate::decide::{Decision, Input, ReceivedReport, Tree, begin_job, stop, wait_for_job_backoff};
 use crate::report::{MemberReport, MemberState, Role};
 use crate::state::PrimaryRecord;
 use crate::{MemberName, Reason};
@@ -18,15 +18,15 @@ pub(super) fn rewind(input: &Input<'_>, record: &PrimaryRecord, decision: &mut D
     if failed {
         return clone(input, record, Reason::Diverged, decision);
     }
-    decision.is(Role::None, MemberState::Rewinding, Reason::Rewinding);
+    decision.set_state(Role::None, MemberState::Rewinding, Reason::Rewinding);
     if may_rewind(input, record) {
         let kind = JobKind::Rewind {
             from: record.node.clone(),
             epoch: record.epoch,
         };
-        begin(input, kind, decision);
+        begin_job(input, kind, decision);
     } else {
-        decision.is(
+        decision.set_state(
             Role::None,
             MemberState::Stopped,
             Reason::WaitingForCheckpoint,
@@ -42,32 +42,32 @@ pub(super) fn clone(
 ) {
     let primary = primary_report(input, record).filter(|_| record.opened && input.raft.quorum);
     if !matches!(input.local.tree, Tree::Empty) {
-        if primary.is_some_and(|primary| !has_turn(input, primary, decision)) {
+        if primary.is_some_and(|primary| !request_turn(input, primary, decision)) {
             // Until its turn comes it serves the reads that it can.
-            return decision.is(Role::Replica, MemberState::Fenced, Reason::WaitingToClone);
+            return decision.set_state(Role::Replica, MemberState::Fenced, Reason::WaitingToClone);
         }
         stop(input, StopMode::Fast, decision);
-        return decision.is(Role::None, MemberState::Stopping, why);
+        return decision.set_state(Role::None, MemberState::Stopping, why);
     }
     if !input.raft.quorum {
-        return decision.is(Role::None, MemberState::Stopped, Reason::NoQuorum);
+        return decision.set_state(Role::None, MemberState::Stopped, Reason::NoQuorum);
     }
     let Some(primary) = primary else {
-        return decision.is(Role::None, MemberState::Stopped, Reason::WaitingForPrimary);
+        return decision.set_state(Role::None, MemberState::Stopped, Reason::WaitingForPrimary);
     };
-    decision.is(Role::None, MemberState::Cloning, Reason::Cloning);
+    decision.set_state(Role::None, MemberState::Cloning, Reason::Cloning);
     let kind = JobKind::Clone {
         from: clone_source(input, record),
         epoch: record.epoch,
     };
     // A member whose clones fail must not keep the turn.
-    if pauses(input, &kind, decision) {
+    if wait_for_job_backoff(input, &kind, decision) {
         return;
     }
-    if has_turn(input, primary, decision) {
-        begin(input, kind, decision);
+    if request_turn(input, primary, decision) {
+        begin_job(input, kind, decision);
     } else {
-        decision.is(Role::None, MemberState::Stopped, Reason::WaitingToClone);
+        decision.set_state(Role::None, MemberState::Stopped, Reason::WaitingToClone);
     }
 }
 
@@ -82,15 +82,16 @@ fn clone_source(input: &Input<'_>, record: &PrimaryRecord) -> MemberName {
         .as_ref()
         .is_some_and(|failure| matches!(failure.kind, JobKind::Clone { .. }));
     let good = |report: &MemberReport| {
-        let is_clean = match input.local.flaws.damage {
-            Some(damage) => report.flaws.is_clean_after(damage),
-            None => report.flaws.damage.is_none(),
+        let is_clean = match input.local.integrity.corruption {
+            Some(corruption) => report.integrity.is_clean_after(corruption),
+            None => report.integrity.corruption.is_none(),
         };
         is_clean
             && report.state == MemberState::Streaming
             && report.timeline == Some(record.timeline)
     };
-    let may_give = |heard: &&Heard| !failed && heard.refused_at.is_none() && good(&heard.report);
+    let may_give =
+        |peer: &&ReceivedReport| !failed && peer.refused_at.is_none() && good(&peer.report);
     let named = wanted.and_then(|name| input.peers.get(name));
     let source = named.filter(may_give);
     // Where the operator named the primary, no replica is asked.
@@ -103,5 +104,5 @@ fn clone_source(input: &Input<'_>, record: &PrimaryRecord) -> MemberName {
     };
     source
         .or_else(any)
-        .map_or_else(|| record.node.clone(), |heard| heard.report.name.clone())
+        .map_or_else(|| record.node.clone(), |peer| peer.report.name.clone())
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::facts::{keeps_too_little, named, stays, wanted};
+use super::facts::{configured_upstream, has_no_fallback, keeps_too_little, primary_upstream};
 use crate::decide::local::Upstream;
 use crate::decide::{Input, slot_name};
 use crate::report::MemberState;
@@ -11,11 +11,11 @@ use crate::state::{ClusterState, PrimaryRecord};
 use crate::{MemberName, Mono};
 
 /// How long this member waits before it returns to an upstream replica that it left.
-const RETURN_AFTER: Duration = Duration::from_secs(30);
+const RETURN_DELAY: Duration = Duration::from_secs(30);
 
 /// The upstream to follow. `None` if the configured one is unavailable and fallback is disabled.
 pub(super) fn upstream(input: &Input<'_>, record: &PrimaryRecord) -> Option<Upstream> {
-    let primary = wanted(input, record);
+    let primary = primary_upstream(input, record);
     let present = input.local.upstream.as_ref();
     if let Some(present) = present.filter(|present| present.epoch == record.epoch)
         && !input.raft.quorum
@@ -24,10 +24,10 @@ pub(super) fn upstream(input: &Input<'_>, record: &PrimaryRecord) -> Option<Upst
         // checked.
         return Some(present.clone());
     }
-    let Some(name) = named(input, record) else {
+    let Some(name) = configured_upstream(input, record) else {
         return primary;
     };
-    if serves(input, record, name) {
+    if can_stream_from(input, record, name) {
         let address = &input.state.members.get(name)?.addresses.postgres;
         return Some(Upstream {
             node: name.clone(),
@@ -35,13 +35,13 @@ pub(super) fn upstream(input: &Input<'_>, record: &PrimaryRecord) -> Option<Upst
             ..primary?
         });
     }
-    primary.filter(|_| !stays(input))
+    primary.filter(|_| !has_no_fallback(input))
 }
 
 /// Whether this member can stream from the replica `name`. It must follow the current epoch's
 /// primary, so that its data was checked against the cluster's history too (P7).
-fn serves(input: &Input<'_>, record: &PrimaryRecord, name: &MemberName) -> bool {
-    let Some(report) = input.living(name) else {
+fn can_stream_from(input: &Input<'_>, record: &PrimaryRecord, name: &MemberName) -> bool {
+    let Some(report) = input.live_report(name) else {
         return false;
     };
     let follows = report.state == MemberState::Streaming
@@ -58,21 +58,21 @@ fn serves(input: &Input<'_>, record: &PrimaryRecord, name: &MemberName) -> bool 
         let too_late = received.is_some_and(|received| keeps_too_little(slot, received));
         slot.name == own && !slot.lost && !too_late
     });
-    let may_return = present || stays(input) || is_due(input, name);
-    follows && kept && may_return && !is_circle(input.state, &input.me.name, name)
+    let may_return = present || has_no_fallback(input) || may_return_to(input, name);
+    follows && kept && may_return && !is_cycle(input.state, &input.me.name, name)
 }
 
 /// Whether this member may return to a replica that it has streamed from.
-pub(in crate::decide) fn is_due(input: &Input<'_>, name: &MemberName) -> bool {
+pub(in crate::decide) fn may_return_to(input: &Input<'_>, name: &MemberName) -> bool {
     let left = input.local.left_upstream.as_ref();
     let left = left.filter(|(node, _)| node == name);
-    let due = |at: Mono| input.now >= at + RETURN_AFTER;
+    let due = |at: Mono| input.now >= at + RETURN_DELAY;
     left.is_none_or(|(_, at)| due(*at))
 }
 
 /// Whether `from` is configured to stream from `me`, directly or indirectly. No member of such a
 /// cycle would receive WAL.
-pub(in crate::decide) fn is_circle(
+pub(in crate::decide) fn is_cycle(
     state: &ClusterState,
     me: &MemberName,
     from: &MemberName,

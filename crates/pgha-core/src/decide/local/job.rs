@@ -1,6 +1,6 @@
 //! Jobs: work that takes longer than a step of the loop.
 
-use super::{Copies, Data, DataCluster, Local, Maintenance, Unreplayed};
+use super::{Data, DataCluster, Local, Maintenance, SlotCopies, Unreplayed};
 use crate::command::Opened;
 use crate::journal::LostRange;
 use crate::lineage::{Position, Verdict};
@@ -57,7 +57,7 @@ impl JobKind {
 
     /// Whether failures of the two jobs count as consecutive. Clones do, whatever their source. A
     /// handover's checkpoint has little time, so earlier failures do not delay it.
-    fn counts_with(&self, other: &Self) -> bool {
+    fn shares_failure_count(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Checkpoint { handover: this }, Self::Checkpoint { handover: that }) => {
                 this == that
@@ -87,7 +87,7 @@ pub struct Job {
 
 impl Job {
     /// Whether the user's init scripts are running on the first data directory.
-    pub fn fills_data(&self) -> bool {
+    pub fn is_running_init_scripts(&self) -> bool {
         self.kind == JobKind::Initialize && self.progress.is_some()
     }
 }
@@ -138,31 +138,31 @@ pub enum JobDone {
 
 impl Local {
     /// The job that replaces the data, if one runs. A cancelled one counts until it has ended.
-    pub fn replacing(&self) -> Option<&Job> {
+    pub fn data_replacement_job(&self) -> Option<&Job> {
         self.job.as_ref().filter(|job| job.kind.replaces_data())
     }
 
     /// Whether the data that a clone is about to replace is intact, and only lacks WAL that no
     /// member has any more. Archived WAL then works as well as a clone.
     pub fn lacks_only_wal(&self, state: &ClusterState) -> bool {
-        let is_sound = self.flaws.damage.is_none() && self.start_failures.count == 0;
+        let is_intact = self.integrity.corruption.is_none() && self.start_failures.count == 0;
         let is_own = |data: &DataCluster| {
             Some(data.system_identifier) == state.system_identifier && !data.never_replayed
         };
         let is_untouched =
             self.rewound.is_none() && matches!(&self.data, Data::Cluster(data) if is_own(data));
         let position = self.settled.as_ref().filter(|_| self.unreplayed.is_none());
-        let is_on_line = position
+        let is_on_history = position
             .zip(state.primary())
             .is_some_and(|(position, record)| {
-                state.lineage.judge(position, record.timeline) == Verdict::OnLine
+                state.lineage.check(position, record.timeline) == Verdict::OnHistory
             });
-        is_sound && is_untouched && is_on_line && self.maintenance.is_none()
+        is_intact && is_untouched && is_on_history && self.maintenance.is_none()
     }
 
     /// Cancels the running job. A job that replaces the data stays until it has released the
     /// directory, because it may still write there. Returns true unless it was already cancelled.
-    pub fn cancels(&mut self) -> bool {
+    pub fn cancel_job(&mut self) -> bool {
         match &mut self.job {
             Some(job) if job.kind.replaces_data() => !std::mem::replace(&mut job.cancelled, true),
             other => other.take().is_some(),
@@ -170,9 +170,9 @@ impl Local {
     }
 
     /// Records the start of a job.
-    pub fn begins(&mut self, kind: JobKind, now: Mono) {
+    pub fn begin_job(&mut self, kind: JobKind, now: Mono) {
         if kind.replaces_data() {
-            self.copies = Copies::default();
+            self.slot_copies = SlotCopies::default();
             // PostgreSQL cannot be started on what the job replaces.
             self.data = Data::Unfinished;
         }
@@ -188,7 +188,7 @@ impl Local {
     }
 
     /// Records the result of the running job.
-    pub fn finishes(&mut self, done: JobDone) {
+    pub fn finish_job(&mut self, done: JobDone) {
         self.job = None;
         self.failed = None;
         match done {
@@ -225,13 +225,13 @@ impl Local {
                 self.settled = None;
                 self.start_failures.count = 0;
                 self.maintenance = None;
-                self.gave_up = None;
+                self.maintenance_error = None;
                 self.lost = lost.or(self.lost);
             }
             JobDone::Exchanged(wanted) => {
-                self.exchanged = wanted;
+                self.swapped_for = wanted;
                 // These are about the former data.
-                (self.settled, self.gone, self.rewound) = (None, None, None);
+                (self.settled, self.lost_wal_end, self.rewound) = (None, None, None);
                 self.start_failures.count = 0;
                 self.left_stopped = false;
             }
@@ -240,18 +240,19 @@ impl Local {
     }
 
     /// Records that the running job failed. A cancelled job does not count as a failure.
-    pub fn fails(&mut self, detail: String, now: Mono) {
+    pub fn fail_job(&mut self, detail: String, now: Mono) {
         let Some(job) = self.job.take().filter(|job| !job.cancelled) else {
             return;
         };
-        let same = |failed: &&JobFailure| failed.kind.counts_with(&job.kind);
+        let same = |failed: &&JobFailure| failed.kind.shares_failure_count(&job.kind);
         let before = self.failed.as_ref().filter(same).map_or(0, |f| f.count);
         let count = before + 1;
-        let copies = matches!(job.kind, JobKind::Clone { .. });
-        if copies && count >= REINIT_FAILURES_MAX && self.maintenance == Some(Maintenance::Reinit) {
+        let is_clone = matches!(job.kind, JobKind::Clone { .. });
+        if is_clone && count >= REINIT_FAILURES_MAX && self.maintenance == Some(Maintenance::Reinit)
+        {
             // The member continues with its old data, which the failed clones did not touch.
             self.maintenance = None;
-            self.gave_up = Some(detail.clone());
+            self.maintenance_error = Some(detail.clone());
         }
         self.failed = Some(JobFailure {
             kind: job.kind,

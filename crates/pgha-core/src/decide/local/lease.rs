@@ -7,7 +7,7 @@ use crate::report::ReleaseNote;
 use crate::{Epoch, Lsn, Mono};
 
 /// The longest time that connections get to recover after an outage of the network.
-const RECOVERY_MAX: Duration = Duration::from_secs(5);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The lease of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,9 @@ impl LeaseView {
         held_since: Option<Mono>,
     ) -> Self {
         let hold = holder.hold(now);
-        let ends = holder.has_no_end().then(|| holder.timing().deadlines(now));
+        let ends = holder
+            .is_unlimited()
+            .then(|| holder.timing().deadlines(now));
         Self {
             epoch: holder.epoch(),
             hold: match (hold, ends) {
@@ -79,7 +81,7 @@ impl LeaseView {
     /// that falls behind meanwhile is not to blame. TCP's backoff can delay a connection for as
     /// long as the outage took.
     pub fn is_interrupted(&self, now: Mono) -> bool {
-        let recovers = |gap: Gap| now < gap.ended + gap.length.min(RECOVERY_MAX);
+        let recovers = |gap: Gap| now < gap.ended + gap.length.min(RECOVERY_TIMEOUT);
         match self.hold {
             Hold::Held(deadlines) => now >= deadlines.hold || self.last_gap.is_some_and(recovers),
             Hold::Lapsed | Hold::Superseded => true,

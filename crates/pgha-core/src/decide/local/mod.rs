@@ -14,22 +14,22 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::command::Opened;
-use crate::free_space::Room;
+use crate::free_space::FreeSpace;
 use crate::health::Health;
-use crate::integrity::{Damage, Flaws};
+use crate::integrity::{Corruption, Integrity};
 use crate::journal::LostRange;
 use crate::lineage::Position;
-use crate::major_upgrade::TwinReport;
+use crate::major_upgrade::ShadowReport;
 use crate::operation::SlotMade;
 use crate::profile::Readiness;
-use crate::report::{BackupReport, Fetch, LeftOut, PoolReport};
-use crate::{Epoch, HeardSource, Lsn, MemberName, Mono, Reason, SystemIdentifier, TimelineId};
+use crate::report::{BackupReport, Fetch, PoolReport, RejectedParameter};
+use crate::{Epoch, Lsn, MemberName, Mono, Reason, SourceStatus, SystemIdentifier, TimelineId};
 
 pub use job::{Job, JobDone, JobFailure, JobKind};
 pub use lease::{LeaseView, LocalGrant};
 pub use probe::{Probe, Sender, UserSlot};
 pub use receiver::Receivers;
-pub use slot_copies::{Compared, Copies};
+pub use slot_copies::{SlotComparison, SlotCopies};
 pub use synchronized::Synchronized;
 
 /// What a member sees of its own node.
@@ -69,12 +69,12 @@ pub struct Local {
     pub unreplayed: Option<Unreplayed>,
     /// The receiver has been pointed at a primary since PostgreSQL started, so the data was on the
     /// cluster's history then.
-    pub compared: bool,
+    pub lineage_checked: bool,
     /// When `standby.signal` was first missing: an operator is promoting PostgreSQL manually, or
     /// removed the file.
     pub left_recovery: Option<Mono>,
     /// The data directory was removed under the PostgreSQL that runs, or that ran last.
-    pub removed: bool,
+    pub data_removed: bool,
     /// The running PostgreSQL has not answered within the timeout.
     pub hung: bool,
     /// What was measured of disks, logins and recovery.
@@ -91,24 +91,24 @@ pub struct Local {
     /// The value of `history_seen` when PostgreSQL was last started.
     pub history_at_start: TimelineId,
     /// The free space available to PostgreSQL.
-    pub room: Room,
+    pub free_space: FreeSpace,
     /// When the free-space state last changed.
-    pub room_since: Mono,
+    pub free_space_since: Mono,
     /// The integrity problems of the data.
-    pub flaws: Flaws,
+    pub integrity: Integrity,
     /// The `postgres` binary on disk is not the one that runs.
     pub binary_replaced: bool,
     /// How well this member would replace the primary.
     pub readiness: Readiness,
     /// The corruption for which a re-clone was last started. If that fails, an operator must
     /// request the next.
-    pub repaired: Option<Damage>,
+    pub repaired: Option<Corruption>,
     /// How many bytes of WAL the disk can retain for an absent member, unless a limit was set
     /// manually.
     pub absent_wal_max: Option<u64>,
     /// The end of WAL from this member's last time as primary, if PostgreSQL can no longer report
     /// it because the data is gone or does not start.
-    pub gone: Option<(TimelineId, Lsn)>,
+    pub lost_wal_end: Option<(TimelineId, Lsn)>,
     /// The epoch to whose primary the data was rewound, until the data is consistent.
     pub rewound: Option<Epoch>,
     /// The lease that this process collects or holds.
@@ -126,7 +126,7 @@ pub struct Local {
     /// `pgha-ctl stop`.
     pub planned_stop: Option<Epoch>,
     /// The highest epoch that this process gave up or lost. It never collects that lease again.
-    pub given_up: Epoch,
+    pub resigned: Epoch,
     /// An epoch of which no process is left, and whose secret is at hand.
     pub releasable: Option<Releasable>,
     /// The result of the promotion for an epoch, and when it was reached.
@@ -148,13 +148,13 @@ pub struct Local {
     /// Pending maintenance that an operator requested for this member.
     pub maintenance: Option<Maintenance>,
     /// Why the last maintenance request was abandoned.
-    pub gave_up: Option<String>,
+    pub maintenance_error: Option<String>,
     /// PostgreSQL last exited without this process asking it to.
     pub left_stopped: bool,
     /// The declared logical slots that the running primary created, by name.
     pub slots_made: BTreeMap<String, SlotMade>,
     /// On a replica: its copies of the primary's logical slots.
-    pub copies: Copies,
+    pub slot_copies: SlotCopies,
     /// On a primary: the member whose turn it is to clone or to restart for slot copies, and since
     /// when.
     pub clone_turn: Option<(MemberName, Mono)>,
@@ -168,18 +168,18 @@ pub struct Local {
     /// when.
     pub pausing: Option<(u64, Mono)>,
     /// The last answer from the standby cluster's source.
-    pub source: Option<SourceSeen>,
+    pub source: Option<ObservedSource>,
     /// Why the source does not answer, if it does not.
-    pub source_trouble: Option<String>,
+    pub source_error: Option<String>,
     /// PostgreSQL parameters from this member's own configuration, redacted for display.
     pub own_parameters: BTreeMap<String, String>,
     /// The parameters of the cluster that PostgreSQL does not start with here, by name. It is
     /// started without them.
-    pub left_out: BTreeMap<String, LeftOut>,
+    pub left_out: BTreeMap<String, RejectedParameter>,
     /// The state of this member's shadow instance.
-    pub twin: Option<TwinReport>,
+    pub shadow: Option<ShadowReport>,
     /// The cluster's system identifier at the last attempt to swap in a shadow.
-    pub exchanged: Option<SystemIdentifier>,
+    pub swapped_for: Option<SystemIdentifier>,
     /// Which synchronous standbys PostgreSQL waits for.
     pub synchronous: Synchronized,
 }
@@ -287,7 +287,7 @@ pub enum Maintenance {
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Failures {
     /// The data is not the cause, so a new clone would not start either.
-    pub elsewhere: bool,
+    pub unrelated_to_data: bool,
     /// How many.
     pub count: u32,
     /// The time of the last failure.
@@ -311,11 +311,11 @@ pub struct Upstream {
 
 /// The last answer that this member received from the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SourceSeen {
+pub struct ObservedSource {
     /// The one of [`crate::Source::addresses`] that accepts writes, or else one that answers.
     pub address: String,
     /// Its timeline history and end of WAL.
-    pub heard: HeardSource,
+    pub status: SourceStatus,
     /// The timeline of its last checkpoint, which `pg_rewind` relies on.
     pub checkpointed: TimelineId,
     /// The slot that it keeps for this member, if there is one.

@@ -4,49 +4,50 @@
 use std::time::Duration;
 
 use super::{
-    Data, Failures, Local, Maintenance, Probe, Receivers, Releasable, SourceSeen, StopMode,
+    Data, Failures, Local, Maintenance, ObservedSource, Probe, Receivers, Releasable, StopMode,
     Synchronized, Tree, Upstream,
 };
-use crate::free_space::Room;
-use crate::integrity::Damage;
+use crate::free_space::FreeSpace;
+use crate::integrity::Corruption;
 use crate::operation::SlotMade;
 use crate::report::Fetch;
 use crate::{Epoch, Lsn, MemberName, Mono, TimelineId};
 
 /// If PostgreSQL is still a standby this long after `standby.signal` was removed, the removal was
 /// no promotion.
-const PROMOTION_MAX: Duration = Duration::from_secs(10);
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// A standby that exits on its own sooner than this counts as a failed start.
-const GOOD_RUN: Duration = Duration::from_secs(30);
+const UPTIME_MIN: Duration = Duration::from_secs(30);
 /// How long a requested re-clone waits for PostgreSQL to start and be inspected.
-const READ_MAX: Duration = Duration::from_secs(30);
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Local {
     /// Records that this process is starting PostgreSQL as `tree`.
-    pub fn starts(&mut self, tree: Tree) {
+    pub fn record_start(&mut self, tree: Tree) {
         match tree {
             Tree::Primary { epoch, .. } => {
                 self.served = Some(epoch);
                 self.settled = None;
             }
-            Tree::Standby { since, .. } if !self.copies.ready.is_empty() => {
-                self.copies.restarted = Some((since, std::mem::take(&mut self.copies.ready)));
+            Tree::Standby { since, .. } if !self.slot_copies.ready.is_empty() => {
+                self.slot_copies.restarted =
+                    Some((since, std::mem::take(&mut self.slot_copies.ready)));
             }
             Tree::Standby { .. } | Tree::Unknown | Tree::Empty => {}
         }
         // The start completes a requested restart. A member that becomes primary has no use for a
         // request to a replica.
-        let done = |order: &Maintenance| *order == Maintenance::Restart;
-        self.maintenance = self.maintenance.filter(|order| !done(order));
+        let done = |request: &Maintenance| *request == Maintenance::Restart;
+        self.maintenance = self.maintenance.filter(|request| !done(request));
         self.left_stopped = false;
         self.tree = tree;
-        self.removed = false;
+        self.data_removed = false;
         self.hung = false;
         self.starting = true;
         self.history_at_start = self.history_seen;
         self.probe = None;
         self.synchronous = Synchronized::default();
-        self.compared = false;
+        self.lineage_checked = false;
         self.had_time_to_answer = false;
         self.left_recovery = None;
         self.stopping = None;
@@ -57,23 +58,23 @@ impl Local {
     /// Takes over a standby that an earlier sidecar started at `since`. Its upstream is unknown, so
     /// its receiver is stopped before its end of WAL is reported (P4). Its WAL is unknown too, so
     /// its lineage is checked before it follows a primary (P7).
-    pub fn adopts(&mut self, since: Mono) {
-        self.starts(Tree::Standby {
+    pub fn adopt_standby(&mut self, since: Mono) {
+        self.record_start(Tree::Standby {
             since,
             pinned: None,
         });
-        self.has_started();
+        self.confirm_start();
         self.settled = None;
         self.unreplayed = None;
     }
 
     /// The guard has begun the start: from now on there is a process to stop.
-    pub fn has_started(&mut self) {
+    pub fn confirm_start(&mut self) {
         self.starting = false;
     }
 
     /// The guard treats the running standby as the primary of `epoch` from now on.
-    pub fn assumes(&mut self, epoch: Epoch, now: Mono) {
+    pub fn assume_primary(&mut self, epoch: Epoch, now: Mono) {
         self.served = Some(epoch);
         self.maintenance = None;
         self.tree = Tree::Primary { epoch, since: now };
@@ -81,11 +82,14 @@ impl Local {
 
     /// Records a stop request. Returns false if one at least as forceful was already made, or
     /// during a start: the request would overtake the start and have no effect, yet count as made.
-    pub fn stops(&mut self, mode: StopMode, now: Mono) -> bool {
+    pub fn request_stop(&mut self, mode: StopMode, now: Mono) -> bool {
         if self.starting {
             return false;
         }
-        if self.stopping.is_some_and(|(ordered, _)| ordered >= mode) {
+        if self
+            .stopping
+            .is_some_and(|(requested, _)| requested >= mode)
+        {
             return false;
         }
         if self.stopping.is_none() {
@@ -103,16 +107,16 @@ impl Local {
     /// a standby that accepts no sessions would be started and stopped forever.
     pub(in crate::decide) fn has_had_time_to_answer(&self, now: Mono) -> bool {
         match self.tree {
-            Tree::Standby { since, .. } => now >= since + READ_MAX,
+            Tree::Standby { since, .. } => now >= since + INSPECTION_TIMEOUT,
             Tree::Unknown | Tree::Empty | Tree::Primary { .. } => self.had_time_to_answer,
         }
     }
 
     /// The receiver is being pointed to `upstream`, so an earlier `settled` is void.
-    pub fn follows(&mut self, upstream: Upstream, now: Mono) {
-        self.recompares_copies(&upstream, now);
+    pub fn set_upstream(&mut self, upstream: Upstream, now: Mono) {
+        self.invalidate_slot_copies(&upstream, now);
         self.upstream = Some(upstream);
-        self.compared = true;
+        self.lineage_checked = true;
         self.detached_since = Some(now);
         self.receivers = Receivers::default();
         self.settled = None;
@@ -120,7 +124,7 @@ impl Local {
 
     /// Records that the receiver could not be pointed at `upstream`. It may be running anyway, so
     /// it is stopped before the data is used for anything else.
-    pub fn does_not_follow(&mut self, upstream: &Upstream) {
+    pub fn record_follow_failure(&mut self, upstream: &Upstream) {
         if self.upstream.as_ref() == Some(upstream) {
             self.upstream = None;
             self.detached_since = None;
@@ -129,18 +133,18 @@ impl Local {
     }
 
     /// Records a successful probe of PostgreSQL.
-    pub fn answers(&mut self, probe: Probe) {
+    pub fn record_probe(&mut self, probe: Probe) {
         if !matches!(self.tree, Tree::Standby { .. } | Tree::Primary { .. }) {
             return;
         }
         if self.upstream.is_some() {
-            self.sees_receiver(&probe);
+            self.update_receiver(&probe);
         }
-        self.sees_health(&probe);
+        self.update_health(&probe);
         self.start_failures = Failures::default();
         // PostgreSQL answers only once its data is consistent.
         self.rewound = None;
-        let promoted = |since| probe.at < since + PROMOTION_MAX;
+        let promoted = |since| probe.at < since + PROMOTION_TIMEOUT;
         self.left_recovery = self.left_recovery.filter(|since| promoted(*since));
         if !probe.in_recovery && matches!(self.tree, Tree::Standby { .. }) {
             // PostgreSQL was promoted manually, and has written since its data was read (P7).
@@ -148,12 +152,13 @@ impl Local {
         }
         if !probe.in_recovery {
             let is_interrupted = self.lease.is_interrupted(probe.at);
-            self.synchronous.sees(&probe, is_interrupted, self.latency);
+            self.synchronous
+                .record_probe(&probe, is_interrupted, self.latency);
         }
         self.probe = Some(probe);
     }
 
-    fn sees_health(&mut self, probe: &Probe) {
+    fn update_health(&mut self, probe: &Probe) {
         if let Tree::Standby { since, .. } | Tree::Primary { since, .. } = self.tree
             && self.stopping.is_none()
             && self.health.has_tested_logins(since, probe.at)
@@ -161,11 +166,12 @@ impl Local {
             self.down_for_logins = false;
         }
         // On a full disk WAL writers wait for space on purpose.
-        let is_awaited = probe.awaits_flush && self.room.is_enough();
-        self.health.sees_wal(probe.received, is_awaited, probe.at);
+        let is_awaited = probe.awaits_flush && self.free_space.is_enough();
+        self.health
+            .record_wal_flush(probe.received, is_awaited, probe.at);
         let before = self.probe.as_ref().map(|before| before.replayed);
         if probe.in_recovery && Some(probe.replayed) > before {
-            self.health.advances(None, probe.at);
+            self.health.record_progress(None, probe.at);
         }
         self.history_seen = self
             .history_seen
@@ -175,7 +181,7 @@ impl Local {
     /// `standby.signal` of the running standby is gone. In a promotion PostgreSQL removes that file
     /// before it takes writes, and shows only later that it is no standby. So readers are refused
     /// until it is known what it became.
-    pub fn leaves_recovery(&mut self, now: Mono) {
+    pub fn record_recovery_exit(&mut self, now: Mono) {
         if matches!(self.tree, Tree::Standby { .. }) {
             self.left_recovery.get_or_insert(now);
         }
@@ -189,14 +195,14 @@ impl Local {
             Tree::Primary { since, .. } => (*since, false),
             Tree::Unknown | Tree::Empty => return false,
         };
-        let ended_soon = is_standby && now.since(since) < GOOD_RUN;
+        let ended_soon = is_standby && now.since(since) < UPTIME_MIN;
         self.stopping.is_none() && (self.probe.is_none() || ended_soon)
     }
 
     /// Records that PostgreSQL failed to start, or exited at once.
-    pub fn start_failed(&mut self, detail: String, now: Mono) {
+    pub fn record_start_failure(&mut self, detail: String, now: Mono) {
         self.start_failures = Failures {
-            elsewhere: self.start_failures.elsewhere,
+            unrelated_to_data: self.start_failures.unrelated_to_data,
             count: self.start_failures.count + 1,
             at: now,
             detail,
@@ -204,13 +210,13 @@ impl Local {
     }
 
     /// PostgreSQL failed to start before it reached its data, so the data is not the cause.
-    pub fn start_is_prevented(&mut self, why: String) {
-        self.start_failures.elsewhere = true;
+    pub fn record_start_blocked(&mut self, why: String) {
+        self.start_failures.unrelated_to_data = true;
         self.start_failures.detail = why;
     }
 
     /// No process of the tree is left, and the data directory has to be read again.
-    pub fn ends(&mut self) {
+    pub fn record_exit(&mut self) {
         if matches!(self.tree, Tree::Primary { .. }) {
             self.settled = None;
             // A restart in place may be the only repair, so the election must not pass it over.
@@ -233,19 +239,19 @@ impl Local {
     }
 
     /// No process of an epoch's tree is left, and the secret of that epoch is at hand.
-    pub fn may_release(&mut self, releasable: Releasable) {
+    pub fn set_releasable(&mut self, releasable: Releasable) {
         self.releasable = Some(releasable);
     }
 
     /// The release of `epoch` is on its way: this process never collects that lease again.
-    pub fn releases(&mut self, epoch: Epoch) {
+    pub fn record_release(&mut self, epoch: Epoch) {
         self.releasable = None;
-        self.given_up = self.given_up.max(epoch);
+        self.resigned = self.resigned.max(epoch);
     }
 
     /// The data directory was read, with no PostgreSQL running on it.
-    pub fn finds(&mut self, data: Data) {
-        if self.replacing().is_some() {
+    pub fn set_data(&mut self, data: Data) {
+        if self.data_replacement_job().is_some() {
             // `data` was read before the job began, or while the job ran.
             return;
         }
@@ -254,7 +260,7 @@ impl Local {
         {
             // A manual promotion may have gone unnoticed (P7).
             self.settled = None;
-            self.copies.own = true;
+            self.slot_copies.own = true;
         }
         if let Data::Cluster(cluster) = &data
             && self.probe.is_none()
@@ -267,52 +273,57 @@ impl Local {
     }
 
     /// Records the declared logical slots that this primary created.
-    pub fn makes_slots(&mut self, made: Vec<SlotMade>) {
+    pub fn record_created_slots(&mut self, made: Vec<SlotMade>) {
         let by_name = made.into_iter().map(|made| (made.slot.clone(), made));
         self.slots_made.extend(by_name);
     }
 
     /// On the primary, allows only `name` to clone from now on.
-    pub fn gives_turn(&mut self, name: Option<MemberName>, now: Mono) {
+    pub fn set_clone_turn(&mut self, name: Option<MemberName>, now: Mono) {
         self.clone_turn = name.map(|name| (name, now));
     }
 
     /// On the Raft leader, asks a member to fetch WAL.
-    pub fn orders_fetch(&mut self, fetch: Fetch, now: Mono) {
+    pub fn request_fetch(&mut self, fetch: Fetch, now: Mono) {
         self.fetch = Some((fetch, now));
     }
 
     /// Records the source's answer, or the error.
-    pub fn hears_source(&mut self, answer: Result<SourceSeen, String>) {
+    pub fn record_source(&mut self, answer: Result<ObservedSource, String>) {
         match answer {
-            Ok(seen) => (self.source, self.source_trouble) = (Some(seen), None),
-            Err(why) => self.source_trouble = Some(why),
+            Ok(seen) => (self.source, self.source_error) = (Some(seen), None),
+            Err(why) => self.source_error = Some(why),
         }
     }
 
     /// Forgets the source, after it was removed or changed.
-    pub fn forgets_source(&mut self) {
-        (self.source, self.source_trouble) = (None, None);
+    pub fn clear_source(&mut self) {
+        (self.source, self.source_error) = (None, None);
     }
 
     /// Records whether the running PostgreSQL has exceeded its response timeout.
-    pub fn hangs(&mut self, hung: bool) {
+    pub fn set_hung(&mut self, hung: bool) {
         let hung = hung || self.abandoned.is_some();
         self.hung = hung && matches!(self.tree, Tree::Standby { .. } | Tree::Primary { .. });
     }
 
     /// Records a measurement of the disks.
-    pub fn finds_room(&mut self, room: Room, absent_wal_max: Option<u64>, now: Mono) {
-        if self.room != room {
-            (self.room, self.room_since) = (room, now);
+    pub fn set_free_space(
+        &mut self,
+        free_space: FreeSpace,
+        absent_wal_max: Option<u64>,
+        now: Mono,
+    ) {
+        if self.free_space != free_space {
+            (self.free_space, self.free_space_since) = (free_space, now);
         }
         self.absent_wal_max = absent_wal_max;
     }
 
     /// Records an operator's maintenance request.
-    pub fn maintains(&mut self, order: Maintenance) {
-        self.maintenance = Some(order);
-        self.gave_up = None;
+    pub fn request_maintenance(&mut self, request: Maintenance) {
+        self.maintenance = Some(request);
+        self.maintenance_error = None;
         self.left_stopped = false;
         // The operator has seen the failures, and may have fixed their cause.
         self.failed = None;
@@ -320,23 +331,23 @@ impl Local {
     }
 
     /// Requests a re-clone to repair this corruption.
-    pub fn repairs(&mut self, damage: Damage) {
-        self.repaired = Some(damage);
-        self.maintains(Maintenance::Reinit);
+    pub fn request_repair(&mut self, corruption: Corruption) {
+        self.repaired = Some(corruption);
+        self.request_maintenance(Maintenance::Reinit);
     }
 
     /// The data directory of the running PostgreSQL is gone.
-    pub fn finds_removed(&mut self) {
-        self.removed = matches!(self.tree, Tree::Standby { .. } | Tree::Primary { .. });
+    pub fn record_data_removed(&mut self) {
+        self.data_removed = matches!(self.tree, Tree::Standby { .. } | Tree::Primary { .. });
     }
 
     /// The WAL files of the primary that ran here last end at `end`.
-    pub fn finds_end(&mut self, timeline: TimelineId, end: Lsn) {
-        let will_tell = matches!(self.data, Data::Cluster(_)) && self.start_failures.count == 0;
-        if !will_tell {
+    pub fn record_wal_end(&mut self, timeline: TimelineId, end: Lsn) {
+        let will_report = matches!(self.data, Data::Cluster(_)) && self.start_failures.count == 0;
+        if !will_report {
             // Keep the furthest position: a clone that does not start shows nothing of the data
             // before it.
-            self.gone = self.gone.max(Some((timeline, end)));
+            self.lost_wal_end = self.lost_wal_end.max(Some((timeline, end)));
         }
     }
 }

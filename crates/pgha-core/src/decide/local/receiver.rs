@@ -9,9 +9,9 @@ use crate::Mono;
 
 /// After a receiver that exited sooner than this, the next counts as streaming only once it has
 /// lasted this long.
-const HOLDS_MIN: Duration = Duration::from_secs(1);
+const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// This many consecutive early exits are not a network glitch.
-const TURNED_AWAY_MIN: u32 = 3;
+const REJECTIONS_MIN: u32 = 3;
 
 /// The receivers for the current upstream, as probes show them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,25 +19,25 @@ pub struct Receivers {
     /// The receiver that streamed last, and when it was first and last seen to do so.
     last: Option<(u64, Mono, Mono)>,
     /// How many receivers exited early since the last stable one.
-    ended_soon: u32,
+    early_exits: u32,
 }
 
 impl Receivers {
     /// Whether the upstream accepts each receiver and then disconnects it, because it lacks the
     /// required WAL.
-    pub fn are_turned_away(&self) -> bool {
-        self.ended_soon >= TURNED_AWAY_MIN
+    pub fn are_rejected(&self) -> bool {
+        self.early_exits >= REJECTIONS_MIN
     }
 
     /// Whether the receiver that `probe` shows streams and may be relied on. `detached` is since
     /// when no receiver streams.
-    fn stream(&mut self, probe: &Probe, detached: &mut Option<Mono>) -> bool {
+    fn observe(&mut self, probe: &Probe, detached: &mut Option<Mono>) -> bool {
         let ended = self.last.filter(|(id, ..)| Some(*id) != probe.receiver);
         if let Some((_, since, until)) = ended {
             self.last = None;
             // Its state between two probes, which may be a second apart, is unknown.
-            if until < since + HOLDS_MIN {
-                self.ended_soon += 1;
+            if until < since + STABLE_AFTER {
+                self.early_exits += 1;
                 detached.get_or_insert(since);
             }
         }
@@ -46,20 +46,20 @@ impl Receivers {
         };
         let (_, since, until) = self.last.get_or_insert((id, probe.at, probe.at));
         *until = probe.at;
-        if probe.at >= *since + HOLDS_MIN {
-            self.ended_soon = 0;
+        if probe.at >= *since + STABLE_AFTER {
+            self.early_exits = 0;
         }
-        self.ended_soon == 0
+        self.early_exits == 0
     }
 }
 
 impl Local {
     /// Records what `probe` shows of the receiver. A probe from before the last change of upstream
     /// does not apply to the new one.
-    pub(super) fn sees_receiver(&mut self, probe: &Probe) {
+    pub(super) fn update_receiver(&mut self, probe: &Probe) {
         let is_newer = self.detached_since.is_none_or(|since| probe.at > since);
         let mut detached = self.detached_since;
-        let streams = is_newer && self.receivers.stream(probe, &mut detached);
+        let streams = is_newer && self.receivers.observe(probe, &mut detached);
         self.detached_since = match streams {
             true => None,
             false => detached.or(Some(probe.at)),
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
     use crate::decide::{Tree, Upstream};
 
-    fn follows() -> Local {
+    fn attached_standby() -> Local {
         let mut local = Local {
             tree: Tree::Standby {
                 since: Mono::ZERO,
@@ -86,11 +86,11 @@ mod tests {
             slot: String::new(),
             address: String::new(),
         };
-        local.follows(upstream, Mono::ZERO);
+        local.set_upstream(upstream, Mono::ZERO);
         local
     }
 
-    fn answer(ms: u64, receiver: Option<u64>) -> Probe {
+    fn probe_at(ms: u64, receiver: Option<u64>) -> Probe {
         Probe {
             at: Mono::from_millis(ms),
             in_recovery: true,
@@ -102,53 +102,53 @@ mod tests {
 
     #[test]
     fn the_first_receiver_counts_at_once() {
-        let mut local = follows();
-        local.answers(answer(10, Some(1)));
+        let mut local = attached_standby();
+        local.record_probe(probe_at(10, Some(1)));
         assert_eq!(local.detached_since, None);
         // The same receiver process waits for the next timeline, and then continues.
         let waits = Probe {
             streaming: false,
-            ..answer(20, Some(1))
+            ..probe_at(20, Some(1))
         };
-        local.answers(waits);
-        local.answers(answer(30, Some(1)));
+        local.record_probe(waits);
+        local.record_probe(probe_at(30, Some(1)));
         assert_eq!(local.detached_since, None);
     }
 
     /// Regression: every probe could catch a receiver that reported "streaming", so pgha never
     /// re-cloned the replica.
     #[test]
-    fn receivers_that_do_not_hold_do_not_stream() {
-        let mut local = follows();
+    fn short_lived_receivers_do_not_count_as_streaming() {
+        let mut local = attached_standby();
         // While a receiver streams, PostgreSQL is probed only once a second.
         for (pause, seen_each) in [(50, 150), (1005, 2010)] {
-            local = follows();
+            local = attached_standby();
             for ms in (pause..20_000).step_by(pause as usize) {
                 let seen = (ms % seen_each == 0).then_some(ms);
-                local.answers(answer(ms, seen));
+                local.record_probe(probe_at(ms, seen));
             }
             let since = local
                 .detached_since
                 .expect("no receiver has held, so the replica counts as detached");
             assert!(since <= Mono::from_millis(seen_each), "{since:?}");
-            assert!(local.receivers.are_turned_away());
+            assert!(local.receivers.are_rejected());
         }
         for ms in [20_000, 20_500, 21_000] {
             assert!(local.detached_since.is_some(), "at {ms}");
-            local.answers(answer(ms, Some(1)));
+            local.record_probe(probe_at(ms, Some(1)));
         }
         assert_eq!(local.detached_since, None, "this one holds");
     }
 
     #[test]
-    fn one_that_held_is_missed_from_its_end_on() {
-        let mut local = follows();
+    fn a_stable_receiver_counts_as_detached_from_its_exit() {
+        let mut local = attached_standby();
         for ms in [10, 1010] {
-            local.answers(answer(ms, Some(1)));
+            local.record_probe(probe_at(ms, Some(1)));
         }
-        local.answers(answer(5000, None));
+        local.record_probe(probe_at(5000, None));
         assert_eq!(local.detached_since, Some(Mono::from_millis(5000)));
-        local.answers(answer(5050, Some(2)));
+        local.record_probe(probe_at(5050, Some(2)));
         assert_eq!(local.detached_since, None, "and replaced at once");
     }
 }

@@ -8,11 +8,11 @@ use crate::Mono;
 
 /// How long a comparison stays valid. The primary may drop the slot of a member that is absent for
 /// a minute, and with it the rows that the slot retained.
-const AWAY_MAX: Duration = Duration::from_secs(45);
+const ABSENCE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The state of a replica's logical slot copies.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub struct Copies {
+pub struct SlotCopies {
     /// The primary that they were compared with last, and when.
     pub compared: Option<(Upstream, Mono)>,
     /// The copies from which a consumer can resume here, because the primary has retained, and
@@ -26,18 +26,18 @@ pub struct Copies {
     pub restarted: Option<(Mono, BTreeSet<String>)>,
 }
 
-impl Copies {
+impl SlotCopies {
     /// Whether a consumer can resume from this slot after this member is promoted.
-    pub fn serves(&self, name: &str) -> bool {
+    pub fn is_usable(&self, name: &str) -> bool {
         self.own || self.safe.contains(name)
     }
 }
 
 /// The outcome of one comparison with the primary.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub struct Compared {
+pub struct SlotComparison {
     /// The primary keeps rows of the catalog for this replica.
-    pub holds: bool,
+    pub retains_catalog_rows: bool,
     /// The copies that have all that they need.
     pub safe: BTreeSet<String>,
     /// The copies that wait for a start of PostgreSQL.
@@ -46,26 +46,27 @@ pub struct Compared {
 
 impl Local {
     /// Records a comparison of the copies with the slots of `upstream`.
-    pub fn compares_copies(&mut self, upstream: Upstream, found: Compared, now: Mono) {
+    pub fn record_slot_comparison(&mut self, upstream: Upstream, found: SlotComparison, now: Mono) {
         if self.upstream.as_ref() != Some(&upstream) {
             return;
         }
-        if !found.holds {
-            self.copies.safe.clear();
+        if !found.retains_catalog_rows {
+            self.slot_copies.safe.clear();
         }
-        self.copies.safe.extend(found.safe);
-        self.copies.ready = found.ready;
-        self.copies.compared = Some((upstream, now));
+        self.slot_copies.safe.extend(found.safe);
+        self.slot_copies.ready = found.ready;
+        self.slot_copies.compared = Some((upstream, now));
     }
 
     /// Call before following `upstream`. What another primary retained for this replica proves
     /// nothing about the new one.
-    pub(super) fn recompares_copies(&mut self, upstream: &Upstream, now: Mono) {
-        self.copies.own = false;
-        let compared = self.copies.compared.as_ref();
-        let goes_on = compared.is_some_and(|(last, at)| last == upstream && now < *at + AWAY_MAX);
+    pub(super) fn invalidate_slot_copies(&mut self, upstream: &Upstream, now: Mono) {
+        self.slot_copies.own = false;
+        let compared = self.slot_copies.compared.as_ref();
+        let goes_on =
+            compared.is_some_and(|(last, at)| last == upstream && now < *at + ABSENCE_TIMEOUT);
         if !goes_on {
-            self.copies.safe.clear();
+            self.slot_copies.safe.clear();
         }
     }
 }

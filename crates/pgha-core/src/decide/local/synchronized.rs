@@ -4,24 +4,24 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::{Probe, Sender};
-use crate::sync::{Given, InForce, Shown, SyncSet, Walsender, acts_on};
+use crate::sync::{InForce, LoadedSet, SyncSet, Walsender, WalsenderStatus, effective_set};
 use crate::{Lsn, MemberName, Mono};
 
 /// A standby is caught up while it has flushed what the primary had this long ago. Otherwise it is
 /// removed from the set, so that commits stop waiting for it.
-const BEHIND_MAX: Duration = Duration::from_millis(700);
+const STANDBY_LAG_MAX: Duration = Duration::from_millis(700);
 /// How long a standby has to reconnect after its walsender was restarted. If it counted as lost at
 /// once, it would be removed from the set, and adding it back would restart its walsender again,
 /// endlessly.
-const RECONNECT_MAX: Duration = Duration::from_secs(1);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Which synchronous standbys the running PostgreSQL waits for, and how far they are.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Synchronized {
     /// The sets that PostgreSQL has loaded, oldest first.
-    pub(in crate::decide) given: Vec<Given<MemberName>>,
+    pub(in crate::decide) loaded: Vec<LoadedSet<MemberName>>,
     /// When the newest set was loaded.
-    pub(in crate::decide) given_at: Mono,
+    pub(in crate::decide) loaded_at: Mono,
     /// A reload is in progress or has failed, so the set in effect is unknown.
     pub(in crate::decide) is_changing: bool,
     /// Whether backends wait at all: PostgreSQL started with a set, or its checkpointer has
@@ -30,11 +30,11 @@ pub struct Synchronized {
     /// The end of its WAL when it was first seen to take writes.
     pub(in crate::decide) begun_at: Option<Lsn>,
     /// Whether all processes had applied the newest set at the last probe.
-    pub(in crate::decide) acted: bool,
+    pub(in crate::decide) applied: bool,
     /// The end of WAL, read after all processes had applied the newest set.
     pub(in crate::decide) written: Option<Lsn>,
     /// Recent samples of the end of WAL, oldest first.
-    ends: VecDeque<(Mono, Lsn)>,
+    recent_lsns: VecDeque<(Mono, Lsn)>,
     /// The standbys that keep up.
     pub(in crate::decide) caught_up: BTreeSet<MemberName>,
     /// The standbys whose walsenders this member terminated, and their deadline to reconnect.
@@ -45,44 +45,44 @@ pub struct Synchronized {
 
 impl Synchronized {
     /// Records that PostgreSQL starts with this set. Backends wait if the file lists any name.
-    pub fn starts(&mut self, set: SyncSet<MemberName>, waits: bool) {
+    pub fn record_start(&mut self, set: SyncSet<MemberName>, waits: bool) {
         let at = i64::MIN;
         *self = Self {
-            given: vec![Given { set, at }],
+            loaded: vec![LoadedSet { set, at }],
             waits,
             ..Self::default()
         };
     }
 
     /// Records that PostgreSQL is about to reload, and may apply another set at any time.
-    pub fn changes(&mut self) {
+    pub fn begin_change(&mut self) {
         self.is_changing = true;
     }
 
     /// Records that the postmaster loaded this set no later than `at`, by PostgreSQL's clock.
     /// `barrier` means that the checkpointer has loaded it too.
-    pub fn has_read(&mut self, set: SyncSet<MemberName>, at: i64, barrier: bool, now: Mono) {
-        if self.given.is_empty() {
-            self.starts(SyncSet::empty(), false);
+    pub fn record_reload(&mut self, set: SyncSet<MemberName>, at: i64, barrier: bool, now: Mono) {
+        if self.loaded.is_empty() {
+            self.record_start(SyncSet::empty(), false);
         }
         // Whenever the checkpointer loads an empty list, backends stop waiting.
         self.waits = set.confirmations() > 0 && (self.waits || barrier);
-        self.given.push(Given { set, at });
-        self.given_at = now;
+        self.loaded.push(LoadedSet { set, at });
+        self.loaded_at = now;
         self.is_changing = false;
-        self.acted = false;
+        self.applied = false;
         self.written = None;
     }
 
     /// Records that the walsenders of these standbys are being restarted.
-    pub fn reconnects(&mut self, standbys: &[MemberName], now: Mono) {
+    pub fn record_reconnect(&mut self, standbys: &[MemberName], now: Mono) {
         let kept = standbys.iter().filter(|name| self.caught_up.contains(name));
-        self.reconnecting = (kept.cloned().collect(), now + RECONNECT_MAX);
+        self.reconnecting = (kept.cloned().collect(), now + RECONNECT_TIMEOUT);
     }
 
     /// The set that is in effect, or soon will be.
     fn newest(&self) -> SyncSet<MemberName> {
-        let newest = self.given.last().map(|given| given.set.clone());
+        let newest = self.loaded.last().map(|loaded| loaded.set.clone());
         newest.unwrap_or_else(SyncSet::empty)
     }
 
@@ -97,14 +97,14 @@ impl Synchronized {
         probe: &'a Probe,
     ) -> Vec<Walsender<'a, MemberName>> {
         let walsender = |sender: &'a Sender| {
-            let shown = Shown {
+            let status = WalsenderStatus {
                 standby: &sender.standby,
                 priority: sender.priority,
                 since: sender.since,
             };
             Some(Walsender {
                 standby: &sender.standby,
-                set: acts_on(&self.given, &shown)?,
+                set: effective_set(&self.loaded, &status)?,
                 flushed: sender.flushed,
             })
         };
@@ -121,42 +121,42 @@ impl Synchronized {
 
     /// Records a probe of the primary. While its own contact `is_interrupted`, no standby loses its
     /// caught-up status.
-    pub(super) fn sees(&mut self, probe: &Probe, is_interrupted: bool, latency: Duration) {
+    pub(super) fn record_probe(&mut self, probe: &Probe, is_interrupted: bool, latency: Duration) {
         self.begun_at.get_or_insert(probe.received);
-        self.ends.push_back((probe.at, probe.received));
-        while let Some((at, _)) = self.ends.get(1)
-            && probe.at.since(*at) >= BEHIND_MAX + latency
+        self.recent_lsns.push_back((probe.at, probe.received));
+        while let Some((at, _)) = self.recent_lsns.get(1)
+            && probe.at.since(*at) >= STANDBY_LAG_MAX + latency
         {
-            self.ends.pop_front();
+            self.recent_lsns.pop_front();
         }
-        let least = self.ends.front().map_or(Lsn::ZERO, |(_, end)| *end);
+        let least = self.recent_lsns.front().map_or(Lsn::ZERO, |(_, end)| *end);
         let keeps_up = |sender: &&Sender| sender.flushed >= least;
-        let level = probe.senders.iter().filter(keeps_up);
+        let current = probe.senders.iter().filter(keeps_up);
         if !is_interrupted {
             self.caught_up.clear();
         }
         self.caught_up
-            .extend(level.map(|sender| sender.standby.clone()));
+            .extend(current.map(|sender| sender.standby.clone()));
         let (reconnecting, until) = &self.reconnecting;
         if probe.at < *until + latency * 2 {
             let is_there = |name: &&MemberName| probe.senders.iter().any(|s| s.standby == **name);
             let away = reconnecting.iter().filter(|name| !is_there(name));
             self.caught_up.extend(away.cloned());
         }
-        if self.given.is_empty() {
+        if self.loaded.is_empty() {
             return;
         }
         let newest = InForce::settled(self.newest());
-        let acts = newest.is_acted_on(&self.walsenders(probe), &self.checkpointer());
+        let acts = newest.is_applied(&self.walsenders(probe), &self.checkpointer());
         // A probe reads the LSN before it reads the walsenders.
-        if acts && self.acted && self.written.is_none() {
+        if acts && self.applied && self.written.is_none() {
             self.written = Some(probe.received);
         }
-        self.acted = acts;
+        self.applied = acts;
         if acts {
             // No walsender can use an older set any more, and they would pile up over months.
-            let past = self.given.len().saturating_sub(2);
-            self.given.drain(..past);
+            let past = self.loaded.len().saturating_sub(2);
+            self.loaded.drain(..past);
         }
     }
 

@@ -15,18 +15,18 @@ fn standby() -> Local {
 }
 
 #[test]
-fn a_promotion_by_hand_voids_what_was_settled() {
+fn a_manual_promotion_invalidates_the_settled_position() {
     let mut seen = standby();
-    seen.answers(Probe {
+    seen.record_probe(Probe {
         in_recovery: false,
         ..Probe::default()
     });
     assert_eq!(seen.settled, None);
 
     let mut unseen = standby();
-    unseen.ends();
+    unseen.record_exit();
     assert!(unseen.settled.is_some());
-    unseen.finds(Data::Cluster(DataCluster {
+    unseen.set_data(Data::Cluster(DataCluster {
         was_primary: true,
         ..DataCluster::default()
     }));
@@ -34,26 +34,26 @@ fn a_promotion_by_hand_voids_what_was_settled() {
 }
 
 #[test]
-fn what_a_standby_was_settled_at_outlives_its_end() {
+fn the_settled_position_of_a_standby_survives_its_exit() {
     let mut local = standby();
-    local.ends();
-    local.finds(Data::Cluster(DataCluster::default()));
+    local.record_exit();
+    local.set_data(Data::Cluster(DataCluster::default()));
     assert!(local.settled.is_some());
 }
 
 #[test]
-fn an_ended_primary_is_looked_at_anew() {
+fn an_exited_primary_is_inspected_again() {
     let mut local = standby();
-    local.assumes(Epoch(2), Mono::ZERO);
-    local.ends();
+    local.assume_primary(Epoch(2), Mono::ZERO);
+    local.record_exit();
     assert_eq!(local.settled, None);
 }
 
 #[test]
-fn settling_tells_of_a_history_that_a_receiver_brought() {
+fn detaching_detects_a_received_history_file() {
     let mut local = standby();
-    local.begins(JobKind::DetachAndReadEnd, Mono::ZERO);
-    local.finishes(JobDone::Settled {
+    local.begin_job(JobKind::DetachAndReadEnd, Mono::ZERO);
+    local.finish_job(JobDone::Settled {
         position: Position {
             timeline: TimelineId(1),
             ..Position::default()
@@ -68,17 +68,17 @@ fn settling_tells_of_a_history_that_a_receiver_brought() {
 }
 
 #[test]
-fn an_answer_from_before_the_order_is_not_about_the_new_upstream() {
+fn a_probe_from_before_an_upstream_change_is_ignored() {
     let mut local = standby();
-    let order = Mono::from_millis(10);
-    local.follows(
+    let changed_at = Mono::from_millis(10);
+    local.set_upstream(
         Upstream {
             node: "n2".into(),
             epoch: Epoch(2),
             slot: String::new(),
             address: String::new(),
         },
-        order,
+        changed_at,
     );
     let answer = |ms| Probe {
         at: Mono::from_millis(ms),
@@ -87,18 +87,18 @@ fn an_answer_from_before_the_order_is_not_about_the_new_upstream() {
         receiver: Some(1),
         ..Probe::default()
     };
-    local.answers(answer(5));
-    assert_eq!(local.detached_since, Some(order));
-    local.answers(answer(15));
+    local.record_probe(answer(5));
+    assert_eq!(local.detached_since, Some(changed_at));
+    local.record_probe(answer(15));
     assert_eq!(local.detached_since, None);
 }
 
 #[test]
-fn what_fails_in_a_row() {
+fn consecutive_failures_are_counted_per_job() {
     let mut local = standby();
     let mut failures_after = |kind| {
-        local.begins(kind, Mono::ZERO);
-        local.fails("it ended".to_owned(), Mono::ZERO);
+        local.begin_job(kind, Mono::ZERO);
+        local.fail_job("it ended".to_owned(), Mono::ZERO);
         local.failed.as_ref().map(|failure| failure.count)
     };
     for (from, count) in [("n2", 1), ("n3", 2)] {

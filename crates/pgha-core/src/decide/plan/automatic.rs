@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 
 use super::Reports;
 use crate::decide::{Decision, Input};
-use crate::operation::{Change, Order};
-use crate::report::{LeftOut, MemberReport};
+use crate::operation::{Change, Operation};
+use crate::report::{MemberReport, RejectedParameter};
 use crate::state::PrimaryRecord;
 use crate::{Command, Member, MemberName};
 
 /// How long after its time a switchover may still begin, in seconds. Later it would come as a
 /// surprise.
-const LATE_MAX: u64 = 600;
+const LATENESS_MAX_SECONDS: u64 = 600;
 /// How long the switchover itself may take.
 const DEADLINE_MS: u64 = 20_000;
 
-pub(super) fn order(input: &Input<'_>, by: &str, change: Change) -> Command {
-    Command::Order(Order {
+pub(super) fn operation(input: &Input<'_>, by: &str, change: Change) -> Command {
+    Command::Operation(Operation {
         by: by.to_owned(),
         at: input.fresh.at.clone(),
         change,
@@ -26,20 +26,20 @@ pub(super) fn order(input: &Input<'_>, by: &str, change: Change) -> Command {
 
 /// Starts or cancels scheduled operations. The wall clock may be wrong, so it only triggers an
 /// ordinary operation and decides nothing else.
-pub(super) fn keep_time(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
-    if let Some(change) = due(input, record) {
-        decision.propose(order(input, "schedule", change));
+pub(super) fn run_schedule(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
+    if let Some(change) = due_change(input, record) {
+        decision.propose(operation(input, "schedule", change));
     }
 }
 
-fn due(input: &Input<'_>, record: &PrimaryRecord) -> Option<Change> {
+fn due_change(input: &Input<'_>, record: &PrimaryRecord) -> Option<Change> {
     let now = input.fresh.wall_seconds;
     let state = input.state;
     if state.pause_ends.is_some_and(|end| now >= end) {
         return Some(Change::Resume);
     }
     let scheduled = state.scheduled.as_ref().filter(|plan| now >= plan.at)?;
-    let late = now - scheduled.at > LATE_MAX;
+    let late = now - scheduled.at > LATENESS_MAX_SECONDS;
     if late {
         let why = "no switchover was possible within ten minutes of its time".to_owned();
         return Some(Change::Unschedule { why });
@@ -69,12 +69,16 @@ pub(super) fn journal_slots(
     let mut made = holder.into_iter().flat_map(|report| &report.slots_made);
     let news = made.find(|made| input.state.slots_made.get(&made.slot) != Some(made));
     if let Some(made) = news {
-        decision.propose(order(input, "pgha", Change::SlotMade(made.clone())));
+        decision.propose(operation(input, "pgha", Change::SlotMade(made.clone())));
     }
 }
 
 /// Reverts a value with which PostgreSQL does not start on any member.
-pub(super) fn take_back(input: &Input<'_>, reports: &Reports<'_>, decision: &mut Decision) {
+pub(super) fn revert_failing_parameter(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    decision: &mut Decision,
+) {
     let reports_and_names = reports.all_fresh().flat_map(|report| {
         let left_out = report.left_out.iter();
         left_out.map(|(name, left_out)| (&report.name, name, left_out))
@@ -82,7 +86,7 @@ pub(super) fn take_back(input: &Input<'_>, reports: &Reports<'_>, decision: &mut
     let mut commands = reports_and_names.filter_map(|(member, name, left_out)| {
         let (key, value) = input.state.parameter_of(member, name)?;
         let fails = value == left_out.value && fails_everywhere(input, reports, name, &key, &value);
-        fails.then(|| command(input, &key, left_out))?
+        fails.then(|| revert_command(input, &key, left_out))?
     });
     if let Some(command) = commands.next() {
         decision.propose(command);
@@ -127,9 +131,9 @@ fn runs_without(report: &MemberReport, name: &str, value: &str) -> bool {
 
 /// The command that restores the previous value, or unsets the key. `None` if this value was
 /// reverted before.
-fn command(input: &Input<'_>, key: &str, left_out: &LeftOut) -> Option<Command> {
+fn revert_command(input: &Input<'_>, key: &str, left_out: &RejectedParameter) -> Option<Command> {
     let state = input.state;
-    if state.took_back(key, &left_out.value) {
+    if state.was_reverted(key, &left_out.value) {
         return None;
     }
     let before = state.value_before(key, &left_out.value);
@@ -144,7 +148,7 @@ fn command(input: &Input<'_>, key: &str, left_out: &LeftOut) -> Option<Command> 
     else {
         return None;
     };
-    change.told.get_mut(key)?.why = Some(left_out.why.clone());
+    change.summary.get_mut(key)?.why = Some(left_out.why.clone());
     let change = Change::Settings(Box::new(change));
-    Some(order(input, "pgha", change))
+    Some(operation(input, "pgha", change))
 }

@@ -1,14 +1,14 @@
 //! Raft housekeeping: moves the Raft leadership away from the primary, and raises the feature
 //! level.
 
-use super::{Reports, TRANSFER_PAUSE};
+use super::{Reports, TRANSFER_DELAY};
 use crate::decide::{Action, Decision, Input};
-use crate::membership::votes_are_missing;
+use crate::membership::has_pending_voters;
 use crate::state::PrimaryRecord;
 use crate::{Command, Level, MemberName, RaftId};
 
 /// The length of a member's turn. Two attempts never fall into the same one.
-const TURN_NANOS: u64 = TRANSFER_PAUSE.as_secs() * 1_000_000_000;
+const TURN_NANOS: u64 = TRANSFER_DELAY.as_secs() * 1_000_000_000;
 
 /// Losing the Raft leader and the primary together costs an election on top of the lease: keep them
 /// apart.
@@ -24,13 +24,13 @@ pub(super) fn transfer_leadership(
         return;
     }
     let tried = input.raft.transfer_tried.unwrap_or_default();
-    let due = input.since.phase.max(tried) + TRANSFER_PAUSE;
+    let due = input.since.phase.max(tried) + TRANSFER_DELAY;
     if input.now < due {
         // Wake exactly then: in a quiet cluster the next event may be the primary's failure, the
         // worst time for a transfer.
         return decision.wake(input.now, due);
     }
-    if !leaving && voters_change(input, reports) {
+    if !leaving && are_voters_changing(input, reports) {
         return;
     }
     let may_lead = |name: &&MemberName| {
@@ -53,10 +53,10 @@ pub(super) fn transfer_leadership(
 /// Whether a change of membership is under way, or a member that answers still waits for its vote.
 /// Without a Raft leader, a voter that does not know the newest membership refuses the primary's
 /// renewals, and an attempt to move the leadership may cost more than a lease.
-fn voters_change(input: &Input<'_>, reports: &Reports<'_>) -> bool {
+fn are_voters_changing(input: &Input<'_>, reports: &Reports<'_>) -> bool {
     let voters = input.raft.voters.keys().copied().collect();
     let answers = |name: &MemberName| reports.fresh(name).is_some();
-    input.raft.quorums.are_changing() || votes_are_missing(input.state, &voters, answers)
+    input.raft.quorums.are_changing() || has_pending_voters(input.state, &voters, answers)
 }
 
 /// Proposes the highest level that every member supports. An unreachable member may return with its

@@ -16,7 +16,7 @@ use crate::decide::{Decision, Input, elect, report, standby_cluster};
 use crate::{Command, MemberName, Phase, Reason};
 
 /// Leadership is not moved before a primary has served this long, nor tried again sooner.
-const TRANSFER_PAUSE: Duration = Duration::from_secs(3);
+const TRANSFER_DELAY: Duration = Duration::from_secs(3);
 
 /// Proposes, if this member is the Raft leader and a quorum answers.
 pub(super) fn plan(input: &Input<'_>, decision: &mut Decision) {
@@ -31,36 +31,38 @@ pub(super) fn plan(input: &Input<'_>, decision: &mut Decision) {
             adopted: Some(data),
             ..
         } => adopt(input, &reports, data, decision),
-        Phase::Bootstrap { node, .. } => initial(input, &reports, node, decision),
+        Phase::Bootstrap { node, .. } => propose_initial_primary(input, &reports, node, decision),
         Phase::Revoked(revoked) => match &input.state.source {
-            Some(source) => standby_cluster::take_over(input, &reports, source, decision),
-            None if major_upgrade::exchanges(input, &reports, revoked, decision) => {}
+            Some(source) => {
+                standby_cluster::adopt_source_history(input, &reports, source, decision)
+            }
+            None if major_upgrade::cut_over(input, &reports, revoked, decision) => {}
             None => elect::elect(input, &reports, revoked, decision),
         },
         Phase::Primary(record) => watch::watch(input, &reports, record, decision),
     }
     leadership::raise_level(input, &reports, decision);
-    decision.proposes_one(input.state.level);
+    decision.keep_first_proposal(input.state.level);
 }
 
 /// If the member chosen to create the first data directory is silent for this long, another is
 /// chosen.
-const BOOTSTRAP_PATIENCE: Duration = Duration::from_secs(10);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 /// If the chosen member answers but has no data directory after this long, another is chosen. What
 /// holds up `initdb` there may not affect other members.
-const INITDB_MAX: Duration = Duration::from_secs(120);
+const INITDB_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn bootstrap(
     input: &Input<'_>,
     reports: &Reports<'_>,
-    not: Option<&MemberName>,
+    excluded: Option<&MemberName>,
     decision: &mut Decision,
 ) {
     let first = input
         .state
         .data_members()
         .map(|(name, _)| name)
-        .find(|name| Some(*name) != not && reports.fresh(name).is_some());
+        .find(|name| Some(*name) != excluded && reports.fresh(name).is_some());
     if let Some(node) = first {
         decision.propose(Command::Bootstrap {
             expected: input.state.epoch,
@@ -72,9 +74,14 @@ fn bootstrap(
     }
 }
 
-fn initial(input: &Input<'_>, reports: &Reports<'_>, node: &MemberName, decision: &mut Decision) {
+fn propose_initial_primary(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    node: &MemberName,
+    decision: &mut Decision,
+) {
     let Some(report) = reports.fresh(node) else {
-        let overdue = input.since.epoch + BOOTSTRAP_PATIENCE;
+        let overdue = input.since.epoch + BOOTSTRAP_TIMEOUT;
         decision.wake(input.now, overdue);
         if input.now >= overdue {
             bootstrap(input, reports, Some(node), decision);
@@ -82,7 +89,7 @@ fn initial(input: &Input<'_>, reports: &Reports<'_>, node: &MemberName, decision
         return;
     };
     let Some(system_identifier) = report.system_identifier else {
-        let overdue = input.since.epoch + INITDB_MAX;
+        let overdue = input.since.epoch + INITDB_TIMEOUT;
         // Scripts take as long as they need. On another member they would run once more.
         let others = !report.fills_data && input.state.data_members().any(|(name, _)| name != node);
         if others {

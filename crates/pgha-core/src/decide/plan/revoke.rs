@@ -3,24 +3,24 @@
 use super::{Reports, silence};
 use crate::decide::input::step;
 use crate::decide::{Decision, Input, health};
-use crate::journal::{Cause, Step};
+use crate::journal::{Cause, TimedStep};
 use crate::report::{MemberReport, Role};
 use crate::settings::OnPrimaryCrash;
 use crate::state::PrimaryRecord;
 use crate::{Lsn, Mono, Reason, StartKind};
 
 /// Whether the epoch has to end, and why.
-pub(super) fn ended(
+pub(super) fn revoke_cause(
     input: &Input<'_>,
     reports: &Reports<'_>,
     record: &PrimaryRecord,
     decision: &mut Decision,
-) -> Option<(Cause, Vec<Step>)> {
-    let ordered = input.state.handover.is_some();
-    if input.state.paused && !ordered {
+) -> Option<(Cause, Vec<TimedStep>)> {
+    let requested = input.state.handover.is_some();
+    if input.state.paused && !requested {
         // While paused, only the same member may continue, under a new sidecar.
-        let back = has_restarted(reports, record);
-        if !back && reports.released(record.epoch).is_some() {
+        let restarted = has_restarted(reports, record);
+        if !restarted && reports.released(record.epoch).is_some() {
             let text = format!(
                 "PostgreSQL of {0} ended while the cluster is paused: `pgha-ctl failover --to {0}` starts it again, \
                  `pgha-ctl resume` lets another member take over",
@@ -28,12 +28,12 @@ pub(super) fn ended(
             );
             decision.why.cluster = Some((Reason::Paused, text));
         }
-        return back.then(|| (Cause::HolderRestarted, vec![step("seen", 0)]));
+        return restarted.then(|| (Cause::HolderRestarted, vec![step("seen", 0)]));
     }
     if let Some(note) = reports.released(record.epoch) {
         // It is a switchover only after a clean stop. If PostgreSQL dies on the way, it is a
         // failover.
-        let planned = ordered && note.shutdown_lsn.is_some();
+        let planned = requested && note.shutdown_lsn.is_some();
         let cause = if planned && input.state.source.is_some() {
             Cause::ClusterDemoted
         } else if planned {
@@ -54,15 +54,15 @@ pub(super) fn ended(
     let has_deadline = match record.kind {
         _ if record.opened => false,
         StartKind::Promotion => true,
-        StartKind::Restart => a_replica_may(input, reports, record),
+        StartKind::Restart => has_promotable_replica(input, reports, record),
         StartKind::Initial | StartKind::Reinstatement => false,
     };
-    let may_take = has_deadline.then(|| health::stall_max(record))?;
+    let timeout = has_deadline.then(|| health::stall_timeout(record))?;
     let since = input.since.phase.max(last_progress(input, reports, record));
-    let overdue = input.local.health.awake(since) + may_take;
+    let overdue = input.local.health.wait_start(since) + timeout;
     decision.wake(input.now, overdue);
     let why = format!(
-        "{} did not open, and made no progress for {may_take:?}",
+        "{} did not open, and made no progress for {timeout:?}",
         record.node
     );
     let cause = Cause::PromotionFailed { why };
@@ -73,7 +73,7 @@ pub(super) fn ended(
 /// since. It keeps the time of its last progress itself, so a new Raft leader needs no memory.
 fn last_progress(input: &Input<'_>, reports: &Reports<'_>, record: &PrimaryRecord) -> Mono {
     let last = match input.peers.get(&record.node) {
-        Some(heard) => Some((&heard.report, heard.at)),
+        Some(peer) => Some((&peer.report, peer.at)),
         None => reports.fresh(&record.node).map(|own| (own, input.now)),
     };
     let advancing = last.filter(|(report, _)| report.health.advances);
@@ -88,13 +88,17 @@ fn has_restarted(reports: &Reports<'_>, record: &PrimaryRecord) -> bool {
 
 /// Whether a replica could be promoted instead. If not, revoking the epoch would only restart crash
 /// recovery, over and over.
-fn a_replica_may(input: &Input<'_>, reports: &Reports<'_>, record: &PrimaryRecord) -> bool {
+fn has_promotable_replica(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    record: &PrimaryRecord,
+) -> bool {
     let settings = &input.state.settings;
     let known_end = record.lsn.max(record.known_end);
     let near = |end: Lsn| end.bytes_behind(known_end) <= settings.max_lag_on_failover;
     let fit = |report: &MemberReport| {
         report.role == Role::Replica
-            && report.unable_to_lead().is_none()
+            && report.promotion_blocker().is_none()
             && report.timeline == Some(record.timeline)
             && report.received.is_some_and(near)
     };
@@ -102,6 +106,6 @@ fn a_replica_may(input: &Input<'_>, reports: &Reports<'_>, record: &PrimaryRecor
         && input
             .state
             .data_members()
-            .filter(|(name, member)| **name != record.node && member.kept_from_leading().is_none())
+            .filter(|(name, member)| **name != record.node && member.no_failover_reason().is_none())
             .any(|(name, _)| reports.fresh(name).is_some_and(fit))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::Reports;
 use crate::decide::input::step;
 use crate::decide::{Decision, Input};
-use crate::journal::{Cause, Step};
+use crate::journal::{Cause, TimedStep};
 use crate::state::PrimaryRecord;
 use crate::{Level, MemberName, Reason};
 
@@ -17,7 +17,7 @@ pub(super) fn expired(
     reports: &Reports<'_>,
     record: &PrimaryRecord,
     decision: &mut Decision,
-) -> Option<(Cause, Vec<Step>)> {
+) -> Option<(Cause, Vec<TimedStep>)> {
     let timing = input.state.settings.lease();
     let expired = |reporters, why, silence: Duration| {
         let ms = u64::try_from(silence.as_millis()).unwrap_or(u64::MAX);
@@ -69,8 +69,8 @@ fn silent_quorum(
         // Silence counts afresh after the voter was out of contact with the Raft leader. If the
         // whole network was down, or all hosts were paused, the holder needs this time to get
         // through again.
-        let afresh = input.state.settings.lease().silent_after() + input.local.latency;
-        let counts_at = input.peers.get(name).map(|heard| heard.since + afresh);
+        let grace = input.state.settings.lease().silent_after() + input.local.latency;
+        let counts_at = input.peers.get(name).map(|peer| peer.since + grace);
         match counts_at.filter(|at| input.now < *at) {
             Some(at) => decision.wake(input.now, at),
             None => drop(silent.insert(*id, name.clone())),

@@ -13,21 +13,21 @@ use crate::sync::{Method, SyncSet, next_step};
 use crate::{Command, Member, MemberName};
 
 /// How long standbys have to connect to a new primary before commits proceed without them.
-const ATTACH_MAX: Duration = Duration::from_secs(2);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) fn keep(
+pub(super) fn reconcile(
     input: &Input<'_>,
     record: &PrimaryRecord,
     holder: Option<&MemberReport>,
     decision: &mut Decision,
 ) {
-    if !input.state.knows_synchronous() {
+    if !input.state.supports_synchronous() {
         return;
     }
     let Some(standbys) = holder.and_then(|report| report.standbys.as_ref()) else {
         return;
     };
-    if let Some(step) = step(input, record, standbys, decision) {
+    if let Some(step) = plan_step(input, record, standbys, decision) {
         let change = Synchronize {
             epoch: record.epoch,
             from: input.state.synchronous.as_ref().map(|s| s.index),
@@ -50,7 +50,7 @@ fn unconfirmed(input: &Input<'_>, record: &PrimaryRecord, standbys: &Standbys) -
     (standbys.unconfirmed > known + known / 10).then_some(standbys.unconfirmed)
 }
 
-fn step(
+fn plan_step(
     input: &Input<'_>,
     record: &PrimaryRecord,
     standbys: &Standbys,
@@ -71,13 +71,13 @@ fn step(
             return None;
         }
         // A primary that has just begun has no standby yet.
-        let until = input.since.phase + ATTACH_MAX + input.local.latency * 2;
+        let until = input.since.phase + ATTACH_TIMEOUT + input.local.latency * 2;
         if input.now < until {
             decision.wake(input.now, until);
             return None;
         }
     }
-    let wanted = wanted(input, record, standbys, &newest);
+    let wanted = desired_set(input, record, standbys, &newest);
     if synchronous.is_none() {
         // Commits wait for no standby yet, so no intermediate step is needed.
         return Some(SyncStep::To(wanted));
@@ -86,27 +86,33 @@ fn step(
 }
 
 /// The set that commits should wait for now.
-fn wanted(
+fn desired_set(
     input: &Input<'_>,
     record: &PrimaryRecord,
     standbys: &Standbys,
     newest: &SyncSet<MemberName>,
 ) -> SyncSet<MemberName> {
     let settings = &input.state.settings;
-    let counts = |(name, member): &(&MemberName, &Member)| **name != record.node && member.counts();
-    let mut able: Vec<_> = input.state.data_members().filter(counts).collect();
-    able.sort_by_key(|(name, member)| (Reverse(member.priority), *name));
+    let counts = |(name, member): &(&MemberName, &Member)| {
+        **name != record.node && member.can_be_sync_standby()
+    };
+    let mut eligible: Vec<_> = input.state.data_members().filter(counts).collect();
+    eligible.sort_by_key(|(name, member)| (Reverse(member.priority), *name));
     // Better a standby in the same site than none.
-    let is_level = |name: &MemberName| standbys.caught_up.contains(name);
+    let is_caught_up = |name: &MemberName| standbys.caught_up.contains(name);
     let is_wanted = |(_, member): &(_, &Member)| input.state.is_wanted_site(&record.node, member);
     let strict = input.state.settings.sync_mode == SyncMode::Strict;
-    if strict || able.iter().any(|it| is_wanted(it) && is_level(it.0)) {
-        able.retain(is_wanted);
+    if strict
+        || eligible
+            .iter()
+            .any(|it| is_wanted(it) && is_caught_up(it.0))
+    {
+        eligible.retain(is_wanted);
     }
-    let (level, away): (Vec<_>, Vec<_>) = able
+    let (caught_up, away): (Vec<_>, Vec<_>) = eligible
         .into_iter()
         .map(|(name, _)| name.clone())
-        .partition(is_level);
+        .partition(is_caught_up);
     let count = usize::try_from(settings.sync_count).unwrap_or(usize::MAX);
     let receiver = input.state.receiver();
     // Even while the receiver is disconnected, or it could not rejoin in one step.
@@ -121,8 +127,8 @@ fn wanted(
     let set = match settings.sync_mode {
         // Commits wait for absent standbys. All listed ones stay, so that any of them unblocks
         // commits as soon as it returns.
-        SyncMode::Strict if level.len() < count => {
-            let mut names = level;
+        SyncMode::Strict if caught_up.len() < count => {
+            let mut names = caught_up;
             let (listed, others): (Vec<_>, Vec<_>) =
                 away.into_iter().partition(|name| newest.lists(name));
             names.extend(listed);
@@ -131,13 +137,13 @@ fn wanted(
             set(names)
         }
         // With no standby left the list stays, and commits wait for none of it.
-        SyncMode::Sync | SyncMode::Async if level.is_empty() => {
+        SyncMode::Sync | SyncMode::Async if caught_up.is_empty() => {
             SyncSet::new(newest.names().to_vec(), 0, newest.method())
                 .unwrap_or_else(|_| newest.clone())
         }
-        SyncMode::Strict | SyncMode::Sync | SyncMode::Async => set(level),
+        SyncMode::Strict | SyncMode::Sync | SyncMode::Async => set(caught_up),
     };
-    match receiver.filter(is_level) {
+    match receiver.filter(is_caught_up) {
         Some(receiver) => set.clone().with_receiver(receiver).unwrap_or(set),
         None => set.without_receiver(),
     }

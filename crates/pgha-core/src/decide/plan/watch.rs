@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use super::leadership::transfer_leadership;
-use super::revoke::ended;
-use super::{Reports, TRANSFER_PAUSE, automatic, major_upgrade, synchronous};
+use super::revoke::revoke_cause;
+use super::{Reports, TRANSFER_DELAY, automatic, major_upgrade, synchronous};
 use crate::command::Revoke;
 use crate::decide::{Decision, Input, repair};
 use crate::report::{MemberReport, MemberState};
@@ -21,7 +21,7 @@ pub(super) fn watch(
     record: &PrimaryRecord,
     decision: &mut Decision,
 ) {
-    if let Some((cause, steps)) = ended(input, reports, record, decision) {
+    if let Some((cause, steps)) = revoke_cause(input, reports, record, decision) {
         let revoke = Revoke {
             expected: record.epoch,
             cause,
@@ -41,8 +41,8 @@ pub(super) fn watch(
         if let Some(opened) = opened {
             return decision.propose(Command::Opened(opened));
         }
-        if let Some(holder) = holder.filter(|report| report.flaws.bars_writes()) {
-            let why = holder.unable_to_lead().unwrap_or_default();
+        if let Some(holder) = holder.filter(|report| report.integrity.forbids_writes()) {
+            let why = holder.promotion_blocker().unwrap_or_default();
             let text = format!("{}: {why}", record.node);
             decision.why.cluster = Some((Reason::SortsDifferently, text));
             return;
@@ -56,22 +56,22 @@ pub(super) fn watch(
         decision.why.cluster = Some((Reason::Promoting, text));
         return;
     }
-    lost(input, reports, decision);
-    synchronous::keep(input, record, holder, decision);
-    handover(input, record, holder, decision);
-    major_upgrade::go_on(input, record, decision);
+    journal_losses(input, reports, decision);
+    synchronous::reconcile(input, record, holder, decision);
+    manage_handover(input, record, holder, decision);
+    major_upgrade::advance(input, record, decision);
     if let Some(holder) = holder {
         repair::hand_over(input, reports, record, holder, decision);
     }
     transfer_leadership(input, reports, record, decision);
-    automatic::keep_time(input, record, decision);
+    automatic::run_schedule(input, record, decision);
     automatic::journal_slots(input, holder, decision);
-    automatic::take_back(input, reports, decision);
+    automatic::revert_failing_parameter(input, reports, decision);
 }
 
 /// Journals what a member that is back reports as lost.
-fn lost(input: &Input<'_>, reports: &Reports<'_>, decision: &mut Decision) {
-    let mut told = reports.all_fresh().filter_map(|report| {
+fn journal_losses(input: &Input<'_>, reports: &Reports<'_>, decision: &mut Decision) {
+    let mut reported = reports.all_fresh().filter_map(|report| {
         let (epoch, range) = report.lost?;
         let by = report.name.clone();
         Some(Command::Lost { epoch, range, by })
@@ -80,16 +80,16 @@ fn lost(input: &Input<'_>, reports: &Reports<'_>, decision: &mut Decision) {
     let mut counted = reports.all_fresh().filter_map(|report| {
         let (epoch, commits) = report.lost_commits?;
         let by = report.name.clone();
-        let lacks = input.state.lacks_commits(epoch, commits, &by);
+        let lacks = input.state.lacks_commit_count(epoch, commits, &by);
         lacks.then_some(Command::LostCommits { epoch, commits, by })
     });
-    if let Some(command) = told.next().or_else(|| counted.next()) {
+    if let Some(command) = reported.next().or_else(|| counted.next()) {
         decision.propose(command);
     }
 }
 
 /// Begins a handover for a primary that shuts down, and aborts one at its deadline.
-fn handover(
+fn manage_handover(
     input: &Input<'_>,
     record: &PrimaryRecord,
     holder: Option<&MemberReport>,
@@ -99,7 +99,7 @@ fn handover(
         Some(handover) => {
             // The holder began to count later than this member, so it gets some more time.
             let overdue =
-                input.since.handover + Duration::from_millis(handover.deadline_ms) + TRANSFER_PAUSE;
+                input.since.handover + Duration::from_millis(handover.deadline_ms) + TRANSFER_DELAY;
             // A stop cannot be withdrawn. Aborting the handover now would wrongly suggest that the
             // primary stays.
             if holder.is_some_and(|report| report.state == MemberState::Stopping) {

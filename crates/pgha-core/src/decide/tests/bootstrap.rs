@@ -1,6 +1,6 @@
 //! The first data directory of a cluster: a new one, or data from before.
 
-use super::fixtures::{IDENTIFIER, begins, cluster, create, name, report_of};
+use super::fixtures::{IDENTIFIER, begun_jobs, cluster, create, name, report_of};
 use super::scene::Scene;
 use crate::command::{Adopted, Command};
 use crate::decide::*;
@@ -32,14 +32,14 @@ fn only_the_member_with_the_data_becomes_the_first_primary() {
     scene.since.epoch = Mono::ZERO;
     let mut without = report_of(3);
     without.system_identifier = None;
-    scene.hears(without);
+    scene.receive(without);
     let decision = scene.decide();
     assert_eq!(decision.actions, [], "nobody else makes any");
     let (_, why) = decision.why.cluster.expect("a reason");
     assert!(why.contains("n2 has the data"), "{why}");
 
-    scene.hears(report_of(2));
-    let primary = scene.names().expect("named");
+    scene.receive(report_of(2));
+    let primary = scene.proposed_primary().expect("named");
     assert_eq!(
         (primary.node.clone(), primary.kind),
         (name(2), StartKind::Initial)
@@ -57,7 +57,7 @@ fn only_the_member_with_the_data_becomes_the_first_primary() {
 
 /// Otherwise an empty directory would be initialized in place of the data, and cloned everywhere.
 #[test]
-fn data_that_is_gone_is_not_made_anew() {
+fn missing_adopted_data_is_not_reinitialized() {
     let mut scene = scene();
     scene.me.name = name(2);
     scene.raft.leads = false;
@@ -68,7 +68,7 @@ fn data_that_is_gone_is_not_made_anew() {
     for data in [Data::Missing, Data::Unfinished, Data::Cluster(other)] {
         scene.local.data = data;
         let decision = scene.decide();
-        assert_eq!(begins(&decision), []);
+        assert_eq!(begun_jobs(&decision), []);
         assert_eq!(decision.why.state, MemberState::Failed);
         let detail = decision.why.detail.unwrap_or_default();
         assert!(
@@ -92,18 +92,18 @@ fn overdue(fills_data: bool) -> Scene {
     let mut report = report_of(2);
     report.system_identifier = None;
     report.fills_data = fills_data;
-    scene.hears(report);
+    scene.receive(report);
     scene
 }
 
 #[test]
-fn another_member_makes_it_unless_scripts_still_run() {
-    let orders = |scene: Scene| {
+fn another_member_bootstraps_unless_init_scripts_still_run() {
+    let reassigns = |scene: Scene| {
         let decision = scene.decide();
         decision.actions.iter().any(|action| {
             matches!(action, Action::Propose(command) if matches!(**command, Command::Bootstrap { .. }))
         })
     };
-    assert!(orders(overdue(false)));
-    assert!(!orders(overdue(true)), "they would run twice");
+    assert!(reassigns(overdue(false)));
+    assert!(!reassigns(overdue(true)), "they would run twice");
 }

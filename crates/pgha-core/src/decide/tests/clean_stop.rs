@@ -29,13 +29,13 @@ fn starts_standby(scene: &Scene) -> bool {
 }
 
 #[test]
-fn it_goes_before_a_replica_that_has_all_wal() {
+fn it_is_preferred_to_a_replica_that_has_all_wal() {
     for cause in [Cause::HolderRestarted, Cause::Switchover] {
         let mut scene = restarted(Some(Epoch(1)));
         scene.revoke(cause);
-        scene.stands(3, at(1, 0x1078, &[]), false);
+        scene.receive_position(3, at(1, 0x1078, &[]), false);
         assert!(!starts_standby(&scene));
-        assert_eq!(scene.elects(), Some((name(2), StartKind::Restart)));
+        assert_eq!(scene.elected(), Some((name(2), StartKind::Restart)));
     }
 }
 
@@ -45,13 +45,13 @@ fn data_of_another_stop_starts_as_a_standby() {
         let mut scene = restarted(stopped_epoch);
         scene.revoke(Cause::HolderRestarted);
         assert!(starts_standby(&scene));
-        assert_eq!(scene.tells().standing, None);
+        assert_eq!(scene.own_report().wal_position, None);
         // The same holds if it was replaced under the sidecar that stopped it.
         scene.me.nonce = Nonce(2);
         scene.local.served = Some(Epoch(1));
-        assert!(scene.tells().standing.is_some());
+        assert!(scene.own_report().wal_position.is_some());
         scene.local.planned_stop = Some(Epoch(1));
-        assert_eq!(scene.tells().standing, None);
+        assert_eq!(scene.own_report().wal_position, None);
     }
 }
 
@@ -69,7 +69,7 @@ fn without_a_quorum_it_serves_reads_after_five_minutes() {
     scene.since.phase = NOW - Duration::from_secs(299);
     assert!(!starts_standby(&scene));
     assert_eq!(
-        scene.tells().received,
+        scene.own_report().received,
         Some(Lsn(0x1000)),
         "`quorum recover` needs it"
     );

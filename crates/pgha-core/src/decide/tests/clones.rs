@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::fixtures::{begins, name, report_of, serving_primary};
+use super::fixtures::{begun_jobs, name, report_of, serving_primary};
 use super::primary::{serving_with, slot};
 use super::scene::{NOW, Scene};
 use crate::decide::*;
@@ -15,7 +15,7 @@ fn primary(waiting: &[u64]) -> Scene {
     let mut scene = serving_with(slots);
     scene.local.probe.as_mut().expect("it answers").received = Lsn(1 << 30);
     for id in [1, 3] {
-        scene.hears(MemberReport {
+        scene.receive(MemberReport {
             wants_clone: waiting.contains(&id),
             ..report_of(id)
         });
@@ -27,32 +27,32 @@ fn primary(waiting: &[u64]) -> Scene {
 fn turn(scene: &mut Scene) -> Option<u64> {
     for action in scene.decide().actions {
         if let Action::GiveTurn(member) = action {
-            scene.local.gives_turn(member, NOW);
+            scene.local.set_clone_turn(member, NOW);
         }
     }
-    let told = scene.tells().clone_turn;
-    (1..=3).find(|id| told == Some(name(*id)))
+    let reported = scene.own_report().clone_turn;
+    (1..=3).find(|id| reported == Some(name(*id)))
 }
 
 #[test]
-fn the_turn_passes_on_when_a_copy_has_ended() {
+fn the_next_member_gets_the_turn_after_a_clone() {
     let mut scene = primary(&[3]);
     assert_eq!(turn(&mut scene), Some(3));
     // n1 sorts first by name, but must still wait.
-    scene.hears(MemberReport {
+    scene.receive(MemberReport {
         wants_clone: true,
         ..report_of(1)
     });
     assert_eq!(turn(&mut scene), Some(3));
     // n3 stops its PostgreSQL before it clones.
-    scene.hears(MemberReport {
+    scene.receive(MemberReport {
         state: MemberState::Stopped,
         ..report_of(3)
     });
     assert_eq!(turn(&mut scene), Some(3));
-    scene.hears(report_of(3));
+    scene.receive(report_of(3));
     assert_eq!(turn(&mut scene), Some(1));
-    scene.hears(report_of(1));
+    scene.receive(report_of(1));
     assert_eq!(turn(&mut scene), None);
 }
 
@@ -66,8 +66,8 @@ fn a_member_that_is_away_or_stays_stopped_does_not_keep_the_turn() {
     let mut stopped = primary(&[1, 3]);
     stopped
         .local
-        .gives_turn(Some(name(1)), NOW - Duration::from_secs(5));
-    stopped.hears(MemberReport {
+        .set_clone_turn(Some(name(1)), NOW - Duration::from_secs(5));
+    stopped.receive(MemberReport {
         state: MemberState::Stopped,
         ..report_of(1)
     });
@@ -79,21 +79,21 @@ fn a_member_that_does_not_begin_lets_others_go_first() {
     let mut scene = primary(&[1, 3]);
     scene
         .local
-        .gives_turn(Some(name(1)), NOW - Duration::from_secs(10));
+        .set_clone_turn(Some(name(1)), NOW - Duration::from_secs(10));
     assert_eq!(turn(&mut scene), Some(3));
     scene
         .local
-        .gives_turn(Some(name(3)), NOW - Duration::from_secs(10));
+        .set_clone_turn(Some(name(3)), NOW - Duration::from_secs(10));
     assert_eq!(turn(&mut scene), Some(1));
-    scene.hears(report_of(1));
+    scene.receive(report_of(1));
     assert_eq!(turn(&mut scene), Some(3), "n1 wants no copy any more");
 }
 
 /// An earlier primary may have allowed the clone.
 #[test]
-fn a_copy_that_runs_has_the_turn() {
+fn a_running_clone_has_the_turn() {
     let mut scene = primary(&[1, 3]);
-    scene.hears(MemberReport {
+    scene.receive(MemberReport {
         wants_clone: true,
         clones_from: Some(name(2)),
         ..report_of(3)
@@ -102,7 +102,7 @@ fn a_copy_that_runs_has_the_turn() {
 }
 
 #[test]
-fn a_member_waits_for_its_turn_and_says_who_copies() {
+fn a_waiting_member_reports_who_is_cloning() {
     let mut scene = Scene::new();
     scene.state.level = Level::SECOND;
     scene.raft.leads = false;
@@ -112,24 +112,28 @@ fn a_member_waits_for_its_turn_and_says_who_copies() {
         received: Some(Lsn(1 << 30)),
         ..serving_primary()
     };
-    scene.hears(MemberReport {
+    scene.receive(MemberReport {
         clone_turn: Some(name(3)),
         ..serving_primary()
     });
     let waits = scene.decide();
-    assert_eq!(begins(&waits), []);
+    assert_eq!(begun_jobs(&waits), []);
     assert_eq!(waits.why.reason, Some(Reason::WaitingToClone));
     assert_eq!(waits.why.detail.as_deref(), Some("n3 copies now"));
     assert!(waits.why.wants_clone);
-    scene.hears(MemberReport {
+    scene.receive(MemberReport {
         clone_turn: Some(name(1)),
         ..serving_primary()
     });
-    assert_eq!(begins(&scene.decide()).len(), 1);
+    assert_eq!(begun_jobs(&scene.decide()).len(), 1);
     // Its clone has just failed, so others may take the turn meanwhile.
-    scene.local.begins(begins(&scene.decide()).remove(0), NOW);
-    scene.local.fails("no space left on device".to_owned(), NOW);
+    scene
+        .local
+        .begin_job(begun_jobs(&scene.decide()).remove(0), NOW);
+    scene
+        .local
+        .fail_job("no space left on device".to_owned(), NOW);
     let pauses = scene.decide();
-    assert_eq!(begins(&pauses), []);
+    assert_eq!(begun_jobs(&pauses), []);
     assert!(!pauses.why.wants_clone);
 }

@@ -1,6 +1,6 @@
 //! Data that is not the cluster's.
 
-use super::fixtures::{at, begins, cluster, expired, held, name, primary, serving_primary};
+use super::fixtures::{at, begun_jobs, cluster, expired, held, name, primary, serving_primary};
 use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::lease::Hold;
@@ -65,9 +65,9 @@ fn data_that_was_made_here_and_never_served_is_replaced() {
         never_served: true,
         ..foreign
     });
-    scene.hears(serving_primary());
+    scene.receive(serving_primary());
     assert!(matches!(
-        begins(&scene.decide())[..],
+        begun_jobs(&scene.decide())[..],
         [JobKind::Clone { .. }]
     ));
 }
@@ -75,7 +75,7 @@ fn data_that_was_made_here_and_never_served_is_replaced() {
 /// Starting this member's unused `initdb` result would serve data that is not the cluster's, and
 /// invite a manual promotion.
 #[test]
-fn data_made_in_vain_is_not_started_while_there_is_no_primary() {
+fn unused_bootstrap_data_is_not_started_without_a_primary() {
     let mut scene = Scene::new();
     scene.local.tree = Tree::Empty;
     scene.revoke(expired());
@@ -97,7 +97,7 @@ fn data_made_in_vain_is_not_started_while_there_is_no_primary() {
 
 /// PostgreSQL itself takes up to a minute to notice, and a primary acknowledges commits until then.
 #[test]
-fn nothing_runs_on_without_its_data_directory() {
+fn postgres_is_stopped_when_its_data_directory_is_removed() {
     let mut scene = Scene::new();
     scene.me.name = name(2);
     scene.me.nonce = Nonce(2);
@@ -114,7 +114,7 @@ fn nothing_runs_on_without_its_data_directory() {
     for (tree, gate_open) in [(primary, Some(Epoch(1))), (standby, None)] {
         scene.local.tree = tree;
         scene.local.gate_open = gate_open;
-        scene.local.finds_removed();
+        scene.local.record_data_removed();
         let decision = scene.decide();
         let mut expected = vec![Action::Stop(StopMode::Immediate)];
         if gate_open.is_some() {
@@ -122,7 +122,7 @@ fn nothing_runs_on_without_its_data_directory() {
         }
         assert_eq!(decision.actions, expected);
         assert_eq!(decision.why.reason, Some(Reason::DataMissing));
-        scene.local.ends();
+        scene.local.record_exit();
         assert!(
             !scene
                 .decide()
@@ -137,12 +137,15 @@ fn nothing_runs_on_without_its_data_directory() {
 fn a_standby_that_hangs_does_not_stand_for_election() {
     let mut scene = Scene::new();
     scene.revoke(expired());
-    scene.settled(at(1, 0x1000, &[]));
-    assert!(scene.tells().standing.is_some());
-    scene.local.hangs(true);
-    assert!(scene.tells().standing.is_none());
-    scene.local.hangs(false);
-    assert!(scene.tells().standing.is_some(), "it answers again");
+    scene.run_detached_standby(at(1, 0x1000, &[]));
+    assert!(scene.own_report().wal_position.is_some());
+    scene.local.set_hung(true);
+    assert!(scene.own_report().wal_position.is_none());
+    scene.local.set_hung(false);
+    assert!(
+        scene.own_report().wal_position.is_some(),
+        "it answers again"
+    );
 }
 
 /// Its lease expires without renewals, and the next lease would too.
@@ -160,7 +163,7 @@ fn a_primary_that_hangs_is_killed_and_not_reinstated() {
     scene.local.gate_open = Some(Epoch(1));
     scene.local.lease = held(1);
     let kill = Action::Stop(StopMode::Kill);
-    scene.local.hangs(true);
+    scene.local.set_hung(true);
     assert!(!scene.decide().actions.contains(&kill), "it may answer yet");
 
     scene.revoke(expired());
@@ -168,16 +171,19 @@ fn a_primary_that_hangs_is_killed_and_not_reinstated() {
     let decision = scene.decide();
     assert!(decision.actions.contains(&kill), "{:?}", decision.actions);
     assert_eq!(decision.why.reason, Some(Reason::Hung));
-    assert!(scene.tells().standing.is_none(), "as it is it cannot go on");
-    scene.local.hangs(false);
+    assert!(
+        scene.own_report().wal_position.is_none(),
+        "as it is it cannot go on"
+    );
+    scene.local.set_hung(false);
     assert!(
         scene
-            .tells()
-            .standing
-            .is_some_and(|standing| standing.running)
+            .own_report()
+            .wal_position
+            .is_some_and(|position| position.running)
     );
-    scene.local.hangs(true);
-    scene.local.ends();
+    scene.local.set_hung(true);
+    scene.local.record_exit();
     assert!(
         !scene.local.hung,
         "what is started next answers or does not"

@@ -20,10 +20,10 @@ pub(super) fn declare(scene: &mut Scene, key: &str, value: &str) {
     scene.state.settings.set(key, value).expect("valid");
 }
 
-pub(super) type Place = (String, Option<Lsn>);
+pub(super) type SlotTarget = (String, Option<Lsn>);
 
 /// What is kept and dropped of the users' slots.
-pub(super) fn kept(scene: &Scene) -> Option<(Vec<Place>, Vec<String>)> {
+pub(super) fn kept(scene: &Scene) -> Option<(Vec<SlotTarget>, Vec<String>)> {
     let keeps = |action| match action {
         Action::KeepDeclared { keep, drop } => Some((keep.into_iter().collect(), drop)),
         _ => None,
@@ -32,7 +32,7 @@ pub(super) fn kept(scene: &Scene) -> Option<(Vec<Place>, Vec<String>)> {
 }
 
 #[test]
-fn the_primary_makes_what_it_lacks_and_leaves_all_others_alone() {
+fn the_primary_creates_missing_slots_and_ignores_undeclared_ones() {
     let mut scene = serving_with(vec![slot(&name(1), false), slot(&name(3), false)]);
     let has = |scene: &mut Scene, slots: Vec<UserSlot>| {
         scene.local.probe.as_mut().expect("it answers").user_slots = slots;
@@ -48,8 +48,8 @@ fn the_primary_makes_what_it_lacks_and_leaves_all_others_alone() {
         ..user_slot("backup", 0x10)
     };
     has(&mut scene, vec![lost, user_slot("changes", 0x10)]);
-    let anew = vec![("backup".to_owned(), None)];
-    assert_eq!(kept(&scene), Some((anew, vec!["backup".to_owned()])));
+    let recreated = vec![("backup".to_owned(), None)];
+    assert_eq!(kept(&scene), Some((recreated, vec!["backup".to_owned()])));
     has(
         &mut scene,
         vec![user_slot("backup", 0x10), user_slot("changes", 0x10)],
@@ -75,7 +75,7 @@ pub(super) fn replica(slots: Vec<UserSlot>) -> Scene {
         restart_lsn: Some(Lsn(1 << 30)),
         lost: false,
     };
-    scene.hears(MemberReport {
+    scene.receive(MemberReport {
         declared: vec![there],
         ..serving_primary()
     });
@@ -105,8 +105,8 @@ fn a_replica_keeps_wal_from_where_the_slot_of_the_primary_is() {
     let near = (1 << 30) - (16 << 20);
     assert_eq!(kept(&replica(vec![user_slot("backup", near)])), None);
     assert_eq!(kept(&replica(vec![user_slot("backup", near - 1)])), follows);
-    let by_hand = vec![user_slot("backup", near), user_slot("by_hand", 0x10)];
-    assert_eq!(kept(&replica(by_hand)), None);
+    let manual = vec![user_slot("backup", near), user_slot("by_hand", 0x10)];
+    assert_eq!(kept(&replica(manual)), None);
 }
 
 /// Left from a time as primary: after another promotion its changes would be wrong.
@@ -155,11 +155,11 @@ fn where_a_logical_slot_begins_is_journaled_once() {
         node: name(2),
         from: Lsn(0x100),
     };
-    scene.hears(MemberReport {
+    scene.receive(MemberReport {
         slots_made: vec![made.clone()],
         ..serving_primary()
     });
-    scene.hears(report_of(3));
+    scene.receive(report_of(3));
     let proposes = |scene: &Scene| {
         let mut actions = scene.decide().actions.into_iter();
         actions.find_map(|action| match action {
@@ -167,18 +167,18 @@ fn where_a_logical_slot_begins_is_journaled_once() {
             _ => None,
         })
     };
-    let Some(Command::Order(order)) = proposes(&scene) else {
+    let Some(Command::Operation(operation)) = proposes(&scene) else {
         panic!("{:?}", scene.decide())
     };
-    assert_eq!(order.change, Change::SlotMade(made));
-    scene.apply(Command::Order(order));
+    assert_eq!(operation.change, Change::SlotMade(made));
+    scene.apply(Command::Operation(operation));
     assert_eq!(proposes(&scene), None);
 }
 
 /// A slot that pgha created follows its declaration. A slot that users created stays, and is
 /// reported.
 #[test]
-fn a_slot_moves_with_its_declaration() {
+fn a_slot_is_recreated_when_its_declaration_changes() {
     let mut scene = serving_with(vec![slot(&name(1), false), slot(&name(3), false)]);
     scene.state.level = Level::SECOND;
     declare(&mut scene, "slots.changes", "logical:shop:pgoutput");
@@ -192,25 +192,25 @@ fn a_slot_moves_with_its_declaration() {
         let probe = scene.local.probe.as_mut().expect("it answers");
         probe.user_slots = vec![slot.clone()];
         let probe = probe.clone();
-        (kept(scene), troubled_slots(&scene.state, &probe, None))
+        (kept(scene), slot_finding(&scene.state, &probe, None))
     };
     assert_eq!(has(&mut scene, &in_shop), (None, None));
     let lost = UserSlot {
         lost: true,
         ..in_shop.clone()
     };
-    let (kept_then, trouble) = has(&mut scene, &lost);
+    let (kept_then, finding) = has(&mut scene, &lost);
     assert_eq!(
         kept_then, None,
         "its consumer would miss changes without an error"
     );
-    assert!(trouble.expect("a trouble").text.contains("misses changes"));
+    assert!(finding.expect("a trouble").text.contains("misses changes"));
 
     declare(&mut scene, "slots.changes", "logical:stock:pgoutput");
-    let (kept_then, trouble) = has(&mut scene, &in_shop);
+    let (kept_then, finding) = has(&mut scene, &in_shop);
     assert_eq!(kept_then, None, "nothing says that pgha made it");
     assert!(
-        trouble
+        finding
             .expect("a trouble")
             .text
             .contains("logical:shop:pgoutput")
@@ -226,7 +226,7 @@ fn a_slot_moves_with_its_declaration() {
         else {
             panic!("{changed:?}")
         };
-        scene.apply(Command::Order(crate::operation::Order {
+        scene.apply(Command::Operation(crate::operation::Operation {
             by: "ann".to_owned(),
             at: String::new(),
             change: Change::Settings(Box::new(change)),
@@ -243,28 +243,23 @@ fn a_slot_moves_with_its_declaration() {
         slot: Some("changes".to_owned()),
         text: why.to_owned(),
     };
-    let trouble = troubled_slots(&scene.state, &probe, Some(&error)).expect("a trouble");
-    assert!(trouble.text.contains(why), "{trouble:?}");
+    let finding = slot_finding(&scene.state, &probe, Some(&error)).expect("a trouble");
+    assert!(finding.text.contains(why), "{finding:?}");
     declare(
         &mut scene,
         "postgres.parameters.hot_standby_feedback",
         "off",
     );
-    let trouble = has(&mut scene, &in_shop).1.expect("no copies");
+    let finding = has(&mut scene, &in_shop).1.expect("no copies");
     assert!(
-        trouble.text.contains("hot_standby_feedback is off"),
-        "{trouble:?}"
+        finding.text.contains("hot_standby_feedback is off"),
+        "{finding:?}"
     );
     let read = UserSlot {
         active: true,
         ..in_shop
     };
-    let (kept_then, trouble) = has(&mut scene, &read);
+    let (kept_then, finding) = has(&mut scene, &read);
     assert_eq!(kept_then, None);
-    assert!(
-        trouble
-            .expect("a trouble")
-            .way_out
-            .contains("end the client")
-    );
+    assert!(finding.expect("a trouble").hint.contains("end the client"));
 }

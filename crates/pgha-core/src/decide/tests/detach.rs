@@ -3,15 +3,15 @@
 
 use std::time::Duration;
 
-use super::fixtures::{at, begins, expired, name, report_of};
+use super::fixtures::{at, begun_jobs, expired, name, report_of};
 use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::lineage::Position;
 use crate::{Epoch, Lsn, TimelineId};
 
-fn clings(failures: u32) -> Scene {
+fn failing_to_detach(failures: u32) -> Scene {
     let mut scene = Scene::new();
-    scene.settled(at(1, 0x1500, &[]));
+    scene.run_detached_standby(at(1, 0x1500, &[]));
     scene.local.tree = Tree::Standby {
         since: NOW - Duration::from_secs(60),
         pinned: None,
@@ -39,23 +39,23 @@ fn stops(decision: &Decision) -> bool {
 }
 
 #[test]
-fn it_is_started_anew_after_it_was_told_in_vain() {
-    let first = clings(1).decide();
+fn a_standby_is_restarted_after_failing_to_detach() {
+    let first = failing_to_detach(1).decide();
     assert!(!stops(&first));
-    assert_eq!(begins(&first), [JobKind::DetachAndReadEnd]);
-    let second = clings(2).decide();
+    assert_eq!(begun_jobs(&first), [JobKind::DetachAndReadEnd]);
+    let second = failing_to_detach(2).decide();
     assert!(stops(&second));
-    assert_eq!(begins(&second), []);
+    assert_eq!(begun_jobs(&second), []);
 }
 
 #[test]
-fn one_start_is_all_that_it_costs() {
-    let mut scene = clings(2);
+fn detaching_costs_at_most_one_restart() {
+    let mut scene = failing_to_detach(2);
     scene.local.upstream = None;
     let decision = scene.decide();
     assert!(!stops(&decision), "it follows nothing any more");
-    assert_eq!(begins(&decision), [JobKind::DetachAndReadEnd]);
-    let mut scene = clings(2);
+    assert_eq!(begun_jobs(&decision), [JobKind::DetachAndReadEnd]);
+    let mut scene = failing_to_detach(2);
     scene.raft.quorum = false;
     assert!(!stops(&scene.decide()), "it goes on serving reads");
 }
@@ -66,9 +66,9 @@ fn adopted() -> Scene {
     scene.raft.leads = false;
     let mut serving = report_of(2);
     serving.gate_open = Some(scene.state.epoch);
-    scene.hears(serving);
-    scene.local.adopts(NOW);
-    scene.local.answers(Probe {
+    scene.receive(serving);
+    scene.local.adopt_standby(NOW);
+    scene.local.record_probe(Probe {
         at: NOW,
         in_recovery: true,
         streaming: true,
@@ -77,9 +77,9 @@ fn adopted() -> Scene {
     scene
 }
 
-fn settles(scene: &mut Scene) {
-    scene.local.begins(JobKind::DetachAndReadEnd, NOW);
-    scene.local.finishes(JobDone::Settled {
+fn finish_detach(scene: &mut Scene) {
+    scene.local.begin_job(JobKind::DetachAndReadEnd, NOW);
+    scene.local.finish_job(JobDone::Settled {
         position: at(1, 0x900, &[]),
         newest_history: None,
         unreplayed: None,
@@ -87,10 +87,10 @@ fn settles(scene: &mut Scene) {
 }
 
 #[test]
-fn it_is_cut_and_judged_before_it_follows() {
+fn an_adopted_standby_is_detached_and_checked_before_it_follows() {
     let mut scene = adopted();
-    assert_eq!(begins(&scene.decide()), [JobKind::DetachAndReadEnd]);
-    settles(&mut scene);
+    assert_eq!(begun_jobs(&scene.decide()), [JobKind::DetachAndReadEnd]);
+    finish_detach(&mut scene);
     let decision = scene.decide();
     let follows =
         |action: &Action| matches!(action, Action::Follow(upstream) if upstream.node.0 == "n2");
@@ -98,32 +98,32 @@ fn it_is_cut_and_judged_before_it_follows() {
 }
 
 #[test]
-fn it_answers_a_revoke_only_once_its_receiver_is_cut() {
+fn an_adopted_standby_answers_a_revoke_only_once_detached() {
     let mut scene = adopted();
     scene.revoke(expired());
-    assert_eq!(scene.tells().standing, None);
-    assert_eq!(begins(&scene.decide()), [JobKind::DetachAndReadEnd]);
-    settles(&mut scene);
-    let standing = scene.tells().standing.expect("an answer");
-    assert_eq!(standing.position, at(1, 0x900, &[]));
+    assert_eq!(scene.own_report().wal_position, None);
+    assert_eq!(begun_jobs(&scene.decide()), [JobKind::DetachAndReadEnd]);
+    finish_detach(&mut scene);
+    let position = scene.own_report().wal_position.expect("an answer");
+    assert_eq!(position.position, at(1, 0x900, &[]));
 }
 
 /// Nothing that was known about the data before the adoption still applies.
 #[test]
-fn what_was_settled_before_is_void() {
+fn adoption_invalidates_the_settled_position() {
     let mut scene = Scene::new();
-    scene.settled(at(1, 0x900, &[]));
-    scene.local.adopts(NOW);
+    scene.run_detached_standby(at(1, 0x900, &[]));
+    scene.local.adopt_standby(NOW);
     assert_eq!((&scene.local.settled, &scene.local.probe), (&None, &None));
     assert!(!scene.local.starting, "it can be stopped at once");
 }
 
 /// n1 followed n3 to timeline 2, which leaves the one before at 0/1000.
-fn shows(position: Position) -> Scene {
+fn with_unreplayed_wal(position: Position) -> Scene {
     let mut scene = Scene::new();
     scene.promote_n3(true);
     let history_ahead = position.timeline < TimelineId(2);
-    scene.settled(position);
+    scene.run_detached_standby(position);
     scene.local.unreplayed = Some(Unreplayed {
         at: NOW,
         history_ahead,
@@ -133,44 +133,44 @@ fn shows(position: Position) -> Scene {
 
 /// Replay is before the first record of the timeline, or before the row that proves it.
 fn uncertain() -> [Scene; 2] {
-    [at(1, 0x1500, &[]), at(2, 0x1500, &[])].map(shows)
+    [at(1, 0x1500, &[]), at(2, 0x1500, &[])].map(with_unreplayed_wal)
 }
 
 #[test]
-fn what_may_not_be_replayed_yet_is_no_answer_and_is_looked_at_again() {
+fn an_uncertain_position_is_withheld_and_read_again() {
     for mut scene in uncertain() {
         scene.revoke(expired());
-        assert_eq!(scene.tells().standing, None);
+        assert_eq!(scene.own_report().wal_position, None);
         let waits = scene.decide();
-        assert_eq!(begins(&waits), []);
+        assert_eq!(begun_jobs(&waits), []);
         assert!(waits.why.detail.is_some());
         let unreplayed = scene.local.unreplayed.as_mut().expect("it is");
         unreplayed.at = NOW - Duration::from_secs(1);
-        assert_eq!(begins(&scene.decide()), [JobKind::DetachAndReadEnd]);
+        assert_eq!(begun_jobs(&scene.decide()), [JobKind::DetachAndReadEnd]);
         scene.local.unreplayed = None;
-        scene.settled(at(2, 0x1500, &[2]));
-        let standing = scene.tells().standing.expect("it answers");
-        assert_eq!(standing.position.end, Lsn(0x1500));
+        scene.run_detached_standby(at(2, 0x1500, &[2]));
+        let position = scene.own_report().wal_position.expect("it answers");
+        assert_eq!(position.position.end, Lsn(0x1500));
     }
 }
 
 #[test]
 fn a_reader_does_not_hold_up_an_answer_that_is_certain() {
-    let mut scene = shows(at(2, 0x1500, &[2]));
+    let mut scene = with_unreplayed_wal(at(2, 0x1500, &[2]));
     scene.revoke(expired());
-    assert!(scene.tells().standing.is_some());
-    assert_eq!(begins(&scene.decide()), []);
+    assert!(scene.own_report().wal_position.is_some());
+    assert_eq!(begun_jobs(&scene.decide()), []);
 }
 
 #[test]
-fn data_is_not_given_up_for_what_is_not_replayed_yet() {
+fn data_is_not_discarded_before_replay_finishes() {
     for mut scene in uncertain() {
         let mut serving = report_of(3);
         serving.gate_open = Some(scene.state.epoch);
         serving.checkpointed = Some(TimelineId(2));
-        scene.hears(serving);
+        scene.receive(serving);
         scene.raft.leads = false;
-        assert_eq!(scene.tells().lost, None);
+        assert_eq!(scene.own_report().lost, None);
         assert_eq!(scene.decide().actions, []);
     }
 }
@@ -178,11 +178,11 @@ fn data_is_not_given_up_for_what_is_not_replayed_yet() {
 /// The replayed part is on the cluster's history, but the received WAL may come from a manually
 /// promoted member.
 #[test]
-fn a_history_that_is_ahead_makes_what_is_shown_uncertain() {
-    let mut scene = shows(at(1, 0x900, &[]));
+fn a_newer_history_file_makes_the_position_uncertain() {
+    let mut scene = with_unreplayed_wal(at(1, 0x900, &[]));
     scene.revoke(expired());
-    assert_eq!(scene.tells().standing, None);
+    assert_eq!(scene.own_report().wal_position, None);
     let unreplayed = scene.local.unreplayed.as_mut().expect("it is");
     unreplayed.history_ahead = false;
-    assert!(scene.tells().standing.is_some());
+    assert!(scene.own_report().wal_position.is_some());
 }

@@ -13,36 +13,36 @@ fn a_switchover_without_a_target_takes_a_replica_that_has_everything() {
     let mut scene = Scene::new();
     scene.local.data = Data::Missing;
     scene.revoke(Cause::Switchover);
-    scene.stands(2, at(1, 0x1000, &[]), true);
-    scene.stands(3, at(1, 0x1000, &[]), false);
-    assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
+    scene.receive_position(2, at(1, 0x1000, &[]), true);
+    scene.receive_position(3, at(1, 0x1000, &[]), false);
+    assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
     // The former primary runs as a replica again, and would be the first one by its name.
-    scene.stands(2, at(1, 0x1000, &[]), false);
-    assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
+    scene.receive_position(2, at(1, 0x1000, &[]), false);
+    assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
 }
 
 /// For example, its disk has no space for another segment. It has more WAL than the other member,
 /// which is within the limit.
 #[test]
-fn whose_promotions_fail_lets_others_go_first() {
+fn a_member_with_failing_promotions_yields_to_others() {
     let most = Some((name(3), StartKind::Promotion));
     let other = Some((name(1), StartKind::Promotion));
     // The last one lacks more than may be lost.
     for (end, then) in [(0xF80, other), (0x100, most.clone())] {
         let mut scene = Scene::new();
         scene.state.settings.max_lag_on_failover = 0x100;
-        scene.was_told(1, 0x1000);
+        scene.set_reported_flush(1, 0x1000);
         for (timeline, expected) in [(2, &most), (3, &most), (4, &then)] {
             let ended = scene.state.epoch;
             scene.revoke(expired());
             scene.since.phase = NOW - Duration::from_secs(3600);
-            scene.settled(at(1, end, &[]));
-            scene.stands(3, at(1, 0x1000, &[]), false);
-            let heard = scene.peers.get_mut(&name(3)).expect("heard");
-            heard.report.adopted = scene.state.epoch;
-            heard.report.grant.epoch = ended;
-            heard.report.grant.remembers = true;
-            assert_eq!(scene.elects(), *expected, "{end:#x} {timeline}");
+            scene.run_detached_standby(at(1, end, &[]));
+            scene.receive_position(3, at(1, 0x1000, &[]), false);
+            let received = scene.peers.get_mut(&name(3)).expect("heard");
+            received.report.adopted = scene.state.epoch;
+            received.report.grant.epoch = ended;
+            received.report.grant.remembers = true;
+            assert_eq!(scene.elected(), *expected, "{end:#x} {timeline}");
             let epoch = scene.state.epoch.0;
             let failing = primary(epoch, 3, StartKind::Promotion, timeline, 1, 0x1000);
             let Command::Primary(mut failing) = failing else {
@@ -50,7 +50,7 @@ fn whose_promotions_fail_lets_others_go_first() {
             };
             failing.known_end = Lsn(0x1000);
             scene.apply(Command::Primary(failing));
-            scene.was_told(epoch, 0);
+            scene.set_reported_flush(epoch, 0);
         }
     }
 }
@@ -58,7 +58,7 @@ fn whose_promotions_fail_lets_others_go_first() {
 /// A switchover must lose nothing, even if its target is within the failover limit or a crash
 /// precedes the handover.
 #[test]
-fn a_switchover_whose_target_lags_goes_on_with_the_old_primary() {
+fn a_switchover_to_a_lagging_target_restarts_the_old_primary() {
     for cause in [Cause::Switchover, expired()] {
         let mut scene = Scene::new();
         scene.local.data = Data::Missing;
@@ -68,22 +68,22 @@ fn a_switchover_whose_target_lags_goes_on_with_the_old_primary() {
             deadline_ms: 1000,
         });
         scene.revoke(cause);
-        scene.was_told(1, 0x1000);
-        scene.stands(2, at(1, 0x1000, &[]), true);
-        scene.stands(3, at(1, 0xFF8, &[]), false);
-        assert_eq!(scene.elects(), Some((name(2), StartKind::Restart)));
+        scene.set_reported_flush(1, 0x1000);
+        scene.receive_position(2, at(1, 0x1000, &[]), true);
+        scene.receive_position(3, at(1, 0xFF8, &[]), false);
+        assert_eq!(scene.elected(), Some((name(2), StartKind::Restart)));
     }
 }
 
 #[test]
-fn a_newer_timeline_goes_before_a_longer_tail_of_its_parent() {
+fn a_newer_timeline_outranks_more_wal_on_its_parent() {
     let mut scene = Scene::new();
     scene.local.data = Data::Missing;
     scene.promote_n3(false);
     scene.revoke(expired());
-    scene.stands(2, at(1, 0x5000, &[]), false);
-    scene.stands(3, at(2, 0x2000, &[2]), false);
-    assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
+    scene.receive_position(2, at(1, 0x5000, &[]), false);
+    scene.receive_position(3, at(2, 0x2000, &[2]), false);
+    assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
 }
 
 #[test]
@@ -92,15 +92,15 @@ fn a_promotion_without_its_row_is_finished_by_its_own_member_only() {
     scene.local.data = Data::Missing;
     scene.promote_n3(false);
     scene.revoke(expired());
-    scene.stands(3, at(2, 0x1060, &[]), false);
-    assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
+    scene.receive_position(3, at(2, 0x1060, &[]), false);
+    assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
     scene.peers.clear();
-    scene.stands(2, at(2, 0x1060, &[]), false);
-    assert_eq!(scene.elects(), None);
+    scene.receive_position(2, at(2, 0x1060, &[]), false);
+    assert_eq!(scene.elected(), None);
 }
 
 #[test]
-fn an_operator_may_name_data_that_left_the_line_where_he_accepts_the_loss() {
+fn diverged_data_is_promoted_only_if_the_loss_is_accepted() {
     for allow_data_loss in [false, true] {
         let mut scene = Scene::new();
         scene.local.data = Data::Missing;
@@ -109,9 +109,9 @@ fn an_operator_may_name_data_that_left_the_line_where_he_accepts_the_loss() {
             target: name(2),
             allow_data_loss,
         });
-        scene.stands(2, at(1, 0x1400, &[]), false);
+        scene.receive_position(2, at(1, 0x1400, &[]), false);
         let expected = allow_data_loss.then(|| (name(2), StartKind::Promotion));
-        assert_eq!(scene.elects(), expected);
+        assert_eq!(scene.elected(), expected);
     }
 }
 
@@ -119,25 +119,25 @@ fn an_operator_may_name_data_that_left_the_line_where_he_accepts_the_loss() {
 fn a_refused_target_does_not_keep_the_cluster_without_a_primary() {
     let mut scene = Scene::new();
     scene.local.data = Data::Missing;
-    let order = Cause::OperatorFailover {
+    let manual = Cause::OperatorFailover {
         target: name(3),
         allow_data_loss: false,
     };
     scene.state.settings.max_lag_on_failover = 0;
-    scene.revoke(order);
-    scene.stands(3, at(1, 0x500, &[]), false);
-    scene.stands(2, at(1, 0x1000, &[]), true);
-    assert_eq!(scene.elects(), Some((name(2), StartKind::Restart)));
+    scene.revoke(manual);
+    scene.receive_position(3, at(1, 0x500, &[]), false);
+    scene.receive_position(2, at(1, 0x1000, &[]), true);
+    assert_eq!(scene.elected(), Some((name(2), StartKind::Restart)));
 }
 
 /// All nodes lost power, and the returning voters remember none of the primary's renewals (P3).
 #[test]
-fn an_unknown_loss_is_not_taken_for_none() {
+fn an_unknown_loss_does_not_count_as_zero() {
     let mut scene = Scene::new();
     scene.local.data = Data::Missing;
     scene.revoke(expired());
-    scene.stands(3, at(1, 0x1000, &[]), false);
-    assert_eq!(scene.elects(), None);
+    scene.receive_position(3, at(1, 0x1000, &[]), false);
+    assert_eq!(scene.elected(), None);
     let (reason, text) = scene.decide().why.cluster.expect("says why");
     assert_eq!(reason, Reason::LagTooHigh);
     assert!(
@@ -145,43 +145,43 @@ fn an_unknown_loss_is_not_taken_for_none() {
         "{text}"
     );
     // The old primary is back, under a sidecar that does not know that it was primary.
-    scene.stands(2, at(1, 0x1008, &[]), false);
-    assert_eq!(scene.elects(), Some((name(2), StartKind::Promotion)));
+    scene.receive_position(2, at(1, 0x1008, &[]), false);
+    assert_eq!(scene.elected(), Some((name(2), StartKind::Promotion)));
     // Or a quorum remembers. A single voter may have only stale information.
     scene.peers.remove(&name(2));
-    let mut told = scene.peers[&name(3)].report.clone();
-    told.grant.epoch = Epoch(1);
-    told.grant.flush_lsn = Some(Lsn(0x1000));
-    told.grant.remembers = true;
-    scene.hears(told);
-    assert_eq!(scene.elects(), None, "one is no quorum");
-    scene.was_told(1, 0x900);
-    assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
+    let mut voter = scene.peers[&name(3)].report.clone();
+    voter.grant.epoch = Epoch(1);
+    voter.grant.flush_lsn = Some(Lsn(0x1000));
+    voter.grant.remembers = true;
+    scene.receive(voter);
+    assert_eq!(scene.elected(), None, "one is no quorum");
+    scene.set_reported_flush(1, 0x900);
+    assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
 }
 
 /// The gate may have opened without a log entry. Only a quorum that never granted the lease proves
 /// that nothing was written.
 #[test]
-fn who_may_have_served_unseen_is_not_taken_for_one_that_never_did() {
+fn only_a_quorum_proves_that_a_primary_never_served() {
     let mut scene = Scene::new();
     scene.promote_n3(false);
     scene.revoke(expired());
-    scene.settled(at(1, 0x1000, &[]));
-    scene.hears(report_of(2));
-    assert_eq!(scene.elects(), None);
+    scene.run_detached_standby(at(1, 0x1000, &[]));
+    scene.receive(report_of(2));
+    assert_eq!(scene.elected(), None);
     let mut knows = report_of(2);
     knows.grant.epoch = Epoch(2);
     knows.grant.remembers = true;
-    scene.hears(knows);
+    scene.receive(knows);
     scene.local.grant.epoch = Epoch(2);
-    assert_eq!(scene.elects(), None, "one is no quorum");
+    assert_eq!(scene.elected(), None, "one is no quorum");
     scene.local.grant.remembers = true;
-    assert_eq!(scene.elects(), Some((name(1), StartKind::Promotion)));
+    assert_eq!(scene.elected(), Some((name(1), StartKind::Promotion)));
 }
 
 /// Otherwise each promotion that fails before it opens could lose up to the limit again (P3).
 #[test]
-fn the_limit_does_not_count_anew_from_one_that_never_opened() {
+fn a_failed_promotion_does_not_reset_the_lag_limit() {
     for (known_end, expected) in [
         (0x0FF0, Some((name(1), StartKind::Promotion))),
         (0x1000, None),
@@ -195,34 +195,34 @@ fn the_limit_does_not_count_anew_from_one_that_never_opened() {
         second.known_end = Lsn(known_end);
         scene.apply(Command::Primary(second));
         scene.revoke(expired());
-        scene.was_told(2, 0);
+        scene.set_reported_flush(2, 0);
         let mut other = report_of(2);
         other.adopted = scene.state.epoch;
         other.grant.epoch = Epoch(2);
         other.grant.remembers = true;
-        scene.hears(other);
-        scene.settled(at(1, 0x0FE0, &[]));
-        assert_eq!(scene.elects(), expected, "{known_end:#x}");
+        scene.receive(other);
+        scene.run_detached_standby(at(1, 0x0FE0, &[]));
+        assert_eq!(scene.elected(), expected, "{known_end:#x}");
     }
 }
 
 /// A loss that an operator accepted is excluded, or every later election would ask again.
 #[test]
-fn the_entry_carries_what_its_primary_was_chosen_by() {
-    let ordered = Cause::OperatorFailover {
+fn the_entry_records_the_known_end_of_wal() {
+    let manual = Cause::OperatorFailover {
         target: name(3),
         allow_data_loss: true,
     };
-    for (cause, known_end) in [(expired(), 0x1000), (ordered, 0x0FF8)] {
+    for (cause, known_end) in [(expired(), 0x1000), (manual, 0x0FF8)] {
         let mut scene = Scene::new();
         scene.local.data = Data::Missing;
         scene.revoke(cause);
-        scene.stands(3, at(1, 0x0FF8, &[]), false);
+        scene.receive_position(3, at(1, 0x0FF8, &[]), false);
         let peer = scene.peers.get_mut(&name(3)).expect("heard");
         peer.report.grant.epoch = Epoch(1);
         peer.report.grant.remembers = true;
-        scene.was_told(1, 0x1000);
-        let named = scene.names().map(|primary| primary.known_end);
+        scene.set_reported_flush(1, 0x1000);
+        let named = scene.proposed_primary().map(|primary| primary.known_end);
         assert_eq!(named, Some(Lsn(known_end)));
     }
 }
@@ -238,15 +238,15 @@ fn the_survivor_of_a_lost_quorum_is_taken_whatever_it_lacks() {
             generation: generation.next(),
             epoch: epoch.next(),
             survivor: name(3),
-            told: Some(Lsn(0x1000)),
+            reported_flush: Some(Lsn(0x1000)),
             at: String::new(),
         }));
         scene.since.phase = NOW - Duration::from_secs(10);
-        assert_eq!(scene.elects(), None, "it has not reported");
-        scene.stands(3, at(1, end, &[]), false);
-        assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
+        assert_eq!(scene.elected(), None, "it has not reported");
+        scene.receive_position(3, at(1, end, &[]), false);
+        assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
         // The flush LSN that was reported before the recovery is journaled.
-        let lost = scene.names().and_then(|primary| primary.lost);
+        let lost = scene.proposed_primary().and_then(|primary| primary.lost);
         let expected = LostRange {
             from: Lsn(end),
             to: Lsn(0x1000),
@@ -265,9 +265,9 @@ fn a_primary_that_was_stopped_before_it_began_wrote_nothing() {
         let mut scene = Scene::new();
         scene.promote_n3(opened);
         scene.revoke(expired());
-        scene.settled(at(1, 0x1000, &[]));
-        scene.stands(3, at(1, 0x1000, &[]), false);
-        assert_eq!(scene.elects(), expected, "opened: {opened}");
+        scene.run_detached_standby(at(1, 0x1000, &[]));
+        scene.receive_position(3, at(1, 0x1000, &[]), false);
+        assert_eq!(scene.elected(), expected, "opened: {opened}");
     }
 }
 
@@ -285,43 +285,43 @@ fn a_primary_whose_restart_failed_comes_after_a_replica_within_the_limit() {
         let epoch = scene.state.epoch.0;
         scene.apply(primary(epoch, 2, StartKind::Restart, 1, 1, 0x1000));
         scene.revoke(expired());
-        scene.stands(2, at(1, 0x1000, &[]), true);
-        scene.stands(3, at(1, end, &[]), false);
-        assert_eq!(scene.elects(), Some(expected), "{end:#x}");
+        scene.receive_position(2, at(1, 0x1000, &[]), true);
+        scene.receive_position(3, at(1, end, &[]), false);
+        assert_eq!(scene.elected(), Some(expected), "{end:#x}");
     }
 }
 
 /// The primary's disk is full, and the replicas lag too far. Two epochs a second would flush the
 /// journal within minutes.
 #[test]
-fn who_fails_to_start_again_and_again_is_tried_ever_more_seldom() {
+fn repeated_failed_starts_back_off() {
     let mut scene = Scene::new();
     scene.local.data = Data::Missing;
     scene.state.settings.max_lag_on_failover = 0x100;
     let restart = || Some((name(2), StartKind::Restart));
-    let mut rests = Vec::new();
+    let mut delays = Vec::new();
     for _ in 0..5 {
         scene.revoke(expired());
-        scene.stands(2, at(1, 0x1000, &[]), true);
-        scene.stands(3, at(1, 0x0100, &[]), false);
+        scene.receive_position(2, at(1, 0x1000, &[]), true);
+        scene.receive_position(3, at(1, 0x0100, &[]), false);
         // After a second, the wait for reports is over.
-        let rest = (1..60)
+        let delay = (1..60)
             .find(|seconds| {
                 scene.since.phase = NOW - Duration::from_secs(*seconds);
-                scene.elects().is_some()
+                scene.elected().is_some()
             })
             .expect("an election");
-        assert_eq!(scene.elects(), restart());
-        rests.push(rest);
+        assert_eq!(scene.elected(), restart());
+        delays.push(delay);
         let epoch = scene.state.epoch.0;
         scene.apply(primary(epoch, 2, StartKind::Restart, 1, 1, 0x1000));
     }
-    assert_eq!(rests, [1, 1, 1, 2, 4]);
+    assert_eq!(delays, [1, 1, 1, 2, 4]);
 
     // The hint suggests a command only if it would be accepted.
     scene.revoke(expired());
-    scene.stands(2, at(1, 0x1000, &[]), true);
-    scene.stands(3, at(1, 0x0100, &[]), false);
+    scene.receive_position(2, at(1, 0x1000, &[]), true);
+    scene.receive_position(3, at(1, 0x0100, &[]), false);
     scene.since.phase = NOW - Duration::from_secs(1);
     let advice = |scene: &mut Scene| scene.decide().why.cluster.expect("says why").1;
     assert!(advice(&mut scene).contains("`pgha-ctl failover --to n3 --allow-data-loss`"));
@@ -333,10 +333,10 @@ fn who_fails_to_start_again_and_again_is_tried_ever_more_seldom() {
 
     // The backoff delays neither an operator's request nor a member that can take over.
     scene.revoke(expired());
-    scene.stands(2, at(1, 0x1000, &[]), true);
-    scene.stands(3, at(1, 0x0FF8, &[]), false);
+    scene.receive_position(2, at(1, 0x1000, &[]), true);
+    scene.receive_position(3, at(1, 0x0FF8, &[]), false);
     scene.since.phase = NOW - Duration::from_secs(1);
-    assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
+    assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
 }
 
 /// A manually promoted member has its own timeline even while stopped. `pg_rewind` would confuse it
@@ -344,18 +344,18 @@ fn who_fails_to_start_again_and_again_is_tried_ever_more_seldom() {
 #[test]
 fn the_timeline_of_stopped_data_is_not_assigned() {
     let mut scene = Scene::new();
-    scene.settled(at(2, 0x1000, &[]));
+    scene.run_detached_standby(at(2, 0x1000, &[]));
     scene.local.tree = Tree::Empty;
     scene.local.probe = None;
     scene.local.data = Data::Unfinished;
-    assert_eq!(scene.tells().timeline, Some(TimelineId(2)));
+    assert_eq!(scene.own_report().timeline, Some(TimelineId(2)));
     scene.revoke(expired());
     scene.since.phase = NOW - Duration::from_secs(60);
-    scene.stands(3, at(1, 0x1000, &[]), false);
+    scene.receive_position(3, at(1, 0x1000, &[]), false);
     let peer = scene.peers.get_mut(&name(3)).expect("heard");
     peer.report.grant.epoch = Epoch(1);
     peer.report.grant.remembers = true;
-    scene.was_told(1, 0x1000);
-    let assigned = scene.names().map(|primary| primary.timeline);
+    scene.set_reported_flush(1, 0x1000);
+    let assigned = scene.proposed_primary().map(|primary| primary.timeline);
     assert_eq!(assigned, Some(TimelineId(3)));
 }

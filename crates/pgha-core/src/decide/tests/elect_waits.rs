@@ -21,13 +21,13 @@ fn waiting_for_reports_that_do_not_come_is_no_busy_loop() {
     );
 }
 
-fn n3_has_what_two_voters_were_told(scene: &mut Scene) {
-    two_voters_were_told_0x1000(scene, 0x1000);
+fn n3_has_all_reported_wal(scene: &mut Scene) {
+    two_voters_remember_0x1000(scene, 0x1000);
 }
 
-fn two_voters_were_told_0x1000(scene: &mut Scene, end_of_n3: u64) {
-    scene.was_told(1, 0x1000);
-    scene.stands(3, at(1, end_of_n3, &[]), false);
+fn two_voters_remember_0x1000(scene: &mut Scene, end_of_n3: u64) {
+    scene.set_reported_flush(1, 0x1000);
+    scene.receive_position(3, at(1, end_of_n3, &[]), false);
     let other = scene.peers.get_mut(&name(3)).expect("heard");
     other.report.grant.epoch = Epoch(1);
     other.report.grant.remembers = true;
@@ -41,68 +41,68 @@ fn the_old_primary_that_comes_back_is_waited_for_whatever_the_others_have() {
     scene.local.data = Data::Missing;
     scene.revoke(Cause::HolderRestarted);
     scene.since.phase = NOW - Duration::from_secs(1);
-    n3_has_what_two_voters_were_told(&mut scene);
+    n3_has_all_reported_wal(&mut scene);
     let comes_back = |scene: &mut Scene, seconds| {
         let mut report = report_of(2);
         report.nonce = Nonce(22);
-        scene.hears(report);
-        let heard = scene.peers.get_mut(&name(2)).expect("heard");
-        heard.since = NOW - Duration::from_secs(seconds);
+        scene.receive(report);
+        let peer = scene.peers.get_mut(&name(2)).expect("heard");
+        peer.since = NOW - Duration::from_secs(seconds);
     };
     comes_back(&mut scene, 2);
-    assert_eq!(scene.elects(), None);
+    assert_eq!(scene.elected(), None);
     let mut granted = scene.local.clone();
     granted.grant.promised = true;
     granted.grant.silent_at = Some(NOW + Duration::from_millis(1));
     std::mem::swap(&mut scene.local, &mut granted);
-    assert_eq!(scene.elects(), None, "n3 could not get the lease yet");
+    assert_eq!(scene.elected(), None, "n3 could not get the lease yet");
     scene.local.grant.silent_at = Some(NOW);
     let next = Some((name(3), StartKind::Promotion));
-    assert_eq!(scene.elects(), next, "as if it had stayed away");
+    assert_eq!(scene.elected(), next, "as if it had stayed away");
     scene.local = granted;
     comes_back(&mut scene, 3);
-    assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
+    assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
     comes_back(&mut scene, 2);
-    scene.stands(2, at(1, 0x2000, &[]), true);
-    assert_eq!(scene.elects(), Some((name(2), StartKind::Restart)));
+    scene.receive_position(2, at(1, 0x2000, &[]), true);
+    assert_eq!(scene.elected(), Some((name(2), StartKind::Restart)));
 }
 
 #[test]
-fn a_former_primary_that_is_heard_is_waited_for() {
+fn a_reachable_former_primary_is_waited_for() {
     for on_crash in [OnPrimaryCrash::Restart, OnPrimaryCrash::Auto] {
         let mut scene = Scene::new();
         scene.local.data = Data::Missing;
         scene.state.settings.on_primary_crash = on_crash;
         scene.revoke(expired());
         scene.since.phase = NOW - Duration::from_secs(2);
-        n3_has_what_two_voters_were_told(&mut scene);
-        scene.hears(report_of(2));
-        assert_eq!(scene.elects(), None);
+        n3_has_all_reported_wal(&mut scene);
+        scene.receive(report_of(2));
+        assert_eq!(scene.elected(), None);
         scene.since.phase = NOW - Duration::from_secs(3);
-        assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
+        assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
     }
 }
 
 /// The fenced primary reports first: it has nothing to stop.
 #[test]
-fn who_prefers_a_replica_waits_longer_for_one_but_not_for_ever() {
+fn failover_mode_waits_longer_for_a_replica_until_a_timeout() {
     let mut scene = Scene::new();
     scene.local.data = Data::Missing;
     scene.state.settings.on_primary_crash = OnPrimaryCrash::Failover;
     scene.revoke(expired());
-    scene.stands(2, at(1, 0x1000, &[]), true);
-    scene.hears(report_of(3));
+    scene.receive_position(2, at(1, 0x1000, &[]), true);
+    scene.receive(report_of(3));
     scene.since.phase = NOW - Duration::from_secs(1);
-    assert_eq!(scene.elects(), None);
+    assert_eq!(scene.elected(), None);
     scene.since.phase = NOW - Duration::from_secs(10);
-    assert_eq!(scene.elects(), Some((name(2), StartKind::Restart)));
+    assert_eq!(scene.elected(), Some((name(2), StartKind::Restart)));
     scene.since.phase = NOW - Duration::from_secs(1);
-    scene.stands(3, at(1, 0x1000, &[]), false);
-    assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
+    scene.receive_position(3, at(1, 0x1000, &[]), false);
+    assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
     // It runs as a replica again.
-    scene.was_told(1, 0x1000);
-    scene.stands(2, at(1, 0x1000, &[]), false);
-    assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
+    scene.set_reported_flush(1, 0x1000);
+    scene.receive_position(2, at(1, 0x1000, &[]), false);
+    assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
 }
 
 /// The old primary may still report a later position to such a voter.
@@ -111,26 +111,26 @@ fn a_voter_that_has_not_adopted_the_epoch_is_waited_for() {
     let mut scene = Scene::new();
     scene.revoke(expired());
     scene.since.phase = NOW - Duration::from_millis(100);
-    scene.settled(at(1, 0x1000, &[]));
-    scene.was_told(1, 0x1000);
+    scene.run_detached_standby(at(1, 0x1000, &[]));
+    scene.set_reported_flush(1, 0x1000);
     let member = scene.state.members.get_mut(&name(3)).expect("a member");
     member.kind = MemberKind::Witness;
     let mut witness = report_of(3);
     witness.adopted = Epoch(1);
-    scene.hears(witness.clone());
-    assert_eq!(scene.elects(), None);
-    let told = scene.decide().why.cluster.expect("says why");
-    assert_eq!(told.0, Reason::NoPrimary, "{told:?}");
+    scene.receive(witness.clone());
+    assert_eq!(scene.elected(), None);
+    let reported = scene.decide().why.cluster.expect("says why");
+    assert_eq!(reported.0, Reason::NoPrimary, "{reported:?}");
     witness.adopted = scene.state.epoch;
     witness.grant.epoch = Epoch(1);
     witness.grant.remembers = true;
-    scene.hears(witness);
-    assert_eq!(scene.elects(), Some((name(1), StartKind::Promotion)));
+    scene.receive(witness);
+    assert_eq!(scene.elected(), Some((name(1), StartKind::Promotion)));
 }
 
 /// The returning old primary's voter report reveals the loss before its data can be inspected.
 #[test]
-fn who_has_just_come_back_is_waited_for_by_those_who_lack_something() {
+fn a_returning_member_is_waited_for_if_candidates_lack_wal() {
     for (end, away, expected) in [
         (0x0FF8, Duration::from_millis(100), None),
         (0x0FF8, Duration::from_secs(2), Some(3)),
@@ -139,39 +139,39 @@ fn who_has_just_come_back_is_waited_for_by_those_who_lack_something() {
         let mut scene = Scene::new();
         scene.local.data = Data::Missing;
         scene.revoke(expired());
-        scene.stands(3, at(1, end, &[]), false);
-        let mut told = report_of(2);
-        told.grant.epoch = Epoch(1);
-        told.grant.flush_lsn = Some(Lsn(0x1000));
-        told.grant.remembers = true;
-        scene.was_told(1, 0x900);
-        scene.hears(told);
+        scene.receive_position(3, at(1, end, &[]), false);
+        let mut reported = report_of(2);
+        reported.grant.epoch = Epoch(1);
+        reported.grant.flush_lsn = Some(Lsn(0x1000));
+        reported.grant.remembers = true;
+        scene.set_reported_flush(1, 0x900);
+        scene.receive(reported);
         let returned = scene.peers.get_mut(&name(2)).expect("heard");
         returned.since = NOW - away;
         let expected = expected.map(|who| (name(who), StartKind::Promotion));
-        assert_eq!(scene.elects(), expected, "{end:#x} {away:?}");
+        assert_eq!(scene.elected(), expected, "{end:#x} {away:?}");
     }
 }
 
 /// A busy host is slow to find its end of WAL.
 #[test]
-fn who_lacks_something_leaves_a_slow_member_time_to_report() {
+fn a_slow_member_is_waited_for_if_candidates_lack_wal() {
     for (end, seconds, expected) in [(0x0FF8, 1, None), (0x0FF8, 4, Some(3))] {
         let mut scene = Scene::new();
         scene.local.data = Data::Missing;
         scene.revoke(expired());
-        two_voters_were_told_0x1000(&mut scene, end);
-        scene.hears(report_of(2));
+        two_voters_remember_0x1000(&mut scene, end);
+        scene.receive(report_of(2));
         scene.since.phase = NOW - Duration::from_secs(seconds);
         let expected = expected.map(|who| (name(who), StartKind::Promotion));
-        assert_eq!(scene.elects(), expected, "{end:#x} after {seconds} s");
+        assert_eq!(scene.elected(), expected, "{end:#x} after {seconds} s");
     }
 }
 
 /// Its clone cannot proceed until there is a primary.
 #[test]
-fn a_member_that_still_copies_its_data_delays_no_election() {
-    let copies = MemberReport {
+fn a_cloning_member_delays_no_election() {
+    let cloning = MemberReport {
         wants_clone: true,
         ..report_of(2)
     };
@@ -179,14 +179,18 @@ fn a_member_that_still_copies_its_data_delays_no_election() {
         reason: Some(Reason::DataMissing),
         ..report_of(2)
     };
-    for (other, expected) in [(copies, Some(3)), (has_none, Some(3)), (report_of(2), None)] {
+    for (other, expected) in [
+        (cloning, Some(3)),
+        (has_none, Some(3)),
+        (report_of(2), None),
+    ] {
         let mut scene = Scene::new();
         scene.local.data = Data::Missing;
         scene.revoke(expired());
-        two_voters_were_told_0x1000(&mut scene, 0x0FF8);
-        scene.hears(other);
+        two_voters_remember_0x1000(&mut scene, 0x0FF8);
+        scene.receive(other);
         scene.since.phase = NOW - Duration::from_millis(100);
         let expected = expected.map(|who| (name(who), StartKind::Promotion));
-        assert_eq!(scene.elects(), expected);
+        assert_eq!(scene.elected(), expected);
     }
 }

@@ -38,7 +38,7 @@ pub(super) fn report_of(who: u64) -> MemberReport {
         state: MemberState::Fenced,
         timeline: Some(TimelineId(1)),
         system_identifier: Some(IDENTIFIER),
-        ..MemberReport::begun(name(who), &member(who), Nonce(who))
+        ..MemberReport::initial(name(who), &member(who), Nonce(who))
     }
 }
 
@@ -67,7 +67,7 @@ pub(super) fn held(epoch: u64) -> LeaseView {
     }
 }
 
-pub(super) fn begins(decision: &Decision) -> Vec<JobKind> {
+pub(super) fn begun_jobs(decision: &Decision) -> Vec<JobKind> {
     let job = |action: &Action| match action {
         Action::Begin(kind) => Some(kind.clone()),
         _ => None,

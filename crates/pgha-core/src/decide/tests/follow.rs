@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::fixtures::{at, begins, cluster, expired, name, report_of, serving_primary};
+use super::fixtures::{at, begun_jobs, cluster, expired, name, report_of, serving_primary};
 use super::scene::{NOW, Scene};
 use crate::command::Command;
 use crate::decide::*;
@@ -15,7 +15,7 @@ fn n3_serves(scene: &mut Scene) {
     let mut serving = report_of(3);
     serving.gate_open = Some(scene.state.epoch);
     serving.checkpointed = Some(TimelineId(2));
-    scene.hears(serving);
+    scene.receive(serving);
     scene.raft.leads = false;
 }
 
@@ -23,14 +23,14 @@ fn n3_serves(scene: &mut Scene) {
 pub(super) fn diverged() -> Scene {
     let mut scene = Scene::new();
     scene.promote_n3(true);
-    scene.settled(at(1, 0x1200, &[]));
+    scene.run_detached_standby(at(1, 0x1200, &[]));
     n3_serves(&mut scene);
     scene
 }
 
 /// Rows of a forked timeline must not be read, with or without a quorum.
 #[test]
-fn what_left_the_line_is_not_shown_for_want_of_a_quorum() {
+fn diverged_data_is_not_read_without_a_quorum() {
     let mut scene = diverged();
     scene.raft.quorum = false;
     assert_eq!(scene.decide().why.reason, Some(Reason::Diverged));
@@ -39,7 +39,7 @@ fn what_left_the_line_is_not_shown_for_want_of_a_quorum() {
 }
 
 #[test]
-fn no_data_is_touched_for_a_primary_that_is_not_heard() {
+fn no_data_is_replaced_while_the_primary_is_unreachable() {
     for data in [Data::Cluster(cluster()), Data::Unfinished, Data::Missing] {
         let mut scene = diverged();
         scene.apply(Command::Lost {
@@ -53,9 +53,9 @@ fn no_data_is_touched_for_a_primary_that_is_not_heard() {
         });
         scene.local.tree = Tree::Empty;
         scene.local.data = data;
-        assert_eq!(begins(&scene.decide()).len(), 1);
+        assert_eq!(begun_jobs(&scene.decide()).len(), 1);
         scene.peers.get_mut(&name(3)).expect("heard").at = NOW - Duration::from_millis(800);
-        assert_eq!(begins(&scene.decide()), []);
+        assert_eq!(begun_jobs(&scene.decide()), []);
     }
 }
 
@@ -63,7 +63,7 @@ fn no_data_is_touched_for_a_primary_that_is_not_heard() {
 fn a_replica_behind_what_its_slot_keeps_is_cloned_once_following_was_tried() {
     let mut scene = Scene::new();
     scene.promote_n3(true);
-    scene.settled(at(2, 0x1500, &[2]));
+    scene.run_detached_standby(at(2, 0x1500, &[2]));
     n3_serves(&mut scene);
     let slot = SlotReport {
         name: slot_name(TimelineId(2), &name(1)),
@@ -79,17 +79,17 @@ fn a_replica_behind_what_its_slot_keeps_is_cloned_once_following_was_tried() {
     scene.state.settings.use_slots = false;
     assert!(matches!(scene.decide().actions[..], [Action::Follow(_)]));
     scene.since.phase = NOW - Duration::from_secs(1);
-    turn_away(&mut scene.local);
+    reject_receivers(&mut scene.local);
     assert_eq!(scene.decide().actions, [Action::Stop(StopMode::Fast)]);
     scene.local.tree = Tree::Empty;
     assert!(matches!(
-        begins(&scene.decide())[..],
+        begun_jobs(&scene.decide())[..],
         [JobKind::Clone { .. }]
     ));
 }
 
 /// The primary accepts three receivers, and has no WAL for them.
-fn turn_away(local: &mut Local) {
+fn reject_receivers(local: &mut Local) {
     let settled = local.settled.clone();
     let upstream = Upstream {
         node: name(3),
@@ -97,12 +97,12 @@ fn turn_away(local: &mut Local) {
         slot: String::new(),
         address: String::new(),
     };
-    local.follows(upstream, NOW - Duration::from_secs(1));
+    local.set_upstream(upstream, NOW - Duration::from_secs(1));
     for ms in [900, 600, 300] {
         let at = NOW - Duration::from_millis(ms);
         for (at, receiver) in [(at, Some(ms)), (at + Duration::from_millis(50), None)] {
             let probe = local.probe.clone().expect("answered");
-            local.answers(Probe {
+            local.record_probe(Probe {
                 at,
                 streaming: receiver.is_some(),
                 receiver,
@@ -115,12 +115,12 @@ fn turn_away(local: &mut Local) {
 }
 
 #[test]
-fn an_earlier_life_of_this_member_is_not_followed() {
+fn a_restarted_sidecar_does_not_follow_itself() {
     let mut scene = Scene::new();
     scene.me.name = name(2);
     scene.me.nonce = Nonce(20);
     scene.raft.leads = false;
-    scene.settled(at(1, 0x1000, &[]));
+    scene.run_detached_standby(at(1, 0x1000, &[]));
     assert_eq!(scene.decide().actions, []);
     scene.local.data = Data::Missing;
     scene.local.tree = Tree::Empty;
@@ -164,13 +164,13 @@ fn a_replica_drops_the_slots_of_the_time_when_it_was_primary() {
 
 /// A replica that still takes the member for the primary would attach, and switch to its timeline.
 #[test]
-fn nobody_attaches_to_what_was_promoted_by_hand() {
+fn a_manually_promoted_member_drops_its_slots() {
     for (timeline, dropped) in [(1, false), (2, true)] {
         let mut scene = Scene::new();
         scene.me.name = name(2);
         scene.me.nonce = Nonce(20);
         scene.raft.leads = false;
-        scene.settled(at(timeline, 0x1000, &[]));
+        scene.run_detached_standby(at(timeline, 0x1000, &[]));
         let probe = scene.local.probe.get_or_insert_default();
         probe.slots = vec![SlotReport {
             name: slot_name(TimelineId(1), &name(1)),
@@ -200,7 +200,7 @@ fn a_replica_whose_settings_are_too_low_for_the_primary_is_restarted() {
 }
 
 #[test]
-fn a_replica_whose_primary_went_with_the_quorum_serves_reads() {
+fn a_replica_serves_reads_after_losing_primary_and_quorum() {
     let mut scene = streaming();
     scene.raft.quorum = false;
     assert_eq!(scene.decide().why.state, MemberState::Streaming);
@@ -219,7 +219,7 @@ fn a_replica_whose_primary_went_with_the_quorum_serves_reads() {
 #[test]
 fn rewound_data_that_never_gets_consistent_is_cloned() {
     let mut scene = Scene::new();
-    scene.hears(serving_primary());
+    scene.receive(serving_primary());
     scene.local.rewound = Some(Epoch(1));
     scene.local.tree = Tree::Standby {
         since: NOW,
@@ -232,7 +232,7 @@ fn rewound_data_that_never_gets_consistent_is_cloned() {
         address: String::new(),
     });
     scene.local.detached_since = Some(NOW - Duration::from_secs(60));
-    assert_eq!(begins(&scene.decide()), [JobKind::DetachAndReadEnd]);
+    assert_eq!(begun_jobs(&scene.decide()), [JobKind::DetachAndReadEnd]);
     scene.local.failed = Some(JobFailure {
         kind: JobKind::DetachAndReadEnd,
         at: NOW,
@@ -245,10 +245,10 @@ fn rewound_data_that_never_gets_consistent_is_cloned() {
             .actions
             .contains(&Action::Stop(StopMode::Immediate))
     );
-    scene.local.ends();
-    scene.local.finds(Data::Cluster(cluster()));
+    scene.local.record_exit();
+    scene.local.set_data(Data::Cluster(cluster()));
     assert!(matches!(
-        begins(&scene.decide())[..],
+        begun_jobs(&scene.decide())[..],
         [JobKind::Clone { .. }]
     ));
 }
@@ -256,12 +256,12 @@ fn rewound_data_that_never_gets_consistent_is_cloned() {
 /// If a setting keeps PostgreSQL from starting, each new clone would replace the directory moved
 /// aside by the last, and eventually the member's original data (P8).
 #[test]
-fn a_copy_on_which_postgresql_does_not_start_is_not_copied_again() {
+fn a_fresh_clone_that_does_not_start_is_not_recloned() {
     let mut scene = Scene::new();
-    scene.hears(serving_primary());
+    scene.receive(serving_primary());
     scene.local.tree = Tree::Empty;
-    let mut copied = |never_replayed, failures| {
-        scene.local.finds(Data::Cluster(DataCluster {
+    let mut cloned = |never_replayed, failures| {
+        scene.local.set_data(Data::Cluster(DataCluster {
             never_replayed,
             ..cluster()
         }));
@@ -270,11 +270,11 @@ fn a_copy_on_which_postgresql_does_not_start_is_not_copied_again() {
         scene.decide()
     };
     assert!(matches!(
-        begins(&copied(false, 3))[..],
+        begun_jobs(&cloned(false, 3))[..],
         [JobKind::Clone { .. }]
     ));
     for failures in [3, 30] {
-        let decision = copied(true, failures);
+        let decision = cloned(true, failures);
         assert_eq!(decision.actions, [Action::StartStandby { pinned: None }]);
         assert_eq!(decision.why.state, MemberState::Failed);
         assert_eq!(decision.why.reason, Some(Reason::StartFailed));
@@ -283,12 +283,12 @@ fn a_copy_on_which_postgresql_does_not_start_is_not_copied_again() {
 
 /// An operator who requests a change of primary should know whose clone it would abort.
 #[test]
-fn whose_data_is_being_copied_is_told() {
+fn the_clone_source_is_reported() {
     let mut scene = Scene::new();
-    let source = |scene: &Scene| scene.tells().clones_from;
+    let source = |scene: &Scene| scene.own_report().clones_from;
     assert_eq!(source(&scene), None);
     let (from, epoch) = (name(3), Epoch(1));
-    scene.local.begins(JobKind::Clone { from, epoch }, NOW);
+    scene.local.begin_job(JobKind::Clone { from, epoch }, NOW);
     assert_eq!(source(&scene), Some(name(3)));
 }
 
@@ -296,7 +296,7 @@ fn whose_data_is_being_copied_is_told() {
 #[test]
 fn a_started_sidecar_attaches_what_an_earlier_one_rewound() {
     let mut scene = Scene::new();
-    scene.hears(serving_primary());
+    scene.receive(serving_primary());
     scene.local.tree = Tree::Empty;
     let rewound_to = |epoch: u64| {
         Data::Cluster(DataCluster {
@@ -304,7 +304,7 @@ fn a_started_sidecar_attaches_what_an_earlier_one_rewound() {
             ..cluster()
         })
     };
-    scene.local.finds(rewound_to(1));
+    scene.local.set_data(rewound_to(1));
     assert!(matches!(
         scene.decide().actions[..],
         [Action::StartAttached(_)]
@@ -318,29 +318,29 @@ fn a_started_sidecar_attaches_what_an_earlier_one_rewound() {
     assert_eq!(alone.why.reason, Some(Reason::NoQuorum));
     scene.raft.quorum = true;
     // If the primary has changed, the WAL that completes the rewind is unknown.
-    scene.local.finds(rewound_to(0));
+    scene.local.set_data(rewound_to(0));
     assert!(matches!(
-        begins(&scene.decide())[..],
+        begun_jobs(&scene.decide())[..],
         [JobKind::Clone { .. }]
     ));
     // An inspection from before PostgreSQL answered is obsolete.
-    scene.local.starts(Tree::Standby {
+    scene.local.record_start(Tree::Standby {
         since: NOW,
         pinned: None,
     });
-    scene.local.answers(Probe::default());
-    scene.local.finds(rewound_to(1));
+    scene.local.record_probe(Probe::default());
+    scene.local.set_data(rewound_to(1));
     assert_eq!(scene.local.rewound, None);
 }
 
 /// A fresh clone of an empty cluster must not show 16 MiB of lag.
 #[test]
-fn a_replica_that_catches_up_after_its_start_tells_no_lag() {
+fn a_replica_that_catches_up_after_its_start_reports_no_lag() {
     let mut scene = Scene::new();
-    scene.settled(at(1, 0x900, &[]));
+    scene.run_detached_standby(at(1, 0x900, &[]));
     let catches_up = |scene: &mut Scene, lag| {
         scene.local.probe.as_mut().expect("answered").lag = lag;
-        scene.tells().catches_up
+        scene.own_report().catches_up
     };
     assert!(catches_up(&mut scene, None));
     assert!(catches_up(&mut scene, Some(1 << 24)));

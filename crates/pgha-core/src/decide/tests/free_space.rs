@@ -6,83 +6,97 @@ use super::fixtures::{at, expired, name, report_of};
 use super::primary::{serving_with, slot};
 use super::scene::{NOW, Scene};
 use crate::decide::*;
-use crate::free_space::Room;
+use crate::free_space::FreeSpace;
 use crate::report::{MemberReport, MemberState};
 use crate::{Epoch, Lsn, StartKind};
 
 /// The primary n2 has crashed at 0x1000. n2 and n3 have answered with this free space, and n3 with
 /// WAL up to `end`.
-fn crashed(former: Room, replica: Room, end: u64) -> Scene {
+fn crashed(former: FreeSpace, replica: FreeSpace, end: u64) -> Scene {
     let mut scene = Scene::new();
     scene.local.data = Data::Missing;
     scene.revoke(expired());
-    scene.was_told(1, 0x1000);
-    scene.stands(2, at(1, 0x1000, &[]), true);
-    scene.stands(3, at(1, end, &[]), false);
-    for (id, room) in [(2, former), (3, replica)] {
-        scene.peers.get_mut(&name(id)).expect("heard").report.room = room;
+    scene.set_reported_flush(1, 0x1000);
+    scene.receive_position(2, at(1, 0x1000, &[]), true);
+    scene.receive_position(3, at(1, end, &[]), false);
+    for (id, free_space) in [(2, former), (3, replica)] {
+        scene
+            .peers
+            .get_mut(&name(id))
+            .expect("heard")
+            .report
+            .free_space = free_space;
     }
     scene
 }
 
 #[test]
-fn the_member_with_room_leads_where_that_loses_nothing() {
+fn the_member_with_free_space_is_elected_if_nothing_is_lost() {
     let restart = Some((name(2), StartKind::Restart));
     let promotion = Some((name(3), StartKind::Promotion));
-    assert_eq!(crashed(Room::Enough, Room::Full, 0x1000).elects(), restart);
-    assert_eq!(crashed(Room::Full, Room::Enough, 0xFF8).elects(), restart);
-    assert_eq!(crashed(Room::Full, Room::Full, 0x1000).elects(), promotion);
-    let mut scene = crashed(Room::Full, Room::Enough, 0x1000);
+    assert_eq!(
+        crashed(FreeSpace::Enough, FreeSpace::Full, 0x1000).elected(),
+        restart
+    );
+    assert_eq!(
+        crashed(FreeSpace::Full, FreeSpace::Enough, 0xFF8).elected(),
+        restart
+    );
+    assert_eq!(
+        crashed(FreeSpace::Full, FreeSpace::Full, 0x1000).elected(),
+        promotion
+    );
+    let mut scene = crashed(FreeSpace::Full, FreeSpace::Enough, 0x1000);
     let settings = &mut scene.state.settings;
     settings.set("on_primary_crash", "restart").expect("valid");
-    assert_eq!(scene.elects(), promotion);
+    assert_eq!(scene.elected(), promotion);
 }
 
 #[test]
 fn no_epoch_is_spent_on_a_member_without_its_reserve() {
-    let scene = crashed(Room::Exhausted, Room::Exhausted, 0x1000);
-    assert_eq!(scene.elects(), None);
+    let scene = crashed(FreeSpace::Exhausted, FreeSpace::Exhausted, 0x1000);
+    assert_eq!(scene.elected(), None);
     let (_, why) = scene.decide().why.cluster.expect("a reason");
     assert!(why.contains("n2: its disk is full"), "{why}");
     let promotion = Some((name(3), StartKind::Promotion));
-    let scene = crashed(Room::Exhausted, Room::Full, 0xFF8);
-    assert_eq!(scene.elects(), promotion);
+    let scene = crashed(FreeSpace::Exhausted, FreeSpace::Full, 0xFF8);
+    assert_eq!(scene.elected(), promotion);
 }
 
 #[test]
-fn a_full_member_waits_for_the_answer_of_one_with_room() {
-    let mut scene = crashed(Room::Full, Room::Full, 0x1000);
+fn the_election_waits_for_a_member_with_free_space() {
+    let mut scene = crashed(FreeSpace::Full, FreeSpace::Full, 0x1000);
     // This member lives, and has not read its data yet.
     scene.local.data = Data::Unknown;
-    assert!(scene.elects().is_some());
+    assert!(scene.elected().is_some());
     scene.since.phase = NOW - Duration::from_secs(1);
-    assert_eq!(scene.elects(), None);
-    scene.local.room = Room::Full;
-    assert!(scene.elects().is_some());
+    assert_eq!(scene.elected(), None);
+    scene.local.free_space = FreeSpace::Full;
+    assert!(scene.elected().is_some());
 }
 
-fn streaming(id: u64, room: Room) -> MemberReport {
+fn streaming(id: u64, free_space: FreeSpace) -> MemberReport {
     MemberReport {
         state: MemberState::Streaming,
         timeline: Some(TimelineId(1)),
         received: Some(Lsn::ZERO),
-        room,
+        free_space,
         ..report_of(id)
     }
 }
 
 #[test]
-fn a_primary_makes_way_only_without_its_reserve_and_for_a_member_with_room() {
+fn a_primary_steps_down_only_if_exhausted_and_a_replica_has_free_space() {
     for (own, seconds, other, stops) in [
-        (Room::Exhausted, 10, Room::Enough, true),
-        (Room::Exhausted, 9, Room::Enough, false),
-        (Room::Exhausted, 60, Room::Full, false),
-        (Room::Full, 60, Room::Enough, false),
+        (FreeSpace::Exhausted, 10, FreeSpace::Enough, true),
+        (FreeSpace::Exhausted, 9, FreeSpace::Enough, false),
+        (FreeSpace::Exhausted, 60, FreeSpace::Full, false),
+        (FreeSpace::Full, 60, FreeSpace::Enough, false),
     ] {
         let mut scene = serving_with(Vec::new());
         let since = NOW - Duration::from_secs(seconds);
-        scene.local.finds_room(own, None, since);
-        scene.hears(streaming(3, other));
+        scene.local.set_free_space(own, None, since);
+        scene.receive(streaming(3, other));
         let actions = scene.decide().actions;
         let drains = actions.contains(&Action::DrainGate(Epoch(1)));
         assert_eq!(drains, stops, "{own:?} for {seconds} s beside {other:?}");
@@ -90,9 +104,9 @@ fn a_primary_makes_way_only_without_its_reserve_and_for_a_member_with_room() {
 }
 
 #[test]
-fn only_a_member_that_is_away_loses_its_slot_for_room() {
+fn only_an_absent_member_loses_its_slot_to_free_space() {
     let mut scene = serving_with([1, 3].map(|id| slot(&name(id), false)).into());
-    scene.hears(streaming(1, Room::Enough));
+    scene.receive(streaming(1, FreeSpace::Enough));
     let probe = scene.local.probe.as_mut().expect("it answers");
     probe.received = Lsn(1 << 30);
     for slot in &mut probe.slots {

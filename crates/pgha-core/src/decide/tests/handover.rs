@@ -24,7 +24,7 @@ fn a_holder_that_dies_during_a_handover_is_failed_over_at_once() {
     let mut third = report_of(3);
     third.grant.epoch = Epoch(1);
     third.grant.silent = true;
-    scene.hears(third);
+    scene.receive(third);
     let revoked = |action: &Action| match action {
         Action::Propose(command) => matches!(
             **command,
@@ -40,7 +40,7 @@ fn a_holder_that_dies_during_a_handover_is_failed_over_at_once() {
 
 /// A stop cannot be withdrawn, and an abort would report to the operator that the primary stays.
 #[test]
-fn a_handover_whose_primary_stops_is_not_given_up() {
+fn a_handover_is_not_aborted_while_the_primary_stops() {
     let mut scene = Scene::new();
     scene.apply(Command::Handover {
         epoch: Epoch(1),
@@ -55,14 +55,14 @@ fn a_handover_whose_primary_stops_is_not_given_up() {
     for (state, expected) in [(MemberState::Running, true), (MemberState::Stopping, false)] {
         let mut holder = report_of(2);
         holder.state = state;
-        scene.hears(holder);
-        let given_up = scene.decide().actions.iter().any(ends);
-        assert_eq!(given_up, expected, "{state}");
+        scene.receive(holder);
+        let aborted = scene.decide().actions.iter().any(ends);
+        assert_eq!(aborted, expected, "{state}");
     }
 }
 
 #[test]
-fn a_planned_release_waits_for_the_shutdown_position_but_not_for_ever() {
+fn a_planned_release_waits_for_the_shutdown_lsn_until_a_timeout() {
     let mut scene = Scene::new();
     scene.me.name = name(2);
     scene.me.nonce = Nonce(2);
@@ -93,7 +93,7 @@ fn a_planned_release_waits_for_the_shutdown_position_but_not_for_ever() {
 
 /// The member cannot report as a former primary, and the election waits for it.
 #[test]
-fn whose_promotion_failed_starts_as_a_standby_at_once() {
+fn a_member_starts_as_a_standby_right_after_a_failed_promotion() {
     let mut scene = Scene::new();
     scene.me.name = name(3);
     scene.me.nonce = Nonce(3);
@@ -110,7 +110,7 @@ fn whose_promotion_failed_starts_as_a_standby_at_once() {
 }
 
 #[test]
-fn a_former_primary_does_not_start_as_a_standby_just_as_it_is_elected_to_go_on() {
+fn a_former_primary_does_not_start_as_a_standby_while_being_reelected() {
     let mut scene = Scene::new();
     scene.apply(Command::Handover {
         epoch: Epoch(1),
@@ -120,8 +120,8 @@ fn a_former_primary_does_not_start_as_a_standby_just_as_it_is_elected_to_go_on()
     scene.revoke(Cause::Switchover);
     scene.since.phase = NOW - Duration::from_secs(3);
     // The target is silent. n2 stopped for it, and has reported its position.
-    scene.stands(2, at(1, 0x1000, &[]), true);
-    assert_eq!(scene.elects(), Some((name(2), StartKind::Restart)));
+    scene.receive_position(2, at(1, 0x1000, &[]), true);
+    assert_eq!(scene.elected(), Some((name(2), StartKind::Restart)));
     scene.me.name = name(2);
     scene.me.nonce = Nonce(2);
     scene.raft.leads = false;
@@ -134,14 +134,14 @@ fn a_former_primary_does_not_start_as_a_standby_just_as_it_is_elected_to_go_on()
 }
 
 #[test]
-fn a_stop_that_overtakes_the_start_is_ordered_once_that_has_begun() {
+fn a_stop_is_deferred_until_the_start_is_confirmed() {
     let mut scene = Scene::new();
     scene.me.name = name(2);
     scene.me.nonce = Nonce(2);
     scene.revoke(expired());
     let epoch = scene.state.epoch.0;
     scene.local.served = Some(Epoch(1));
-    scene.local.starts(Tree::Standby {
+    scene.local.record_start(Tree::Standby {
         since: NOW,
         pinned: None,
     });
@@ -149,15 +149,18 @@ fn a_stop_that_overtakes_the_start_is_ordered_once_that_has_begun() {
     scene.local.lease = held(epoch);
     let stop = [Action::Stop(StopMode::Fast)];
     assert_eq!(scene.decide().actions, stop);
-    assert!(!scene.local.stops(StopMode::Fast, NOW), "nothing runs yet");
-    scene.local.has_started();
+    assert!(
+        !scene.local.request_stop(StopMode::Fast, NOW),
+        "nothing runs yet"
+    );
+    scene.local.confirm_start();
     assert_eq!(scene.decide().actions, stop);
-    assert!(scene.local.stops(StopMode::Fast, NOW), "at once");
-    assert!(!scene.local.stops(StopMode::Fast, NOW), "once");
+    assert!(scene.local.request_stop(StopMode::Fast, NOW), "at once");
+    assert!(!scene.local.request_stop(StopMode::Fast, NOW), "once");
 }
 
 /// n2 is the primary, and is to hand over to n3.
-fn hands_over() -> (Scene, u64) {
+fn handing_over() -> (Scene, u64) {
     let mut scene = Scene::new();
     scene.me.name = name(2);
     scene.me.nonce = Nonce(2);
@@ -184,7 +187,7 @@ fn hands_over() -> (Scene, u64) {
 }
 
 /// The target, whose pooler holds its clients for this handover.
-fn hears(scene: &mut Scene, read_only: bool, paused: Option<u64>) {
+fn receive_target_report(scene: &mut Scene, read_only: bool, paused: Option<u64>) {
     let mut target = report_of(3);
     target.state = MemberState::Streaming;
     target.pools = vec![PoolReport {
@@ -192,7 +195,7 @@ fn hears(scene: &mut Scene, read_only: bool, paused: Option<u64>) {
         paused,
         ..PoolReport::default()
     }];
-    scene.hears(target);
+    scene.receive(target);
 }
 
 fn stops(scene: &Scene) -> bool {
@@ -201,41 +204,41 @@ fn stops(scene: &Scene) -> bool {
 }
 
 #[test]
-fn the_primary_waits_for_poolers_and_not_for_ever() {
-    let (mut scene, index) = hands_over();
-    hears(&mut scene, false, None);
+fn the_primary_waits_for_poolers_until_a_timeout() {
+    let (mut scene, index) = handing_over();
+    receive_target_report(&mut scene, false, None);
     let asks = |scene: &Scene| scene.decide().actions.contains(&Action::PausePools(index));
     assert!(asks(&scene) && !stops(&scene));
 
     scene.local.pausing = Some((index, NOW));
     assert!(!asks(&scene) && !stops(&scene));
-    assert_eq!(scene.tells().pauses_pools, Some(index));
-    hears(&mut scene, false, Some(index - 1));
+    assert_eq!(scene.own_report().pauses_pools, Some(index));
+    receive_target_report(&mut scene, false, Some(index - 1));
     assert!(!stops(&scene), "it held them for an earlier handover");
-    hears(&mut scene, false, Some(index));
+    receive_target_report(&mut scene, false, Some(index));
     assert!(stops(&scene));
 
-    hears(&mut scene, false, None);
+    receive_target_report(&mut scene, false, None);
     scene.local.pausing = Some((index, NOW - Duration::from_secs(5)));
     assert!(stops(&scene), "a transaction does not end");
 }
 
 #[test]
-fn the_primary_does_not_wait_where_no_pooler_leads_to_it() {
-    let (mut scene, _) = hands_over();
-    hears(&mut scene, true, None);
+fn the_primary_waits_only_for_read_write_poolers() {
+    let (mut scene, _) = handing_over();
+    receive_target_report(&mut scene, true, None);
     assert!(stops(&scene));
     let pool = PoolReport::default();
-    scene.local.pool_reports(pool.clone());
-    scene.local.pool_reports(pool);
+    scene.local.set_pool_report(pool.clone());
+    scene.local.set_pool_report(pool);
     assert!(!stops(&scene), "its own");
-    scene.local.pool_ended(false);
+    scene.local.remove_pool_report(false);
     assert!(stops(&scene));
 }
 
 /// This member is cut off from the Raft leader, and still has the handover in its state.
 #[test]
-fn a_pooler_goes_on_once_the_next_primary_serves() {
+fn a_pooler_resumes_once_the_next_primary_serves() {
     let mut scene = Scene::new();
     scene.apply(Command::Handover {
         epoch: Epoch(1),
@@ -245,7 +248,7 @@ fn a_pooler_goes_on_once_the_next_primary_serves() {
     let paused = |gate_open| {
         let (mut former, mut next) = (report_of(2), report_of(3));
         (former.pauses_pools, next.gate_open) = (Some(scene.index), gate_open);
-        paused_for(&scene.state, [&former, &next].into_iter())
+        pools_paused_for(&scene.state, [&former, &next].into_iter())
     };
     assert_eq!(paused(None), Some(scene.index));
     assert_eq!(paused(Some(Epoch(2))), None);

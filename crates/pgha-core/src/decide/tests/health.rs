@@ -27,7 +27,10 @@ fn disk_hangs(scene: &mut Scene) {
 
 fn logins_fail(scene: &mut Scene) {
     for at in [ago(10), NOW] {
-        scene.local.health.sees_login(Some("no memory".into()), at);
+        scene
+            .local
+            .health
+            .record_login(Some("no memory".into()), at);
     }
 }
 
@@ -46,12 +49,12 @@ fn replica(id: u64, disk: DiskState, logins_fail: bool) -> MemberReport {
     }
 }
 
-fn does(scene: &Scene, action: &Action) -> bool {
+fn has_action(scene: &Scene, action: &Action) -> bool {
     scene.decide().actions.contains(action)
 }
 
 fn stops(scene: &Scene) -> bool {
-    does(scene, &Action::Stop(StopMode::Fast))
+    has_action(scene, &Action::Stop(StopMode::Fast))
 }
 
 #[test]
@@ -59,22 +62,22 @@ fn a_hung_disk_ends_the_epoch_only_for_a_replica_that_was_measured_to_work() {
     let mut scene = serving_with(Vec::new());
     disk_hangs(&mut scene);
     for disk in [DiskState::Unknown, DiskState::Unsteady, DiskState::Hung] {
-        scene.hears(replica(3, disk, false));
-        assert!(!does(&scene, &Action::Abandon), "{disk:?}");
+        scene.receive(replica(3, disk, false));
+        assert!(!has_action(&scene, &Action::Abandon), "{disk:?}");
     }
     let why = scene.decide().why;
     assert_eq!((why.role, why.state), (Role::Primary, MemberState::Failed));
     assert_eq!(why.detail.as_deref(), Some("the disk hangs"));
-    scene.hears(replica(3, DiskState::Working, false));
-    assert!(does(&scene, &Action::Abandon));
+    scene.receive(replica(3, DiskState::Working, false));
+    assert!(has_action(&scene, &Action::Abandon));
     scene.state.paused = true;
-    assert!(!does(&scene, &Action::Abandon));
+    assert!(!has_action(&scene, &Action::Abandon));
     scene.state.paused = false;
     scene.local.probe.as_mut().expect("answers").received = Lsn(1 << 40);
-    assert!(!does(&scene, &Action::Abandon), "the replica lags");
+    assert!(!has_action(&scene, &Action::Abandon), "the replica lags");
 
     scene.local.abandon();
-    scene.local.hangs(false);
+    scene.local.set_hung(false);
     assert!(scene.local.hung, "an answer does not take it back");
 }
 
@@ -92,10 +95,10 @@ fn a_hung_primary_stays_if_too_few_synchronous_standbys_could_answer() {
         }));
     }
     disk_hangs(&mut scene);
-    scene.hears(replica(3, DiskState::Working, false));
-    assert!(!does(&scene, &Action::Abandon));
-    scene.hears(replica(1, DiskState::Working, false));
-    assert!(does(&scene, &Action::Abandon));
+    scene.receive(replica(3, DiskState::Working, false));
+    assert!(!has_action(&scene, &Action::Abandon));
+    scene.receive(replica(1, DiskState::Working, false));
+    assert!(has_action(&scene, &Action::Abandon));
 }
 
 #[test]
@@ -104,25 +107,25 @@ fn an_election_neither_awaits_nor_chooses_a_member_whose_disk_hangs() {
     scene.local.data = Data::Missing;
     scene.revoke(expired());
     scene.since.phase = NOW;
-    scene.was_told(1, 0x1000);
-    scene.stands(3, at(1, 0x1000, &[]), false);
-    scene.hears(replica(2, DiskState::Hung, false));
-    for heard in scene.peers.values_mut() {
-        heard.report.adopted = Epoch(2);
-        heard.report.grant.epoch = Epoch(1);
-        heard.report.grant.remembers = true;
+    scene.set_reported_flush(1, 0x1000);
+    scene.receive_position(3, at(1, 0x1000, &[]), false);
+    scene.receive(replica(2, DiskState::Hung, false));
+    for peer in scene.peers.values_mut() {
+        peer.report.adopted = Epoch(2);
+        peer.report.grant.epoch = Epoch(1);
+        peer.report.grant.remembers = true;
     }
-    assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
+    assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
     let chosen = scene.peers.get_mut(&name(3)).expect("heard");
     chosen.report.health.disk = DiskState::Hung;
-    assert_eq!(scene.elects(), None);
+    assert_eq!(scene.elected(), None);
 }
 
 #[test]
 fn nothing_starts_on_a_hung_disk() {
     let mut scene = Scene::new();
     scene.local.tree = Tree::Empty;
-    assert!(does(&scene, &Action::StartStandby { pinned: None }));
+    assert!(has_action(&scene, &Action::StartStandby { pinned: None }));
     disk_hangs(&mut scene);
     assert_eq!(scene.decide().actions, []);
 }
@@ -132,10 +135,10 @@ fn failing_logins_stop_a_primary_unless_the_replicas_share_them() {
     let mut scene = serving_with(Vec::new());
     logins_fail(&mut scene);
     assert!(stops(&scene), "a restart in place");
-    scene.hears(replica(1, DiskState::Working, true));
+    scene.receive(replica(1, DiskState::Working, true));
     assert!(!stops(&scene));
     assert_eq!(scene.decide().why.state, MemberState::Failed);
-    scene.hears(replica(3, DiskState::Working, false));
+    scene.receive(replica(3, DiskState::Working, false));
     assert!(stops(&scene));
 }
 
@@ -144,7 +147,7 @@ fn logins_that_fail_on_each_new_primary_cause_no_loop() {
     let mut scene = serving_with(Vec::new());
     logins_fail(&mut scene);
     let mut stopped = scene.local.clone();
-    stopped.stops(StopMode::Fast, NOW);
+    stopped.request_stop(StopMode::Fast, NOW);
     assert_eq!(
         stopped.restarted_for_logins, None,
         "it may restart as a replica"
@@ -164,22 +167,22 @@ fn logins_that_fail_on_each_new_primary_cause_no_loop() {
 #[test]
 fn only_a_replica_stays_suspect_after_its_stop_for_failing_logins() {
     let mut standby = Scene::new();
-    standby.settled(at(1, 0x1000, &[]));
+    standby.run_detached_standby(at(1, 0x1000, &[]));
     for (mut scene, is_replica) in [(serving_with(Vec::new()), false), (standby, true)] {
         logins_fail(&mut scene);
-        scene.local.stops(StopMode::Fast, ago(9));
-        scene.local.ends();
-        scene.local.starts(Tree::Standby {
+        scene.local.request_stop(StopMode::Fast, ago(9));
+        scene.local.record_exit();
+        scene.local.record_start(Tree::Standby {
             since: ago(8),
             pinned: None,
         });
         for (at, is_suspect) in [(ago(1), is_replica), (NOW, false)] {
-            scene.local.answers(Probe {
+            scene.local.record_probe(Probe {
                 at,
                 in_recovery: true,
                 ..Probe::default()
             });
-            assert_eq!(scene.tells().health.logins_fail, is_suspect);
+            assert_eq!(scene.own_report().health.logins_fail, is_suspect);
         }
     }
 }
@@ -189,13 +192,13 @@ fn replicas_restart_for_failing_logins_one_at_a_time() {
     for (me, other, goes) in [(1, 3, true), (3, 1, false)] {
         let mut scene = Scene::new();
         scene.me.name = name(me);
-        scene.settled(at(1, 0x1000, &[]));
+        scene.run_detached_standby(at(1, 0x1000, &[]));
         logins_fail(&mut scene);
-        scene.hears(replica(other, DiskState::Working, true));
+        scene.receive(replica(other, DiskState::Working, true));
         assert_eq!(stops(&scene), goes);
-        scene.hears(report_of(other));
+        scene.receive(report_of(other));
         assert!(!stops(&scene), "the other one does not stream");
-        scene.hears(replica(other, DiskState::Working, false));
+        scene.receive(replica(other, DiskState::Working, false));
         assert!(stops(&scene));
         scene.local.restarted_for_logins = Some(ago(60));
         assert!(!stops(&scene), "it has just done so");
@@ -211,10 +214,10 @@ fn a_promotion_has_no_deadline_while_replay_advances() {
     for (progress_ago, is_ended) in [(59, false), (60, true)] {
         scene.me.name = name(3);
         scene.me.nonce = crate::Nonce(3);
-        scene.local.health.advances(None, ago(progress_ago));
-        let report = scene.tells();
+        scene.local.health.record_progress(None, ago(progress_ago));
+        let report = scene.own_report();
         scene.me.name = name(1);
-        scene.hears(report);
+        scene.receive(report);
         let revokes =
             |action: &Action| matches!(action, Action::Propose(c) if c.revoke().is_some());
         assert_eq!(scene.decide().actions.iter().any(revokes), is_ended);
@@ -229,9 +232,9 @@ fn a_standby_that_awaits_an_abandoned_timeline_is_restarted_once() {
         scene.revoke(expired());
         scene.apply(primary(3, 2, StartKind::Promotion, 3, parent, 0x2000));
         scene.apply(opened(3, 3, Some(0x2000)));
-        scene.settled(at(1, 0x1000, &[]));
+        scene.run_detached_standby(at(1, 0x1000, &[]));
         let upstream = super::fixtures::followed(&scene.decide()).expect("it follows");
-        scene.local.follows(upstream, NOW);
+        scene.local.set_upstream(upstream, NOW);
         scene.local.history_seen = TimelineId(2);
         assert!(!stops(&scene), "it would target timeline 2 again");
         scene.local.history_seen = TimelineId(3);

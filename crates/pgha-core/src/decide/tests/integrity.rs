@@ -6,95 +6,101 @@ use super::fixtures::{at, expired, name, report_of};
 use super::primary::serving_with;
 use super::scene::{NOW, Scene};
 use crate::decide::*;
-use crate::integrity::{Damage, Flaws};
+use crate::integrity::{Corruption, Integrity};
 use crate::journal::Cause;
 use crate::operation::Change;
-use crate::report::{MemberReport, MemberState, Reading};
+use crate::report::{MemberReport, MemberState, ReadStatus};
 use crate::settings::SyncMode;
 use crate::{Command, Epoch, Level, Lsn, MemberName, Phase, StartKind};
 
-const DAMAGE: Damage = Damage(7);
+const CORRUPTION: Corruption = Corruption(7);
 
-fn differs(sorting_accepted: bool) -> Flaws {
-    Flaws {
-        sorts_differently: true,
-        sorting_accepted,
-        ..Flaws::default()
+fn mismatched(collation_accepted: bool) -> Integrity {
+    Integrity {
+        collation_mismatch: true,
+        collation_accepted,
+        ..Integrity::default()
     }
 }
 
-fn damaged() -> Flaws {
-    Flaws {
-        damage: Some(DAMAGE),
-        ..Flaws::default()
+fn corrupt() -> Integrity {
+    Integrity {
+        corruption: Some(CORRUPTION),
+        ..Integrity::default()
     }
 }
 
-fn clean_after(damage: Damage) -> Flaws {
-    Flaws {
-        clean_after: [damage].into(),
-        ..Flaws::default()
+fn clean_after(corruption: Corruption) -> Integrity {
+    Integrity {
+        clean_after: [corruption].into(),
+        ..Integrity::default()
     }
 }
 
 /// The epoch of n2 has ended for `cause`. n1 and n3 have all its WAL, and these integrity problems.
-fn elected(cause: Cause, own: Flaws, other: Flaws) -> Option<MemberName> {
+fn elected(cause: Cause, own: Integrity, other: Integrity) -> Option<MemberName> {
     let mut scene = Scene::new();
-    scene.settled(at(1, 0x1000, &[]));
+    scene.run_detached_standby(at(1, 0x1000, &[]));
     scene.revoke(cause);
-    scene.was_told(1, 0x1000);
-    scene.stands(3, at(1, 0x1000, &[]), false);
-    let grant = scene.tells().grant;
+    scene.set_reported_flush(1, 0x1000);
+    scene.receive_position(3, at(1, 0x1000, &[]), false);
+    let grant = scene.own_report().grant;
     let report = &mut scene.peers.get_mut(&name(3)).expect("heard").report;
-    (report.flaws, report.grant) = (other, grant);
-    scene.local.flaws = own;
-    scene.elects().map(|(name, _)| name)
+    (report.integrity, report.grant) = (other, grant);
+    scene.local.integrity = own;
+    scene.elected().map(|(name, _)| name)
 }
 
 #[test]
-fn only_an_operator_lets_a_member_lead_that_sorts_differently() {
-    let none = Flaws::default;
+fn a_collation_mismatch_blocks_promotion_unless_accepted() {
+    let none = Integrity::default;
     assert_eq!(elected(expired(), none(), none()), Some(name(1)));
-    assert_eq!(elected(expired(), differs(false), none()), Some(name(3)));
-    assert_eq!(elected(expired(), differs(false), damaged()), Some(name(3)));
-    assert_eq!(elected(expired(), differs(false), differs(false)), None);
+    assert_eq!(elected(expired(), mismatched(false), none()), Some(name(3)));
     assert_eq!(
-        elected(expired(), differs(false), differs(true)),
+        elected(expired(), mismatched(false), corrupt()),
         Some(name(3))
     );
-    let ordered = Cause::OperatorFailover {
+    assert_eq!(
+        elected(expired(), mismatched(false), mismatched(false)),
+        None
+    );
+    assert_eq!(
+        elected(expired(), mismatched(false), mismatched(true)),
+        Some(name(3))
+    );
+    let manual = Cause::OperatorFailover {
         target: name(1),
         allow_data_loss: true,
     };
-    assert_eq!(elected(ordered, differs(false), none()), Some(name(3)));
+    assert_eq!(elected(manual, mismatched(false), none()), Some(name(3)));
 }
 
 #[test]
-fn a_damaged_member_leads_only_where_no_sound_one_can() {
+fn a_corrupt_member_is_promoted_only_as_a_last_resort() {
     assert_eq!(
-        elected(expired(), damaged(), Flaws::default()),
+        elected(expired(), corrupt(), Integrity::default()),
         Some(name(3))
     );
-    assert_eq!(elected(expired(), damaged(), damaged()), Some(name(1)));
+    assert_eq!(elected(expired(), corrupt(), corrupt()), Some(name(1)));
 }
 
 #[test]
-fn flawed_data_is_not_read() {
-    for (flaws, reading) in [
-        (differs(false), Reading::Refused),
-        (differs(true), Reading::Refused),
-        (damaged(), Reading::Refused),
-        (clean_after(DAMAGE), Reading::Behind),
+fn data_with_integrity_problems_is_not_read() {
+    for (integrity, reading) in [
+        (mismatched(false), ReadStatus::Refused),
+        (mismatched(true), ReadStatus::Refused),
+        (corrupt(), ReadStatus::Refused),
+        (clean_after(CORRUPTION), ReadStatus::Behind),
     ] {
         let mut scene = Scene::new();
-        scene.settled(at(1, 0x900, &[]));
-        scene.local.flaws = flaws;
-        assert_eq!(scene.tells().reading, Some(reading));
+        scene.run_detached_standby(at(1, 0x900, &[]));
+        scene.local.integrity = integrity;
+        assert_eq!(scene.own_report().reading, Some(reading));
     }
 }
 
 #[test]
-fn a_named_primary_that_finds_another_order_keeps_its_gate_shut() {
+fn a_named_primary_with_a_collation_mismatch_keeps_its_gate_closed() {
     for (kind, accepted, opens, stops) in [
         (StartKind::Initial, false, false, false),
         (StartKind::Restart, false, false, true),
@@ -106,14 +112,14 @@ fn a_named_primary_that_finds_another_order_keeps_its_gate_shut() {
         };
         (record.kind, record.opened) = (kind, false);
         scene.local.gate_open = None;
-        scene.local.flaws = differs(accepted);
+        scene.local.integrity = mismatched(accepted);
         let actions = scene.decide().actions;
         assert_eq!(actions.contains(&Action::OpenGate(Epoch(1))), opens);
         assert_eq!(actions.contains(&Action::Stop(StopMode::Fast)), stops);
     }
 }
 
-fn member(id: u64, flaws: Flaws) -> MemberReport {
+fn member(id: u64, integrity: Integrity) -> MemberReport {
     let is_primary = id == 2;
     MemberReport {
         state: match is_primary {
@@ -123,7 +129,7 @@ fn member(id: u64, flaws: Flaws) -> MemberReport {
         gate_open: is_primary.then_some(Epoch(1)),
         timeline: Some(TimelineId(1)),
         received: Some(Lsn::ZERO),
-        flaws,
+        integrity,
         ..report_of(id)
     }
 }
@@ -134,7 +140,7 @@ fn successor(scene: &Scene) -> Option<MemberName> {
             return None;
         };
         match *command {
-            Command::Order(order) => match order.change {
+            Command::Operation(operation) => match operation.change {
                 Change::Switchover { to, .. } => to,
                 _ => None,
             },
@@ -144,22 +150,22 @@ fn successor(scene: &Scene) -> Option<MemberName> {
 }
 
 #[test]
-fn a_damaged_primary_hands_over_to_a_member_that_has_proved_clean_since() {
-    let beside = |flaws| {
+fn a_corrupt_primary_hands_over_to_a_member_with_a_later_clean_scrub() {
+    let beside = |integrity| {
         let mut scene = Scene::new();
         scene.state.level = Level::SECOND;
-        scene.hears(member(2, damaged()));
-        scene.hears(member(3, flaws));
+        scene.receive(member(2, corrupt()));
+        scene.receive(member(3, integrity));
         scene
     };
-    assert_eq!(successor(&beside(Flaws::default())), None);
-    assert_eq!(successor(&beside(clean_after(Damage(6)))), None);
-    let damaged_since = Flaws {
-        damage: Some(Damage(8)),
-        ..clean_after(DAMAGE)
+    assert_eq!(successor(&beside(Integrity::default())), None);
+    assert_eq!(successor(&beside(clean_after(Corruption(6)))), None);
+    let corrupt_since = Integrity {
+        corruption: Some(Corruption(8)),
+        ..clean_after(CORRUPTION)
     };
-    assert_eq!(successor(&beside(damaged_since)), None);
-    let mut scene = beside(clean_after(DAMAGE));
+    assert_eq!(successor(&beside(corrupt_since)), None);
+    let mut scene = beside(clean_after(CORRUPTION));
     assert_eq!(successor(&scene), Some(name(3)));
     scene.since.handover = NOW - Duration::from_secs(60);
     assert_eq!(successor(&scene), None, "the last try was given up");
@@ -170,12 +176,12 @@ fn a_damaged_primary_hands_over_to_a_member_that_has_proved_clean_since() {
 }
 
 #[test]
-fn a_damaged_replica_is_copied_once_and_from_a_clean_member() {
-    let beside = |flaws| {
+fn a_corrupt_replica_is_recloned_once_from_a_clean_member() {
+    let beside = |integrity| {
         let mut scene = Scene::new();
         scene.raft.leads = false;
-        scene.settled(at(1, 0x900, &[]));
-        scene.hears(member(2, flaws));
+        scene.run_detached_standby(at(1, 0x900, &[]));
+        scene.receive(member(2, integrity));
         let follows = scene
             .decide()
             .actions
@@ -184,36 +190,36 @@ fn a_damaged_replica_is_copied_once_and_from_a_clean_member() {
                 Action::Follow(upstream) => Some(upstream),
                 _ => None,
             });
-        scene.local.follows(follows.expect("it follows"), NOW);
+        scene.local.set_upstream(follows.expect("it follows"), NOW);
         scene.local.detached_since = None;
-        scene.local.flaws = damaged();
+        scene.local.integrity = corrupt();
         scene
     };
-    let repairs = |scene: &Scene| scene.decide().actions.contains(&Action::Repair(DAMAGE));
-    assert!(!repairs(&beside(Flaws::default())));
-    assert!(!repairs(&beside(damaged())));
+    let repairs = |scene: &Scene| scene.decide().actions.contains(&Action::Repair(CORRUPTION));
+    assert!(!repairs(&beside(Integrity::default())));
+    assert!(!repairs(&beside(corrupt())));
     let obstacles: [fn(&mut Scene); 4] = [
         |scene| scene.state.paused = true,
         |scene| scene.state.settings.sync_mode = SyncMode::Strict,
-        |scene| scene.local.flaws.lacks_room_for_copy = true,
-        |scene| scene.local.repaired = Some(DAMAGE),
+        |scene| scene.local.integrity.lacks_space_for_clone = true,
+        |scene| scene.local.repaired = Some(CORRUPTION),
     ];
     for obstacle in obstacles {
-        let mut scene = beside(clean_after(DAMAGE));
+        let mut scene = beside(clean_after(CORRUPTION));
         assert!(repairs(&scene));
         obstacle(&mut scene);
         assert!(!repairs(&scene));
     }
-    let mut scene = beside(clean_after(DAMAGE));
-    scene.hears(member(3, Flaws::default()));
-    scene.local.repairs(DAMAGE);
+    let mut scene = beside(clean_after(CORRUPTION));
+    scene.receive(member(3, Integrity::default()));
+    scene.local.request_repair(CORRUPTION);
     scene.local.tree = Tree::Empty;
-    let copy = Action::Begin(JobKind::Clone {
+    let clone = Action::Begin(JobKind::Clone {
         from: name(2),
         epoch: Epoch(1),
     });
     assert!(
-        scene.decide().actions.contains(&copy),
+        scene.decide().actions.contains(&clone),
         "n3 has proved nothing"
     );
 }

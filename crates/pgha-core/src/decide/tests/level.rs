@@ -13,8 +13,8 @@ use crate::{Command, Level, RaftId};
 fn upgraded() -> Scene {
     let mut scene = Scene::new();
     scene.me.knows = Level::KNOWN;
-    scene.hears(serving_primary());
-    scene.hears(report_of(3));
+    scene.receive(serving_primary());
+    scene.receive(report_of(3));
     scene
 }
 
@@ -29,7 +29,7 @@ fn raised(scene: &Scene) -> Option<Command> {
 }
 
 #[test]
-fn it_rises_once_every_program_knows_the_next_one() {
+fn it_rises_once_every_member_supports_the_next_level() {
     let mut scene = upgraded();
     let command = raised(&scene).expect("all know it");
     scene.apply(command);
@@ -38,23 +38,23 @@ fn it_rises_once_every_program_knows_the_next_one() {
 }
 
 #[test]
-fn it_waits_for_one_older_program_and_for_a_member_that_is_away() {
+fn it_waits_for_older_and_unreachable_members() {
     let mut old = upgraded();
-    old.hears(MemberReport {
+    old.receive(MemberReport {
         knows: Level::FIRST,
         ..report_of(3)
     });
     assert_eq!(raised(&old), None);
 
     let mut away = upgraded();
-    let heard = away.peers.get_mut(&name(3)).expect("heard");
-    heard.at = NOW - Duration::from_secs(5);
+    let peer = away.peers.get_mut(&name(3)).expect("heard");
+    peer.at = NOW - Duration::from_secs(5);
     assert_eq!(raised(&away), None);
 
     // A report under another Raft id is from another process, so the member's level is still
     // unknown.
     let mut replaced = upgraded();
-    replaced.hears(MemberReport {
+    replaced.receive(MemberReport {
         raft_id: RaftId(9),
         ..report_of(3)
     });
@@ -62,14 +62,14 @@ fn it_waits_for_one_older_program_and_for_a_member_that_is_away() {
 }
 
 #[test]
-fn a_member_that_was_taken_out_keeps_it_down_until_it_has_lost_its_vote() {
+fn a_removed_member_blocks_it_while_still_a_voter() {
     let mut scene = upgraded();
     scene.state.members.remove(&name(3));
     assert_eq!(raised(&scene), None);
 }
 
 #[test]
-fn a_raft_leader_that_was_taken_out_does_not_raise_it_above_its_own_program() {
+fn a_removed_raft_leader_does_not_raise_it_above_its_own_level() {
     let mut scene = upgraded();
     scene.state.members.remove(&name(1));
     scene.raft.voters.remove(&RaftId(1));
@@ -79,7 +79,7 @@ fn a_raft_leader_that_was_taken_out_does_not_raise_it_above_its_own_program() {
 }
 
 #[test]
-fn a_member_that_came_meanwhile_keeps_it_down() {
+fn a_member_that_joined_meanwhile_blocks_it() {
     let mut scene = upgraded();
     let command = raised(&scene).expect("all know it");
     let member = scene.state.members[&name(3)].clone();
@@ -98,7 +98,7 @@ fn a_member_that_came_meanwhile_keeps_it_down() {
 }
 
 #[test]
-fn above_the_first_level_no_older_program_comes_in() {
+fn an_older_binary_cannot_join_above_the_first_level() {
     let mut scene = upgraded();
     let command = raised(&scene).expect("all know it");
     scene.apply(command);
@@ -118,7 +118,7 @@ fn above_the_first_level_no_older_program_comes_in() {
 }
 
 #[test]
-fn an_upgrade_keeps_the_election_order() {
+fn a_rollout_keeps_the_election_ranking() {
     for (expected, level, has_served, preferred) in [
         (Level::FIRST, Level::KNOWN, true, Preferred::Priority),
         (Level::SECOND, Level::KNOWN, true, Preferred::Priority),

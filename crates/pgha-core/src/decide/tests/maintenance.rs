@@ -5,32 +5,32 @@ use super::fixtures::{at, cluster, expired, followed, name, report_of, serving_p
 use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::journal::Cause;
-use crate::operation::{Change, Order, Scheduled};
+use crate::operation::{Change, Operation, Scheduled};
 use crate::report::{MemberState, ReleaseNote, Role};
 use crate::{Command, Epoch, Level, MemberName, Mono, Nonce, Reason, StartKind};
 
 /// n1 streams from n2.
 fn following() -> Scene {
     let mut scene = Scene::new();
-    scene.settled(at(1, 0x1000, &[]));
+    scene.run_detached_standby(at(1, 0x1000, &[]));
     let mut primary = serving_primary();
     primary.role = Role::Primary;
-    scene.hears(primary);
+    scene.receive(primary);
     let upstream = followed(&scene.decide()).expect("it follows");
-    scene.local.follows(upstream, NOW);
+    scene.local.set_upstream(upstream, NOW);
     scene.local.detached_since = None;
     scene
 }
 
-fn order(change: Change) -> Command {
-    Command::Order(Order {
+fn operation(change: Change) -> Command {
+    Command::Operation(Operation {
         by: "an operator".to_owned(),
         at: String::new(),
         change,
     })
 }
 
-fn proposes(scene: &Scene) -> Option<Command> {
+fn proposal(scene: &Scene) -> Option<Command> {
     let actions = scene.decide().actions;
     actions.into_iter().find_map(|action| match action {
         Action::Propose(command) => Some(*command),
@@ -41,13 +41,13 @@ fn proposes(scene: &Scene) -> Option<Command> {
 #[test]
 fn a_restart_stops_a_replica_once() {
     let mut scene = following();
-    scene.local.maintains(Maintenance::Restart);
+    scene.local.request_maintenance(Maintenance::Restart);
     let decision = scene.decide();
     assert_eq!(decision.actions, [Action::Stop(StopMode::Fast)]);
     assert_eq!(decision.why.reason, Some(Reason::RestartOrdered));
-    scene.local.stops(StopMode::Fast, Mono::ZERO);
-    scene.local.ends();
-    scene.local.starts(Tree::Standby {
+    scene.local.request_stop(StopMode::Fast, Mono::ZERO);
+    scene.local.record_exit();
+    scene.local.record_start(Tree::Standby {
         since: Mono::ZERO,
         pinned: None,
     });
@@ -55,62 +55,65 @@ fn a_restart_stops_a_replica_once() {
 }
 
 #[test]
-fn a_copy_is_made_anew_only_where_it_was_ordered() {
+fn a_streaming_replica_is_recloned_only_on_request() {
     let mut scene = following();
     assert_eq!(scene.decide().why.state, MemberState::Streaming);
-    scene.local.maintains(Maintenance::Reinit);
+    scene.local.request_maintenance(Maintenance::Reinit);
     assert_eq!(scene.decide().actions, [Action::Stop(StopMode::Fast)]);
-    scene.local.ends();
-    scene.local.finds(Data::Cluster(cluster()));
+    scene.local.record_exit();
+    scene.local.set_data(Data::Cluster(cluster()));
     let begun = scene.decide().actions;
     let clones = |action: &Action| matches!(action, Action::Begin(JobKind::Clone { .. }));
     assert!(begun.iter().any(clones), "{begun:?}");
 }
 
 #[test]
-fn a_replica_that_lets_no_session_in_is_copied_anew() {
+fn a_replica_that_accepts_no_sessions_can_be_recloned() {
     let mut scene = following();
-    scene.local.starts(Tree::Standby {
+    scene.local.record_start(Tree::Standby {
         since: Mono::ZERO,
         pinned: None,
     });
-    scene.local.has_started();
-    scene.local.maintains(Maintenance::Reinit);
+    scene.local.confirm_start();
+    scene.local.request_maintenance(Maintenance::Reinit);
     assert_eq!(scene.decide().actions, [Action::Stop(StopMode::Fast)]);
-    scene.local.stops(StopMode::Fast, NOW);
-    scene.local.ends();
-    scene.local.finds(Data::Cluster(cluster()));
+    scene.local.request_stop(StopMode::Fast, NOW);
+    scene.local.record_exit();
+    scene.local.set_data(Data::Cluster(cluster()));
     let begun = scene.decide().actions;
     let clones = |action: &Action| matches!(action, Action::Begin(JobKind::Clone { .. }));
     assert!(begun.iter().any(clones), "{begun:?}");
 }
 
 #[test]
-fn a_replica_that_cannot_be_copied_goes_on_with_its_data() {
+fn a_replica_keeps_its_data_if_the_reclone_fails() {
     let mut scene = following();
-    scene.local.maintains(Maintenance::Reinit);
-    scene.local.ends();
-    scene.local.finds(Data::Cluster(cluster()));
+    scene.local.request_maintenance(Maintenance::Reinit);
+    scene.local.record_exit();
+    scene.local.set_data(Data::Cluster(cluster()));
     for _ in 0..2 {
-        assert_eq!(scene.local.gave_up, None);
+        assert_eq!(scene.local.maintenance_error, None);
         let begun = scene.decide().actions.into_iter();
         let mut kinds = begun.filter_map(|action| match action {
             Action::Begin(kind) => Some(kind),
             _ => None,
         });
         let kind = kinds.next_back().expect("a copy begins");
-        scene.local.begins(kind, Mono::ZERO);
-        scene.local.fails("no space left".to_owned(), Mono::ZERO);
-        scene.local.finds(Data::Cluster(cluster()));
+        scene.local.begin_job(kind, Mono::ZERO);
+        scene.local.fail_job("no space left".to_owned(), Mono::ZERO);
+        scene.local.set_data(Data::Cluster(cluster()));
     }
-    assert_eq!(scene.local.gave_up.as_deref(), Some("no space left"));
+    assert_eq!(
+        scene.local.maintenance_error.as_deref(),
+        Some("no space left")
+    );
     let starts = scene.decide().actions;
     assert_eq!(starts, [Action::StartStandby { pinned: None }]);
 }
 
 /// A returning former primary may have WAL that no other member has, which the clone would replace.
 #[test]
-fn a_former_primary_is_read_before_it_is_copied_anew() {
+fn a_former_primary_is_inspected_before_it_is_recloned() {
     let mut scene = following();
     scene.local = Local {
         data: Data::Cluster(cluster()),
@@ -118,7 +121,7 @@ fn a_former_primary_is_read_before_it_is_copied_anew() {
         adopted: Epoch(1),
         ..Local::default()
     };
-    scene.local.maintains(Maintenance::Reinit);
+    scene.local.request_maintenance(Maintenance::Reinit);
     let clones = |actions: &[Action]| {
         let clones = |action: &Action| matches!(action, Action::Begin(JobKind::Clone { .. }));
         actions.iter().any(clones)
@@ -138,15 +141,15 @@ fn a_former_primary_is_read_before_it_is_copied_anew() {
 fn a_member_that_an_operator_stopped_or_removed_runs_no_postgresql() {
     let mut scene = following();
     scene.state.level = Level::SECOND;
-    scene.apply(order(Change::Stop([name(1)].into())));
+    scene.apply(operation(Change::Stop([name(1)].into())));
     assert_eq!(scene.decide().actions, [Action::Stop(StopMode::Fast)]);
-    scene.local.ends();
+    scene.local.record_exit();
     let decision = scene.decide();
     assert_eq!(decision.why.reason, Some(Reason::StoppedByOperator));
     assert_eq!(decision.actions, [Action::DropLease]);
     let mut removed = following();
     let raft_id = removed.state.members[&name(1)].raft_id;
-    removed.apply(order(Change::Remove {
+    removed.apply(operation(Change::Remove {
         name: name(1),
         raft_id,
         may_return: false,
@@ -159,7 +162,7 @@ fn a_member_that_an_operator_stopped_or_removed_runs_no_postgresql() {
 #[test]
 fn replicas_stop_after_a_primary_that_is_stopped_with_them() {
     let mut scene = following();
-    scene.apply(order(Change::Stop([name(1), name(2)].into())));
+    scene.apply(operation(Change::Stop([name(1), name(2)].into())));
     let stops = |scene: &Scene| {
         scene
             .decide()
@@ -169,7 +172,7 @@ fn replicas_stop_after_a_primary_that_is_stopped_with_them() {
     assert!(!stops(&scene));
     let mut ended = report_of(2);
     ended.role = Role::None;
-    scene.hears(ended);
+    scene.receive(ended);
     assert!(stops(&scene));
 }
 
@@ -186,21 +189,21 @@ fn a_pause_keeps_the_primary_where_it_is() {
         });
     };
     released(&mut scene);
-    assert!(matches!(proposes(&scene), Some(Command::Revoke(_))));
-    scene.apply(order(Change::Pause { until: None }));
-    assert_eq!(proposes(&scene), None);
+    assert!(matches!(proposal(&scene), Some(Command::Revoke(_))));
+    scene.apply(operation(Change::Pause { until: None }));
+    assert_eq!(proposal(&scene), None);
     let mut back = report_of(2);
     back.nonce = Nonce(77);
-    scene.hears(back);
-    let Some(Command::Revoke(revoke)) = proposes(&scene) else {
+    scene.receive(back);
+    let Some(Command::Revoke(revoke)) = proposal(&scene) else {
         panic!("the member that was primary may go on");
     };
     assert_eq!(revoke.cause, Cause::HolderRestarted);
     scene.apply(Command::Revoke(revoke));
-    scene.stands(3, at(1, 0x9000, &[]), false);
-    assert_eq!(scene.elects(), None);
-    scene.stands(2, at(1, 0x9000, &[]), false);
-    assert_eq!(scene.elects().map(|(node, _)| node), Some(name(2)));
+    scene.receive_position(3, at(1, 0x9000, &[]), false);
+    assert_eq!(scene.elected(), None);
+    scene.receive_position(2, at(1, 0x9000, &[]), false);
+    assert_eq!(scene.elected().map(|(node, _)| node), Some(name(2)));
 }
 
 /// n3 was promoted and never served, and n2 was primary before it. n2 has what n3 lacks.
@@ -208,17 +211,17 @@ fn a_pause_keeps_the_primary_where_it_is() {
 fn a_pause_does_not_choose_a_failed_promotion_before_the_primary_that_served() {
     let mut scene = following();
     scene.promote_n3(false);
-    scene.apply(order(Change::Pause { until: None }));
+    scene.apply(operation(Change::Pause { until: None }));
     scene.revoke(Cause::HolderRestarted);
-    scene.stands(3, at(1, 0x1000, &[]), false);
-    scene.stands(2, at(1, 0x9000, &[]), false);
+    scene.receive_position(3, at(1, 0x1000, &[]), false);
+    scene.receive_position(2, at(1, 0x9000, &[]), false);
     // A quorum knows that the promoted member wrote nothing.
-    let heard = scene.peers.get_mut(&name(2)).unwrap();
-    heard.report.grant.epoch = Epoch(2);
-    heard.report.grant.remembers = true;
+    let peer = scene.peers.get_mut(&name(2)).unwrap();
+    peer.report.grant.epoch = Epoch(2);
+    peer.report.grant.remembers = true;
     scene.local.grant.epoch = Epoch(2);
     scene.local.grant.remembers = true;
-    assert_eq!(scene.elects().map(|(node, _)| node), Some(name(2)));
+    assert_eq!(scene.elected().map(|(node, _)| node), Some(name(2)));
 }
 
 #[test]
@@ -226,13 +229,13 @@ fn a_planned_switchover_begins_at_its_time_or_not_at_all() {
     let mut scene = following();
     scene.state.level = Level::SECOND;
     let plan = |at| {
-        order(Change::Schedule(Scheduled {
+        operation(Change::Schedule(Scheduled {
             at,
             to: Some(name(1)),
         }))
     };
-    let what = |scene: &Scene| match proposes(scene) {
-        Some(Command::Order(order)) => Some(order.change),
+    let what = |scene: &Scene| match proposal(scene) {
+        Some(Command::Operation(proposed)) => Some(proposed.change),
         _ => None,
     };
     scene.apply(plan(1000));
@@ -249,16 +252,16 @@ fn a_planned_switchover_begins_at_its_time_or_not_at_all() {
     scene.state.members.insert(name(1), target);
     scene.wall_seconds = 1601;
     assert!(matches!(what(&scene), Some(Change::Unschedule { .. })));
-    scene.apply(order(begins));
+    scene.apply(operation(begins));
     assert_eq!(scene.state.handover.as_ref().unwrap().target, Some(name(1)));
     assert_eq!(scene.state.scheduled, None);
-    scene.apply(order(Change::Pause { until: Some(2000) }));
+    scene.apply(operation(Change::Pause { until: Some(2000) }));
     scene.wall_seconds = 2000;
     scene.state.handover = None;
     assert_eq!(what(&scene), Some(Change::Resume));
 }
 
-const SAYS: &str = "failover --to n1";
+const HINT: &str = "failover --to n1";
 
 /// n3 was promoted after n2, the promotion never came to serve, and n3 answers.
 fn scene() -> Scene {
@@ -270,11 +273,11 @@ fn scene() -> Scene {
 
 fn n3_answers(scene: &mut Scene) {
     scene.revoke(expired());
-    scene.stands(3, at(1, 0x1000, &[]), false);
-    scene.was_told(2, 0x1000);
-    let heard = scene.peers.get_mut(&name(3)).expect("heard");
-    heard.report.grant.epoch = Epoch(2);
-    heard.report.grant.remembers = true;
+    scene.receive_position(3, at(1, 0x1000, &[]), false);
+    scene.set_reported_flush(2, 0x1000);
+    let peer = scene.peers.get_mut(&name(3)).expect("heard");
+    peer.report.grant.epoch = Epoch(2);
+    peer.report.grant.remembers = true;
 }
 
 fn promoted(who: u64) -> Option<(MemberName, StartKind)> {
@@ -282,17 +285,17 @@ fn promoted(who: u64) -> Option<(MemberName, StartKind)> {
 }
 
 #[test]
-fn a_member_with_less_data_waits_for_an_order() {
+fn a_member_with_less_data_waits_for_a_manual_failover() {
     for (end, elected) in [(0x0FFF, promoted(3)), (0x1000, promoted(3)), (0x1001, None)] {
         let mut scene = scene();
         n3_answers(&mut scene);
-        scene.settled(at(1, end, &[]));
-        assert_eq!(scene.elects(), elected, "{end:#x}");
-        let says = scene
+        scene.run_detached_standby(at(1, end, &[]));
+        assert_eq!(scene.elected(), elected, "{end:#x}");
+        let has_hint = scene
             .decide()
             .why
             .cluster
-            .is_some_and(|why| why.1.contains(SAYS));
-        assert_eq!(says, elected.is_none(), "{end:#x}");
+            .is_some_and(|why| why.1.contains(HINT));
+        assert_eq!(has_hint, elected.is_none(), "{end:#x}");
     }
 }

@@ -39,7 +39,7 @@ pub(super) fn slot(member: &MemberName, lost: bool) -> SlotReport {
 /// Member names and slot names may sort differently. PostgreSQL would log an error at every attempt
 /// to recreate a slot.
 #[test]
-fn slots_that_are_there_are_not_made_again() {
+fn existing_slots_are_not_recreated() {
     let (short, long) = (MemberName::from("db1.x"), MemberName::from("db10.x"));
     let mut scene = serving_with(vec![slot(&short, false), slot(&long, false)]);
     for (old, new) in [(1, &short), (3, &long)] {
@@ -50,7 +50,7 @@ fn slots_that_are_there_are_not_made_again() {
 }
 
 #[test]
-fn a_lost_slot_is_dropped_before_it_is_made_anew() {
+fn a_lost_slot_is_dropped_before_it_is_recreated() {
     let scene = serving_with(vec![slot(&name(1), true), slot(&name(3), false)]);
     let good = vec![slot_name(TimelineId(1), &name(3))];
     assert_eq!(scene.decide().actions, [Action::KeepSlots(good)]);
@@ -59,7 +59,7 @@ fn a_lost_slot_is_dropped_before_it_is_made_anew() {
 /// The other members were stopped too. When the lease lapsed, PostgreSQL would be stopped
 /// uncleanly.
 #[test]
-fn whoever_is_asked_to_stop_and_is_renewed_by_nobody_stops_cleanly_in_time() {
+fn a_shutdown_without_a_quorum_stops_cleanly_before_the_lease_lapses() {
     let mut scene = serving_with(vec![slot(&name(1), false), slot(&name(3), false)]);
     let renewed = |scene: &mut Scene, ms| {
         let timing = scene.state.settings.lease();
@@ -81,19 +81,19 @@ fn whoever_is_asked_to_stop_and_is_renewed_by_nobody_stops_cleanly_in_time() {
 }
 
 #[test]
-fn a_member_promoted_by_hand_before_its_lease_gives_the_epoch_up() {
+fn a_member_promoted_manually_before_its_lease_resigns() {
     let mut scene = Scene::new();
     scene.revoke(expired());
     scene.apply(primary(2, 1, StartKind::Promotion, 2, 1, 0x1000));
     scene.local.lease = held(2);
-    scene.settled(at(1, 0x1000, &[]));
+    scene.run_detached_standby(at(1, 0x1000, &[]));
     scene.raft.leads = false;
     assert_eq!(scene.decide().actions, [Action::Assume(Epoch(2))]);
     // After a restart the member has less WAL if its last record was incomplete.
-    scene.settled(at(1, 0xFF0, &[]));
+    scene.run_detached_standby(at(1, 0xFF0, &[]));
     assert_eq!(scene.decide().actions, [Action::Assume(Epoch(2))]);
     for position in [at(2, 0x1060, &[]), at(1, 0x1008, &[])] {
-        scene.settled(position);
+        scene.run_detached_standby(position);
         assert_eq!(scene.decide().actions, [Action::Stop(StopMode::Fast)]);
         scene.local.tree = Tree::Empty;
         let actions = scene.decide().actions;
@@ -115,7 +115,7 @@ fn a_promotion_waits_until_it_is_known_whether_the_data_has_to_be_pinned() {
         ..cluster()
     });
     for lease in [LeaseView::default(), held(2)] {
-        scene.settled(at(1, 0x1000, &[]));
+        scene.run_detached_standby(at(1, 0x1000, &[]));
         scene.local.tree = Tree::Empty;
         scene.local.lease = LeaseView {
             epoch: Epoch(2),
@@ -130,7 +130,7 @@ fn a_promotion_waits_until_it_is_known_whether_the_data_has_to_be_pinned() {
         let pinned = Some(TimelineId(1));
         assert_eq!(scene.decide().actions, [Action::StartStandby { pinned }]);
     }
-    scene.settled(at(1, 0x1000, &[]));
+    scene.run_detached_standby(at(1, 0x1000, &[]));
     scene.local.data = Data::Unknown;
     assert_eq!(scene.decide().actions, []);
     scene.local.data = ahead;
@@ -140,7 +140,7 @@ fn a_promotion_waits_until_it_is_known_whether_the_data_has_to_be_pinned() {
 /// After a full disk, or a command that the guard refused, the lease would otherwise be renewed
 /// forever.
 #[test]
-fn an_epoch_whose_start_came_to_nothing_is_not_renewed() {
+fn an_epoch_whose_start_failed_is_not_renewed() {
     let mut scene = Scene::new();
     scene.revoke(expired());
     scene.apply(primary(2, 2, StartKind::Restart, 1, 1, 0x1000));
@@ -151,12 +151,14 @@ fn an_epoch_whose_start_came_to_nothing_is_not_renewed() {
     scene.local.tree = Tree::Empty;
     let epoch = Epoch(2);
     assert_eq!(scene.decide().actions, [Action::StartPrimary(epoch)]);
-    scene.local.starts(Tree::Primary { epoch, since: NOW });
     scene
         .local
-        .start_failed("no space left on device".to_owned(), NOW);
-    scene.local.ends();
-    scene.local.finds(Data::Cluster(cluster()));
+        .record_start(Tree::Primary { epoch, since: NOW });
+    scene
+        .local
+        .record_start_failure("no space left on device".to_owned(), NOW);
+    scene.local.record_exit();
+    scene.local.set_data(Data::Cluster(cluster()));
     assert_eq!(scene.decide().actions, [Action::DropLease]);
 }
 
@@ -171,7 +173,7 @@ fn nothing_is_started_nor_promoted_while_the_lease_is_being_collected() {
     let mut promoted = Scene::new();
     promoted.revoke(expired());
     promoted.apply(primary(2, 1, StartKind::Promotion, 2, 1, 0x1000));
-    promoted.settled(at(1, 0x1000, &[]));
+    promoted.run_detached_standby(at(1, 0x1000, &[]));
     promoted.raft.leads = false;
     for (mut scene, epoch) in [(started, 1), (promoted, 2)] {
         scene.local.lease = held(epoch);

@@ -13,20 +13,20 @@ use crate::profile::Readiness::{self, Differs, Doubtful, Ready};
 /// The epoch of n2 has ended. n1 has all of its WAL, and n3 has it up to `end`.
 fn election(cause: Cause, own: Readiness, other: Readiness, end: u64) -> Scene {
     let mut scene = Scene::new();
-    scene.settled(at(1, 0x1000, &[]));
+    scene.run_detached_standby(at(1, 0x1000, &[]));
     scene.revoke(cause);
-    scene.was_told(1, 0x1000);
-    scene.stands(3, at(1, end, &[]), false);
-    let grant = scene.tells().grant;
+    scene.set_reported_flush(1, 0x1000);
+    scene.receive_position(3, at(1, end, &[]), false);
+    let grant = scene.own_report().grant;
     let report = &mut scene.peers.get_mut(&name(3)).expect("heard").report;
     (report.readiness, report.grant) = (other, grant);
-    report.standing.as_mut().expect("it stands").running = true;
+    report.wal_position.as_mut().expect("it stands").running = true;
     scene.local.readiness = own;
     scene
 }
 
 fn elected(scene: &Scene) -> Option<MemberName> {
-    scene.elects().map(|(name, _)| name)
+    scene.elected().map(|(name, _)| name)
 }
 
 #[test]
@@ -54,26 +54,26 @@ fn a_difference_costs_no_commit() {
         .actions
         .into_iter()
         .find_map(|action| match action {
-            Action::OrderFetch(fetch) => Some(fetch),
+            Action::RequestFetch(fetch) => Some(fetch),
             _ => None,
         });
     let fetch = fetch.expect("n3 fetches the rest");
     assert_eq!((&fetch.member, &fetch.from), (&name(3), &name(1)));
     scene
         .local
-        .orders_fetch(fetch, NOW - Duration::from_secs(6));
+        .request_fetch(fetch, NOW - Duration::from_secs(6));
     assert_eq!(elected(&scene), Some(name(1)), "the fetch has failed");
 }
 
 #[test]
-fn the_election_waits_a_moment_for_a_ready_member() {
+fn the_election_waits_briefly_for_a_ready_member() {
     let mut scene = election(expired(), Differs, Ready, 0x1000);
     scene
         .peers
         .get_mut(&name(3))
         .expect("heard")
         .report
-        .standing = None;
+        .wal_position = None;
     scene.since.phase = NOW - Duration::from_secs(1);
     assert_eq!(elected(&scene), None);
     scene.since.phase = NOW - Duration::from_secs(3);

@@ -1,7 +1,7 @@
 //! While its data is being replaced, a member neither starts PostgreSQL nor reports a WAL position,
 //! whatever happens to the cluster.
 
-use super::fixtures::{at, begins, cluster, expired, held, name, primary, report_of};
+use super::fixtures::{at, begun_jobs, cluster, expired, held, name, primary, report_of};
 use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::journal::LostRange;
@@ -15,15 +15,15 @@ fn behind_n3() -> Scene {
     let mut serving = report_of(3);
     serving.gate_open = Some(scene.state.epoch);
     serving.checkpointed = Some(TimelineId(2));
-    scene.hears(serving);
+    scene.receive(serving);
     scene.raft.leads = false;
     scene.local.tree = Tree::Empty;
     scene
 }
 
-fn begin_what_is_decided(scene: &mut Scene) -> JobKind {
-    let kind = begins(&scene.decide()).pop().expect("a job");
-    scene.local.begins(kind.clone(), NOW);
+fn begin_decided_job(scene: &mut Scene) -> JobKind {
+    let kind = begun_jobs(&scene.decide()).pop().expect("a job");
+    scene.local.begin_job(kind.clone(), NOW);
     kind
 }
 
@@ -37,14 +37,14 @@ fn rewinding() -> Scene {
             is_final: true,
         });
     }
-    let kind = begin_what_is_decided(&mut scene);
+    let kind = begin_decided_job(&mut scene);
     assert!(matches!(kind, JobKind::Rewind { .. }), "{kind:?}");
     scene
 }
 
 fn cloning() -> Scene {
     let mut scene = behind_n3();
-    scene.settled(at(2, 0x1500, &[2]));
+    scene.run_detached_standby(at(2, 0x1500, &[2]));
     scene.local.tree = Tree::Empty;
     let slot = SlotReport {
         name: slot_name(TimelineId(2), &name(1)),
@@ -52,7 +52,7 @@ fn cloning() -> Scene {
         lost: true,
     };
     scene.peers.get_mut(&name(3)).expect("heard").report.slots = vec![slot];
-    let kind = begin_what_is_decided(&mut scene);
+    let kind = begin_decided_job(&mut scene);
     assert!(matches!(kind, JobKind::Clone { .. }), "{kind:?}");
     scene
 }
@@ -60,7 +60,7 @@ fn cloning() -> Scene {
 fn initializing() -> Scene {
     let mut scene = behind_n3();
     scene.local.data = Data::Missing;
-    scene.local.begins(JobKind::Initialize, NOW);
+    scene.local.begin_job(JobKind::Initialize, NOW);
     scene
 }
 
@@ -119,7 +119,7 @@ fn nothing_is_started_on_data_that_is_being_replaced() {
 }
 
 #[test]
-fn nor_as_the_primary_of_an_epoch_that_is_held() {
+fn a_lease_holder_does_not_start_on_data_that_is_being_replaced() {
     let mut scene = Scene::new();
     scene.me.name = name(2);
     scene.me.nonce = Nonce(2);
@@ -127,33 +127,37 @@ fn nor_as_the_primary_of_an_epoch_that_is_held() {
     scene.local.lease = held(1);
     scene.local.tree = Tree::Empty;
     assert!(starts(&scene.decide()));
-    scene.local.begins(JobKind::Initialize, NOW);
+    scene.local.begin_job(JobKind::Initialize, NOW);
     scene.local.data = Data::Cluster(cluster());
     assert!(!starts(&scene.decide()));
 }
 
 #[test]
-fn whoever_replaces_its_data_does_not_stand() {
+fn a_member_that_replaces_its_data_reports_no_position() {
     for mut scene in with_every_job() {
         scene.revoke(expired());
-        assert_eq!(scene.tells().standing, None);
-        assert_eq!(scene.tells().system_identifier, None, "nothing to tell of");
+        assert_eq!(scene.own_report().wal_position, None);
+        assert_eq!(
+            scene.own_report().system_identifier,
+            None,
+            "nothing to tell of"
+        );
     }
     // Not even if a standby was started on the data anyway.
     let mut scene = cloning();
     scene.revoke(expired());
-    scene.local.starts(Tree::Standby {
+    scene.local.record_start(Tree::Standby {
         since: NOW,
         pinned: None,
     });
     scene.local.data = Data::Cluster(cluster());
-    assert_eq!(scene.tells().standing, None);
+    assert_eq!(scene.own_report().wal_position, None);
 }
 
 #[test]
-fn a_look_at_the_data_from_before_the_job_does_not_count() {
+fn an_inspection_from_before_the_job_is_ignored() {
     let mut scene = rewinding();
-    scene.local.finds(Data::Cluster(cluster()));
+    scene.local.set_data(Data::Cluster(cluster()));
     assert_eq!(scene.local.data, Data::Unfinished);
 }
 
@@ -163,29 +167,29 @@ fn a_cancelled_job_is_there_until_it_has_ended() {
         primary_next(&mut scene, 2);
         scene.local.lease = LeaseView::default();
         assert_eq!(scene.decide().actions, [Action::CancelJob]);
-        assert!(scene.local.cancels());
-        assert!(!scene.local.cancels(), "cancelled before");
+        assert!(scene.local.cancel_job());
+        assert!(!scene.local.cancel_job(), "cancelled before");
         assert_eq!(scene.decide().actions, [], "it may still write");
-        scene.local.fails("it was cancelled".to_owned(), NOW);
+        scene.local.fail_job("it was cancelled".to_owned(), NOW);
         assert_eq!(scene.local.failed, None, "what was cancelled did not fail");
-        assert_eq!(scene.local.replacing(), None);
-        scene.local.finds(Data::Cluster(cluster()));
+        assert_eq!(scene.local.data_replacement_job(), None);
+        scene.local.set_data(Data::Cluster(cluster()));
         scene.local.settled = Some(at(2, 0x1500, &[2]));
         assert!(starts(&scene.decide()));
     }
 }
 
 #[test]
-fn a_job_beside_the_data_ends_with_its_cancelling() {
+fn a_job_that_replaces_no_data_is_cancelled_at_once() {
     let mut scene = Scene::new();
-    scene.local.begins(JobKind::DetachAndReadEnd, NOW);
-    assert!(scene.local.cancels());
+    scene.local.begin_job(JobKind::DetachAndReadEnd, NOW);
+    assert!(scene.local.cancel_job());
     assert_eq!(scene.local.job, None);
-    assert!(!scene.local.cancels());
+    assert!(!scene.local.cancel_job());
 }
 
 #[test]
-fn status_tells_what_the_job_is_and_how_far() {
+fn status_shows_the_job_and_its_progress() {
     let mut scene = rewinding();
     if let Some(job) = &mut scene.local.job {
         job.progress = Some("1 of 2 MiB rewound from n3".to_owned());
@@ -193,35 +197,35 @@ fn status_tells_what_the_job_is_and_how_far() {
     let why = scene.decide().why;
     assert_eq!(why.state, MemberState::Rewinding);
     assert_eq!(why.detail.as_deref(), Some("1 of 2 MiB rewound from n3"));
-    scene.local.cancels();
+    scene.local.cancel_job();
     let detail = scene.decide().why.detail.unwrap_or_default();
     assert!(detail.contains("cancelled"), "{detail}");
 }
 
 /// An attached standby may receive more WAL after it has reported its position (P4).
 #[test]
-fn whoever_has_an_upstream_does_not_stand() {
+fn a_member_with_an_upstream_reports_no_position() {
     let mut scene = Scene::new();
-    scene.settled(at(1, 0x1000, &[]));
+    scene.run_detached_standby(at(1, 0x1000, &[]));
     scene.revoke(expired());
-    assert!(scene.tells().standing.is_some());
+    assert!(scene.own_report().wal_position.is_some());
     scene.local.upstream = Some(Upstream {
         node: name(2),
         epoch: Epoch(1),
         slot: "pgha_t1_n1".to_owned(),
         address: String::new(),
     });
-    assert_eq!(scene.tells().standing, None);
+    assert_eq!(scene.own_report().wal_position, None);
 }
 
 /// Regression: two rewinds between any two clones loaded the primary every few seconds,
 /// indefinitely.
 #[test]
-fn rewinds_and_clones_that_fail_take_turns_ever_more_seldom() {
+fn failing_rewinds_and_clones_alternate_with_a_shared_backoff() {
     let mut scene = rewinding();
     let mut begun = Vec::new();
     for tried in 1..6 {
-        scene.local.fails("no space".to_owned(), NOW);
+        scene.local.fail_job("no space".to_owned(), NOW);
         // The source did not answer, and nothing was touched; the pause is over.
         scene.local.data = Data::Cluster(cluster());
         scene.local.settled = Some(at(1, 0x2000, &[]));
@@ -229,7 +233,7 @@ fn rewinds_and_clones_that_fail_take_turns_ever_more_seldom() {
             assert_eq!(failure.count, tried, "one row");
             failure.at = Mono::ZERO;
         }
-        begun.push(begin_what_is_decided(&mut scene));
+        begun.push(begin_decided_job(&mut scene));
     }
     let clones = |kind: &JobKind| matches!(kind, JobKind::Clone { .. });
     let clones: Vec<bool> = begun.iter().map(clones).collect();
@@ -239,7 +243,7 @@ fn rewinds_and_clones_that_fail_take_turns_ever_more_seldom() {
 /// A shutdown does not wait for a clone, but a half-finished rewind would leave nothing to start
 /// from.
 #[test]
-fn a_copy_is_ended_with_the_sidecar_and_a_rewind_is_not() {
+fn shutdown_cancels_a_clone_but_not_a_rewind() {
     let mut scene = behind_n3();
     scene.local.shutting_down = true;
     for (kind, ends) in [
@@ -259,30 +263,30 @@ fn a_copy_is_ended_with_the_sidecar_and_a_rewind_is_not() {
         ),
     ] {
         scene.local.job = None;
-        scene.local.begins(kind, NOW);
+        scene.local.begin_job(kind, NOW);
         let cancels = scene.decide().actions.contains(&Action::CancelJob);
         assert_eq!(cancels, ends);
-        scene.local.cancels();
+        scene.local.cancel_job();
         let again = scene.decide().actions.contains(&Action::CancelJob);
         assert!(!again, "once");
     }
 }
 
 #[test]
-fn archived_wal_mends_only_sound_data_of_the_line() {
+fn archived_wal_repairs_only_intact_undiverged_data() {
     let sound = || {
         let mut scene = Scene::new();
-        scene.settled(at(1, 0x800, &[]));
+        scene.run_detached_standby(at(1, 0x800, &[]));
         scene
     };
     let scene = sound();
     assert!(scene.local.lacks_only_wal(&scene.state));
     let doubts: [fn(&mut Scene); 5] = [
-        |scene| scene.settled(at(7, 0x800, &[])),
+        |scene| scene.run_detached_standby(at(7, 0x800, &[])),
         |scene| scene.local.settled = None,
-        |scene| scene.local.maintains(Maintenance::Reinit),
+        |scene| scene.local.request_maintenance(Maintenance::Reinit),
         |scene| scene.local.rewound = Some(scene.state.epoch),
-        |scene| scene.local.start_failed(String::new(), NOW),
+        |scene| scene.local.record_start_failure(String::new(), NOW),
     ];
     for (number, doubt) in doubts.into_iter().enumerate() {
         let mut scene = sound();

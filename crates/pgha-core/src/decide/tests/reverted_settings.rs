@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::fixtures::{name, report_of, serving_primary};
 use super::scene::Scene;
 use crate::decide::*;
-use crate::operation::{Change, Order};
-use crate::report::{LeftOut, MemberReport};
+use crate::operation::{Change, Operation};
+use crate::report::{MemberReport, RejectedParameter};
 use crate::{Command, Level, Lsn};
 
 const KEY: &str = "postgres.parameters.shared_buffers";
@@ -19,7 +19,7 @@ fn set(scene: &mut Scene, value: &str) {
     let Ok(Command::ChangeSettings(change)) = change else {
         panic!("{change:?}")
     };
-    scene.apply(Command::Order(Order {
+    scene.apply(Command::Operation(Operation {
         by: "ann@host".to_owned(),
         at: String::new(),
         change: Change::Settings(Box::new(change)),
@@ -34,35 +34,35 @@ fn scene() -> Scene {
     set(&mut scene, "1GB");
     set(&mut scene, "9TB");
     scene.local.probe = Some(Probe::default());
-    leaves_out(&mut scene, "9TB");
-    scene.hears(waits(serving_primary()));
-    scene.hears(waits(report_of(3)));
+    reject_value(&mut scene, "9TB");
+    scene.receive(pending_restart(serving_primary()));
+    scene.receive(pending_restart(report_of(3)));
     scene
 }
 
-fn leaves_out(scene: &mut Scene, value: &str) {
-    let left_out = LeftOut {
+fn reject_value(scene: &mut Scene, value: &str) {
+    let left_out = RejectedParameter {
         value: value.to_owned(),
         why: "no memory".to_owned(),
     };
     scene.local.left_out = BTreeMap::from([("shared_buffers".to_owned(), left_out)]);
 }
 
-fn runs(report: MemberReport) -> MemberReport {
+fn running(report: MemberReport) -> MemberReport {
     MemberReport {
         replayed: Some(Lsn(1)),
         ..report
     }
 }
 
-fn waits(report: MemberReport) -> MemberReport {
+fn pending_restart(report: MemberReport) -> MemberReport {
     MemberReport {
         restart_pending: vec!["shared_buffers".to_owned()],
-        ..runs(report)
+        ..running(report)
     }
 }
 
-fn proposes(scene: &Scene) -> Option<Command> {
+fn proposal(scene: &Scene) -> Option<Command> {
     let mut actions = scene.decide().actions.into_iter();
     actions.find_map(|action| match action {
         Action::Propose(command) => Some(*command),
@@ -71,40 +71,40 @@ fn proposes(scene: &Scene) -> Option<Command> {
 }
 
 #[test]
-fn it_is_taken_back_once_to_the_value_before() {
+fn it_is_reverted_once_to_the_previous_value() {
     let mut scene = scene();
-    let command = proposes(&scene).expect("no member runs with it");
+    let command = proposal(&scene).expect("no member runs with it");
     scene.apply(command);
     assert_eq!(scene.state.settings.values()[KEY], "1GB");
-    let told: Vec<_> = scene.state.taken_back().collect();
-    assert_eq!(told.len(), 1);
-    assert_eq!(told[0].1.why.as_deref(), Some("no memory"));
-    assert_eq!(proposes(&scene), None, "the report is of the value before");
+    let reverted: Vec<_> = scene.state.reverted_settings().collect();
+    assert_eq!(reverted.len(), 1);
+    assert_eq!(reverted[0].1.why.as_deref(), Some("no memory"));
+    assert_eq!(proposal(&scene), None, "the report is of the value before");
 
     // The previous value fails too, so the key is unset.
-    leaves_out(&mut scene, "1GB");
-    scene.apply(proposes(&scene).expect("another value"));
+    reject_value(&mut scene, "1GB");
+    scene.apply(proposal(&scene).expect("another value"));
     assert!(!scene.state.settings.values().contains_key(KEY));
 
     // An operator who sets it again insists on it.
     set(&mut scene, "9TB");
-    assert_eq!(scene.state.taken_back().count(), 0);
-    leaves_out(&mut scene, "9TB");
-    assert_eq!(proposes(&scene), None);
+    assert_eq!(scene.state.reverted_settings().count(), 0);
+    reject_value(&mut scene, "9TB");
+    assert_eq!(proposal(&scene), None);
 }
 
 #[test]
 fn it_stays_where_a_member_runs_with_it_or_may() {
     let mut scene = scene();
-    for other in [runs(report_of(3)), report_of(3)] {
-        scene.hears(other);
-        assert_eq!(proposes(&scene), None);
+    for other in [running(report_of(3)), report_of(3)] {
+        scene.receive(other);
+        assert_eq!(proposal(&scene), None);
     }
     scene.peers.remove(&name(3));
-    assert_eq!(proposes(&scene), None, "n3 does not answer");
-    scene.hears(waits(report_of(3)));
-    assert!(proposes(&scene).is_some());
+    assert_eq!(proposal(&scene), None, "n3 does not answer");
+    scene.receive(pending_restart(report_of(3)));
+    assert!(proposal(&scene).is_some());
     scene.state.level = Level::FIRST;
     scene.me.knows = Level::FIRST;
-    assert_eq!(proposes(&scene), None, "not every member knows the command");
+    assert_eq!(proposal(&scene), None, "not every member knows the command");
 }

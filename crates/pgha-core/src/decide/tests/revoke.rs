@@ -22,8 +22,8 @@ fn restarting(minutes: u64, replica_end: u64) -> Scene {
     scene.revoke(expired());
     scene.apply(primary(2, 2, StartKind::Restart, 1, 1, 0x5000));
     scene.since.phase = NOW - Duration::from_secs(60 * minutes);
-    scene.hears(report_of(2));
-    scene.hears(MemberReport {
+    scene.receive(report_of(2));
+    scene.receive(MemberReport {
         role: Role::Replica,
         state: MemberState::Fenced,
         timeline: Some(TimelineId(1)),
@@ -33,7 +33,7 @@ fn restarting(minutes: u64, replica_end: u64) -> Scene {
     scene
 }
 
-fn ends(scene: &Scene) -> bool {
+fn is_revoked(scene: &Scene) -> bool {
     let ends = |action: &Action| match action {
         Action::Propose(command) => matches!(
             &**command,
@@ -48,10 +48,10 @@ fn ends(scene: &Scene) -> bool {
 }
 
 #[test]
-fn a_restart_that_does_not_come_to_serve_is_given_up_for_a_replica() {
-    assert!(ends(&restarting(3, 0x4000)));
+fn a_stalled_restart_fails_over_to_a_replica() {
+    assert!(is_revoked(&restarting(3, 0x4000)));
     assert!(
-        !ends(&restarting(1, 0x4000)),
+        !is_revoked(&restarting(1, 0x4000)),
         "crash recovery takes its time"
     );
 }
@@ -63,33 +63,33 @@ fn promoting(seconds: u64) -> Scene {
     scene.revoke(expired());
     scene.apply(primary(2, 3, StartKind::Promotion, 2, 1, 0x5000));
     scene.since.phase = NOW - Duration::from_secs(seconds);
-    scene.hears(report_of(3));
+    scene.receive(report_of(3));
     scene
 }
 
 /// P10: however healthy the member seems, another one gets its turn.
 #[test]
 fn a_promotion_that_does_not_open_is_ended_after_a_minute() {
-    assert!(!ends(&promoting(59)));
-    assert!(ends(&promoting(60)));
+    assert!(!is_revoked(&promoting(59)));
+    assert!(is_revoked(&promoting(60)));
 }
 
 /// A Revoke would only restart crash recovery, over and over.
 #[test]
-fn a_restart_goes_on_for_as_long_as_it_takes_where_nobody_may_replace_it() {
-    assert!(!ends(&restarting(60, 0x3FFF)), "it lacks too much");
+fn a_restart_has_no_timeout_without_a_promotable_replica() {
+    assert!(!is_revoked(&restarting(60, 0x3FFF)), "it lacks too much");
     let mut excluded = restarting(60, 0x5000);
     let member = excluded.state.members.get_mut(&name(3)).expect("a member");
     member.excluded = true;
-    assert!(!ends(&excluded));
-    let mut ordered = restarting(60, 0x5000);
-    ordered.state.settings.on_primary_crash = OnPrimaryCrash::Restart;
-    assert!(!ends(&ordered));
+    assert!(!is_revoked(&excluded));
+    let mut configured = restarting(60, 0x5000);
+    configured.state.settings.on_primary_crash = OnPrimaryCrash::Restart;
+    assert!(!is_revoked(&configured));
 }
 
 /// P11: a newly elected or partitioned leader has no reports.
 #[test]
-fn whom_a_leader_has_not_heard_is_not_silent() {
+fn unreachable_voters_do_not_count_towards_expiry() {
     let mut scene = Scene::new();
     scene.local.data = Data::Missing;
     let silent = |number| {
@@ -107,9 +107,9 @@ fn whom_a_leader_has_not_heard_is_not_silent() {
         scene.decide().actions.iter().any(is_revoke)
     };
     assert!(!revokes(&scene), "nobody was heard");
-    scene.hears(third);
+    scene.receive(third);
     assert!(!revokes(&scene), "one of three says so");
-    scene.hears(second);
+    scene.receive(second);
     assert!(revokes(&scene), "a quorum does");
 }
 
@@ -122,38 +122,38 @@ fn leading_primary() -> Scene {
     scene.raft.transfer_tried = None;
     scene.local.lease = held(1);
     scene.local.gate_open = Some(Epoch(1));
-    scene.hears(report_of(1));
-    scene.hears(report_of(3));
+    scene.receive(report_of(1));
+    scene.receive(report_of(3));
     scene
 }
 
-fn is_moved(scene: &Scene) -> bool {
+fn is_transferred(scene: &Scene) -> bool {
     let mut actions = scene.decide().actions.into_iter();
     actions.any(|action| matches!(action, Action::TransferLeadership(_)))
 }
 
 #[test]
-fn the_lead_is_moved_away_from_the_primary() {
-    assert!(is_moved(&leading_primary()));
+fn raft_leadership_moves_away_from_the_primary() {
+    assert!(is_transferred(&leading_primary()));
 }
 
 /// An idle Raft leader sleeps for up to a second, and a transfer triggered by the primary's failure
 /// would delay the failover.
 #[test]
-fn the_lead_is_moved_as_soon_as_that_is_due() {
+fn raft_leadership_moves_as_soon_as_it_is_due() {
     let mut scene = leading_primary();
     let due = NOW + Duration::from_millis(10);
     let begun = Mono::from_nanos(due.as_nanos() - 3_000_000_000);
     for (phase, tried) in [(begun, None), (Mono::ZERO, Some(begun))] {
         (scene.since.phase, scene.raft.transfer_tried) = (phase, tried);
-        assert!(!is_moved(&scene));
+        assert!(!is_transferred(&scene));
         assert_eq!(scene.decide().wake_at, due);
     }
 }
 
 /// The first voter may never be able to take over, for example if its log disk hangs.
 #[test]
-fn after_a_vain_attempt_another_one_is_asked() {
+fn a_failed_transfer_tries_another_voter() {
     let asked_after = |tried: u64| {
         let mut scene = leading_primary();
         scene.raft.transfer_tried = Some(Mono::from_millis(tried));
@@ -169,20 +169,20 @@ fn after_a_vain_attempt_another_one_is_asked() {
 
 /// Regression: a leaderless interval during a voter change cost a primary its lease.
 #[test]
-fn the_lead_stays_while_the_voters_change() {
+fn raft_leadership_stays_while_the_voters_change() {
     let set = |ids: &[u64]| -> BTreeSet<RaftId> { ids.iter().copied().map(RaftId).collect() };
     let mut joint = leading_primary();
     joint.raft.quorums = Quorums::new([set(&[1, 2]), set(&[1, 2, 3])]);
-    assert!(!is_moved(&joint));
+    assert!(!is_transferred(&joint));
 
     let mut learner = leading_primary();
     learner.raft.quorums = Quorums::new([set(&[1, 2])]);
     learner.raft.voters.remove(&RaftId(3));
-    assert!(!is_moved(&learner));
+    assert!(!is_transferred(&learner));
     // An unreachable learner gets no vote for now.
     learner.peers.remove(&name(3));
-    assert!(is_moved(&learner));
+    assert!(is_transferred(&learner));
     // A leader that is shutting down cannot wait.
     joint.local.shutting_down = true;
-    assert!(is_moved(&joint));
+    assert!(is_transferred(&joint));
 }

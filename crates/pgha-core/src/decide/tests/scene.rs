@@ -9,7 +9,7 @@ use crate::decide::*;
 use crate::journal::Cause;
 use crate::lease::Quorums;
 use crate::lineage::Position;
-use crate::report::{MemberReport, Standing};
+use crate::report::{MemberReport, WalPosition};
 use crate::state::Phase;
 use crate::{ClusterState, Epoch, ForkId, Level, Lsn, MemberName, Nonce, RaftId, StartKind};
 
@@ -19,10 +19,10 @@ pub(super) const NOW: Mono = Mono::from_millis(1_000_000);
 pub(super) struct Scene {
     pub(super) me: Me,
     pub(super) state: ClusterState,
-    pub(super) since: Since,
+    pub(super) since: AppliedTimes,
     pub(super) raft: RaftView,
     pub(super) local: Local,
-    pub(super) peers: BTreeMap<MemberName, Heard>,
+    pub(super) peers: BTreeMap<MemberName, ReceivedReport>,
     pub(super) index: u64,
     pub(super) wall_seconds: u64,
 }
@@ -40,7 +40,7 @@ impl Scene {
                 knows: Level::FIRST,
             },
             state: ClusterState::default(),
-            since: Since::default(),
+            since: AppliedTimes::default(),
             raft: RaftView {
                 leader: Some(name(1)),
                 leads: true,
@@ -84,18 +84,18 @@ impl Scene {
         self.since.phase = NOW - Duration::from_secs(10);
     }
 
-    pub(super) fn hears(&mut self, report: MemberReport) {
-        let heard = Heard {
+    pub(super) fn receive(&mut self, report: MemberReport) {
+        let received = ReceivedReport {
             report,
             at: NOW,
             since: Mono::ZERO,
             refused_at: None,
         };
-        self.peers.insert(heard.report.name.clone(), heard);
+        self.peers.insert(received.report.name.clone(), received);
     }
 
     /// Sets the last flush LSN that the holder of `epoch` reported to this member.
-    pub(super) fn was_told(&mut self, epoch: u64, flush_lsn: u64) {
+    pub(super) fn set_reported_flush(&mut self, epoch: u64, flush_lsn: u64) {
         self.local.grant = LocalGrant {
             epoch: Epoch(epoch),
             flush_lsn: Some(Lsn(flush_lsn)),
@@ -105,12 +105,12 @@ impl Scene {
     }
 
     /// A peer answers the current Revoke.
-    pub(super) fn stands(&mut self, who: u64, position: Position, former_primary: bool) {
+    pub(super) fn receive_position(&mut self, who: u64, position: Position, former_primary: bool) {
         let Phase::Revoked(revoked) = &self.state.phase else {
             panic!("not revoked")
         };
         let mut report = report_of(who);
-        report.standing = Some(Standing {
+        report.wal_position = Some(WalPosition {
             epoch: self.state.epoch,
             index: revoked.index,
             position,
@@ -120,18 +120,18 @@ impl Scene {
             stopped_cleanly: false,
             redo_bytes: Some(0),
         });
-        self.hears(report);
+        self.receive(report);
     }
 
-    fn fresh(&self) -> Fresh {
-        Fresh {
+    fn fresh(&self) -> ExternalValues {
+        ExternalValues {
             fork_id: ForkId::from("fresh"),
             at: String::new(),
             wall_seconds: self.wall_seconds,
         }
     }
 
-    fn input<'a>(&'a self, fresh: &'a Fresh) -> Input<'a> {
+    fn input<'a>(&'a self, fresh: &'a ExternalValues) -> Input<'a> {
         Input {
             me: &self.me,
             now: NOW,
@@ -155,17 +155,17 @@ impl Scene {
     }
 
     /// This member's replay progress.
-    pub(super) fn arrives(&self) -> Arrives {
-        arrives(&self.input(&self.fresh()))
+    pub(super) fn replay_progress(&self) -> ReplayProgress {
+        replay_progress(&self.input(&self.fresh()))
     }
 
     /// What this member reports.
-    pub(super) fn tells(&self) -> MemberReport {
-        report(&self.input(&self.fresh()), &Why::default()).expect("a member")
+    pub(super) fn own_report(&self) -> MemberReport {
+        report(&self.input(&self.fresh()), &Rationale::default()).expect("a member")
     }
 
     /// The entry of a primary that is proposed.
-    pub(super) fn names(&self) -> Option<Primary> {
+    pub(super) fn proposed_primary(&self) -> Option<Primary> {
         self.decide()
             .actions
             .into_iter()
@@ -179,8 +179,9 @@ impl Scene {
     }
 
     /// Who is proposed as primary, and how.
-    pub(super) fn elects(&self) -> Option<(MemberName, StartKind)> {
-        self.names().map(|primary| (primary.node, primary.kind))
+    pub(super) fn elected(&self) -> Option<(MemberName, StartKind)> {
+        self.proposed_primary()
+            .map(|primary| (primary.node, primary.kind))
     }
 
     /// Promotes n3 to timeline 2 at 0/1000 in the next epoch, and opens it if `open` is set.
@@ -195,7 +196,7 @@ impl Scene {
     }
 
     /// A standby without upstream runs here, and its data was read.
-    pub(super) fn settled(&mut self, position: Position) {
+    pub(super) fn run_detached_standby(&mut self, position: Position) {
         self.local.tree = Tree::Standby {
             since: NOW,
             pinned: None,

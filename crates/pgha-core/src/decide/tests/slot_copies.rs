@@ -10,23 +10,23 @@ use crate::decide::*;
 use crate::report::{MemberReport, MemberState, SlotReport};
 use crate::{Lsn, Reason, TimelineId};
 
-const THERE: u64 = 1 << 30;
+const PRIMARY_SLOT_LSN: u64 = 1 << 30;
 
 /// n1 streams from n2, whose logical slot `changes` is at 1 GiB. n3 streams as well.
 fn scene(own: Option<UserSlot>, turn: bool) -> Scene {
-    let near = user_slot("backup", THERE);
+    let near = user_slot("backup", PRIMARY_SLOT_LSN);
     let mut scene = replica(own.into_iter().chain([near]).collect());
     let at = |slot: &str| SlotReport {
         name: slot.to_owned(),
-        restart_lsn: Some(Lsn(THERE)),
+        restart_lsn: Some(Lsn(PRIMARY_SLOT_LSN)),
         lost: false,
     };
-    scene.hears(MemberReport {
+    scene.receive(MemberReport {
         declared: vec![at("backup"), at("changes")],
         clone_turn: turn.then(|| name(1)),
         ..serving_primary()
     });
-    scene.hears(MemberReport {
+    scene.receive(MemberReport {
         state: MemberState::Streaming,
         ..report_of(3)
     });
@@ -54,12 +54,12 @@ fn compared(scene: &Scene) -> Option<(usize, usize)> {
 #[test]
 fn a_physical_slot_keeps_the_wal_until_the_copy_is_there() {
     let missing = scene(None, false);
-    let place = vec![("changes".to_owned(), Some(Lsn(THERE)))];
+    let place = vec![("changes".to_owned(), Some(Lsn(PRIMARY_SLOT_LSN)))];
     assert_eq!(kept(&missing), Some((place, vec![])));
     assert_eq!(compared(&missing), None);
-    let kept_enough = scene(Some(user_slot("changes", THERE)), false);
+    let kept_enough = scene(Some(user_slot("changes", PRIMARY_SLOT_LSN)), false);
     assert_eq!(compared(&kept_enough), Some((0, 1)));
-    let began_too_late = scene(Some(user_slot("changes", THERE + 1)), false);
+    let began_too_late = scene(Some(user_slot("changes", PRIMARY_SLOT_LSN + 1)), false);
     assert_eq!(compared(&began_too_late), None);
     let there = scene(Some(copy(0x10)), false);
     assert_eq!((kept(&there), compared(&there)), (None, Some((1, 0))));
@@ -67,17 +67,17 @@ fn a_physical_slot_keeps_the_wal_until_the_copy_is_there() {
 
 /// `ALTER DATABASE shop RENAME TO stock`: the setting still names the shop.
 #[test]
-fn a_copy_stays_what_the_slot_of_the_primary_is() {
+fn a_copy_survives_a_database_rename() {
     let renamed = UserSlot {
         database: "stock".to_owned(),
-        ..copy(THERE)
+        ..copy(PRIMARY_SLOT_LSN)
     };
     let mut scene = scene(Some(renamed), false);
     let drops = |scene: &Scene| kept(scene).map(|(_, drop)| drop);
     assert_eq!(drops(&scene), Some(vec!["changes".to_owned()]));
     let primary = scene.peers[&name(2)].report.clone();
     let there = (0, "pgoutput".to_owned());
-    scene.hears(MemberReport {
+    scene.receive(MemberReport {
         logical: [("changes".to_owned(), there)].into(),
         ..primary
     });
@@ -85,20 +85,20 @@ fn a_copy_stays_what_the_slot_of_the_primary_is() {
 }
 
 #[test]
-fn only_replicas_that_may_lead_and_send_feedback_have_copies() {
+fn only_promotable_replicas_with_feedback_have_copies() {
     let drops = |scene: &Scene| kept(scene).map(|(_, drop)| drop);
     let stale = Some(vec!["changes".to_owned()]);
-    let mut synced = scene(Some(copy(THERE)), false);
+    let mut synced = scene(Some(copy(PRIMARY_SLOT_LSN)), false);
     synced.local.probe.as_mut().expect("it answers").syncs_slots = true;
     assert_eq!((drops(&synced), compared(&synced)), (stale.clone(), None));
-    let mut silent = scene(Some(copy(THERE)), false);
+    let mut silent = scene(Some(copy(PRIMARY_SLOT_LSN)), false);
     declare(
         &mut silent,
         "postgres.parameters.hot_standby_feedback",
         "FALSE",
     );
     assert_eq!((drops(&silent), compared(&silent)), (stale.clone(), None));
-    let mut last = scene(Some(copy(THERE)), false);
+    let mut last = scene(Some(copy(PRIMARY_SLOT_LSN)), false);
     last.state
         .members
         .get_mut(&name(1))
@@ -110,8 +110,8 @@ fn only_replicas_that_may_lead_and_send_feedback_have_copies() {
 #[test]
 fn a_replica_restarts_for_a_copy_in_its_turn_and_once() {
     let ready = |turn| {
-        let mut scene = scene(Some(user_slot("changes", THERE)), turn);
-        scene.local.copies.ready.insert("changes".to_owned());
+        let mut scene = scene(Some(user_slot("changes", PRIMARY_SLOT_LSN)), turn);
+        scene.local.slot_copies.ready.insert("changes".to_owned());
         scene
     };
     let stops = |scene: &Scene| {
@@ -124,7 +124,7 @@ fn a_replica_restarts_for_a_copy_in_its_turn_and_once() {
     assert_eq!(stops(&ready(true)), (true, true));
 
     let mut another_is_away = ready(true);
-    another_is_away.hears(MemberReport {
+    another_is_away.receive(MemberReport {
         state: MemberState::Starting,
         ..report_of(3)
     });
@@ -135,12 +135,12 @@ fn a_replica_restarts_for_a_copy_in_its_turn_and_once() {
 
     let mut tried = ready(true);
     let standby = tried.local.tree.clone();
-    tried.local.starts(standby);
-    assert!(tried.local.copies.ready.is_empty());
+    tried.local.record_start(standby);
+    assert!(tried.local.slot_copies.ready.is_empty());
     let mut again = ready(true);
-    again.local.copies.restarted = tried.local.copies.restarted;
+    again.local.slot_copies.restarted = tried.local.slot_copies.restarted;
     assert_eq!(stops(&again), (false, false), "it brought no copy");
-    again.local.copies.ready.insert("others".to_owned());
+    again.local.slot_copies.ready.insert("others".to_owned());
     assert_eq!(stops(&again), (true, true));
 }
 
@@ -148,7 +148,7 @@ fn a_replica_restarts_for_a_copy_in_its_turn_and_once() {
 fn the_primary_gives_one_replica_its_turn() {
     let mut scene = serving_with(vec![]);
     for id in [1, 3] {
-        scene.hears(MemberReport {
+        scene.receive(MemberReport {
             wants_restart: true,
             ..report_of(id)
         });
@@ -161,8 +161,8 @@ fn the_primary_gives_one_replica_its_turn() {
         })
     };
     let given = turn(&scene).flatten().expect("a turn");
-    scene.local.gives_turn(Some(given.clone()), NOW);
-    scene.hears(MemberReport {
+    scene.local.set_clone_turn(Some(given.clone()), NOW);
+    scene.receive(MemberReport {
         state: MemberState::Starting,
         name: given,
         ..report_of(3)
@@ -172,49 +172,52 @@ fn the_primary_gives_one_replica_its_turn() {
 
 #[test]
 fn a_copy_is_good_for_the_primary_that_it_was_compared_with() {
-    let mut scene = scene(Some(copy(THERE)), false);
+    let mut scene = scene(Some(copy(PRIMARY_SLOT_LSN)), false);
     let upstream = scene.local.upstream.clone().expect("it follows");
-    let good = || Compared {
-        holds: true,
+    let good = || SlotComparison {
+        retains_catalog_rows: true,
         safe: ["changes".to_owned()].into(),
-        ..Compared::default()
+        ..SlotComparison::default()
     };
     let (local, now) = (&mut scene.local, NOW);
-    local.compares_copies(upstream.clone(), good(), now);
-    assert!(local.copies.serves("changes") && !local.copies.serves("others"));
-    local.follows(upstream.clone(), now + Duration::from_secs(10));
-    assert!(local.copies.serves("changes"), "after a restart");
-    local.follows(upstream.clone(), now + Duration::from_secs(60));
+    local.record_slot_comparison(upstream.clone(), good(), now);
+    assert!(local.slot_copies.is_usable("changes") && !local.slot_copies.is_usable("others"));
+    local.set_upstream(upstream.clone(), now + Duration::from_secs(10));
+    assert!(local.slot_copies.is_usable("changes"), "after a restart");
+    local.set_upstream(upstream.clone(), now + Duration::from_secs(60));
     assert!(
-        !local.copies.serves("changes"),
+        !local.slot_copies.is_usable("changes"),
         "its slot may have been dropped"
     );
 
-    local.compares_copies(upstream.clone(), good(), now);
-    local.compares_copies(upstream.clone(), Compared::default(), now);
-    assert!(!local.copies.serves("changes"), "feedback has ended");
+    local.record_slot_comparison(upstream.clone(), good(), now);
+    local.record_slot_comparison(upstream.clone(), SlotComparison::default(), now);
+    assert!(
+        !local.slot_copies.is_usable("changes"),
+        "feedback has ended"
+    );
 
-    local.compares_copies(upstream.clone(), good(), now);
+    local.record_slot_comparison(upstream.clone(), good(), now);
     let next = Upstream {
         slot: slot_name(TimelineId(2), &name(1)),
         ..upstream.clone()
     };
-    local.follows(next, now);
-    assert!(!local.copies.serves("changes"));
-    local.compares_copies(upstream, good(), now);
-    assert!(!local.copies.serves("changes"), "a late answer");
+    local.set_upstream(next, now);
+    assert!(!local.slot_copies.is_usable("changes"));
+    local.record_slot_comparison(upstream, good(), now);
+    assert!(!local.slot_copies.is_usable("changes"), "a late answer");
 }
 
 /// A primary that is elected again without having followed another one.
 #[test]
-fn the_slots_of_a_former_primary_are_its_consumers_own() {
+fn the_slots_of_a_former_primary_stay_usable_until_it_follows() {
     let mut scene = scene(None, false);
     let upstream = scene.local.upstream.clone().expect("it followed");
-    scene.local.finds(Data::Cluster(DataCluster {
+    scene.local.set_data(Data::Cluster(DataCluster {
         was_primary: true,
         ..DataCluster::default()
     }));
-    assert!(scene.local.copies.serves("changes"));
-    scene.local.follows(upstream, NOW);
-    assert!(!scene.local.copies.serves("changes"));
+    assert!(scene.local.slot_copies.is_usable("changes"));
+    scene.local.set_upstream(upstream, NOW);
+    assert!(!scene.local.slot_copies.is_usable("changes"));
 }

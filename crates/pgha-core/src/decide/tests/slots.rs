@@ -16,8 +16,8 @@ fn scene(away: Duration, slots: &[u64]) -> Scene {
     let slots = slots.iter().map(|id| slot(&name(*id), false));
     let mut scene = serving_with(slots.collect());
     scene.state.settings.set("slot_ttl", "9min").expect("valid");
-    scene.hears(report_of(1));
-    scene.hears(report_of(3));
+    scene.receive(report_of(1));
+    scene.receive(report_of(3));
     scene.peers.get_mut(&name(3)).expect("heard").at = NOW - away;
     scene
 }
@@ -44,14 +44,14 @@ fn a_member_that_is_away_for_too_long_loses_its_slot() {
 
 /// Otherwise the slot would retain as much WAL again, for a member that must re-clone anyway.
 #[test]
-fn a_lost_slot_is_made_anew_once_its_member_answers() {
+fn a_lost_slot_is_recreated_once_its_member_answers() {
     assert_eq!(kept(&scene(MINUTE, &[1])), None);
     assert_eq!(kept(&scene(Duration::ZERO, &[1])), Some(vec![1, 3]));
 }
 
 /// Absence before this primary began is unknown, and costs no member its slot.
 #[test]
-fn a_primary_that_has_just_begun_counts_from_its_begin() {
+fn a_new_primary_counts_absence_from_its_own_start() {
     let mut scene = scene(MINUTE * 15, &[1, 3]);
     for (since, kept_then) in [(MINUTE * 8, None), (MINUTE * 9, Some(vec![1]))] {
         scene.since.phase = NOW - since;
@@ -64,7 +64,7 @@ fn a_primary_that_has_just_begun_counts_from_its_begin() {
 #[test]
 fn without_use_slots_a_member_that_is_away_keeps_no_wal() {
     let mut scene = scene(MINUTE, &[1, 3]);
-    scene.hears(MemberReport {
+    scene.receive(MemberReport {
         state: MemberState::Streaming,
         ..report_of(1)
     });

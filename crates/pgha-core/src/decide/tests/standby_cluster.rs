@@ -1,21 +1,21 @@
 //! A standby cluster: no member becomes primary, and data is checked against the source's timeline
 //! history.
 
-use super::fixtures::{IDENTIFIER, at, begins, expired, followed, held, name, report_of};
+use super::fixtures::{IDENTIFIER, at, begun_jobs, expired, followed, held, name, report_of};
 use super::scene::{NOW, Scene};
 use crate::command::Command;
 use crate::decide::*;
 use crate::journal::Cause;
-use crate::operation::{Change, Order};
+use crate::operation::{Change, Operation};
 use crate::{
-    ForkId, HeardSource, Level, Lsn, Phase, Reason, Source, SourceLine, StartKind,
+    ForkId, Level, Lsn, Phase, Reason, Source, SourceHistory, SourceStatus, StartKind,
     SystemIdentifier, TimelineId,
 };
 
-const THERE: &str = "10.1.0.1:5432";
+const SOURCE_ADDRESS: &str = "10.1.0.1:5432";
 
-fn order(change: Change) -> Command {
-    Command::Order(Order {
+fn operation(change: Change) -> Command {
+    Command::Operation(Operation {
         by: "ann@desk".to_owned(),
         at: String::new(),
         change,
@@ -24,7 +24,7 @@ fn order(change: Change) -> Command {
 
 fn source(system_identifier: SystemIdentifier) -> Change {
     Change::DemoteCluster(Box::new(Source {
-        addresses: vec![THERE.to_owned()],
+        addresses: vec![SOURCE_ADDRESS.to_owned()],
         user: "site_b".to_owned(),
         password: crate::Secret::new("secret".to_owned()),
         slots: true,
@@ -35,8 +35,8 @@ fn source(system_identifier: SystemIdentifier) -> Change {
 }
 
 /// The source left timeline 1 at 0/1000, for timeline 2.
-fn line(system_identifier: SystemIdentifier) -> SourceLine {
-    SourceLine {
+fn history(system_identifier: SystemIdentifier) -> SourceHistory {
+    SourceHistory {
         system_identifier,
         timeline: TimelineId(2),
         left: [(TimelineId(1), Lsn(0x1000))].into(),
@@ -45,15 +45,15 @@ fn line(system_identifier: SystemIdentifier) -> SourceLine {
 }
 
 /// The cluster was demoted and has no primary. The source has answered this member.
-fn follows(system_identifier: SystemIdentifier) -> Scene {
+fn demoted(system_identifier: SystemIdentifier) -> Scene {
     let mut scene = Scene::new();
     scene.state.level = Level::SECOND;
-    scene.apply(order(source(system_identifier)));
+    scene.apply(operation(source(system_identifier)));
     scene.revoke(expired());
-    scene.local.source = Some(SourceSeen {
-        address: THERE.to_owned(),
-        heard: HeardSource {
-            line: line(system_identifier),
+    scene.local.source = Some(ObservedSource {
+        address: SOURCE_ADDRESS.to_owned(),
+        status: SourceStatus {
+            history: history(system_identifier),
             end: Lsn(0x2000),
         },
         checkpointed: TimelineId(2),
@@ -63,7 +63,7 @@ fn follows(system_identifier: SystemIdentifier) -> Scene {
     scene
 }
 
-fn takes_line(scene: &mut Scene) {
+fn adopt_history(scene: &mut Scene) {
     let taken = scene
         .decide()
         .actions
@@ -89,7 +89,7 @@ fn the_primary_stops_and_no_other_takes_its_place() {
     scene.me.nonce = crate::Nonce(2);
     scene.raft.leads = false;
     scene.state.level = Level::SECOND;
-    scene.apply(order(source(IDENTIFIER)));
+    scene.apply(operation(source(IDENTIFIER)));
     scene.local.tree = Tree::Primary {
         epoch: scene.state.epoch,
         since: Mono::ZERO,
@@ -102,7 +102,7 @@ fn the_primary_stops_and_no_other_takes_its_place() {
     });
     scene.since.handover = NOW;
     assert!(matches!(
-        begins(&scene.decide())[..],
+        begun_jobs(&scene.decide())[..],
         [JobKind::Checkpoint { .. }]
     ));
     scene.local.prepared = scene.state.handover.as_ref().map(|handover| handover.index);
@@ -118,11 +118,11 @@ fn the_primary_stops_and_no_other_takes_its_place() {
     });
     assert!(stops(&scene), "also without the checkpoint");
 
-    let mut scene = follows(IDENTIFIER);
-    scene.was_told(1, 0x1000);
-    scene.settled(at(1, 0x1000, &[]));
-    scene.stands(3, at(1, 0x1000, &[]), false);
-    assert_eq!(scene.elects(), None);
+    let mut scene = demoted(IDENTIFIER);
+    scene.set_reported_flush(1, 0x1000);
+    scene.run_detached_standby(at(1, 0x1000, &[]));
+    scene.receive_position(3, at(1, 0x1000, &[]), false);
+    assert_eq!(scene.elected(), None);
     let elected =
         super::fixtures::primary(scene.state.epoch.0, 3, StartKind::Promotion, 9, 1, 0x1000);
     assert!(
@@ -132,23 +132,23 @@ fn the_primary_stops_and_no_other_takes_its_place() {
 }
 
 #[test]
-fn a_replica_follows_the_source_once_their_lines_are_compared() {
+fn a_replica_follows_the_source_once_their_histories_are_compared() {
     let followed = |scene: &Scene| {
         let upstream = followed(&scene.decide());
         upstream.map(|upstream| (upstream.address, upstream.slot))
     };
-    let mut scene = follows(IDENTIFIER);
-    scene.settled(at(1, 0x1000, &[]));
+    let mut scene = demoted(IDENTIFIER);
+    scene.run_detached_standby(at(1, 0x1000, &[]));
     assert_eq!(
         followed(&scene),
         None,
         "the members have not taken its line over"
     );
-    takes_line(&mut scene);
-    let there = (THERE.to_owned(), "pgha_main_n1".to_owned());
+    adopt_history(&mut scene);
+    let there = (SOURCE_ADDRESS.to_owned(), "pgha_main_n1".to_owned());
     assert_eq!(followed(&scene), Some(there));
 
-    scene.settled(at(1, 0x1001, &[]));
+    scene.run_detached_standby(at(1, 0x1001, &[]));
     assert_eq!(
         followed(&scene),
         None,
@@ -157,62 +157,62 @@ fn a_replica_follows_the_source_once_their_lines_are_compared() {
     scene.local.tree = Tree::Empty;
     scene.local.probe = None;
     assert!(matches!(
-        begins(&scene.decide())[..],
+        begun_jobs(&scene.decide())[..],
         [JobKind::Rewind { .. }]
     ));
-    scene.settled(at(2, 0x1100, &[]));
+    scene.run_detached_standby(at(2, 0x1100, &[]));
     scene.local.settled.as_mut().expect("read").fork_ids = [(TimelineId(2), "other".into())].into();
     scene.local.tree = Tree::Empty;
     assert!(matches!(
-        begins(&scene.decide())[..],
+        begun_jobs(&scene.decide())[..],
         [JobKind::Clone { .. }]
     ));
 }
 
 #[test]
-fn data_of_before_is_replaced_once_over_the_long_way() {
-    let mut scene = follows(SystemIdentifier(1234));
-    scene.settled(at(1, 0x1000, &[]));
+fn only_one_member_clones_from_the_source() {
+    let mut scene = demoted(SystemIdentifier(1234));
+    scene.run_detached_standby(at(1, 0x1000, &[]));
     scene.local.tree = Tree::Empty;
     scene.local.probe = None;
     assert!(
-        begins(&scene.decide()).is_empty(),
+        begun_jobs(&scene.decide()).is_empty(),
         "the source may be another one"
     );
-    takes_line(&mut scene);
-    let copies = |scene: &Scene| match &begins(&scene.decide())[..] {
+    adopt_history(&mut scene);
+    let clone_source = |scene: &Scene| match &begun_jobs(&scene.decide())[..] {
         [JobKind::Clone { from, .. }] => Some(from.to_string()),
         _ => None,
     };
-    assert_eq!(copies(&scene).as_deref(), Some(THERE));
+    assert_eq!(clone_source(&scene).as_deref(), Some(SOURCE_ADDRESS));
     let mut other = report_of(3);
     other.state = MemberState::Streaming;
     other.system_identifier = Some(SystemIdentifier(1234));
-    scene.hears(other);
-    assert_eq!(copies(&scene).as_deref(), Some("n3"));
+    scene.receive(other);
+    assert_eq!(clone_source(&scene).as_deref(), Some("n3"));
 
     scene.me.name = name(2);
     let mut first = report_of(1);
     first.wants_clone = true;
-    scene.hears(first);
-    assert_eq!(copies(&scene), None, "n1 goes first");
+    scene.receive(first);
+    assert_eq!(clone_source(&scene), None, "n1 goes first");
 }
 
 #[test]
 fn a_promoted_cluster_chooses_a_primary_on_a_new_timeline() {
-    let mut scene = follows(IDENTIFIER);
-    takes_line(&mut scene);
+    let mut scene = demoted(IDENTIFIER);
+    adopt_history(&mut scene);
     let (before, member) = (scene.state.epoch, scene.decide().why);
     assert_eq!(member.cluster.expect("says so").0, Reason::StandbyCluster);
-    scene.apply(order(Change::PromoteCluster));
+    scene.apply(operation(Change::PromoteCluster));
     assert!(scene.state.epoch > before);
     assert!(matches!(
         &scene.state.phase,
         Phase::Revoked(revoked) if revoked.cause == Cause::ClusterPromoted
     ));
-    scene.settled(at(2, 0x1200, &[2]));
-    scene.stands(3, at(2, 0x1100, &[2]), false);
-    let next = scene.names().expect("elected");
+    scene.run_detached_standby(at(2, 0x1200, &[2]));
+    scene.receive_position(3, at(2, 0x1100, &[2]), false);
+    let next = scene.proposed_primary().expect("elected");
     assert_eq!(
         (next.node, next.timeline, next.parent),
         (name(1), TimelineId(33), TimelineId(2))
@@ -221,25 +221,33 @@ fn a_promoted_cluster_chooses_a_primary_on_a_new_timeline() {
 
 #[test]
 fn members_stream_from_the_first_one_while_it_is_close() {
-    let mut scene = follows(IDENTIFIER);
-    takes_line(&mut scene);
+    let mut scene = demoted(IDENTIFIER);
+    adopt_history(&mut scene);
     scene.me.name = name(2);
-    scene.settled(at(1, 0x1000, &[]));
+    scene.run_detached_standby(at(1, 0x1000, &[]));
     let mut upstream = |end: u64, from: &str, left: Option<Mono>| {
         let mut first = report_of(1);
         first.state = MemberState::Streaming;
         first.system_identifier = Some(IDENTIFIER);
         (first.received, first.upstream) = (Some(Lsn(end)), Some(from.into()));
-        scene.hears(first);
+        scene.receive(first);
         scene.local.left_upstream = left.map(|at| (name(1), at));
         followed(&scene.decide()).expect("it follows").node.0
     };
-    assert_eq!(upstream(0x2000, THERE, None), "n1");
-    assert_eq!(upstream(1 << 30, THERE, None), THERE, "n1 may lack the WAL");
-    assert_eq!(upstream(0x2000, "n3", None), THERE, "no chain, no circle");
+    assert_eq!(upstream(0x2000, SOURCE_ADDRESS, None), "n1");
     assert_eq!(
-        upstream(0x2000, THERE, Some(NOW)),
-        THERE,
+        upstream(1 << 30, SOURCE_ADDRESS, None),
+        SOURCE_ADDRESS,
+        "n1 may lack the WAL"
+    );
+    assert_eq!(
+        upstream(0x2000, "n3", None),
+        SOURCE_ADDRESS,
+        "no chain, no circle"
+    );
+    assert_eq!(
+        upstream(0x2000, SOURCE_ADDRESS, Some(NOW)),
+        SOURCE_ADDRESS,
         "n1 has just failed"
     );
 }

@@ -21,7 +21,7 @@ fn lapsed() -> Scene {
     let mut scene = Scene::new();
     (scene.me.name, scene.me.nonce) = (name(2), Nonce(2));
     scene.raft.leads = false;
-    scene.local.assumes(Epoch(1), Mono::ZERO);
+    scene.local.assume_primary(Epoch(1), Mono::ZERO);
     scene.local.gate_open = Some(Epoch(1));
     let timing = LeaseTiming::from_millis(1500).expect("valid");
     scene.local.lease = LeaseView {
@@ -43,7 +43,7 @@ fn a_lapsed_primary_keeps_its_sessions_and_releases_nothing() {
     let decision = scene.decide();
     assert_eq!(decision.actions, []);
     assert_eq!(decision.why.reason, Some(Reason::Suspended));
-    assert_eq!(scene.tells().gate_open, None);
+    assert_eq!(scene.own_report().gate_open, None);
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn a_suspended_primary_is_reinstated_after_a_revoke() {
     assert_eq!(scene.decide().actions, [], "the log has not arrived yet");
     scene.revoke(expired());
     assert_eq!(scene.decide().actions, []);
-    assert!(scene.tells().standing.is_some_and(|it| it.running));
+    assert!(scene.own_report().wal_position.is_some_and(|it| it.running));
     assert_eq!(scene.state.session_epoch(), Epoch(1));
 
     scene.apply(primary(2, 2, StartKind::Reinstatement, 1, 1, 0));
@@ -115,7 +115,7 @@ fn a_revoke_that_overtakes_the_opening_changes_no_primary() {
     scene.state.level = Level::FOURTH;
     scene.revoke(expired());
     scene.apply(primary(2, 2, StartKind::Promotion, 2, 1, 0x1000));
-    scene.local.assumes(Epoch(2), NOW);
+    scene.local.assume_primary(Epoch(2), NOW);
     scene.local.gate_open = Some(Epoch(2));
     scene.local.lease = LeaseView {
         hold: Hold::Superseded,
@@ -123,7 +123,7 @@ fn a_revoke_that_overtakes_the_opening_changes_no_primary() {
     };
     scene.revoke(expired());
     scene.raft.leads = true;
-    let named = scene.names().expect("it goes on");
+    let named = scene.proposed_primary().expect("it goes on");
     assert_eq!(named.kind, StartKind::Reinstatement);
     scene.apply(Command::Primary(named));
     assert_eq!(scene.state.lineage.head, TimelineId(2));
@@ -158,9 +158,12 @@ fn an_outage_of_the_primary_does_not_count_against_its_standbys() {
     for (lease, stays) in views {
         let mut scene = lapsed();
         scene.local.lease = lease;
-        scene.local.synchronous.starts(SyncSet::empty(), false);
+        scene
+            .local
+            .synchronous
+            .record_start(SyncSet::empty(), false);
         scene.local.synchronous.caught_up.insert(name(3));
-        scene.local.answers(Probe {
+        scene.local.record_probe(Probe {
             at: NOW,
             received: Lsn(0x1000),
             ..Probe::default()
@@ -173,11 +176,11 @@ fn an_outage_of_the_primary_does_not_count_against_its_standbys() {
 fn silent_for(silence_ms: u64) -> Scene {
     let mut scene = Scene::new();
     scene.local.data = Data::Missing;
-    scene.was_told(1, 0x1000);
+    scene.set_reported_flush(1, 0x1000);
     scene.local.grant.promised = true;
     scene.local.grant.silent_at = Some(NOW + ms(1125) - ms(silence_ms));
-    scene.hears(MemberReport {
-        grant: scene.tells().grant,
+    scene.receive(MemberReport {
+        grant: scene.own_report().grant,
         ..report_of(3)
     });
     scene
@@ -215,7 +218,7 @@ fn a_primary_that_has_resigned_is_not_waited_for() {
     let mut scene = silent_for(1125);
     scene.state.level = Level::FOURTH;
     scene.state.settings.failover_delay_ms = 60_000;
-    scene.hears(MemberReport {
+    scene.receive(MemberReport {
         resigned: Some(Epoch(1)),
         reason: Some(Reason::Hung),
         detail: Some("its disk hangs".to_owned()),
@@ -228,10 +231,10 @@ fn a_primary_that_has_resigned_is_not_waited_for() {
 /// The epoch was revoked 400 ms ago, and n3 has all that the last renewal reported.
 fn electing(silence_ms: u64) -> Scene {
     let mut scene = silent_for(silence_ms);
-    let grant = scene.tells().grant;
+    let grant = scene.own_report().grant;
     scene.revoke(expired());
     scene.since.phase = NOW - ms(400);
-    scene.stands(3, at(1, 0x1000, &[]), false);
+    scene.receive_position(3, at(1, 0x1000, &[]), false);
     let report = &mut scene.peers.get_mut(&name(3)).expect("heard").report;
     (report.grant, report.adopted) = (grant, Epoch(2));
     scene
@@ -239,19 +242,19 @@ fn electing(silence_ms: u64) -> Scene {
 
 #[test]
 fn an_election_waits_for_a_silent_primary_while_that_costs_nothing() {
-    assert_eq!(electing(1350).elects(), None);
+    assert_eq!(electing(1350).elected(), None);
     let promoted = Some((name(3), StartKind::Promotion));
-    assert_eq!(electing(1352).elects(), promoted);
+    assert_eq!(electing(1352).elected(), promoted);
 }
 
 #[test]
 fn an_election_waits_for_a_primary_that_is_back() {
     let mut renews = electing(2000);
     renews.local.grant.silent_at = Some(NOW + ms(1000));
-    assert_eq!(renews.elects(), None);
+    assert_eq!(renews.elected(), None);
     let mut reports = electing(2000);
-    reports.hears(report_of(2));
-    assert_eq!(reports.elects(), None);
+    reports.receive(report_of(2));
+    assert_eq!(reports.elected(), None);
     reports.since.phase = NOW - ms(3000);
-    assert!(reports.elects().is_some(), "every wait has an end");
+    assert!(reports.elected().is_some(), "every wait has an end");
 }

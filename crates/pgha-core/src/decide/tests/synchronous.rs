@@ -15,7 +15,7 @@ fn set(names: &[u64], count: usize) -> SyncSet<MemberName> {
     SyncSet::new(names, count, Method::Quorum).expect("valid")
 }
 
-fn changes(scene: &mut Scene, step: SyncStep) {
+fn apply_step(scene: &mut Scene, step: SyncStep) {
     let from = scene.state.synchronous.as_ref().map(|s| s.index);
     scene.apply(Command::Synchronize(Synchronize {
         epoch: scene.state.epoch,
@@ -30,8 +30,8 @@ fn synchronous(mode: SyncMode) -> Scene {
     let mut scene = Scene::new();
     scene.state.level = Level::SECOND;
     scene.state.settings.sync_mode = mode;
-    changes(&mut scene, SyncStep::To(set(&[1, 3], 1)));
-    changes(&mut scene, SyncStep::Done);
+    apply_step(&mut scene, SyncStep::To(set(&[1, 3], 1)));
+    apply_step(&mut scene, SyncStep::Done);
     scene
 }
 
@@ -47,8 +47,8 @@ fn proposed(scene: &Scene) -> Option<SyncStep> {
 }
 
 /// n2 reports that these standbys keep up.
-fn keep_up(scene: &mut Scene, standbys: &[u64], done: Option<u64>) {
-    scene.hears(MemberReport {
+fn report_caught_up(scene: &mut Scene, standbys: &[u64], done: Option<u64>) {
+    scene.receive(MemberReport {
         standbys: Some(Standbys {
             done,
             caught_up: standbys.iter().map(|number| name(*number)).collect(),
@@ -63,46 +63,50 @@ fn a_commit_may_be_on_the_standby_that_has_not_reported() {
     let mut scene = synchronous(SyncMode::Sync);
     scene.revoke(expired());
     // n1 has all WAL that was reported to a quorum. A later commit may be on n3 alone.
-    scene.was_told(1, 0x1000);
-    scene.settled(at(1, 0x1000, &[]));
+    scene.set_reported_flush(1, 0x1000);
+    scene.run_detached_standby(at(1, 0x1000, &[]));
     let mut other = report_of(3);
     other.grant.epoch = Epoch(1);
     other.grant.remembers = true;
-    scene.hears(other);
+    scene.receive(other);
     let (reason, text) = scene.decide().why.cluster.expect("says why");
     assert_eq!(reason, Reason::StandbysMissing);
     assert!(
         text.contains("1 of 2") && text.contains("failover --to n1"),
         "{text}"
     );
-    scene.stands(3, at(1, 0x2000, &[]), false);
-    assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
+    scene.receive_position(3, at(1, 0x2000, &[]), false);
+    assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
 }
 
 #[test]
-fn what_no_standby_confirmed_does_not_hold_a_promotion_up() {
+fn unconfirmed_wal_does_not_block_a_promotion() {
     let mut scene = synchronous(SyncMode::Sync);
     scene.revoke(expired());
-    scene.was_told(1, 1 << 40);
-    scene.settled(at(1, 0x1000, &[]));
-    scene.stands(3, at(1, 0x2000, &[]), false);
-    assert_eq!(scene.elects(), Some((name(3), StartKind::Promotion)));
+    scene.set_reported_flush(1, 1 << 40);
+    scene.run_detached_standby(at(1, 0x1000, &[]));
+    scene.receive_position(3, at(1, 0x2000, &[]), false);
+    assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
     scene.state.synchronous = None;
-    assert_eq!(scene.elects(), None, "asynchronous: too much would be lost");
+    assert_eq!(
+        scene.elected(),
+        None,
+        "asynchronous: too much would be lost"
+    );
 }
 
 #[test]
-fn without_a_standby_only_the_last_primary_goes_on() {
+fn without_a_standby_only_the_last_primary_is_eligible() {
     let mut scene = synchronous(SyncMode::Sync);
-    changes(&mut scene, SyncStep::To(set(&[1, 3], 0)));
-    changes(&mut scene, SyncStep::Done);
+    apply_step(&mut scene, SyncStep::To(set(&[1, 3], 0)));
+    apply_step(&mut scene, SyncStep::Done);
     scene.revoke(expired());
-    scene.was_told(1, 0x1000);
-    scene.settled(at(1, 0x1000, &[]));
-    scene.stands(3, at(1, 0x1000, &[]), false);
-    assert_eq!(scene.elects(), None);
-    scene.stands(2, at(1, 0x1500, &[]), true);
-    assert_eq!(scene.elects(), Some((name(2), StartKind::Restart)));
+    scene.set_reported_flush(1, 0x1000);
+    scene.run_detached_standby(at(1, 0x1000, &[]));
+    scene.receive_position(3, at(1, 0x1000, &[]), false);
+    assert_eq!(scene.elected(), None);
+    scene.receive_position(2, at(1, 0x1500, &[]), true);
+    assert_eq!(scene.elected(), Some((name(2), StartKind::Restart)));
 }
 
 #[test]
@@ -113,19 +117,19 @@ fn the_set_follows_the_standbys_that_keep_up() {
         (SyncMode::Strict, None),
     ] {
         let mut scene = synchronous(mode);
-        keep_up(&mut scene, &[1, 3], None);
+        report_caught_up(&mut scene, &[1, 3], None);
         assert_eq!(proposed(&scene), None);
-        keep_up(&mut scene, &[], None);
+        report_caught_up(&mut scene, &[], None);
         assert_eq!(proposed(&scene), alone);
-        keep_up(&mut scene, &[3], None);
+        report_caught_up(&mut scene, &[3], None);
         let fewer = SyncStep::To(set(&[3], 1));
         assert_eq!(proposed(&scene), Some(fewer.clone()));
         let before = scene.index;
-        changes(&mut scene, fewer);
-        keep_up(&mut scene, &[3], Some(before));
+        apply_step(&mut scene, fewer);
+        report_caught_up(&mut scene, &[3], Some(before));
         assert_eq!(proposed(&scene), None, "an earlier step was done");
         let now = scene.index;
-        keep_up(&mut scene, &[3], Some(now));
+        report_caught_up(&mut scene, &[3], Some(now));
         assert_eq!(proposed(&scene), Some(SyncStep::Done));
     }
 }
@@ -133,8 +137,8 @@ fn the_set_follows_the_standbys_that_keep_up() {
 #[test]
 fn a_step_whose_standby_left_is_replaced() {
     let mut scene = synchronous(SyncMode::Sync);
-    changes(&mut scene, SyncStep::To(set(&[3], 1)));
-    keep_up(&mut scene, &[], None);
+    apply_step(&mut scene, SyncStep::To(set(&[3], 1)));
+    report_caught_up(&mut scene, &[], None);
     scene.since.phase = NOW;
     assert_eq!(
         proposed(&scene),
@@ -151,12 +155,12 @@ fn a_receiver_outside_is_waited_for_while_it_keeps_up() {
     let slots = &mut scene.state.settings.slots;
     slots.insert("wal".to_owned(), Some(DeclaredSlot::Synchronous));
     let reports = |scene: &mut Scene, receives: bool| {
-        keep_up(scene, &[1, 3], None);
+        report_caught_up(scene, &[1, 3], None);
         if receives {
             let mut report = scene.peers[&name(2)].report.clone();
             let standbys = report.standbys.as_mut().expect("it is the primary");
             standbys.caught_up.insert("wal".into());
-            scene.hears(report);
+            scene.receive(report);
         }
     };
     let standbys = |count| {
@@ -168,8 +172,8 @@ fn a_receiver_outside_is_waited_for_while_it_keeps_up() {
     for step in [standbys(1), with(1)] {
         let step = SyncStep::To(step);
         assert_eq!(proposed(&scene), Some(step.clone()));
-        changes(&mut scene, step);
-        changes(&mut scene, SyncStep::Done);
+        apply_step(&mut scene, step);
+        apply_step(&mut scene, SyncStep::Done);
     }
     assert_eq!(proposed(&scene), None);
     reports(&mut scene, false);
@@ -197,24 +201,31 @@ fn standbys_that_had_to_connect_again_are_not_lost() {
     };
     let both = || vec![sender(2, 0x1000), sender(3, 0x1000)];
     let local = &mut scene.local;
-    let mut level = |after, senders| {
-        local.answers(probe(after, senders));
+    let mut caught_up = |after, senders| {
+        local.record_probe(probe(after, senders));
         let standbys = local.synchronous.caught_up.iter();
         standbys.map(|name| name.0.clone()).collect::<Vec<_>>()
     };
-    assert_eq!(level(0, both()), ["n2", "n3"]);
-    assert_eq!(level(10, vec![]), [""; 0], "they are gone by themselves");
-    assert_eq!(level(20, both()), ["n2", "n3"]);
-    scene.local.synchronous.reconnects(&[name(2), name(3)], NOW);
+    assert_eq!(caught_up(0, both()), ["n2", "n3"]);
+    assert_eq!(
+        caught_up(10, vec![]),
+        [""; 0],
+        "they are gone by themselves"
+    );
+    assert_eq!(caught_up(20, both()), ["n2", "n3"]);
+    scene
+        .local
+        .synchronous
+        .record_reconnect(&[name(2), name(3)], NOW);
     let local = &mut scene.local;
-    let mut level = |after, senders| {
-        local.answers(probe(after, senders));
+    let mut caught_up = |after, senders| {
+        local.record_probe(probe(after, senders));
         local.synchronous.caught_up.len()
     };
-    assert_eq!(level(30, vec![]), 2);
-    assert_eq!(level(40, vec![sender(3, 0x1000)]), 2);
-    assert_eq!(level(999, vec![]), 2);
-    assert_eq!(level(1000, vec![]), 0);
+    assert_eq!(caught_up(30, vec![]), 2);
+    assert_eq!(caught_up(40, vec![sender(3, 0x1000)]), 2);
+    assert_eq!(caught_up(999, vec![]), 2);
+    assert_eq!(caught_up(1000, vec![]), 0);
 }
 
 /// n2 is the primary. A standby in its site is better than none, unless a commit must never be in
@@ -229,33 +240,33 @@ fn commits_wait_for_another_site() {
         scene.state.settings.sync_site = SyncSite::Other;
         let members = &mut scene.state.members;
         members.get_mut(&name(3)).expect("known").tags.site = "there".to_owned();
-        keep_up(&mut scene, &[1, 3], None);
+        report_caught_up(&mut scene, &[1, 3], None);
         assert_eq!(proposed(&scene), Some(SyncStep::To(set(&[3], 1))));
-        changes(&mut scene, SyncStep::To(set(&[3], 1)));
-        changes(&mut scene, SyncStep::Done);
+        apply_step(&mut scene, SyncStep::To(set(&[3], 1)));
+        apply_step(&mut scene, SyncStep::Done);
         assert_eq!(proposed(&scene), None);
-        keep_up(&mut scene, &[1], None);
+        report_caught_up(&mut scene, &[1], None);
         let next = proposed(&scene);
         // The names change first, and 3 stays for one step more.
         assert_eq!(next.is_some(), near.is_some(), "{next:?}");
     }
     let mut scene = synchronous(SyncMode::Sync);
     scene.state.settings.sync_site = SyncSite::Other;
-    let text = scene.state.lacks_standbys().expect("all are in one site");
+    let text = scene.state.standby_shortage().expect("all are in one site");
     assert!(text.contains("0 in another site"), "{text}");
 }
 
 #[test]
 fn commits_without_a_standby_are_journaled() {
     let mut scene = synchronous(SyncMode::Sync);
-    let told = |scene: &mut Scene, unconfirmed| {
+    let journal_after = |scene: &mut Scene, unconfirmed| {
         let mut report = serving_primary();
         report.standbys = Some(Standbys {
             caught_up: [name(1), name(3)].into(),
             unconfirmed,
             ..Standbys::default()
         });
-        scene.hears(report);
+        scene.receive(report);
         let proposed = scene.decide().actions.into_iter().find_map(|action| {
             let Action::Propose(command) = action else {
                 return None;
@@ -267,16 +278,16 @@ fn commits_without_a_standby_are_journaled() {
             .for_each(|command| scene.apply(command));
         scene.state.journal.last().expect("the epoch").unconfirmed
     };
-    let journaled = [0, 1, 2, 40, 43, 45, 3].map(|commits| told(&mut scene, commits));
+    let journaled = [0, 1, 2, 40, 43, 45, 3].map(|commits| journal_after(&mut scene, commits));
     assert_eq!(journaled, [0, 1, 2, 40, 40, 45, 45]);
 }
 
 #[test]
 fn asynchronous_again_by_one_entry() {
     let mut scene = synchronous(SyncMode::Async);
-    keep_up(&mut scene, &[1, 3], None);
+    report_caught_up(&mut scene, &[1, 3], None);
     assert_eq!(proposed(&scene), Some(SyncStep::Off));
-    changes(&mut scene, SyncStep::Off);
+    apply_step(&mut scene, SyncStep::Off);
     assert_eq!(proposed(&scene), None);
 }
 
@@ -312,15 +323,15 @@ fn restarted() -> Scene {
         steps: Vec::new(),
     };
     scene.local.promoted = Some((opened, NOW));
-    scene.local.synchronous.starts(SyncSet::empty(), true);
+    scene.local.synchronous.record_start(SyncSet::empty(), true);
     scene
 }
 
 #[test]
-fn a_primary_opens_once_a_standby_has_what_was_there() {
+fn a_primary_opens_once_a_standby_has_its_existing_wal() {
     let mut scene = restarted();
     let answers = |scene: &mut Scene, senders: Vec<Sender>| {
-        scene.local.answers(Probe {
+        scene.local.record_probe(Probe {
             at: NOW,
             timeline: TimelineId(2),
             received: Lsn(0x1000),
@@ -333,15 +344,15 @@ fn a_primary_opens_once_a_standby_has_what_was_there() {
         actions.contains(&Action::OpenGate(Epoch(2)))
     };
     answers(&mut scene, Vec::new());
-    let told = |action: &Action| matches!(action, Action::Synchronize { barrier: false, .. });
-    assert!(scene.decide().actions.iter().any(told));
+    let configures = |action: &Action| matches!(action, Action::Synchronize { barrier: false, .. });
+    assert!(scene.decide().actions.iter().any(configures));
     scene
         .local
         .synchronous
-        .has_read(set(&[2, 3], 1), 5, false, NOW);
+        .record_reload(set(&[2, 3], 1), 5, false, NOW);
     assert!(!opens(&scene));
     // The others follow it once they know where its timeline begins.
-    assert!(scene.tells().opened.is_some());
+    assert!(scene.own_report().opened.is_some());
     answers(&mut scene, vec![sender(3, 0xfff)]);
     assert!(!opens(&scene));
     answers(&mut scene, vec![sender(3, 0x1000)]);
@@ -353,9 +364,12 @@ fn a_primary_opens_once_a_standby_has_what_was_there() {
         !opens(&alone),
         "its commits would wait for nobody, for ever"
     );
-    assert!(alone.decide().actions.iter().any(told));
+    assert!(alone.decide().actions.iter().any(configures));
     let mut unwaited = restarted();
-    unwaited.local.synchronous.starts(SyncSet::empty(), false);
+    unwaited
+        .local
+        .synchronous
+        .record_start(SyncSet::empty(), false);
     answers(&mut unwaited, vec![sender(3, 0x1000)]);
     let barrier = |action: &Action| matches!(action, Action::Synchronize { barrier: true, .. });
     assert!(!opens(&unwaited) && unwaited.decide().actions.iter().any(barrier));
@@ -364,14 +378,19 @@ fn a_primary_opens_once_a_standby_has_what_was_there() {
 #[test]
 fn cancelled_waits_count_for_the_epoch_whose_gate_was_open() {
     let mut scene = restarted();
-    scene.local.answers(Probe {
+    scene.local.record_probe(Probe {
         at: NOW,
         timeline: TimelineId(2),
         received: Lsn(0x1000),
         ..Probe::default()
     });
     scene.local.synchronous.unconfirmed = 3;
-    let reports = |scene: &Scene| scene.tells().standbys.map(|standbys| standbys.unconfirmed);
+    let reports = |scene: &Scene| {
+        scene
+            .own_report()
+            .standbys
+            .map(|standbys| standbys.unconfirmed)
+    };
     assert_eq!(reports(&scene), Some(0));
     scene.local.gate_open = Some(Epoch(2));
     assert_eq!(reports(&scene), Some(3));

@@ -27,12 +27,12 @@ fn scene() -> Scene {
         .expect("a member")
         .tags
         .replicate_from = Some(name(3));
-    scene.hears(MemberReport {
+    scene.receive(MemberReport {
         slots: vec![slot(1, 0x10), slot(3, 0x10)],
         ..serving_primary()
     });
-    scene.hears(streaming(3));
-    scene.settled(at(1, 0x1000, &[]));
+    scene.receive(streaming(3));
+    scene.run_detached_standby(at(1, 0x1000, &[]));
     scene
 }
 
@@ -45,7 +45,7 @@ fn streaming(who: u64) -> MemberReport {
 }
 
 /// The member that n1 is pointed to.
-fn follows(scene: &Scene) -> Option<MemberName> {
+fn upstream_of(scene: &Scene) -> Option<MemberName> {
     followed(&scene.decide()).map(|upstream| upstream.node)
 }
 
@@ -53,7 +53,7 @@ fn follows(scene: &Scene) -> Option<MemberName> {
 /// primary has been checked (P7).
 #[test]
 fn only_a_replica_that_follows_the_primary_is_followed() {
-    assert_eq!(follows(&scene()), Some(name(3)));
+    assert_eq!(upstream_of(&scene()), Some(name(3)));
     let fenced = MemberReport {
         state: MemberState::Fenced,
         ..streaming(3)
@@ -76,8 +76,8 @@ fn only_a_replica_that_follows_the_primary_is_followed() {
     };
     for report in [fenced, elsewhere, of_before, without_slot, too_late] {
         let mut scene = scene();
-        scene.hears(report.clone());
-        assert_eq!(follows(&scene), Some(name(2)), "{report:?}");
+        scene.receive(report.clone());
+        assert_eq!(upstream_of(&scene), Some(name(2)), "{report:?}");
         scene
             .state
             .members
@@ -85,7 +85,7 @@ fn only_a_replica_that_follows_the_primary_is_followed() {
             .expect("a member")
             .tags
             .no_fallback = true;
-        assert_eq!(follows(&scene), None, "{report:?}");
+        assert_eq!(upstream_of(&scene), None, "{report:?}");
         assert_eq!(scene.decide().why.reason, Some(Reason::NotStreaming));
     }
 }
@@ -97,7 +97,7 @@ fn it_leaves_a_replica_that_is_away_and_returns_later() {
     let point = |scene: &mut Scene| {
         for action in scene.decide().actions {
             if let Action::Follow(upstream) = action {
-                scene.local.follows(upstream, NOW);
+                scene.local.set_upstream(upstream, NOW);
                 scene.local.detached_since = None;
             }
         }
@@ -105,23 +105,23 @@ fn it_leaves_a_replica_that_is_away_and_returns_later() {
     point(&mut scene);
     assert_eq!(scene.decide().why.state, MemberState::Streaming);
     // Its slot on n3 has advanced past its own last probe.
-    scene.hears(MemberReport {
+    scene.receive(MemberReport {
         slots: vec![slot(1, 0x1100)],
         ..streaming(3)
     });
     assert_eq!(scene.decide().why.state, MemberState::Streaming);
-    let heard = scene.peers.get_mut(&name(3)).expect("heard");
-    heard.at = NOW - Duration::from_secs(3);
+    let peer = scene.peers.get_mut(&name(3)).expect("heard");
+    peer.at = NOW - Duration::from_secs(3);
     assert_eq!(
         scene.decide().actions,
         [Action::Begin(JobKind::DetachAndReadEnd)]
     );
-    scene.local.begins(JobKind::DetachAndReadEnd, NOW);
+    scene.local.begin_job(JobKind::DetachAndReadEnd, NOW);
     scene.local.job = None;
     scene.local.upstream = None;
-    scene.settled(at(1, 0x1000, &[]));
-    scene.hears(streaming(3));
-    assert_eq!(follows(&scene), Some(name(2)), "it was left just now");
+    scene.run_detached_standby(at(1, 0x1000, &[]));
+    scene.receive(streaming(3));
+    assert_eq!(upstream_of(&scene), Some(name(2)), "it was left just now");
     point(&mut scene);
     scene.local.left_upstream = Some((name(3), NOW - Duration::from_secs(30)));
     assert_eq!(
@@ -131,7 +131,7 @@ fn it_leaves_a_replica_that_is_away_and_returns_later() {
 }
 
 #[test]
-fn a_circle_streams_from_the_primary() {
+fn a_replication_cycle_falls_back_to_the_primary() {
     let mut scene = scene();
     scene
         .state
@@ -140,7 +140,7 @@ fn a_circle_streams_from_the_primary() {
         .expect("a member")
         .tags
         .replicate_from = Some(name(1));
-    assert_eq!(follows(&scene), Some(name(2)));
+    assert_eq!(upstream_of(&scene), Some(name(2)));
 }
 
 /// A cascading member's slot on the primary is unused, and would retain WAL forever.
@@ -150,7 +150,7 @@ fn slots_move_along_with_members_that_stream_from_others() {
     let mut scene = super::primary::serving_with(slots);
     let far = 32 << 20;
     for (member, upstream) in [(1, 3), (3, 2)] {
-        scene.hears(MemberReport {
+        scene.receive(MemberReport {
             upstream: Some(name(upstream)),
             received: Some(Lsn(far)),
             ..streaming(member)

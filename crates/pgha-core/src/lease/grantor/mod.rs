@@ -13,7 +13,7 @@ mod renewal;
 #[cfg(test)]
 mod tests;
 
-pub use renewal::{Answer, EPOCH_JUMP_MAX, Renewal, RenewalRefusal, is_believable};
+pub use renewal::{Answer, EPOCH_JUMP_MAX, Renewal, RenewalRefusal, is_plausible};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Promise {
@@ -58,7 +58,7 @@ pub struct Grantor<M> {
     /// For epochs up to this one, the voter may have forgotten what their holders reported, unless
     /// [`Self::reported`] is about them: they were adopted before the start, or named before the
     /// last change of the membership.
-    forgot: Epoch,
+    forgotten_up_to: Epoch,
     /// The newest epoch for which the log named a primary, and since when its silence counts if no
     /// renewal of it arrives.
     epoch_known: Option<(Epoch, Mono)>,
@@ -87,7 +87,7 @@ impl<M: PartialEq + Clone> Grantor<M> {
             membership,
             settled: false,
             reported,
-            forgot: adopted,
+            forgotten_up_to: adopted,
             epoch_known: None,
         }
     }
@@ -123,7 +123,7 @@ impl<M: PartialEq + Clone> Grantor<M> {
         }
         self.quiet_until = self.quiet_until.max(now + wait);
         self.quiet_from = now;
-        self.forgot = self.known();
+        self.forgotten_up_to = self.highest_known_epoch();
         self.settled = false;
         self.membership = Some(membership);
     }
@@ -135,12 +135,12 @@ impl<M: PartialEq + Clone> Grantor<M> {
     pub fn set_settled(&mut self, epoch: Epoch) {
         if !self.settled {
             self.settled = true;
-            self.forgot = self.forgot.max(epoch);
+            self.forgotten_up_to = self.forgotten_up_to.max(epoch);
         }
     }
 
     /// The log named a primary for this epoch: from now on the silence of its holder counts.
-    pub fn know_epoch(&mut self, epoch: Epoch, now: Mono) {
+    pub fn record_named_epoch(&mut self, epoch: Epoch, now: Mono) {
         if self.epoch_known.is_none_or(|(known, _)| known < epoch) {
             self.epoch_known = Some((epoch, now));
         }
@@ -149,13 +149,13 @@ impl<M: PartialEq + Clone> Grantor<M> {
     /// Answers a renewal received at `now`.
     pub fn renew(&mut self, now: Mono, renewal: &Renewal<M>) -> Answer {
         let newest = renewal.epoch.max(renewal.adopted);
-        if !is_believable(newest, self.known()) {
+        if !is_plausible(newest, self.highest_known_epoch()) {
             return Answer::Refused(RenewalRefusal::Unbelievable);
         }
         if newest > self.adopted {
             return Answer::AdoptFirst(newest);
         }
-        self.hear(renewal);
+        self.record_flush_lsn(renewal);
         match self.refusal(now, renewal) {
             Some(refusal) => {
                 self.note_return(now, renewal);
@@ -198,22 +198,22 @@ impl<M: PartialEq + Clone> Grantor<M> {
         // the same process does not count as held, and the process may never have held the one
         // before.
         let supported = same.is_some_and(|it| it.epoch == renewal.epoch && renewal.held);
-        (!supported && now < self.quiet_for(renewal)).then_some(RenewalRefusal::StartWait)
+        (!supported && now < self.wait_deadline(renewal)).then_some(RenewalRefusal::StartWait)
     }
 
     /// Until when this voter grants to no new holder. The settings that this member has applied may
     /// be old: those of its start, or those of a Raft leader that was cut off together with it. The
     /// holder of a later epoch has applied the entry that made it the holder, and with that every
     /// setting under which an earlier holder was granted.
-    fn quiet_for(&self, renewal: &Renewal<M>) -> Mono {
+    fn wait_deadline(&self, renewal: &Renewal<M>) -> Mono {
         self.quiet_until.max(self.quiet_from + renewal.start_wait)
     }
 
     /// A refused renewal also reports the flush position, so a voter that has just started knows it
     /// again without a wait.
-    fn hear(&mut self, renewal: &Renewal<M>) {
-        let heard = (renewal.epoch, renewal.flush_lsn);
-        self.reported = self.reported.max(Some(heard));
+    fn record_flush_lsn(&mut self, renewal: &Renewal<M>) {
+        let received = (renewal.epoch, renewal.flush_lsn);
+        self.reported = self.reported.max(Some(received));
     }
 
     /// A holder whose epoch was revoked is back. It is not silent any more, so the election waits
@@ -228,9 +228,9 @@ impl<M: PartialEq + Clone> Grantor<M> {
     }
 
     /// Makes the promise to the local holder of `epoch` unlimited, like its lease, because this is
-    /// the only voter. It lasts until [`Self::end_promise`]. Returns false if this voter no longer
+    /// the only voter. It lasts until [`Self::limit_promise`]. Returns false if this voter no longer
     /// supports that epoch.
-    pub fn promise_without_end(&mut self, epoch: Epoch) -> bool {
+    pub fn make_promise_unlimited(&mut self, epoch: Epoch) -> bool {
         let supports = self.adopted <= epoch && !self.is_released(epoch);
         let promise = self.promise.as_mut();
         let Some(promise) = promise.filter(|promise| promise.epoch == epoch && supports) else {
@@ -242,7 +242,7 @@ impl<M: PartialEq + Clone> Grantor<M> {
     }
 
     /// Limits an unlimited promise to one lease time of `timing` from `now`, like the lease.
-    pub fn end_promise(&mut self, now: Mono, timing: LeaseTiming) {
+    pub fn limit_promise(&mut self, now: Mono, timing: LeaseTiming) {
         let promise = self.promise.as_mut();
         if let Some(promise) = promise.filter(|promise| promise.until == Mono::NEVER) {
             promise.until = now + timing.promise();
@@ -283,7 +283,7 @@ impl<M: PartialEq + Clone> Grantor<M> {
     }
 
     /// The highest epoch that this member has adopted or read in the log.
-    pub fn known(&self) -> Epoch {
+    pub fn highest_known_epoch(&self) -> Epoch {
         let named = self.epoch_known.map_or(Epoch::NONE, |(epoch, _)| epoch);
         named.max(self.adopted)
     }
@@ -345,12 +345,12 @@ impl<M: PartialEq + Clone> Grantor<M> {
     /// never granted the epoch. The last report to an earlier process of this voter may be missing
     /// if it was not on disk yet.
     pub fn remembers(&self, epoch: Epoch) -> bool {
-        let never_granted = self.settled && epoch > self.forgot;
+        let never_granted = self.settled && epoch > self.forgotten_up_to;
         (never_granted || self.flush_lsn(epoch).is_some()) && self.adopted > epoch
     }
 
     /// Whether the newest promise is for `epoch`.
-    pub fn promised(&self, epoch: Epoch) -> bool {
+    pub fn has_promised(&self, epoch: Epoch) -> bool {
         self.promise.as_ref().is_some_and(|p| p.epoch == epoch)
     }
 }
@@ -371,7 +371,7 @@ pub enum Release {
 
 impl Release {
     /// Whether the secret proves that no process of the epoch is left.
-    pub fn fits(self) -> bool {
+    pub fn is_valid(self) -> bool {
         self != Self::Unfit
     }
 }

@@ -63,7 +63,7 @@ mod tests {
     const WAIT: Duration = Duration::from_micros(3_003_000);
 
     #[derive(Clone, Copy, Debug)]
-    enum Step {
+    enum GrantorEvent {
         Pass(u64),
         Renew { epoch: u64, nonce: u64, long: bool },
         Release(u64),
@@ -71,27 +71,28 @@ mod tests {
         Membership(u64),
     }
 
-    fn step() -> impl Strategy<Value = Step> {
+    fn step() -> impl Strategy<Value = GrantorEvent> {
         prop_oneof![
-            (0u64..5).prop_map(|halves| Step::Pass(halves * 750)),
-            (1u64..4, 1u64..4, any::<bool>()).prop_map(|(epoch, nonce, long)| Step::Renew {
-                epoch,
-                nonce,
-                long
-            }),
-            (1u64..4).prop_map(Step::Release),
-            (1u64..4).prop_map(Step::Adopt),
-            (1u64..3).prop_map(Step::Membership),
+            (0u64..5).prop_map(|halves| GrantorEvent::Pass(halves * 750)),
+            (1u64..4, 1u64..4, any::<bool>())
+                .prop_map(|(epoch, nonce, long)| GrantorEvent::Renew { epoch, nonce, long }),
+            (1u64..4).prop_map(GrantorEvent::Release),
+            (1u64..4).prop_map(GrantorEvent::Adopt),
+            (1u64..3).prop_map(GrantorEvent::Membership),
         ]
     }
 
     /// What a grantor answers to these steps, begun at `now`.
-    fn run(grantor: &mut Grantor<u64>, mut now: Mono, steps: &[Step]) -> (Vec<Answer>, Mono) {
+    fn run(
+        grantor: &mut Grantor<u64>,
+        mut now: Mono,
+        steps: &[GrantorEvent],
+    ) -> (Vec<Answer>, Mono) {
         let mut answers = Vec::new();
         for step in steps {
             match *step {
-                Step::Pass(ms) => now = now + Duration::from_millis(ms),
-                Step::Renew { epoch, nonce, long } => {
+                GrantorEvent::Pass(ms) => now = now + Duration::from_millis(ms),
+                GrantorEvent::Renew { epoch, nonce, long } => {
                     let ms = if long { 3000 } else { 1500 };
                     answers.push(grantor.renew(
                         now,
@@ -108,11 +109,13 @@ mod tests {
                         },
                     ));
                 }
-                Step::Release(epoch) => {
+                GrantorEvent::Release(epoch) => {
                     let _: Release = grantor.release(Epoch(epoch), &[epoch as u8]);
                 }
-                Step::Adopt(epoch) => grantor.adopt(Epoch(epoch)),
-                Step::Membership(membership) => grantor.set_membership(membership, now, WAIT),
+                GrantorEvent::Adopt(epoch) => grantor.adopt(Epoch(epoch)),
+                GrantorEvent::Membership(membership) => {
+                    grantor.set_membership(membership, now, WAIT)
+                }
             }
         }
         (answers, now)
@@ -120,7 +123,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn answers_as_before(
+        fn rebasing_preserves_answers(
             before in prop::collection::vec(step(), 0..12),
             after in prop::collection::vec(step(), 0..12),
             settled in any::<bool>(),
@@ -132,7 +135,7 @@ mod tests {
             let to = Mono::from_millis(5_000_000);
             let mut moved = grantor.rebased(now, to, WAIT, settled);
             prop_assert_eq!(moved.rebased(to, to, WAIT, settled), moved.clone());
-            let same = |step: &Step| !settled || !matches!(step, Step::Membership(_));
+            let same = |step: &GrantorEvent| !settled || !matches!(step, GrantorEvent::Membership(_));
             let after: Vec<_> = after.into_iter().filter(same).collect();
             let (expected, _) = run(&mut grantor, now, &after);
             let (answers, _) = run(&mut moved, to, &after);

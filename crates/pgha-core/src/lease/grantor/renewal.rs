@@ -53,7 +53,7 @@ pub enum Answer {
 pub const EPOCH_JUMP_MAX: u64 = 1_000_000;
 
 /// Whether a member that knows of epoch `known` should believe that epoch `reported` exists.
-pub fn is_believable(reported: Epoch, known: Epoch) -> bool {
+pub fn is_plausible(reported: Epoch, known: Epoch) -> bool {
     reported.0.saturating_sub(known.0) <= EPOCH_JUMP_MAX
 }
 

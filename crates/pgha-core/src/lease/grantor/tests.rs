@@ -58,25 +58,25 @@ fn a_longer_lease_than_it_knew_at_its_start_is_waited_for() {
 
 /// The local holder belongs to the only voter, so no renewal is due.
 #[test]
-fn a_promise_without_an_end_lapses_one_lease_time_after_it_was_ended() {
+fn an_unlimited_promise_lapses_one_lease_time_after_it_is_limited() {
     let mut grantor = ready();
     assert!(
-        !grantor.promise_without_end(Epoch(1)),
+        !grantor.make_promise_unlimited(Epoch(1)),
         "nothing is promised"
     );
     assert_eq!(grantor.renew(Mono::ZERO, &renewal(1, 1)), Answer::Granted);
-    assert!(grantor.promise_without_end(Epoch(1)));
+    assert!(grantor.make_promise_unlimited(Epoch(1)));
     assert_eq!(grantor.renew(Mono::ZERO, &renewal(1, 1)), Answer::Granted);
     let late = Mono::from_millis(100_000);
     assert!(grantor.silent_at(Epoch(1), timing()) > Some(late));
     grantor.adopt(Epoch(2));
     assert!(
-        !grantor.promise_without_end(Epoch(1)),
+        !grantor.make_promise_unlimited(Epoch(1)),
         "a later epoch is known"
     );
     let promised = Answer::Refused(RenewalRefusal::Promised);
     assert_eq!(grantor.renew(late, &renewal(2, 2)), promised);
-    grantor.end_promise(late, timing());
+    grantor.limit_promise(late, timing());
     let lapsed = late + timing().promise();
     let before = lapsed - Duration::from_nanos(1);
     assert_eq!(grantor.renew(before, &renewal(2, 2)), promised);
@@ -139,7 +139,7 @@ fn only_the_secret_of_an_epoch_releases_it_however_often() {
 }
 
 #[test]
-fn an_epoch_that_nobody_can_have_reached_is_not_believed() {
+fn an_implausible_epoch_is_refused() {
     let mut grantor = ready();
     let unbelievable = Answer::Refused(RenewalRefusal::Unbelievable);
     let mut reported = renewal(1, 1);
@@ -149,7 +149,7 @@ fn an_epoch_that_nobody_can_have_reached_is_not_believed() {
     far.epoch = Epoch(EPOCH_JUMP_MAX + 2);
     assert_eq!(grantor.renew(Mono::ZERO, &far), unbelievable);
     // A member that was away learns from its log how far the others are.
-    grantor.know_epoch(Epoch(2), Mono::ZERO);
+    grantor.record_named_epoch(Epoch(2), Mono::ZERO);
     assert_eq!(
         grantor.renew(Mono::ZERO, &far),
         Answer::AdoptFirst(far.epoch)
@@ -203,7 +203,7 @@ fn nothing_is_granted_before_the_log_is_known() {
 }
 
 #[test]
-fn a_changed_membership_renews_only_whom_it_supports() {
+fn after_a_membership_change_only_the_current_holder_is_renewed() {
     let mut grantor = ready();
     assert_eq!(grantor.renew(Mono::ZERO, &renewal(1, 1)), Answer::Granted);
     grantor.set_membership(2, Mono::from_millis(10), timing().promise());
@@ -247,7 +247,7 @@ fn a_shortened_lease_does_not_shorten_the_promise() {
 fn silence_counts_from_the_receipt_or_from_knowing_the_epoch() {
     let mut grantor = ready();
     assert_eq!(grantor.silent_at(Epoch(1), timing()), None);
-    grantor.know_epoch(Epoch(1), Mono::ZERO);
+    grantor.record_named_epoch(Epoch(1), Mono::ZERO);
     assert_eq!(
         grantor.silent_at(Epoch(1), timing()),
         Some(Mono::from_nanos(2_626_500_000))
@@ -266,7 +266,7 @@ fn silence_counts_from_the_receipt_or_from_knowing_the_epoch() {
 
 /// The holder's renewals arrive, but the answers are lost or late.
 #[test]
-fn a_holder_that_is_heard_and_does_not_get_its_lease_back_is_silent() {
+fn a_holder_that_renews_but_stays_lapsed_counts_as_silent() {
     let mut grantor = ready();
     let mut held = renewal(1, 1);
     held.held = true;
@@ -298,7 +298,7 @@ fn a_shorter_lease_does_not_make_its_holder_silent() {
 /// P3 is measured against the flush LSN, and a voter that restarts under a live primary should
 /// learn it at once.
 #[test]
-fn who_is_refused_is_heard_all_the_same() {
+fn a_refused_renewal_still_records_the_flush_lsn() {
     let mut grantor = Grantor::started(Epoch(1), None, Some(1), Mono::ZERO, timing().promise());
     grantor.set_caught_up(timing().promise());
     let known = |grantor: &Grantor<u64>, epoch| {
@@ -306,7 +306,7 @@ fn who_is_refused_is_heard_all_the_same() {
         (
             grantor.remembers(of),
             grantor.flush_lsn(of),
-            grantor.promised(of),
+            grantor.has_promised(of),
         )
     };
     assert_eq!(
@@ -345,7 +345,7 @@ fn who_is_refused_is_heard_all_the_same() {
 /// The log names an epoch, then makes this member a voter; it stores both before it reads either.
 /// Others may have granted that epoch by the membership before.
 #[test]
-fn an_epoch_named_before_it_was_a_voter_is_not_one_it_never_granted() {
+fn a_voter_does_not_vouch_for_epochs_from_before_it_joined() {
     let mut grantor = ready();
     grantor.set_settled(Epoch(1));
     grantor.set_membership(2, Mono::ZERO, timing().promise());
@@ -359,7 +359,7 @@ fn an_epoch_named_before_it_was_a_voter_is_not_one_it_never_granted() {
 
 /// The process has been running for a long time when it joins, so its startup wait is over.
 #[test]
-fn who_gets_its_first_membership_waits_as_for_any_other() {
+fn the_first_membership_also_starts_a_wait() {
     let wait = timing().promise();
     let mut grantor: Grantor<u64> = Grantor::started(Epoch(1), None, None, Mono::ZERO, wait);
     grantor.set_caught_up(wait);
@@ -375,7 +375,7 @@ fn who_gets_its_first_membership_waits_as_for_any_other() {
 
 /// After a power loss on all nodes, a failover can rely on the stored position (P3).
 #[test]
-fn what_was_written_of_an_earlier_process_is_known() {
+fn a_stored_flush_lsn_survives_a_restart() {
     let reported = Some((Epoch(2), Lsn(7)));
     let grantor = Grantor::started(Epoch(3), reported, Some(1), Mono::ZERO, timing().promise());
     assert_eq!(grantor.reported(), reported);
@@ -388,7 +388,7 @@ fn what_was_written_of_an_earlier_process_is_known() {
 /// A grant to a holder that was only collecting proves nothing, because another may hold a lease
 /// that is unknown here. The majorities change with the voters, so both could hold one.
 #[test]
-fn a_change_of_the_membership_is_waited_out_by_who_collects() {
+fn a_collecting_holder_waits_after_a_membership_change() {
     let mut grantor = ready();
     grantor.adopt(Epoch(2));
     assert_eq!(grantor.renew(Mono::ZERO, &renewal(2, 1)), Answer::Granted);
@@ -411,7 +411,7 @@ fn a_change_of_the_membership_is_waited_out_by_who_collects() {
 /// The holder may never have got the previous epoch's lease, so its grants under the old membership
 /// give it no advantage.
 #[test]
-fn who_is_named_again_waits_as_anybody() {
+fn a_reelected_holder_waits_after_a_membership_change() {
     let wait = timing().promise();
     for epoch in [3, 4] {
         let mut grantor = ready();

@@ -22,9 +22,9 @@ fn holder() -> LeaseHolder<u64> {
 fn counts_from_the_send_and_not_from_the_answer() {
     let mut holder = holder();
     let send = holder.send(Mono::from_millis(100)).expect("collecting");
-    holder.granted(RaftId(1), send, Mono::from_millis(101));
+    holder.record_grant(RaftId(1), send, Mono::from_millis(101));
     assert_eq!(holder.hold(Mono::from_millis(101)), Hold::Collecting);
-    holder.granted(RaftId(2), send, Mono::from_millis(900));
+    holder.record_grant(RaftId(2), send, Mono::from_millis(900));
     let Hold::Held(deadlines) = holder.hold(Mono::from_millis(901)) else {
         panic!("not held")
     };
@@ -39,7 +39,7 @@ const fn at(ms: u64) -> Mono {
 fn renew(holder: &mut LeaseHolder<u64>, sent: u64, voters: &[u64], answered: u64) {
     let send = holder.send(at(sent)).expect("not over");
     for id in voters {
-        holder.granted(RaftId(*id), send, at(answered));
+        holder.record_grant(RaftId(*id), send, at(answered));
     }
 }
 
@@ -86,8 +86,8 @@ fn a_new_lease_time_applies_to_later_renewals_only() {
     renew(&mut holder, 0, &[1, 2], 1);
     let under_way = holder.send(at(150)).expect("held");
     holder.set_timing(lease(15_000), at(151));
-    holder.granted(RaftId(1), under_way, at(152));
-    holder.granted(RaftId(2), under_way, at(152));
+    holder.record_grant(RaftId(1), under_way, at(152));
+    holder.record_grant(RaftId(2), under_way, at(152));
     assert_eq!(close(&holder), Some(at(1000)), "the voters promised 1.5 s");
     renew(&mut holder, 200, &[1, 2], 201);
     assert_eq!(close(&holder), Some(at(10_200)));
@@ -100,26 +100,31 @@ fn learners_are_asked_once_the_lease_is_held() {
     let mut holder = holder();
     let members = || (1..=4).map(RaftId);
     assert_eq!(
-        holder.asks(members(), Mono::ZERO),
+        holder.renewal_targets(members(), Mono::ZERO),
         quorums(&[1, 2, 3]).voters()
     );
     let send = holder.send(Mono::ZERO).expect("collecting");
-    holder.granted(RaftId(1), send, Mono::ZERO);
-    assert_eq!(holder.asks(members(), Mono::ZERO).len(), 3);
-    holder.granted(RaftId(2), send, Mono::ZERO);
-    assert_eq!(holder.asks(members(), Mono::ZERO).len(), 4);
-    assert_eq!(holder.asks(members(), Mono::from_millis(1000)).len(), 3);
+    holder.record_grant(RaftId(1), send, Mono::ZERO);
+    assert_eq!(holder.renewal_targets(members(), Mono::ZERO).len(), 3);
+    holder.record_grant(RaftId(2), send, Mono::ZERO);
+    assert_eq!(holder.renewal_targets(members(), Mono::ZERO).len(), 4);
+    assert_eq!(
+        holder
+            .renewal_targets(members(), Mono::from_millis(1000))
+            .len(),
+        3
+    );
 }
 
 #[test]
 fn a_newer_epoch_ends_it_at_once() {
     let mut holder = holder();
     let send = holder.send(Mono::ZERO).expect("collecting");
-    holder.granted(RaftId(1), send, Mono::ZERO);
-    holder.granted(RaftId(2), send, Mono::ZERO);
-    holder.heard_epoch(Epoch(1));
+    holder.record_grant(RaftId(1), send, Mono::ZERO);
+    holder.record_grant(RaftId(2), send, Mono::ZERO);
+    holder.observe_epoch(Epoch(1));
     assert!(matches!(holder.hold(Mono::ZERO), Hold::Held(_)));
-    holder.heard_epoch(Epoch(2));
+    holder.observe_epoch(Epoch(2));
     assert_eq!(holder.hold(Mono::ZERO), Hold::Superseded);
     assert_eq!(holder.send(Mono::ZERO), None);
 }
@@ -129,33 +134,33 @@ fn a_newer_epoch_ends_it_at_once() {
 fn an_answer_counts_in_the_membership_that_it_was_asked_under() {
     let mut holder = holder();
     let early = holder.send(Mono::ZERO).expect("collecting");
-    holder.granted(RaftId(1), early, Mono::ZERO);
+    holder.record_grant(RaftId(1), early, Mono::ZERO);
     holder.set_membership(2, quorums(&[1, 3]), Mono::ZERO);
-    holder.granted(RaftId(3), early, Mono::ZERO);
+    holder.record_grant(RaftId(3), early, Mono::ZERO);
     assert_eq!(holder.hold(Mono::ZERO), Hold::Collecting);
     let send = holder.send(Mono::ZERO).expect("collecting");
-    holder.granted(RaftId(3), send, Mono::ZERO);
+    holder.record_grant(RaftId(3), send, Mono::ZERO);
     assert_eq!(holder.hold(Mono::ZERO), Hold::Collecting);
-    holder.granted(RaftId(1), send, Mono::ZERO);
+    holder.record_grant(RaftId(1), send, Mono::ZERO);
     assert!(matches!(holder.hold(Mono::ZERO), Hold::Held(_)));
 }
 
 #[test]
-fn what_was_held_when_the_membership_changed_is_held_until_it_ends() {
+fn a_held_lease_survives_a_membership_change_until_it_lapses() {
     let mut holder = holder();
     let first = holder.send(Mono::ZERO).expect("collecting");
     for id in 1..=2 {
-        holder.granted(RaftId(id), first, Mono::ZERO);
+        holder.record_grant(RaftId(id), first, Mono::ZERO);
     }
     let held = holder.deadlines();
     holder.set_membership(2, quorums(&[1, 3]), Mono::ZERO);
     assert_eq!(holder.deadlines(), held);
     assert!(holder.is_held(Mono::from_millis(999)));
     let second = holder.send(Mono::from_millis(999)).expect("held");
-    holder.granted(RaftId(1), second, Mono::from_millis(999));
+    holder.record_grant(RaftId(1), second, Mono::from_millis(999));
     assert_eq!(holder.deadlines(), held, "3 has not answered");
     let mut renewed = holder.clone();
-    renewed.granted(RaftId(3), second, Mono::from_millis(999));
+    renewed.record_grant(RaftId(3), second, Mono::from_millis(999));
     assert!(renewed.is_held(Mono::from_millis(1998)));
     // Nor does a change of quorums within the same membership cut the lease short.
     renewed.set_membership(2, quorums(&[1, 3, 4, 5]), Mono::from_millis(999));
@@ -165,7 +170,7 @@ fn what_was_held_when_the_membership_changed_is_held_until_it_ends() {
 
 /// Another member can become primary only after this one has stored that it votes.
 #[test]
-fn the_lease_of_the_only_voter_ends_once_another_one_comes() {
+fn the_lease_of_a_sole_voter_is_limited_once_another_joins() {
     let late = Mono::from_millis(100_000);
     let mut holder = holder();
     holder.set_membership(2, quorums(&[1]), Mono::ZERO);
@@ -175,7 +180,7 @@ fn the_lease_of_the_only_voter_ends_once_another_one_comes() {
         "not without its own promise"
     );
     let send = holder.send(Mono::ZERO).expect("collecting");
-    holder.granted(RaftId(1), send, Mono::ZERO);
+    holder.record_grant(RaftId(1), send, Mono::ZERO);
     assert_eq!(holder.hold(late), Hold::Held(Deadlines::NEVER));
     let mut grown = holder.clone();
     grown.set_membership(3, quorums(&[1, 2]), late);
@@ -186,7 +191,7 @@ fn the_lease_of_the_only_voter_ends_once_another_one_comes() {
     let mut unsettled = holder.clone();
     unsettled.set_membership(2, Quorums::new([1, 2].map(|id| [RaftId(id)].into())), late);
     assert_eq!(unsettled.hold(close), Hold::Lapsed);
-    holder.heard_epoch(Epoch(2));
+    holder.observe_epoch(Epoch(2));
     assert_eq!(holder.hold(late), Hold::Superseded);
 }
 
@@ -197,7 +202,7 @@ fn the_lease_ends_where_another_member_is_the_only_voter() {
     holder.set_membership(2, quorums(&[2]), Mono::ZERO);
     let send = holder.send(Mono::ZERO).expect("collecting");
     for id in 1..=2 {
-        holder.granted(RaftId(id), send, Mono::ZERO);
+        holder.record_grant(RaftId(id), send, Mono::ZERO);
     }
     assert!(holder.is_held(Mono::from_millis(999)));
     assert_eq!(holder.hold(Mono::from_millis(1000)), Hold::Lapsed);
@@ -205,7 +210,7 @@ fn the_lease_ends_where_another_member_is_the_only_voter() {
 
 proptest::proptest! {
     #[test]
-    fn holds_at_another_time_as_it_would(
+    fn rebasing_preserves_the_lease(
         before in proptest::collection::vec((0u64..6, 0u64..4), 0..12),
         after in proptest::collection::vec((0u64..6, 0u64..4), 0..12),
         is_alone in proptest::bool::ANY,
@@ -220,7 +225,7 @@ proptest::proptest! {
                 if *by == 0 {
                     holder.set_membership(*halves, voters.clone(), now);
                 } else if let Some(send) = holder.send(now) {
-                    holder.granted(RaftId(*by), send, now);
+                    holder.record_grant(RaftId(*by), send, now);
                 }
             }
             (seen, now)

@@ -66,7 +66,7 @@ fn members_of_both_levels_come_to_the_same_settings() {
 
 /// The binary that applies a change may have stricter rules, or none for a key that is new to it.
 #[test]
-fn no_member_judges_a_resolved_change_as_it_applies_it() {
+fn a_resolved_change_is_applied_without_validation() {
     let odd = Settings {
         lease_ms: 7,
         postgres_parameters: map(&[("fsync", "off")]),
@@ -79,7 +79,7 @@ fn no_member_judges_a_resolved_change_as_it_applies_it() {
 }
 
 #[test]
-fn what_the_first_release_refuses_waits_for_the_upgrade() {
+fn a_value_that_the_first_release_refuses_waits_for_the_rollout() {
     let odd = Settings {
         postgres_parameters: map(&[("recovery_prefetch", "off")]),
         ..Settings::default()
@@ -90,7 +90,7 @@ fn what_the_first_release_refuses_waits_for_the_upgrade() {
 }
 
 #[test]
-fn a_key_that_a_member_does_not_know_waits_for_the_upgrade() {
+fn a_key_that_a_member_does_not_know_waits_for_the_rollout() {
     for (key, value) in [("max_slot_wal", "1GiB"), ("slot_ttl", "2h")] {
         let set = map(&[(key, value)]);
         let changed = Settings::default().changed(&set, &[]).expect("valid");
@@ -120,7 +120,7 @@ fn a_change_of_one_among_many_parameters_stays_small() {
 }
 
 #[test]
-fn lines_wait_for_the_upgrade_and_travel_alone() {
+fn hba_lines_wait_for_the_rollout_and_are_sent_as_a_delta() {
     let set = map(&[("postgres.hba.app", "host app app samenet scram-sha-256")]);
     let before = state().settings;
     let changed = before.changed(&set, &[]).expect("valid");
@@ -136,7 +136,7 @@ fn lines_wait_for_the_upgrade_and_travel_alone() {
         let mut command = command.expect("accepted");
         if let Command::ChangeSettings(change) = &mut command {
             assert!(change.settings.lines.is_empty(), "{change:?}");
-            assert_eq!(change.told.len(), 1);
+            assert_eq!(change.summary.len(), 1);
             change.expected_version = state.settings.version;
         }
         state.apply(index, &command).expect("applied");

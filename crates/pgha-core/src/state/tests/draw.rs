@@ -4,13 +4,13 @@ use proptest::prelude::*;
 
 use crate::command::{Command, Create, Opened, Primary, Recover, Revoke, SyncStep, Synchronize};
 use crate::journal::LostRange;
-use crate::major_upgrade::{Seal, Stage, Step};
-use crate::notification::{About, Notice};
-use crate::operation::{Change, Order, Scheduled};
+use crate::major_upgrade::{CutoverProof, Stage, UpgradeStep};
+use crate::notification::{Notification, Topic};
+use crate::operation::{Change, Operation, Scheduled};
 use crate::settings::SettingsChange;
 use crate::state::*;
 use crate::sync::{Method, SyncSet};
-use crate::{Addresses, MemberKind, RaftId, SourceLine, StoreId, Tags};
+use crate::{Addresses, MemberKind, RaftId, SourceHistory, StoreId, Tags};
 
 /// The [`Draw::what`] of a major upgrade step.
 pub(super) const UPGRADE: u8 = 26;
@@ -156,7 +156,7 @@ pub(super) fn command(state: &ClusterState, draw: Draw) -> Command {
             generation: Generation(near(state.generation.0, draw.beyond + 1)),
             epoch: Epoch(near(state.epoch.0, i64::from(draw.small))),
             survivor: node,
-            told: None,
+            reported_flush: None,
             at: String::new(),
         }),
         18 => Command::LostCommits {
@@ -178,9 +178,9 @@ pub(super) fn command(state: &ClusterState, draw: Draw) -> Command {
                 .source
                 .as_ref()
                 .map_or(0, |source| near(source.index, draw.beyond)),
-            line: line(SystemIdentifier(7 + draw.node % 2), draw.small),
+            history: history(SystemIdentifier(7 + draw.node % 2), draw.small),
         },
-        23 => Command::Order(Order {
+        23 => Command::Operation(Operation {
             by: "an operator".to_owned(),
             at: String::new(),
             change: match draw.small {
@@ -188,22 +188,22 @@ pub(super) fn command(state: &ClusterState, draw: Draw) -> Command {
                 _ => Change::DemoteCluster(Box::new(source(7 + draw.node % 2))),
             },
         }),
-        24 => Command::Notice(Notice {
+        24 => Command::Notification(Notification {
             about: match draw.small {
-                0 => About::Primary(epoch),
-                1 => About::Solved(node.to_string()),
-                2 => About::Loss(epoch),
-                _ => About::Problem(node.to_string()),
+                0 => Topic::Primary(epoch),
+                1 => Topic::Solved(node.to_string()),
+                2 => Topic::Loss(epoch),
+                _ => Topic::Problem(node.to_string()),
             },
             at: String::new(),
             text: String::new(),
-            way_out: String::new(),
+            hint: String::new(),
         }),
         25 => Command::Notified {
             target: node.to_string(),
             upto: u64::from(draw.small),
         },
-        UPGRADE => Command::Order(Order {
+        UPGRADE => Command::Operation(Operation {
             by: "an operator".to_owned(),
             at: String::new(),
             change: Change::Upgrade(step(state, draw, epoch)),
@@ -227,7 +227,7 @@ pub(super) fn command(state: &ClusterState, draw: Draw) -> Command {
                 ),
             },
         }),
-        19 => Command::Order(Order {
+        19 => Command::Operation(Operation {
             by: "an operator".to_owned(),
             at: String::new(),
             change: change(state, draw, node, epoch),
@@ -242,13 +242,13 @@ pub(super) fn command(state: &ClusterState, draw: Draw) -> Command {
 }
 
 /// An upgrade step, usually the one that comes next.
-fn step(state: &ClusterState, draw: Draw, epoch: Epoch) -> Step {
+fn step(state: &ClusterState, draw: Draw, epoch: Epoch) -> UpgradeStep {
     let Some(upgrade) = &state.upgrade else {
-        return Step::Begin {
+        return UpgradeStep::Begin {
             epoch,
             from: 15,
             to: 16,
-            lead: name(draw.node),
+            subscriber: name(draw.node),
             in_place: draw.small == 0,
             rows: None,
             rehearsal: false,
@@ -256,7 +256,7 @@ fn step(state: &ClusterState, draw: Draw, epoch: Epoch) -> Step {
     };
     let (index, why) = (near(upgrade.index, draw.beyond), String::new());
     let former = upgrade.former.as_ref();
-    let seal = Seal {
+    let proof = CutoverProof {
         revoke: match &state.phase {
             Phase::Revoked(revoked) => revoked.index,
             _ => 0,
@@ -266,22 +266,22 @@ fn step(state: &ClusterState, draw: Draw, epoch: Epoch) -> Step {
         end: (former.map_or(TimelineId(1), |it| it.lineage.head), Lsn(100)),
     };
     match (&upgrade.stage, draw.small) {
-        (_, 0) if draw.node > 2 => Step::Stay { index, why },
-        (_, 0) => Step::End { index, why },
-        (Stage::Preparing, _) => Step::Switch {
+        (_, 0) if draw.node > 2 => UpgradeStep::Stay { index, why },
+        (_, 0) => UpgradeStep::End { index, why },
+        (Stage::Preparing, _) => UpgradeStep::Cutover {
             index,
             epoch,
             deadline_ms: 1000,
             compared: None,
         },
-        (Stage::Switching, _) => Step::Exchange {
+        (Stage::Switching, _) => UpgradeStep::Exchange {
             index,
             to: upgrade.other,
-            seal,
+            proof,
             waited_ms: 0,
         },
-        (Stage::Switched, _) => Step::Back { index, rows: None },
-        (Stage::Ending { .. }, _) => Step::Done { index, why },
+        (Stage::Switched, _) => UpgradeStep::Rollback { index, rows: None },
+        (Stage::Ending { .. }, _) => UpgradeStep::Done { index, why },
     }
 }
 
@@ -297,8 +297,8 @@ pub(super) fn source(identifier: u64) -> Source {
     }
 }
 
-pub(super) fn line(system_identifier: SystemIdentifier, timeline: u32) -> SourceLine {
-    SourceLine {
+pub(super) fn history(system_identifier: SystemIdentifier, timeline: u32) -> SourceHistory {
+    SourceHistory {
         system_identifier,
         timeline: TimelineId(1 + timeline),
         left: (1..=timeline)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pgha_core::settings::switch;
+use pgha_core::settings::parse_pg_bool;
 
 use super::{ParameterError, ParameterRefusal, ParameterTrust, UserParameters, runs_code};
 
@@ -60,7 +60,7 @@ impl UserParameters {
     /// The value of `archive_mode`, if WAL is to be archived.
     pub fn archive_mode(&self) -> Option<&str> {
         self.get("archive_mode")
-            .filter(|mode| switch(mode) != Some(false))
+            .filter(|mode| parse_pg_bool(mode) != Some(false))
     }
 
     /// Checks a parameter that the cluster gives to one member or to one role.

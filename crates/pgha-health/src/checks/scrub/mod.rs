@@ -12,8 +12,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use pgha_core::integrity::{Damage, Flaws};
-use pgha_core::report::{KeptBackups, MemberReport, Role, Trouble};
+use pgha_core::integrity::{Corruption, Integrity};
+use pgha_core::report::{BackupSummary, Finding, MemberReport, Role};
 use pgha_core::text::human_bytes;
 use pgha_data::FileError;
 use pgha_data::pages::{PageFormat, RelationFile};
@@ -55,7 +55,7 @@ pub(super) fn start(monitor: &Arc<HealthMonitor>, server: &Arc<LocalPostgres>) {
         server: Arc::clone(server),
         known: Known::read(&monitor.node.config.data_dir),
         saved: Instant::now(),
-        flaws: Flaws::default(),
+        flaws: Integrity::default(),
         inventory: Inventory::default(),
         format: None,
         slow: None,
@@ -72,7 +72,7 @@ struct Pages {
     server: Arc<LocalPostgres>,
     known: Known,
     saved: Instant,
-    flaws: Flaws,
+    flaws: Integrity,
     inventory: Inventory,
     format: Option<PageFormat>,
     /// The background scrub in progress.
@@ -173,7 +173,7 @@ impl Pages {
             return Ok(());
         }
         let counted = self.monitor.checks.checksum_failures.load(Relaxed);
-        let backup = self.backups().and_then(|kept| kept.damaged);
+        let backup = self.backups().and_then(|kept| kept.corrupt);
         // PostgreSQL's counter restarts at zero after a crash or a re-clone.
         self.known.checksum_failures = self.known.checksum_failures.min(counted);
         let has_counted = counted > self.known.checksum_failures;
@@ -391,7 +391,7 @@ impl Pages {
         if self.known.damage.is_none() {
             self.rests_until = Instant::now() + OTHERS_NOTICE;
         }
-        self.flaws.lacks_room_for_copy = self.known.damage.is_some() && self.lacks_room().await;
+        self.flaws.lacks_space_for_clone = self.known.damage.is_some() && self.lacks_room().await;
         self.publish();
         self.save();
     }
@@ -416,10 +416,10 @@ impl Pages {
 
     fn publish(&mut self) {
         let (monitor, known) = (&self.monitor, &self.known);
-        self.flaws.damage = known.damage;
+        self.flaws.corruption = known.damage;
         let mut flaws = self.flaws.clone();
         // A re-clone would fill the disk below the empty mount point.
-        flaws.lacks_room_for_copy |= known.may_be_unmounted();
+        flaws.lacks_space_for_clone |= known.may_be_unmounted();
         monitor.node.send(Event::Pages(flaws));
         let count =
             known.files.values().map(|file| file.count).sum::<u64>() + known.missing.len() as u64;
@@ -431,20 +431,20 @@ impl Pages {
             .failure
             .as_ref()
             .filter(|_| self.inventory.keeps_failing);
-        let warning = known.skipped.as_ref().or(failure).map(|why| Trouble {
+        let warning = known.skipped.as_ref().or(failure).map(|why| Finding {
             text: format!("not all files and pages are checked: {why}"),
-            way_out: "fix that, then run `pgha-ctl verify`".to_owned(),
+            hint: "fix that, then run `pgha-ctl verify`".to_owned(),
         });
         monitor.node.troubles.warn_unchecked(PAGES, warning);
     }
 
-    fn trouble(&self) -> Option<Trouble> {
+    fn trouble(&self) -> Option<Finding> {
         let (name, lacks_room) = (
             self.monitor.node.config.name.as_str(),
-            self.flaws.lacks_room_for_copy,
+            self.flaws.lacks_space_for_clone,
         );
         let sound = self.backups().and_then(|kept| kept.sound);
-        let others_are_damaged = self.of_others(|other| Some(other.flaws.damage.is_some()));
+        let others_are_damaged = self.of_others(|other| Some(other.integrity.corruption.is_some()));
         self.known.trouble(
             name,
             lacks_room,
@@ -453,14 +453,14 @@ impl Pages {
         )
     }
 
-    fn damage_of_others(&self) -> BTreeSet<Damage> {
-        self.of_others(|other| other.flaws.damage)
+    fn damage_of_others(&self) -> BTreeSet<Corruption> {
+        self.of_others(|other| other.integrity.corruption)
             .into_iter()
             .collect()
     }
 
     /// The summary of the backups, which only the primary reports.
-    fn backups(&self) -> Option<KeptBackups> {
+    fn backups(&self) -> Option<BackupSummary> {
         let kept = |report: &MemberReport| report.backup.as_ref()?.kept.clone();
         let own = self
             .monitor
@@ -482,7 +482,10 @@ impl Pages {
             .joined()
             .map(|joined| joined.peers.heard());
         let now = pgha_guard::clock::now();
-        let living = heard.iter().flatten().filter(|(_, heard)| heard.lives(now));
+        let living = heard
+            .iter()
+            .flatten()
+            .filter(|(_, heard)| heard.is_alive(now));
         let reports = living.map(|(_, heard)| &heard.report);
         reports
             .filter(|report| report.kind == pgha_core::MemberKind::Data)

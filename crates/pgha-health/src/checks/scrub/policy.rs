@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pgha_core::integrity::Damage;
+use pgha_core::integrity::Corruption;
 
 use super::state::Known;
 
@@ -22,13 +22,17 @@ pub(super) struct Evidence {
     /// The newest backup, if it found corrupt pages.
     pub(super) corrupt_backup: Option<String>,
     /// The corruption that other members report.
-    pub(super) elsewhere: BTreeSet<Damage>,
+    pub(super) elsewhere: BTreeSet<Corruption>,
 }
 
 impl Evidence {
     /// Returns true if there is a new sign of corruption here, or another member needs a clean
     /// source for its re-clone.
-    pub(super) fn needs_full_scrub(&self, state: &Known, clean_after: &BTreeSet<Damage>) -> bool {
+    pub(super) fn needs_full_scrub(
+        &self,
+        state: &Known,
+        clean_after: &BTreeSet<Corruption>,
+    ) -> bool {
         let is_suspect = self.checksum_failures > state.checksum_failures
             || self.corrupt_backup.is_some() && self.corrupt_backup != state.damaged_backup;
         state.damage.is_none() && (is_suspect || !self.elsewhere.is_subset(clean_after))
@@ -38,7 +42,7 @@ impl Evidence {
 /// How a full scrub has ended.
 pub(super) struct ScrubResult {
     /// The corruption that other members had reported when the scrub began.
-    pub(super) reported_before: BTreeSet<Damage>,
+    pub(super) reported_before: BTreeSet<Corruption>,
     pub(super) is_corrupt: bool,
     /// No file was skipped, and the search for missing files succeeded.
     pub(super) is_complete: bool,
@@ -49,7 +53,7 @@ pub(super) struct ScrubResult {
 impl ScrubResult {
     /// Updates the cases of corruption after which this member is proven clean. Other members are
     /// re-cloned on that proof (P13).
-    pub(super) fn apply_to(self, clean_after: &mut BTreeSet<Damage>) {
+    pub(super) fn apply_to(self, clean_after: &mut BTreeSet<Corruption>) {
         if self.is_corrupt || !self.is_complete {
             clean_after.clear();
         } else if !self.is_backing_off {
@@ -78,13 +82,13 @@ mod tests {
     /// The proof after a scrub that began after case 2, on a member that was clean after case 1.
     fn proof(change: impl FnOnce(&mut ScrubResult)) -> Vec<u64> {
         let mut result = ScrubResult {
-            reported_before: [Damage(2)].into(),
+            reported_before: [Corruption(2)].into(),
             is_corrupt: false,
             is_complete: true,
             is_backing_off: false,
         };
         change(&mut result);
-        let mut clean_after = [Damage(1)].into();
+        let mut clean_after = [Corruption(1)].into();
         result.apply_to(&mut clean_after);
         clean_after.iter().map(|case| case.0).collect()
     }
@@ -103,14 +107,14 @@ mod tests {
 
     #[test]
     fn each_sign_starts_one_full_scrub() {
-        let (backup, elsewhere) = (Some("full".to_owned()), BTreeSet::from([Damage(1)]));
+        let (backup, elsewhere) = (Some("full".to_owned()), BTreeSet::from([Corruption(1)]));
         let scrubbed = Known {
             checksum_failures: 1,
             damaged_backup: backup.clone(),
             ..Known::default()
         };
         let corrupt = Known {
-            damage: Some(Damage(2)),
+            damage: Some(Corruption(2)),
             ..Known::default()
         };
         for evidence in [

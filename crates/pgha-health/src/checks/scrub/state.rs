@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use pgha_core::integrity::Damage;
-use pgha_core::report::Trouble;
+use pgha_core::integrity::Corruption;
+use pgha_core::report::Finding;
 use pgha_data::write_atomically;
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +31,7 @@ pub(super) struct Known {
     pub(super) checksum_failures: u64,
     /// The backup with corrupt pages that last triggered a scrub.
     pub(super) damaged_backup: Option<String>,
-    pub(super) damage: Option<Damage>,
+    pub(super) damage: Option<Corruption>,
     /// The corrupt files, by path.
     pub(super) files: BTreeMap<String, DamagedFile>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -86,7 +86,7 @@ impl Known {
     }
 
     fn update_damage(&mut self) {
-        let new = || Damage(jiff::Timestamp::now().as_nanosecond() as u64);
+        let new = || Corruption(jiff::Timestamp::now().as_nanosecond() as u64);
         let is_damaged = !self.files.is_empty() || !self.missing.is_empty();
         self.damage = is_damaged.then(|| self.damage.unwrap_or_else(new));
     }
@@ -129,8 +129,8 @@ impl Known {
         lacks_room: bool,
         all_are_damaged: bool,
         backup: Option<&String>,
-    ) -> Option<Trouble> {
-        let way_out = if self.may_be_unmounted() {
+    ) -> Option<Finding> {
+        let hint = if self.may_be_unmounted() {
             format!(
                 "check that the tablespace's disk is mounted, then run `pgha-ctl reinit {name}` while it is a replica"
             )
@@ -152,9 +152,9 @@ impl Known {
                  if this stays, see \"Damaged pages\" in docs/troubleshooting.md",
             )
         };
-        Some(Trouble {
+        Some(Finding {
             text: self.text()?,
-            way_out,
+            hint,
         })
     }
 }
@@ -177,7 +177,7 @@ mod tests {
             .chain(["pg_tblspc/1/PG_15_1".to_owned()]);
         assert!(known.set_missing(paths.map(|path| (path, String::new())).collect()));
         assert!(known.may_be_unmounted() && known.finds("base/5/9", None));
-        assert_eq!(known.damage, Some(Damage(7)));
+        assert_eq!(known.damage, Some(Corruption(7)));
         assert!(known.set_missing(Missing::new()));
         assert_eq!(known.damage, None);
     }

@@ -24,7 +24,7 @@ impl Agent {
             } => {
                 tracing::info!(pid, %epoch, primary, "PostgreSQL was started");
                 // If this PostgreSQL is not wanted any more, the next decision stops it.
-                self.local.has_started();
+                self.local.confirm_start();
                 self.ran = true;
                 if self.busy.hurried {
                     self.hurry();
@@ -32,7 +32,7 @@ impl Agent {
             }
             guard::Event::Assumed { epoch } => {
                 self.busy.assuming = None;
-                self.local.assumes(epoch, clock::now());
+                self.local.assume_primary(epoch, clock::now());
             }
             guard::Event::Suspended { epoch } => {
                 tracing::warn!(%epoch, "the lease was not renewed in time: PostgreSQL is suspended");
@@ -109,7 +109,7 @@ impl Agent {
         if report.secret.is_some() {
             let cause = self.local.health_cause();
             let cause = cause.unwrap_or_else(|| self.describe_end(&report));
-            self.local.may_release(Releasable {
+            self.local.set_releasable(Releasable {
                 epoch: report.epoch,
                 cause,
                 at: clock::now(),

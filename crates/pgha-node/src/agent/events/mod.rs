@@ -29,13 +29,13 @@ impl Agent {
             Event::Progress(text) => {
                 if let Some(job) = &mut self.local.job {
                     job.progress = Some(text);
-                    self.local.health.advances(None, clock::now());
+                    self.local.health.record_progress(None, clock::now());
                 }
             }
             Event::Inspected(Found { data, end }) => {
-                self.local.finds(data);
+                self.local.set_data(data);
                 if let Some((timeline, end)) = end {
-                    self.local.finds_end(timeline, end);
+                    self.local.record_wal_end(timeline, end);
                 }
             }
             Event::StartFailed(number, error) if number != self.guard_number => {
@@ -47,7 +47,7 @@ impl Agent {
                 tracing::error!(error, "PostgreSQL cannot be started");
                 if error.starts_with(pgha_data::tablespaces::MISSING) {
                     // A re-clone would fill the disk below the empty mount point.
-                    self.local.start_is_prevented(error.clone());
+                    self.local.record_start_blocked(error.clone());
                 }
                 self.count_start_failure(error);
                 self.tree_is_empty();
@@ -60,7 +60,7 @@ impl Agent {
             }
             Event::FollowFailed(upstream, error) => {
                 tracing::warn!(upstream = %upstream.node, error, "the receiver was not pointed");
-                self.local.does_not_follow(&upstream);
+                self.local.record_follow_failure(&upstream);
             }
             Event::Synchronized(told) => self.take_synchronized(told),
             Event::Reconnected => self.look_again(),
@@ -70,7 +70,7 @@ impl Agent {
                 }
                 self.look_again();
             }
-            Event::SlotsMade(made) => self.local.makes_slots(made),
+            Event::SlotsMade(made) => self.local.record_created_slots(made),
             Event::Declared(error) => {
                 if let Some(error) = error.as_ref().filter(|_| self.seen.declared != error) {
                     tracing::warn!(
@@ -96,13 +96,14 @@ impl Agent {
             Event::Altered(altered) => self.altered = altered,
             Event::WriteAccess => self.seen.members = 0,
             Event::Hurry => self.hurry(),
-            Event::Pool(report) => self.local.pool_reports(report),
+            Event::Pool(report) => self.local.set_pool_report(report),
             Event::Backup(report) => self.local.backup = Some(*report),
             Event::Facts(facts) => self.keep(|published| published.facts = facts),
             Event::Room(room, absent_wal_max) => {
-                self.local.finds_room(room, absent_wal_max, clock::now());
+                self.local
+                    .set_free_space(room, absent_wal_max, clock::now());
             }
-            Event::Pages(flaws) => self.local.flaws = flaws,
+            Event::Pages(flaws) => self.local.integrity = flaws,
             // Until PostgreSQL answers, this may refer to its previous run.
             Event::Binaries(_) if self.local.probe.is_none() => {}
             Event::Binaries(binaries) => {
@@ -110,12 +111,12 @@ impl Agent {
                 self.binaries = binaries;
             }
             Event::Profile(hash) => self.profile = Some(hash),
-            Event::Twin(twin) => self.local.twin = twin,
+            Event::Twin(twin) => self.local.shadow = twin,
             Event::OwnOrders(orders) => self.keep(|published| published.own_orders = orders),
-            Event::PoolEnded { read_only } => self.local.pool_ended(read_only),
+            Event::PoolEnded { read_only } => self.local.remove_pool_report(read_only),
             Event::Source(index, answer) => self.take_source(index, answer),
             Event::Maintain(order) => {
-                self.local.maintains(order);
+                self.local.request_maintenance(order);
                 self.orders += 1;
             }
             Event::Reload => {

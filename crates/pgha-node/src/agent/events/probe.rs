@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use pgha_core::Mono;
 use pgha_core::decide::Tree;
-use pgha_core::free_space::Room;
+use pgha_core::free_space::FreeSpace;
 use pgha_data::forget_rewound;
 use pgha_guard::clock;
 
@@ -37,7 +37,7 @@ impl Agent {
                 self.refusal = None;
                 probe.restart_pending = self.restart_pending.keys().cloned().collect();
                 self.sift_senders(&mut probe);
-                self.local.answers(*probe);
+                self.local.record_probe(*probe);
             }
             ProbeReport::Refusal(text) => {
                 self.end_silence();
@@ -45,17 +45,19 @@ impl Agent {
             }
             ProbeReport::Silent { since, error } => self.take_silence(since, &error),
             ProbeReport::Login(_) | ProbeReport::Recovers(_) if !self.runs() => {}
-            ProbeReport::Login(error) => self.local.health.sees_login(error, clock::now()),
+            ProbeReport::Login(error) => self.local.health.record_login(error, clock::now()),
             // On a full disk recovery polls for space.
-            ProbeReport::Recovers(_) if self.local.room == Room::Exhausted => {}
-            ProbeReport::Recovers(step) => self.local.health.advances(Some(step), clock::now()),
+            ProbeReport::Recovers(_) if self.local.free_space == FreeSpace::Exhausted => {}
+            ProbeReport::Recovers(step) => {
+                self.local.health.record_progress(Some(step), clock::now())
+            }
             ProbeReport::LeftRecovery => {
-                self.local.leaves_recovery(clock::now());
+                self.local.record_recovery_exit(clock::now());
                 self.look_again();
             }
             ProbeReport::Removed => {
                 tracing::error!("the data directory is gone: PostgreSQL is stopped");
-                self.local.finds_removed();
+                self.local.record_data_removed();
             }
         }
     }
@@ -96,7 +98,7 @@ impl Agent {
     }
 
     fn end_silence(&mut self) {
-        self.local.hangs(false);
+        self.local.set_hung(false);
         self.share_hung("");
     }
 
@@ -110,7 +112,7 @@ impl Agent {
             .health
             .is_silent_too_long(since, is_primary, clock::now())
         {
-            self.local.hangs(true);
+            self.local.set_hung(true);
             self.share_hung(error);
         }
     }

@@ -27,7 +27,7 @@ impl Agent {
             if let Some(other) = other {
                 // The port and lock file mentioned in the log belong to the foreign server.
                 self.count_start_failure(other.clone());
-                return self.local.start_is_prevented(other);
+                return self.local.record_start_blocked(other);
             }
             let tail = server.map(|server| server.log_tail()).unwrap_or_default();
             if let Some(folder) = missing_folder(&tail) {
@@ -49,7 +49,7 @@ impl Agent {
                  the user that runs pgha"
             );
             self.count_start_failure(why.clone());
-            self.local.start_is_prevented(why);
+            self.local.record_start_blocked(why);
         } else {
             tracing::warn!("the folder {path} of a tablespace was missing here: it was made");
         }
@@ -79,10 +79,10 @@ impl Agent {
             return;
         }
         match judged {
-            StartJudged::ByData => self.local.start_failures.elsewhere = false,
+            StartJudged::ByData => self.local.start_failures.unrelated_to_data = false,
             StartJudged::Prevented(why) => {
                 tracing::error!(why, "PostgreSQL does not start here, whatever its data is");
-                self.local.start_is_prevented(why);
+                self.local.record_start_blocked(why);
             }
             StartJudged::LeftOut(parameters) => {
                 let own = &self.local.own_parameters;
@@ -100,7 +100,7 @@ impl Agent {
 
     pub(in crate::agent) fn count_start_failure(&mut self, detail: String) {
         tracing::warn!(detail, "PostgreSQL did not start, or ended at once");
-        self.local.start_failed(detail, clock::now());
+        self.local.record_start_failure(detail, clock::now());
     }
 
     /// Called when no PostgreSQL process is left. Discards the run's state and inspects the data
@@ -110,7 +110,7 @@ impl Agent {
         self.unrecorded_stop = self
             .local
             .note_planned_stop(&self.state.borrow().state, &self.me.name);
-        self.local.ends();
+        self.local.record_exit();
         self.busy.assuming = None;
         self.busy.stuck = false;
         self.prober = None;

@@ -161,7 +161,12 @@ impl Agent {
     ) {
         let gate = Arc::clone(&self.context.gate);
         let worker = self.worker.clone();
-        let in_place = self.state.borrow().state.switching().map(|it| it.in_place);
+        let in_place = self
+            .state
+            .borrow()
+            .state
+            .cutover_in_progress()
+            .map(|it| it.in_place);
         tokio::spawn(async move {
             drained(&gate, epoch).await;
             let logins = logged_in(&gate, epoch, worker.as_ref());

@@ -70,8 +70,8 @@ impl Agent {
         let since = adopted.standby.since;
         let guard = GuardHandle::of(adopted, &options, self.on_guard_event())?;
         self.has_guard(guard);
-        self.local.adopts(since);
-        self.local.finds(data);
+        self.local.adopt_standby(since);
+        self.local.set_data(data);
         self.ran = true;
         self.watch_postgres();
         Ok(())
@@ -147,7 +147,7 @@ impl Agent {
             return;
         };
         self.busy.released = epoch;
-        self.local.releases(epoch);
+        self.local.record_release(epoch);
         let shutdown_lsn = match &self.local.data {
             Data::Cluster(cluster) => cluster.shutdown_lsn,
             _ => None,

@@ -48,10 +48,10 @@ impl Agent {
                 .settled
                 .clone()
                 .filter(|_| self.local.unreplayed.is_none()),
-            copies: self.local.copies.clone(),
+            copies: self.local.slot_copies.clone(),
             restored: match &kind {
                 // A backup may have the same corruption.
-                JobKind::Clone { from, .. } if self.local.flaws.damage.is_none() => {
+                JobKind::Clone { from, .. } if self.local.integrity.corruption.is_none() => {
                     let spares = self.spares.as_ref();
                     spares.and_then(|spares| spares(from))
                 }
@@ -73,16 +73,16 @@ impl Agent {
             let _ = events.send(Event::Job(task_kind, outcome));
         });
         self.job = Some(RunningJob { task, cancel });
-        self.local.begins(kind, clock::now());
+        self.local.begin_job(kind, clock::now());
     }
 
     pub(super) fn cancel_job(&mut self) {
         let doing = self.job_kind().map(|kind| texts(kind)[0].clone());
-        if !self.local.cancels() {
+        if !self.local.cancel_job() {
             return;
         }
         tracing::info!("{}: it is to end", doing.unwrap_or_default());
-        if self.local.replacing().is_some() {
+        if self.local.data_replacement_job().is_some() {
             // The job finishes in the usual way once its subprocess has exited.
             if let Some(job) = &self.job {
                 job.cancel.cancel();
@@ -114,7 +114,7 @@ impl Agent {
                     JobDone::Initialized | JobDone::Replaced { .. } | JobDone::Exchanged(_)
                 );
                 let told = matches!(done, JobDone::Promoted(..) | JobDone::Checkpointed(_));
-                self.local.finishes(done);
+                self.local.finish_job(done);
                 if replaced {
                     self.ended = None;
                     self.inspect();
@@ -132,7 +132,7 @@ impl Agent {
                 } else {
                     tracing::warn!(error = detail, "{doing} failed");
                 }
-                self.local.fails(detail, clock::now());
+                self.local.fail_job(detail, clock::now());
                 self.inspect();
             }
         }

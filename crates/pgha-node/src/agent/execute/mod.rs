@@ -61,15 +61,15 @@ impl Agent {
             } => self.compare_copies(upstream, copies, load),
             Action::Synchronize { set, barrier } => self.synchronize(set, *barrier),
             Action::ReconnectStandbys(standbys) => self.reconnect(standbys),
-            Action::GiveTurn(name) => self.local.gives_turn(name.clone(), clock::now()),
+            Action::GiveTurn(name) => self.local.set_clone_turn(name.clone(), clock::now()),
             Action::Repair(damage) => {
                 tracing::warn!(
                     "the data has damaged pages, and is copied anew from a clean member"
                 );
-                self.local.repairs(*damage);
+                self.local.request_repair(*damage);
                 self.context.node.wake.wake();
             }
-            Action::OrderFetch(fetch) => self.local.orders_fetch(fetch.clone(), clock::now()),
+            Action::RequestFetch(fetch) => self.local.request_fetch(fetch.clone(), clock::now()),
             Action::PausePools(index) => self.local.pausing = Some((*index, clock::now())),
             Action::Release { epoch, why } => self.release(*epoch, why),
             Action::Propose(command) => self.propose(command),
@@ -81,7 +81,7 @@ impl Agent {
         if std::mem::replace(&mut self.busy.proposing, true) {
             return;
         }
-        self.noticed.proposes(command, clock::now());
+        self.noticed.record_proposal(command, clock::now());
         let (raft, command) = (Arc::clone(&self.joined.raft), command.clone());
         self.beside(async move {
             tracing::debug!(?command, "proposed");

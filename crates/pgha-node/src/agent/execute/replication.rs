@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pgha_core::decide::{Compared, Probe, Upstream};
+use pgha_core::decide::{Probe, SlotComparison, Upstream};
 use pgha_core::sync::SyncSet;
 use pgha_core::{Lsn, MemberName};
 use pgha_data::files::on_disk;
@@ -83,7 +83,7 @@ impl Agent {
             return;
         }
         tracing::info!(node = %upstream.node, epoch = %upstream.epoch, slot = upstream.slot, "following");
-        self.local.follows(upstream.clone(), clock::now());
+        self.local.set_upstream(upstream.clone(), clock::now());
         let (events, upstream) = (self.events.0.clone(), upstream.clone());
         let state = self.state.borrow().clone();
         self.following.cancel();
@@ -163,7 +163,7 @@ impl Agent {
         self.carry_out(Order::Copies, |agent, worker| {
             let (upstream, copies, load) = (upstream.clone(), copies.to_vec(), load.to_vec());
             let state = agent.state.borrow().state.clone();
-            let safe = agent.local.copies.safe.clone();
+            let safe = agent.local.slot_copies.safe.clone();
             async move {
                 tokio::time::sleep(COPIES_PAUSE).await;
                 let found = worker.compare_copies(&state, &upstream, &copies, &load, &safe);
@@ -175,7 +175,7 @@ impl Agent {
 
     pub(super) fn synchronize(&mut self, set: &SyncSet<MemberName>, barrier: bool) {
         self.carry_out(Order::Standbys, |agent, worker| {
-            agent.local.synchronous.changes();
+            agent.local.synchronous.begin_change();
             let (set, tree) = (set.clone(), agent.local.tree.clone());
             let overtaken = agent.synchronizing.clone();
             async move {
@@ -206,7 +206,10 @@ impl Agent {
 
     pub(super) fn reconnect(&mut self, standbys: &[MemberName]) {
         self.carry_out(Order::Standbys, |agent, worker| {
-            agent.local.synchronous.reconnects(standbys, clock::now());
+            agent
+                .local
+                .synchronous
+                .record_reconnect(standbys, clock::now());
             let standbys = standbys.to_vec();
             async move {
                 if let Err(error) = worker.exclusive().await.reconnect(&standbys).await {
@@ -224,16 +227,17 @@ impl Agent {
     pub(in crate::agent) fn take_compared(
         &mut self,
         upstream: Upstream,
-        outcome: Result<Compared, String>,
+        outcome: Result<SlotComparison, String>,
     ) {
         match outcome {
             Ok(found) => {
-                for name in found.safe.difference(&self.local.copies.safe) {
+                for name in found.safe.difference(&self.local.slot_copies.safe) {
                     tracing::info!(
                         "a consumer of the logical slot {name} can go on here after a failover"
                     );
                 }
-                self.local.compares_copies(upstream, found, clock::now());
+                self.local
+                    .record_slot_comparison(upstream, found, clock::now());
                 self.seen.copies = None;
             }
             // Leave the slot copies unchanged. Safe ones remain safe, because the primary retains
@@ -268,7 +272,7 @@ impl Agent {
         match told.at {
             Ok(at) if told.tree == self.local.tree => {
                 let synchronous = &mut self.local.synchronous;
-                synchronous.has_read(told.set, at, told.barrier, clock::now());
+                synchronous.record_reload(told.set, at, told.barrier, clock::now());
             }
             // If PostgreSQL was promoted meanwhile, it rereads the list.
             Ok(_) => {}

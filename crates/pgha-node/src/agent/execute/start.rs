@@ -32,14 +32,14 @@ impl Agent {
             return;
         };
         let since = clock::now();
-        self.local.starts(Tree::Standby { since, pinned });
+        self.local.record_start(Tree::Standby { since, pinned });
         if let Some(upstream) = upstream {
-            self.local.follows(upstream.clone(), since);
+            self.local.set_upstream(upstream.clone(), since);
         }
         let epoch = self.local.adopted;
         // A standby gets its list of synchronous standbys only once it is promoted.
         let waits = self.state.borrow().state.sync_set().confirmations() > 0;
-        self.local.synchronous.starts(SyncSet::empty(), waits);
+        self.local.synchronous.record_start(SyncSet::empty(), waits);
         let names = if waits { NO_STANDBY } else { "" };
         let recovery = (pinned, upstream.cloned());
         self.start(
@@ -69,7 +69,7 @@ impl Agent {
             return;
         };
         let since = clock::now();
-        self.local.starts(Tree::Primary { epoch, since });
+        self.local.record_start(Tree::Primary { epoch, since });
         let route = self.route(&self.state.borrow());
         let role = StartRole::Primary(PrimaryEpoch {
             epoch,
@@ -79,7 +79,7 @@ impl Agent {
         let set = self.state.borrow().state.sync_set();
         self.local
             .synchronous
-            .starts(set.clone(), set.confirmations() > 0);
+            .record_start(set.clone(), set.confirmations() > 0);
         self.start(worker, guard, role, (None, None), move |settings| {
             settings.wait_for(&set);
         });
@@ -87,7 +87,8 @@ impl Agent {
 
     /// Returns the worker, or `None` while PostgreSQL must not be started.
     fn worker_to_start(&self) -> Option<Worker> {
-        let is_busy = self.local.starting || self.busy.guard || self.local.replacing().is_some();
+        let is_busy =
+            self.local.starting || self.busy.guard || self.local.data_replacement_job().is_some();
         let may_start = !is_busy && matches!(self.local.tree, Tree::Empty);
         self.worker.clone().filter(|_| may_start)
     }
@@ -178,7 +179,7 @@ impl Agent {
             return;
         };
         self.refuse_late_start(&guard);
-        if !self.local.stops(mode, clock::now()) {
+        if !self.local.request_stop(mode, clock::now()) {
             return;
         }
         tracing::info!(?mode, "PostgreSQL is stopped");

@@ -52,7 +52,9 @@ impl Rig {
     pub(super) fn starts_primary(&mut self) {
         let since = clock::now();
         let epoch = EPOCH;
-        self.agent.local.starts(Tree::Primary { epoch, since });
+        self.agent
+            .local
+            .record_start(Tree::Primary { epoch, since });
     }
 
     /// Has the guard report that it started PostgreSQL.
@@ -99,8 +101,10 @@ impl Rig {
     pub(super) fn runs_standby(&mut self) {
         let since = clock::now();
         let pinned = None;
-        self.agent.local.starts(Tree::Standby { since, pinned });
-        self.agent.local.has_started();
+        self.agent
+            .local
+            .record_start(Tree::Standby { since, pinned });
+        self.agent.local.confirm_start();
     }
 
     /// Waits for the agent's background task to finish, and delivers its event.

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use pgha_core::decide::LeaseView;
-use pgha_core::lease::{Hold, LeaseHolder, LeaseTiming, ReleaseHash, is_believable};
+use pgha_core::lease::{Hold, LeaseHolder, LeaseTiming, ReleaseHash, is_plausible};
 use pgha_core::{ClusterId, Epoch, Generation, MemberName, Mono, Nonce, RaftId, StoreId};
 use pgha_guard::clock;
 use pgha_proto::v1;
@@ -168,7 +168,7 @@ impl Run {
                     }
                     let adopted = *self.adopted.borrow_and_update();
                     if let Some(lease) = &mut self.lease {
-                        lease.holder.heard_epoch(adopted);
+                        lease.holder.observe_epoch(adopted);
                     }
                 }
                 () = self.changes.changed() => {}
@@ -231,7 +231,7 @@ impl Run {
                 } = self.electorate.clone();
                 let (me, nonce) = (self.thread.raft_id, self.thread.nonce);
                 let mut holder = LeaseHolder::new(me, epoch, nonce, timing, membership, quorums);
-                holder.heard_epoch(*self.adopted.borrow());
+                holder.observe_epoch(*self.adopted.borrow());
                 self.thread.grants.end_from(clock::now());
                 self.lease = Some(Lease {
                     holder,
@@ -275,11 +275,13 @@ impl Run {
     fn take(&mut self, given: &Given) {
         let Some(lease) = &mut self.lease else { return };
         // An implausibly high epoch must not end the lease.
-        if is_believable(given.adopted, *self.adopted.borrow()) {
-            lease.holder.heard_epoch(given.adopted);
+        if is_plausible(given.adopted, *self.adopted.borrow()) {
+            lease.holder.observe_epoch(given.adopted);
         }
         if given.granted && given.epoch == lease.holder.epoch() {
-            lease.holder.granted(given.by, given.send, clock::now());
+            lease
+                .holder
+                .record_grant(given.by, given.send, clock::now());
         }
     }
 

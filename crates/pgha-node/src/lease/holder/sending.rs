@@ -25,14 +25,14 @@ impl Run {
         let Some(lease) = &mut self.lease else { return };
         let hangs = shared.hung.load(Ordering::Acquire);
         lease.hung = if hangs { lease.hung + 1 } else { 0 };
-        if lease.hung >= HUNG_MAX && lease.holder.has_no_end() {
+        if lease.hung >= HUNG_MAX && lease.holder.is_unlimited() {
             lease.holder.abandon();
         }
         if hangs || shared.agent_age(now) > self.thread.agent_stall {
             return;
         }
         let members = self.electorate.peers.keys().copied();
-        let asked = lease.holder.asks(members, now);
+        let asked = lease.holder.renewal_targets(members, now);
         let Some(send) = lease.holder.send(now) else {
             return;
         };

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures_util::future::BoxFuture;
 use pgha_config::InitdbConfig;
-use pgha_core::decide::{Copies, JobDone, JobKind};
+use pgha_core::decide::{JobDone, JobKind, SlotCopies};
 use pgha_core::lineage::Position;
 use pgha_core::{ClusterState, Secret};
 use pgha_postgres::job::RestoredCopy;
@@ -41,7 +41,7 @@ pub struct JobContext {
     /// The data's position before the job, if known.
     pub settled: Option<Position>,
     /// The state of the local logical slot copies.
-    pub copies: Copies,
+    pub copies: SlotCopies,
     /// How a clone can get the data without reading it from its source.
     pub restored: Option<RestoredCopy>,
     /// Tried before cloning if the data only lacks WAL.

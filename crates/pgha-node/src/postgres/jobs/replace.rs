@@ -198,9 +198,9 @@ fn options(
 fn lost(context: &JobContext, diverged: Option<Lsn>) -> Option<(Epoch, LostRange)> {
     let position = context.settled.as_ref()?;
     let lineage = &context.state.lineage;
-    let from = match lineage.judge(position, lineage.head) {
+    let from = match lineage.check(position, lineage.head) {
         Verdict::Diverged { at } if at > Lsn::ZERO => at,
-        Verdict::Diverged { .. } | Verdict::OnLine | Verdict::Impostor { .. } => diverged?,
+        Verdict::Diverged { .. } | Verdict::OnHistory | Verdict::Impostor { .. } => diverged?,
     };
     let (_, fork) = lineage
         .forks

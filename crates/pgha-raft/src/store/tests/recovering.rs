@@ -27,7 +27,7 @@ fn order(generation: u64, adopted: Epoch) -> Recover {
         generation: Generation(generation),
         epoch: adopted.next(),
         survivor: "n1".into(),
-        told: None,
+        reported_flush: None,
         at: String::new(),
     }
 }

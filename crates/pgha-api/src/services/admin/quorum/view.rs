@@ -20,8 +20,8 @@ pub(in crate::services::admin) async fn view(
     let report = joined.published.borrow().report.clone();
     let answers = answers(joined, &view).await;
     let left = match fitness(joined, &view) {
-        Some(Fitness::Left { at }) => Some(at),
-        Some(Fitness::OnLine | Fitness::Unfit { .. }) | None => None,
+        Some(Fitness::Diverged { at }) => Some(at),
+        Some(Fitness::OnHistory | Fitness::Unfit { .. }) | None => None,
     };
     let extent = joined.raft.log_extent();
     v1::QuorumReply {

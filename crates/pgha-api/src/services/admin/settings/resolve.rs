@@ -31,7 +31,7 @@ pub(in crate::services::admin) async fn resolve(
     if of_standbys
         .iter()
         .any(|key| request.values.contains_key(*key))
-        && let Some(lacks) = new_lines().lacks_standbys()
+        && let Some(lacks) = new_lines().standby_shortage()
     {
         return Err(refused(format!(
             "{lacks}: add a data member, or lower sync.count"
@@ -51,7 +51,7 @@ pub(in crate::services::admin) async fn resolve(
         let text = format!(
             "sync.mode = {} is refused with synchronous_commit = {value}: no commit would wait for a replica; unset \
              {PARAMETER_PREFIX}synchronous_commit, and set it for the roles or sessions that may lose commits",
-            changed.sync_mode.word()
+            changed.sync_mode.as_str()
         );
         return Err(refused(text));
     }

@@ -101,7 +101,7 @@ pub(super) fn survey(
     let mut members = vec![(me.clone(), context.node.access.marks())];
     let others = state.members.keys();
     for name in others.filter(|name| *name != me && !without.contains(*name)) {
-        let report = heard.get(name).filter(|heard| heard.lives(now));
+        let report = heard.get(name).filter(|heard| heard.is_alive(now));
         let marks = report.map(|heard| heard.report.secrets.clone());
         match marks {
             Some(marks) if !marks.is_empty() => members.push((name.clone(), marks)),

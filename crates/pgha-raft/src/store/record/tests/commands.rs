@@ -7,14 +7,14 @@ use std::mem::discriminant;
 use pgha_core::command::{
     Adopted, Create, Opened, Primary, Recover, Revoke, SyncStep, Synchronize,
 };
-use pgha_core::journal::{Cause, Evidence, LostRange, Step};
-use pgha_core::notification::{About, Notice};
-use pgha_core::operation::{Change, Order, Scheduled};
+use pgha_core::journal::{Cause, Evidence, LostRange, TimedStep};
+use pgha_core::notification::{Notification, Topic};
+use pgha_core::operation::{Change, Operation, Scheduled};
 use pgha_core::settings::{OnPrimaryCrash, SettingsChange};
 use pgha_core::sync::{Method, SyncSet};
 use pgha_core::{
     Addresses, Command, Epoch, Generation, Level, Lsn, Member, MemberKind, Nonce, RaftId, Secret,
-    Settings, Source, SourceLine, StartKind, SystemIdentifier, Tags, TimelineId,
+    Settings, Source, SourceHistory, StartKind, SystemIdentifier, Tags, TimelineId,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -71,7 +71,7 @@ fn next(before: Option<&Command>, number: u64, text: &str, yes: bool) -> Option<
     let epoch = Epoch(number);
     let lsn = Lsn(number);
     let at = text.to_owned();
-    let steps = vec![Step {
+    let steps = vec![TimedStep {
         name: text.into(),
         ms: number,
     }];
@@ -137,7 +137,7 @@ fn next(before: Option<&Command>, number: u64, text: &str, yes: bool) -> Option<
             generation: Generation(number),
             epoch,
             survivor: text.into(),
-            told: yes.then_some(lsn),
+            reported_flush: yes.then_some(lsn),
             at,
         }),
         Some(Command::Recover(_)) => Command::Lost {
@@ -161,12 +161,12 @@ fn next(before: Option<&Command>, number: u64, text: &str, yes: bool) -> Option<
             commits: number,
             by: text.into(),
         },
-        Some(Command::LostCommits { .. }) => Command::Order(Order {
+        Some(Command::LostCommits { .. }) => Command::Operation(Operation {
             by: text.into(),
             at,
             change: change(number, text, yes),
         }),
-        Some(Command::Order(_)) => Command::Synchronize(Synchronize {
+        Some(Command::Operation(_)) => Command::Synchronize(Synchronize {
             at,
             epoch,
             from: yes.then_some(number),
@@ -184,24 +184,24 @@ fn next(before: Option<&Command>, number: u64, text: &str, yes: bool) -> Option<
         },
         Some(Command::Unconfirmed { .. }) => Command::Source {
             index: number,
-            line: SourceLine {
+            history: SourceHistory {
                 system_identifier: SystemIdentifier(number),
                 timeline: TimelineId(number as u32),
                 left: BTreeMap::from([(TimelineId(number as u32), lsn)]),
                 fork_ids: BTreeMap::from([(TimelineId(number as u32), text.into())]),
             },
         },
-        Some(Command::Source { .. }) => Command::Notice(Notice {
+        Some(Command::Source { .. }) => Command::Notification(Notification {
             about: match number % 3 {
-                0 => About::Primary(epoch),
-                1 => About::Problem(text.into()),
-                _ => About::Order(number),
+                0 => Topic::Primary(epoch),
+                1 => Topic::Problem(text.into()),
+                _ => Topic::Operation(number),
             },
             at,
             text: text.into(),
-            way_out: text.into(),
+            hint: text.into(),
         }),
-        Some(Command::Notice(_)) => Command::Notified {
+        Some(Command::Notification(_)) => Command::Notified {
             target: text.into(),
             upto: number,
         },

@@ -80,7 +80,7 @@ impl Scene {
             },
             answers: (2..=voters).map(|id| (peer(id).name, None)).collect(),
             report: Some(report),
-            fitness: Some(Fitness::OnLine),
+            fitness: Some(Fitness::OnHistory),
         }
     }
 
@@ -113,7 +113,7 @@ fn the_last_of_any_number_may_go_on() {
         assert_eq!(Scene::of(voters).told(), None, "{voters}");
     }
     let mut gone_off = Scene::of(3);
-    gone_off.fitness = Some(Fitness::Left { at: Lsn(90) });
+    gone_off.fitness = Some(Fitness::Diverged { at: Lsn(90) });
     assert_eq!(gone_off.told(), None);
 }
 
