@@ -18,7 +18,7 @@ use pgha_harness::status::HistoryEntry;
 use pgha_harness::status::Status;
 use pgha_harness::wait;
 
-const WITHIN: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const ROWS_BEFORE: usize = 200;
 const ROWS_AFTER: usize = 200;
 
@@ -55,15 +55,15 @@ pub(crate) async fn show_failover(demo: &FailoverDemo) -> anyhow::Result<()> {
     // Each demonstration has rows of its own.
     let writer = i32::try_from(std::process::id())?;
     let load = Load::start(LoadOptions::new(writer, targets)).await?;
-    load.advance(ROWS_BEFORE, WITHIN).await?;
+    load.advance(ROWS_BEFORE, TIMEOUT).await?;
     println!("kill -9 of everything of {primary}: sidecar, guard, PostgreSQL");
-    let struck = load.now();
+    let injected_at = load.now();
     demo.kill(&primary)?;
-    load.advance(ROWS_AFTER, WITHIN).await?;
+    load.advance(ROWS_AFTER, TIMEOUT).await?;
     let record = load.stop().await?;
-    let gap = record.longest_gap(struck).context("no gap")?;
+    let gap = record.longest_gap(injected_at).context("no gap")?;
     // A member whose sidecar restarts at once may be primary again, as it has every commit.
-    let after = wait::until("the next primary", WITHIN, || async {
+    let after = wait::until("the next primary", TIMEOUT, || async {
         let now: Status = ctl.json(&["status"]).await?;
         let next = now.primary.filter(|_| now.epoch > status.epoch);
         next.context("none yet")
@@ -95,25 +95,25 @@ pub(crate) async fn show_failover(demo: &FailoverDemo) -> anyhow::Result<()> {
 
 impl FailoverDemo {
     /// Reads the enclosing demo's details from the environment.
-    pub(crate) fn around() -> anyhow::Result<Self> {
-        let told = |name: &str| {
+    pub(crate) fn from_env() -> anyhow::Result<Self> {
+        let var = |name: &str| {
             std::env::var(name)
                 .with_context(|| format!("{name} is not set: start it with `pgha demo -- COMMAND`"))
         };
-        let ports = told("PGPORT")?;
+        let ports = var("PGPORT")?;
         let ports = ports.split(',').enumerate().map(|(index, port)| {
             let address = SocketAddr::from(([127, 0, 0, 1], port.parse()?));
             anyhow::Ok((format!("n{}", index + 1), address))
         });
         Ok(Self {
             ctl: std::env::current_exe()?.with_file_name("pgha-ctl"),
-            endpoints: told("PGHA_ENDPOINTS")?
+            endpoints: var("PGHA_ENDPOINTS")?
                 .split(',')
                 .map(str::to_owned)
                 .collect(),
             ports: ports.collect::<Result<_, _>>()?,
-            password: told("PGPASSWORD")?,
-            directory: told("PGHA_DEMO_DIR")?.into(),
+            password: var("PGPASSWORD")?,
+            directory: var("PGHA_DEMO_DIR")?.into(),
         })
     }
 

@@ -13,17 +13,17 @@ use pgha_harness::sql::Target;
 use pgha_harness::trial::Fault;
 use pgha_harness::wait;
 
-const WITHIN: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 /// Rows before a fault, so that the cadence is known.
-const BEFORE: usize = 100;
+const ROWS_BEFORE: usize = 100;
 /// Rows after a fault, enough to include a late second outage.
-const AFTER: usize = 200;
+const ROWS_AFTER: usize = 200;
 /// Longer than any acceptable failover.
-const FREEZE: Duration = Duration::from_secs(6);
-const CUT: Duration = Duration::from_secs(6);
-const EVERY: Duration = Duration::from_millis(10);
+const FREEZE_DURATION: Duration = Duration::from_secs(6);
+const CUT_DURATION: Duration = Duration::from_secs(6);
+const INSERT_INTERVAL: Duration = Duration::from_millis(10);
 /// The second client's statement timeout, in effect unlimited.
-const PATIENCE: Duration = Duration::from_secs(60);
+const SECOND_CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One fault, measured.
 struct Round {
@@ -31,7 +31,7 @@ struct Round {
     refused: f64,
     /// The first acknowledgement of the new primary.
     opened: Instant,
-    struck: Instant,
+    injected_at: Instant,
     healed: Instant,
     steps: Vec<(String, u64)>,
     old: Option<OldAcknowledgements>,
@@ -39,7 +39,7 @@ struct Round {
 
 /// Whether and where a second client writes to the old primary.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Second {
+enum SecondClientMode {
     None,
     /// From another host, with a session opened before the fault.
     Outside,
@@ -48,12 +48,12 @@ enum Second {
 }
 
 pub(super) async fn postmaster(c: &mut Cluster, rounds: usize) -> anyhow::Result<Vec<Figure>> {
-    let all = repeat(c, Fault::PostmasterKilled, rounds, Second::None).await?;
+    let all = repeat(c, Fault::PostmasterKilled, rounds, SecondClientMode::None).await?;
     Ok(vec![gaps("postmaster killed (kill -9)", &all, 0.5, 1.0)])
 }
 
 pub(super) async fn sidecar(c: &mut Cluster, rounds: usize) -> anyhow::Result<Vec<Figure>> {
-    let all = repeat(c, Fault::SidecarKilled, rounds, Second::None).await?;
+    let all = repeat(c, Fault::SidecarKilled, rounds, SecondClientMode::None).await?;
     Ok(vec![gaps(
         "sidecar killed (raft leader elsewhere)",
         &all,
@@ -63,12 +63,12 @@ pub(super) async fn sidecar(c: &mut Cluster, rounds: usize) -> anyhow::Result<Ve
 }
 
 pub(super) async fn node(c: &mut Cluster, rounds: usize) -> anyhow::Result<Vec<Figure>> {
-    let all = repeat(c, Fault::NodeKilled, rounds, Second::None).await?;
+    let all = repeat(c, Fault::NodeKilled, rounds, SecondClientMode::None).await?;
     Ok(vec![gaps("whole node killed at once", &all, 2.0, 3.0)])
 }
 
 pub(super) async fn switchover(c: &mut Cluster, rounds: usize) -> anyhow::Result<Vec<Figure>> {
-    let all = repeat(c, Fault::Switchover, rounds, Second::None).await?;
+    let all = repeat(c, Fault::Switchover, rounds, SecondClientMode::None).await?;
     let refused = all.iter().map(|round| round.refused).collect();
     Ok(vec![
         gaps("planned switchover", &all, 0.4, 1.0),
@@ -77,14 +77,20 @@ pub(super) async fn switchover(c: &mut Cluster, rounds: usize) -> anyhow::Result
 }
 
 pub(super) async fn cut(c: &mut Cluster, rounds: usize) -> anyhow::Result<Vec<Figure>> {
-    let all = repeat(c, Fault::NetworkCut(CUT), rounds, Second::Inside).await?;
+    let all = repeat(
+        c,
+        Fault::NetworkCut(CUT_DURATION),
+        rounds,
+        SecondClientMode::Inside,
+    )
+    .await?;
     let old = |of: fn(&OldAcknowledgements, &Round) -> f64| -> Vec<f64> {
         all.iter()
             .filter_map(|round| Some(of(round.old.as_ref()?, round)))
             .collect()
     };
     let late = old(|old, round| old.after(round.opened) as f64);
-    let worth = old(|old, round| old.seconds_after(round.struck));
+    let seconds = old(|old, round| old.seconds_after(round.injected_at));
     Ok(vec![
         gaps("primary cut off by the network", &all, 2.0, 3.0),
         Figure::new(
@@ -96,14 +102,20 @@ pub(super) async fn cut(c: &mut Cluster, rounds: usize) -> anyhow::Result<Vec<Fi
         Figure::new(
             "cut-off primary still acknowledges for",
             Unit::Seconds,
-            worth,
+            seconds,
         )
         .below(Some(1.1), None),
     ])
 }
 
 pub(super) async fn frozen(c: &mut Cluster, rounds: usize) -> anyhow::Result<Vec<Figure>> {
-    let all = repeat(c, Fault::NodeFrozen(FREEZE), rounds, Second::Outside).await?;
+    let all = repeat(
+        c,
+        Fault::NodeFrozen(FREEZE_DURATION),
+        rounds,
+        SecondClientMode::Outside,
+    )
+    .await?;
     let late = all
         .iter()
         .filter_map(|round| Some(round.old.as_ref()?.after(round.healed) as f64))
@@ -125,13 +137,13 @@ pub(super) async fn raft_leader(c: &mut Cluster, rounds: usize) -> anyhow::Resul
     let mut pauses = Vec::new();
     for round in 0..rounds {
         let primary = c.primary().await?;
-        let leader = leader_elsewhere(c, &primary).await?;
+        let leader = wait_for_other_leader(c, &primary).await?;
         let port = c.read_write(&primary)?;
-        let gap = gap_without(c, &leader, port, round).await?;
-        pauses.push(gap.saturating_sub(EVERY).as_secs_f64());
+        let gap = gap_after_host_loss(c, &leader, port, round).await?;
+        pauses.push(gap.saturating_sub(INSERT_INTERVAL).as_secs_f64());
         anyhow::ensure!(c.primary().await? == primary, "the primary moved");
         c.restart_fallen()?;
-        c.wait_healthy(WITHIN).await?;
+        c.wait_healthy(TIMEOUT).await?;
     }
     Ok(vec![
         Figure::new("raft leader killed (not primary)", Unit::Seconds, pauses)
@@ -142,18 +154,18 @@ pub(super) async fn raft_leader(c: &mut Cluster, rounds: usize) -> anyhow::Resul
 
 /// The longest time without an acknowledged write, for a client of `port`, after the host of
 /// `victim` was lost.
-pub(super) async fn gap_without(
+pub(super) async fn gap_after_host_loss(
     cluster: &mut Cluster,
     victim: &str,
     port: Target,
     round: usize,
 ) -> anyhow::Result<Duration> {
     let load = begin(port, round).await?;
-    let struck = load.now();
+    let injected_at = load.now();
     cluster.member_mut(victim)?.kill(Part::Node)?;
-    load.advance(AFTER, WITHIN).await?;
+    load.advance(ROWS_AFTER, TIMEOUT).await?;
     let record = load.stop().await?;
-    Ok(record.longest_gap(struck).context("a gap")?.length())
+    Ok(record.longest_gap(injected_at).context("a gap")?.length())
 }
 
 fn gaps(title: &str, rounds: &[Round], median: f64, worst: f64) -> Figure {
@@ -168,11 +180,11 @@ async fn repeat(
     cluster: &mut Cluster,
     fault: Fault,
     rounds: usize,
-    second: Second,
+    second: SecondClientMode,
 ) -> anyhow::Result<Vec<Round>> {
     let mut all = Vec::new();
     for number in 0..rounds {
-        let round = one(cluster, fault, number, second).await;
+        let round = run_round(cluster, fault, number, second).await;
         let round = round.with_context(|| format!("round {} of {fault:?}", number + 1))?;
         let steps: Vec<_> = round
             .steps
@@ -190,15 +202,15 @@ async fn repeat(
     Ok(all)
 }
 
-async fn one(
+async fn run_round(
     cluster: &mut Cluster,
     fault: Fault,
     number: usize,
-    second: Second,
+    second: SecondClientMode,
 ) -> anyhow::Result<Round> {
     let victim = fault.victim(cluster).await?;
     if fault == Fault::SidecarKilled {
-        leader_elsewhere(cluster, &victim).await?;
+        wait_for_other_leader(cluster, &victim).await?;
     }
     let known = cluster.history().await?.len();
     let survivors = cluster.read_write_except(&[&victim])?;
@@ -207,17 +219,17 @@ async fn one(
         .nth(number % 2)
         .context("two survivors")?;
     let load = begin(port, number).await?;
-    let bystander = bystander(cluster, &victim, number, second).await?;
-    let (in_load, struck) = (load.now(), Instant::now());
+    let bystander = start_second_client(cluster, &victim, number, second).await?;
+    let (in_load, injected_at) = (load.now(), Instant::now());
     fault.strike(cluster, &victim).await?;
-    load.advance(AFTER, WITHIN).await?;
-    fault.heal(cluster, &victim, struck).await?;
+    load.advance(ROWS_AFTER, TIMEOUT).await?;
+    fault.heal(cluster, &victim, injected_at).await?;
     let healed = Instant::now();
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let origin = load.origin();
     let record = load.stop().await?;
     let old = match bystander {
-        Some(client) => Some(client.end().await?),
+        Some(client) => Some(client.stop().await?),
         None => None,
     };
     let gap = record
@@ -227,7 +239,7 @@ async fn one(
         gap: gap.length().as_secs_f64(),
         refused: refused(&record),
         opened: origin + gap.to,
-        struck,
+        injected_at,
         healed,
         steps: steps_since(cluster, known).await?,
         old,
@@ -246,21 +258,21 @@ async fn begin(port: Target, number: usize) -> anyhow::Result<Load> {
     // Otherwise the keys of different rounds would collide.
     target.run("TRUNCATE pgha_load").await?;
     let load = Load::resume(options);
-    load.advance(BEFORE, WITHIN).await?;
+    load.advance(ROWS_BEFORE, TIMEOUT).await?;
     Ok(load)
 }
 
-async fn bystander(
+async fn start_second_client(
     cluster: &Cluster,
     victim: &str,
     number: usize,
-    second: Second,
+    second: SecondClientMode,
 ) -> anyhow::Result<Option<SecondClient>> {
     let mut port = cluster.read_write(victim)?;
     match second {
-        Second::None => return Ok(None),
-        Second::Outside => {}
-        Second::Inside => port.namespace = cluster.member(victim)?.namespace.clone(),
+        SecondClientMode::None => return Ok(None),
+        SecondClientMode::Outside => {}
+        SecondClientMode::Inside => port.namespace = cluster.member(victim)?.namespace.clone(),
     }
     SecondClient::begin(port, i32::try_from(number)? * 2 + 1)
         .await
@@ -277,10 +289,10 @@ async fn steps_since(cluster: &Cluster, known: usize) -> anyhow::Result<Vec<(Str
 }
 
 /// Waits for a Raft leader other than `name`, and returns it.
-async fn leader_elsewhere(cluster: &Cluster, name: &str) -> anyhow::Result<String> {
+async fn wait_for_other_leader(cluster: &Cluster, name: &str) -> anyhow::Result<String> {
     wait::until(
         &format!("a raft leader other than {name}"),
-        WITHIN,
+        TIMEOUT,
         || async {
             let leader = cluster
                 .status()
@@ -308,16 +320,16 @@ struct OldAcknowledgements {
 impl SecondClient {
     pub(super) async fn begin(port: Target, writer: i32) -> anyhow::Result<Self> {
         let mut options = LoadOptions::new(writer, vec![port]);
-        options.answer_within = PATIENCE;
+        options.answer_within = SECOND_CLIENT_TIMEOUT;
         options.positions = false;
         let load = Load::resume(options);
-        load.advance(20, PATIENCE).await?;
+        load.advance(20, SECOND_CLIENT_TIMEOUT).await?;
         Ok(Self { load })
     }
 
     /// Stops the client, and returns its acknowledgements on the initial timeline. Later ones are
     /// the new primary's.
-    pub(super) async fn end(self) -> anyhow::Result<OldAcknowledgements> {
+    pub(super) async fn stop(self) -> anyhow::Result<OldAcknowledgements> {
         let origin = self.load.origin();
         let record = self.load.stop().await?;
         let first = record.acknowledged().find_map(|row| row.timeline);

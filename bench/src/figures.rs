@@ -111,7 +111,7 @@ impl Figure {
     }
 
     /// Returns whether both targets are met; `None` without targets or samples.
-    pub(crate) fn met(&self) -> Option<bool> {
+    pub(crate) fn meets_targets(&self) -> Option<bool> {
         let pairs = [
             (self.median(), self.target_median),
             (self.worst(), self.target_worst),
@@ -152,15 +152,18 @@ mod tests {
     #[test]
     fn both_targets_count() {
         let seconds = |samples: &[f64]| Figure::new("gap", Unit::Seconds, samples.to_vec());
-        let with = |samples: &[f64]| seconds(samples).below(Some(0.5), Some(1.0)).met();
+        let with = |samples: &[f64]| seconds(samples).below(Some(0.5), Some(1.0)).meets_targets();
         assert_eq!(with(&[0.2, 0.3, 0.9]), Some(true));
         assert_eq!(with(&[0.2, 0.3, 1.1]), Some(false));
         assert_eq!(with(&[0.6, 0.6, 0.7]), Some(false));
         assert_eq!(with(&[]), None);
-        assert_eq!(seconds(&[1.0]).met(), None);
+        assert_eq!(seconds(&[1.0]).meets_targets(), None);
         let refused = Figure::new("refused", Unit::Count, vec![0.0, 0.0]).below(None, Some(0.0));
-        assert_eq!(refused.met(), Some(true));
+        assert_eq!(refused.meets_targets(), Some(true));
         let ratio = Figure::new("tps", Unit::Ratio, vec![0.9, 1.2, 1.3]).at_least(1.0);
-        assert_eq!((ratio.met(), ratio.worst()), (Some(true), Some(0.9)));
+        assert_eq!(
+            (ratio.meets_targets(), ratio.worst()),
+            (Some(true), Some(0.9))
+        );
     }
 }

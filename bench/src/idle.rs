@@ -18,40 +18,40 @@ use pgha_harness::status::Status;
 use pgha_harness::{process, wait};
 
 /// Long enough for formation, and for the weekly scrub that starts a minute after it.
-const SETTLE: Duration = Duration::from_secs(75);
-const MEASURE: Duration = Duration::from_secs(120);
+const SETTLE_DELAY: Duration = Duration::from_secs(75);
+const MEASURE_DURATION: Duration = Duration::from_secs(120);
 const MEBIBYTE: f64 = 1024.0 * 1024.0;
 /// Limit on concurrent connects: the port closes connections if one address has too many that send
 /// nothing.
-const AT_ONCE: usize = 200;
+const CONCURRENT_CONNECTS: usize = 200;
 /// The default of `proxy.hold_ms`.
-const HELD: Duration = Duration::from_secs(10);
-const WITHIN: Duration = Duration::from_secs(60);
+const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// When to sample memory: all clients have connected, and none has a reply yet.
-const LOOK: Duration = Duration::from_secs(6);
+const SAMPLE_DELAY: Duration = Duration::from_secs(6);
 /// Sessions to open, if the open file limit allows.
 const SESSIONS: usize = 10_000;
 /// Connections per batch, so that PostgreSQL's backlog does not affect the measurement.
 const BATCH: usize = 20;
-const CONNECT_WITHIN: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A daemon needs two descriptors for each session, and this client one.
 const FILES: u64 = 65_536;
 /// Other descriptors that a daemon and this client have open.
 const OTHER_FILES: usize = 400;
 
 pub(super) async fn measure(cluster: &Cluster) -> anyhow::Result<Vec<Figure>> {
-    sleep(SETTLE).await;
+    sleep(SETTLE_DELAY).await;
     let status = cluster.status().await?;
     let used = |pid: i32| process::cpu_time(pid).context("a process is gone");
     let mut before = Vec::new();
     for member in &cluster.members {
         before.push((used(member.sidecar_pid()?)?, used(member.guard_pid()?)?));
     }
-    let (started, all_before) = (Instant::now(), used_by_all(cluster));
-    sleep(MEASURE).await;
+    let (started, all_before) = (Instant::now(), total_cpu_time(cluster));
+    sleep(MEASURE_DURATION).await;
     let (elapsed, by_all) = (
         started.elapsed(),
-        used_by_all(cluster).saturating_sub(all_before),
+        total_cpu_time(cluster).saturating_sub(all_before),
     );
     let by_all = 100.0 * by_all.as_secs_f64() / elapsed.as_secs_f64();
     let (mut leading, mut following, mut guards) = (Vec::new(), Vec::new(), Vec::new());
@@ -103,19 +103,19 @@ pub(super) async fn measure(cluster: &Cluster) -> anyhow::Result<Vec<Figure>> {
 }
 
 /// Returns the CPU time of all members' processes, including those that have exited.
-fn used_by_all(cluster: &Cluster) -> Duration {
+fn total_cpu_time(cluster: &Cluster) -> Duration {
     let processes = cluster.members.iter().flat_map(Member::processes);
     let used = |pid| Some(process::cpu_time(pid)? + process::cpu_time_of_ended(pid)?);
     processes.filter_map(|process| used(process.pid)).sum()
 }
 
 /// Kills two members. Returns the port and sidecar PID of the third, which has no quorum.
-async fn left_alone(cluster: &mut Cluster) -> anyhow::Result<(Target, i32)> {
+async fn kill_majority(cluster: &mut Cluster) -> anyhow::Result<(Target, i32)> {
     for name in ["n1", "n2"] {
         cluster.member_mut(name)?.kill(Part::Node)?;
     }
     let ctl = cluster.ctl_of("n3")?;
-    wait::until("the loss of the quorum", WITHIN, || async {
+    wait::until("the loss of the quorum", TIMEOUT, || async {
         let status: Status = ctl.json(&["status"]).await?;
         ensure!(!status.quorum && status.primary.is_none(), "{status:?}");
         Ok(())
@@ -126,16 +126,16 @@ async fn left_alone(cluster: &mut Cluster) -> anyhow::Result<(Target, i32)> {
 }
 
 /// How long a client waits for its answer.
-async fn answered(port: &Target, turns: &Semaphore) -> anyhow::Result<f64> {
-    let turn = turns.acquire().await?;
+async fn time_to_refusal(port: &Target, permits: &Semaphore) -> anyhow::Result<f64> {
+    let permit = permits.acquire().await?;
     let began = Instant::now();
-    let mut stream = port.stream(WITHIN).await?;
+    let mut stream = port.stream(TIMEOUT).await?;
     let mut startup = vec![0, 0, 0, 23, 0, 3, 0, 0];
     startup.extend_from_slice(b"user\0postgres\0\0");
     stream.write_all(&startup).await?;
-    drop(turn);
+    drop(permit);
     let mut answer = [0; 512];
-    let length = timeout(WITHIN, stream.read(&mut answer)).await??;
+    let length = timeout(TIMEOUT, stream.read(&mut answer)).await??;
     let text = String::from_utf8_lossy(&answer[..length]);
     ensure!(text.contains("C57P03"), "{text:?}");
     Ok(began.elapsed().as_secs_f64())
@@ -145,16 +145,16 @@ pub(super) async fn without_primary(
     cluster: &mut Cluster,
     count: usize,
 ) -> anyhow::Result<Vec<Figure>> {
-    let (port, sidecar) = left_alone(cluster).await?;
+    let (port, sidecar) = kill_majority(cluster).await?;
     let memory = || process::memory(sidecar).context("memory");
     let before = memory()?.resident;
-    let turns = Semaphore::new(AT_ONCE);
-    let clients = try_join_all((0..count).map(|_| answered(&port, &turns)));
-    let look = async {
-        sleep(LOOK).await;
+    let permits = Semaphore::new(CONCURRENT_CONNECTS);
+    let clients = try_join_all((0..count).map(|_| time_to_refusal(&port, &permits)));
+    let sample = async {
+        sleep(SAMPLE_DELAY).await;
         memory()
     };
-    let (waits, during) = tokio::join!(clients, look);
+    let (waits, during) = tokio::join!(clients, sample);
     let each = during?.resident.saturating_sub(before) as f64 / count as f64;
     Ok(vec![
         Figure::new(
@@ -162,7 +162,10 @@ pub(super) async fn without_primary(
             Unit::Seconds,
             waits?,
         )
-        .below(None, Some((HELD + Duration::from_secs(2)).as_secs_f64()))
+        .below(
+            None,
+            Some((HOLD_TIMEOUT + Duration::from_secs(2)).as_secs_f64()),
+        )
         .note("proxy.hold_ms is 10 s"),
         Figure::new("memory for each of them", Unit::Bytes, vec![each]),
     ])
@@ -189,7 +192,7 @@ pub(super) async fn connections() -> anyhow::Result<Vec<Figure>> {
     let sidecar = cluster.members[0].sidecar_pid()?;
     let port = cluster.read_write("n1")?;
     // Warm up, so that one-time allocations are not counted per connection.
-    let _warm = port.connect(CONNECT_WITHIN).await?;
+    let _warm = port.connect(CONNECT_TIMEOUT).await?;
     let resident = || {
         process::memory(sidecar)
             .map(|memory| memory.resident)
@@ -198,7 +201,7 @@ pub(super) async fn connections() -> anyhow::Result<Vec<Figure>> {
     let before = resident()?;
     let mut sessions: Vec<Session> = Vec::with_capacity(count);
     while sessions.len() < count {
-        let batch = (0..BATCH).map(|_| port.connect(CONNECT_WITHIN));
+        let batch = (0..BATCH).map(|_| port.connect(CONNECT_TIMEOUT));
         sessions.extend(try_join_all(batch).await?);
     }
     let each = resident()?.saturating_sub(before) as f64 / sessions.len() as f64;

@@ -53,7 +53,7 @@ async fn main() -> anyhow::Result<ExitCode> {
     let all_met = match Cli::parse().command {
         Command::Run(plan) => unless_interrupted(run(&plan)).await?.all_met(),
         Command::Failover => {
-            show_failover(&FailoverDemo::around()?).await?;
+            show_failover(&FailoverDemo::from_env()?).await?;
             true
         }
         Command::Soak(soak) => {

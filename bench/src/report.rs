@@ -35,7 +35,7 @@ impl Report {
             begun_at: timestamp(),
             rounds,
             lease_ms,
-            load_before: load_of_a_minute(),
+            load_before: load_average(),
             load_after: f64::NAN,
             figures: Vec::new(),
             comparison: None,
@@ -55,7 +55,7 @@ impl Report {
 
     /// Prints the table and writes the file.
     pub(super) fn finish(&mut self, results: &Path) -> anyhow::Result<()> {
-        self.load_after = load_of_a_minute();
+        self.load_after = load_average();
         if !self.figures.is_empty() {
             println!("{}", self.table());
         }
@@ -97,7 +97,7 @@ impl Report {
             && self
                 .figures
                 .iter()
-                .all(|figure| figure.met() != Some(false))
+                .all(|figure| figure.meets_targets() != Some(false))
     }
 
     fn table(&self) -> Table {
@@ -119,7 +119,7 @@ impl Report {
                     _ => format!("{sign} {}", show(figure.unit, target)),
                 })
             };
-            let verdict = match figure.met() {
+            let verdict = match figure.meets_targets() {
                 None => "",
                 Some(true) => "met",
                 Some(false) => "MISSED",
@@ -151,12 +151,12 @@ fn one_line(figure: &Figure) -> String {
 /// `seen 2, fenced 31 (+29), released 33 (+2) ...`
 fn steps(figure: &Figure) -> String {
     let mut before = 0.0;
-    let told = figure.steps_ms.iter().map(|(name, ms)| {
+    let parts = figure.steps_ms.iter().map(|(name, ms)| {
         let text = format!("{name} {ms:.0} ms (+{:.0})", ms - before);
         before = *ms;
         text
     });
-    told.collect::<Vec<_>>().join(", ")
+    parts.collect::<Vec<_>>().join(", ")
 }
 
 fn show(unit: Unit, value: f64) -> String {
@@ -172,7 +172,7 @@ fn show(unit: Unit, value: f64) -> String {
 }
 
 /// The load average of one minute.
-fn load_of_a_minute() -> f64 {
+fn load_average() -> f64 {
     std::fs::read_to_string("/proc/loadavg")
         .ok()
         .and_then(|text| text.split_whitespace().next()?.parse().ok())

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
-use crate::failover::gap_without;
+use crate::failover::gap_after_host_loss;
 use crate::{Figure, Plan, Unit};
 use pgha_harness::cluster::Cluster;
 use pgha_harness::options::ClusterOptions;
@@ -15,28 +15,28 @@ const SIZES: [usize; 3] = [3, 7, 25];
 const DATA_MEMBERS: usize = 3;
 const ROUNDS_MAX: usize = 5;
 /// Long enough for the load from joining to subside.
-const SETTLE: Duration = Duration::from_secs(10);
-const MEASURE: Duration = Duration::from_secs(30);
+const SETTLE_DELAY: Duration = Duration::from_secs(10);
+const MEASURE_DURATION: Duration = Duration::from_secs(30);
 
 pub(super) async fn measure(plan: &Plan) -> anyhow::Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for members in SIZES {
-        figures.extend(of(members, plan.rounds.min(ROUNDS_MAX)).await?);
+        figures.extend(measure_size(members, plan.rounds.min(ROUNDS_MAX)).await?);
     }
     Ok(figures)
 }
 
-async fn of(members: usize, rounds: usize) -> anyhow::Result<Vec<Figure>> {
+async fn measure_size(members: usize, rounds: usize) -> anyhow::Result<Vec<Figure>> {
     let started = Instant::now();
-    let mut cluster = grown_to(members).await?;
+    let mut cluster = start_cluster(members).await?;
     let formed = started.elapsed().as_secs_f64();
-    tokio::time::sleep(SETTLE).await;
+    tokio::time::sleep(SETTLE_DELAY).await;
     let leader = cluster.status().await?.raft.leader.context("a leader")?;
     let pid = cluster.member(&leader)?.sidecar_pid()?;
     let before = process::cpu_time(pid).context("the leader is gone")?;
-    tokio::time::sleep(MEASURE).await;
+    tokio::time::sleep(MEASURE_DURATION).await;
     let spent = process::cpu_time(pid).context("the leader is gone")?;
-    let share = 100.0 * spent.saturating_sub(before).as_secs_f64() / MEASURE.as_secs_f64();
+    let share = 100.0 * spent.saturating_sub(before).as_secs_f64() / MEASURE_DURATION.as_secs_f64();
     let memory = process::memory(pid).context("no memory figures")?.resident;
     let mut gaps = Vec::new();
     for round in 0..rounds {
@@ -56,7 +56,7 @@ async fn of(members: usize, rounds: usize) -> anyhow::Result<Vec<Figure>> {
     ])
 }
 
-async fn grown_to(members: usize) -> anyhow::Result<Cluster> {
+async fn start_cluster(members: usize) -> anyhow::Result<Cluster> {
     let options = ClusterOptions::with_usual_sizes(DATA_MEMBERS);
     let mut cluster = Cluster::start_with(options.clone()).await?;
     for number in DATA_MEMBERS..members {
@@ -67,11 +67,11 @@ async fn grown_to(members: usize) -> anyhow::Result<Cluster> {
         member.flags.push("--witness".to_owned());
         member.start()?;
     }
-    healthy(&cluster).await?;
+    wait_healthy(&cluster).await?;
     Ok(cluster)
 }
 
-async fn healthy(cluster: &Cluster) -> anyhow::Result<()> {
+async fn wait_healthy(cluster: &Cluster) -> anyhow::Result<()> {
     let wait = ["--timeout", "300", "wait"];
     cluster.ctl().done(&wait).await.map(drop)
 }
@@ -82,8 +82,8 @@ async fn gap(cluster: &mut Cluster, round: usize) -> anyhow::Result<f64> {
     let data = cluster.names().into_iter().take(DATA_MEMBERS);
     let other = data.filter(|name| *name != primary).nth(round % 2);
     let port = cluster.read_write(&other.context("a survivor")?)?;
-    let gap = gap_without(cluster, &primary, port, round).await?;
+    let gap = gap_after_host_loss(cluster, &primary, port, round).await?;
     cluster.restart_fallen()?;
-    healthy(cluster).await?;
+    wait_healthy(cluster).await?;
     Ok(gap.as_secs_f64())
 }

@@ -16,7 +16,7 @@ use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-const WITHIN: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Two clients at 10 transactions a second. Transactions that a hiccup delays are skipped, not made
 /// up for.
 const LOAD: [&str; 5] = [
@@ -79,7 +79,7 @@ pub(crate) async fn run(soak: &Soak) -> anyhow::Result<()> {
     );
     let rows = continuity.end(&cluster).await?;
     cluster
-        .ends_in_one_primary_and_all_streaming(WITHIN)
+        .ends_in_one_primary_and_all_streaming(TIMEOUT)
         .await?;
     println!(
         "passed: {hiccups} hiccups in {} minutes, {committed} transactions of pgbench and {rows} other rows; \
@@ -168,7 +168,7 @@ impl Pgbench {
         // SIGALRM tells pgbench that its time is up.
         process::signal(i32::try_from(self.process.0.id())?, Signal::SIGALRM);
         let exited = || !matches!(self.process.0.try_wait(), Ok(None));
-        wait::until_true("pgbench to exit", WITHIN, exited).await?;
+        wait::until_true("pgbench to exit", TIMEOUT, exited).await?;
         let log = std::fs::read_to_string(&self.log)?;
         anyhow::ensure!(self.process.0.wait()?.success(), "{log}");
         let prefix = "number of transactions actually processed: ";

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use crate::failover::gap_without;
+use crate::failover::gap_after_host_loss;
 use crate::figures::{Figure, Unit, median};
 use crate::throughput::Pgbench;
 use pgha_harness::cluster::Cluster;
 use pgha_harness::options::ClusterOptions;
 use pgha_harness::plain::{self, Plain};
 
-const WITHIN: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const CLIENTS: [&str; 2] = ["1", "16"];
 /// Rounds are interleaved, so that background load affects all variants equally.
 const ROUNDS: usize = 5;
@@ -55,7 +55,7 @@ async fn transactions(cluster: &mut Cluster) -> anyhow::Result<Vec<Figure>> {
         cluster.ports.take()?,
         cluster.ports.take()?,
     ];
-    let plain = three_plain(cluster, ports).await?;
+    let plain = start_plain_cluster(cluster, ports).await?;
     let to_plain = |password: &str| Pgbench {
         password: password.to_owned(),
     };
@@ -93,27 +93,27 @@ async fn transactions(cluster: &mut Cluster) -> anyhow::Result<Vec<Figure>> {
             let title = format!("TPC-B, {clients} clients: {what}");
             Figure::new(title, Unit::Ratio, vec![ratio])
         };
-        let told = format!(
+        let summary = format!(
             "pgha {own_async:.0}/s and {own_sync:.0}/s, plain {plain_async:.0}/s and {plain_sync:.0}/s"
         );
         figures.extend([
             figure("async, pgha to plain", own_async / plain_async).at_least(0.97),
             figure("sync, pgha to plain", own_sync / plain_sync).at_least(0.97),
-            figure("pgha, sync to async", own_sync / own_async).note(told),
+            figure("pgha, sync to async", own_sync / own_async).note(summary),
         ]);
     }
     Ok(figures)
 }
 
 /// A primary and two replicas, `b` and `c`, that write as durably as members do.
-async fn three_plain(cluster: &Cluster, ports: [u16; 3]) -> anyhow::Result<[Plain; 3]> {
-    let place = |name: &str| cluster.scratch.path().join(name);
-    let mut primary = Plain::init(&cluster.account, &place("plain-a"), ports[0])?;
+async fn start_plain_cluster(cluster: &Cluster, ports: [u16; 3]) -> anyhow::Result<[Plain; 3]> {
+    let directory = |name: &str| cluster.scratch.path().join(name);
+    let mut primary = Plain::init(&cluster.account, &directory("plain-a"), ports[0])?;
     primary.set("fsync", "on");
     primary.start(None).await?;
     let mut replicas = Vec::new();
     for (name, port) in ["b", "c"].into_iter().zip(&ports[1..]) {
-        let mut replica = primary.copy(&place(&format!("plain-{name}")), *port, true)?;
+        let mut replica = primary.copy(&directory(&format!("plain-{name}")), *port, true)?;
         replica.set("fsync", "on");
         // The WAL receiver uses this as its application name.
         replica.set("cluster_name", name);
@@ -132,10 +132,10 @@ async fn gap(cluster: &mut Cluster, round: usize, of_primary: bool) -> anyhow::R
     let (survivor, other) = others.next().zip(others.next()).context("two replicas")?;
     let port = cluster.read_write(&survivor)?;
     let victim = if of_primary { &primary } else { &other };
-    let gap = gap_without(cluster, victim, port, round).await?;
+    let gap = gap_after_host_loss(cluster, victim, port, round).await?;
     let standbys = cluster.status().await?.sync.mode != "async";
     cluster.restart_fallen()?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     cluster.wait_standbys(if standbys { 2 } else { 0 }).await?;
     Ok(gap.as_secs_f64())
 }

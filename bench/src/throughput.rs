@@ -87,7 +87,7 @@ fn compare(title: &str, samples: &[Vec<Sample>; 3]) -> Vec<Figure> {
     let [direct, pgha, haproxy] = [0, 1, 2].map(|which| median(&tps(which)).unwrap_or(f64::NAN));
     let (own, other) = (cpu(1), cpu(2));
     let limit = median(&other);
-    let told = [0, 1, 2].map(|which| {
+    let rates = [0, 1, 2].map(|which| {
         format!(
             "{} {:.0}/s",
             TITLES[which],
@@ -103,7 +103,7 @@ fn compare(title: &str, samples: &[Vec<Sample>; 3]) -> Vec<Figure> {
         .at_least(1.0)
         .note(format!(
             "{}; to direct: pgha {:.2}, HAProxy {:.2}; aim 1.1 x HAProxy",
-            told.join(", "),
+            rates.join(", "),
             pgha / direct,
             haproxy / direct
         )),

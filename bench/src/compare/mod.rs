@@ -52,10 +52,14 @@ pub(crate) fn measure(plan: &Plan, scenarios: &[Scenario]) -> anyhow::Result<Com
     }
     let runtime = tokio::runtime::Handle::current();
     std::thread::scope(|scope| {
-        let pgha =
-            scope.spawn(|| runtime.block_on(unless_interrupted(column::<Pgha>(plan, scenarios))));
-        let patroni = scope
-            .spawn(|| runtime.block_on(unless_interrupted(column::<Patroni>(plan, scenarios))));
+        let pgha = scope.spawn(|| {
+            runtime.block_on(unless_interrupted(measure_system::<Pgha>(plan, scenarios)))
+        });
+        let patroni = scope.spawn(|| {
+            runtime.block_on(unless_interrupted(measure_system::<Patroni>(
+                plan, scenarios,
+            )))
+        });
         Ok(Comparison {
             pgha: pgha.join().ok().context("the measurement panicked")??,
             patroni: patroni.join().ok().context("the measurement panicked")??,
@@ -64,7 +68,7 @@ pub(crate) fn measure(plan: &Plan, scenarios: &[Scenario]) -> anyhow::Result<Com
 }
 
 /// A row that fails is reported, and the next one gets a new cluster.
-async fn column<S: System>(plan: &Plan, scenarios: &[Scenario]) -> anyhow::Result<Column> {
+async fn measure_system<S: System>(plan: &Plan, scenarios: &[Scenario]) -> anyhow::Result<Column> {
     let (mut column, mut running, mut number) = (Column::default(), None::<S>, 0);
     for &scenario in scenarios {
         // Loop devices are slower, so only the row that needs them gets them.
@@ -77,7 +81,7 @@ async fn column<S: System>(plan: &Plan, scenarios: &[Scenario]) -> anyhow::Resul
             false => 1,
         };
         let (fault, mut samples) = (scenario.title(), Vec::new());
-        let played = async {
+        let measured = async {
             let system = match &mut running {
                 Some(system) => system,
                 None => {
@@ -89,7 +93,7 @@ async fn column<S: System>(plan: &Plan, scenarios: &[Scenario]) -> anyhow::Resul
             };
             for _ in 0..rounds {
                 number += 1;
-                let sample = round::play(system, scenario, number).await?;
+                let sample = round::run(system, scenario, number).await?;
                 eprintln!(
                     "  {}, {fault}: {}",
                     S::NAME,
@@ -99,7 +103,7 @@ async fn column<S: System>(plan: &Plan, scenarios: &[Scenario]) -> anyhow::Resul
             }
             anyhow::Ok(())
         };
-        let error = played.await.err().map(|error| format!("{error:#}"));
+        let error = measured.await.err().map(|error| format!("{error:#}"));
         if let Some(error) = &error {
             eprintln!("  {}, {fault}: {error}", S::NAME);
         }
@@ -168,7 +172,7 @@ impl Row {
         [
             match rounds {
                 _ if samples.iter().any(|sample| sample.timed_out) => {
-                    format!("no failover in {} s", round::LASTING_MAX.as_secs())
+                    format!("no failover in {} s", round::FAILOVER_TIMEOUT.as_secs())
                 }
                 1 => format!("{median:.2} s"),
                 _ => format!("{median:.2} s (worst of {rounds}: {worst:.2})"),

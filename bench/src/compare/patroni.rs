@@ -34,7 +34,7 @@ pub(super) struct Patroni {
     scratch: Scratch,
     account: Account,
     /// The `bin` directory of the virtual environment.
-    programs: PathBuf,
+    bin_dir: PathBuf,
 }
 
 /// The answer to `GET /cluster`.
@@ -116,8 +116,8 @@ impl System for Patroni {
 
     async fn start(plan: &Plan, loop_disks: bool) -> anyhow::Result<Self> {
         let account = Account::detect()?;
-        let programs = std::path::absolute(plan.patroni.join("bin"))?;
-        let mut patroni = account.command(programs.join("patroni"), None);
+        let bin_dir = std::path::absolute(plan.patroni.join("bin"))?;
+        let mut patroni = account.command(bin_dir.join("patroni"), None);
         process::done(patroni.arg("--version").current_dir("/")).context(
             "the account postgres cannot run Patroni: run `scripts/install.sh bench`, \
              with PGHA_PATRONI set to a directory that it may read",
@@ -128,7 +128,7 @@ impl System for Patroni {
             network: Network::new(HOSTS)?,
             scratch: Scratch::new(&account)?,
             account,
-            programs,
+            bin_dir,
         };
         for host in 0..HOSTS {
             let (account, directory) = (&cluster.account, cluster.directory(host));
@@ -145,14 +145,14 @@ impl System for Patroni {
     }
 
     async fn describe(&self) -> anyhow::Result<String> {
-        let run = |program: PathBuf, arguments: &[&str]| {
-            let printed = process::done(Command::new(program).args(arguments))?;
+        let run = |binary: PathBuf, arguments: &[&str]| {
+            let printed = process::done(Command::new(binary).args(arguments))?;
             anyhow::Ok(printed.lines().next().unwrap_or_default().to_owned())
         };
         Ok(format!(
             "{}: {}; {}: {}",
-            run(self.programs.join("patroni"), &["--version"])?,
-            run(self.programs.join("python"), &["-c", PRINT_TIMERS])?,
+            run(self.bin_dir.join("patroni"), &["--version"])?,
+            run(self.bin_dir.join("python"), &["-c", PRINT_TIMERS])?,
             run("etcd".into(), &["--version"])?.replace(" Version:", ""),
             ETCD_TIMERS.join(" "),
         ))
@@ -181,8 +181,8 @@ impl System for Patroni {
         let Topology { members } = serde_json::from_str(&answer.body)?;
         let streaming = members.iter().filter(|node| node.state == "streaming");
         anyhow::ensure!(streaming.count() == HOSTS - 1, "{members:?}");
-        let leads = |node: &&Node| node.role == "leader" && node.state == "running";
-        let leader = members.iter().find(leads).context("no leader runs")?;
+        let is_leader = |node: &&Node| node.role == "leader" && node.state == "running";
+        let leader = members.iter().find(is_leader).context("no leader runs")?;
         let primary = (0..HOSTS).find(|host| name(*host) == leader.name);
         let primary = primary.context("an unknown leader")?;
         // etcd has what the members wrote up to `loop_wait` ago.
@@ -197,8 +197,8 @@ impl System for Patroni {
     }
 
     async fn switchover(&self, from: usize) -> anyhow::Result<()> {
-        let program = self.programs.join("patronictl");
-        let mut ctl = self.account.command(program, Some(self.network.client()));
+        let binary = self.bin_dir.join("patronictl");
+        let mut ctl = self.account.command(binary, Some(self.network.client()));
         ctl.arg("-c").arg(self.config_file(from)).current_dir("/");
         ctl.args(["switchover", "--force", "--leader", &name(from)]);
         let printed = process::done(ctl.args(["--candidate", &name((from + 1) % HOSTS)]))?;
@@ -207,8 +207,8 @@ impl System for Patroni {
     }
 
     fn boot(&mut self, host: usize) -> anyhow::Result<()> {
-        let program = self.programs.join("patroni");
-        let mut patroni = self.account.command(program, Some(self.network.host(host)));
+        let binary = self.bin_dir.join("patroni");
+        let mut patroni = self.account.command(binary, Some(self.network.host(host)));
         patroni.arg(self.config_file(host));
         for (mut command, log) in [(self.etcd(host), "etcd.log"), (patroni, "log")] {
             let log = self.directory(host).with_extension(log);

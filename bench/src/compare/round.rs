@@ -14,11 +14,11 @@ use tokio::time::sleep;
 use super::scenario::{Fault, Scenario};
 use super::system::{HOSTS, System};
 
-const WITHIN: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 /// A permanent fault is ended after this if no failover comes.
-pub(super) const LASTING_MAX: Duration = Duration::from_secs(60);
+pub(super) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for a restarted voter to vote again, and for late reactions to a fault.
-const SETTLE: Duration = Duration::from_secs(3);
+const SETTLE_DELAY: Duration = Duration::from_secs(3);
 const ROWS: usize = 30;
 
 /// What a fault cost.
@@ -52,12 +52,12 @@ struct Server {
 }
 
 pub(super) async fn wait_healthy(system: &impl System) -> anyhow::Result<()> {
-    server(system, None).await.map(drop)
+    wait_for_primary(system, None).await.map(drop)
 }
 
 /// Waits for a healthy cluster whose primary is not `former`.
-async fn server(system: &impl System, former: Option<Server>) -> anyhow::Result<Server> {
-    wait::until("a healthy cluster", WITHIN, || async {
+async fn wait_for_primary(system: &impl System, former: Option<Server>) -> anyhow::Result<Server> {
+    wait::until("a healthy cluster", TIMEOUT, || async {
         let host = system.healthy_primary().await?;
         let pid = system.postmaster_pid(host)?;
         let server = Server { host, pid };
@@ -71,9 +71,9 @@ async fn server(system: &impl System, former: Option<Server>) -> anyhow::Result<
 struct Clients {
     /// One for each host. It reconnects after a second without an answer, and keeps trying on a
     /// standby.
-    impatient: Vec<Load>,
+    reconnecting: Vec<Load>,
     /// A client on the primary's host that never abandons its session.
-    patient: Load,
+    long_lived: Load,
     timeline: Option<u32>,
 }
 
@@ -90,23 +90,23 @@ impl Clients {
                 ..LoadOptions::new(writer, vec![system.port(host)?])
             })
         };
-        let patient = Load::resume(LoadOptions {
-            answer_within: WITHIN,
+        let long_lived = Load::resume(LoadOptions {
+            answer_within: TIMEOUT,
             ..options(HOSTS, primary)?
         });
-        let impatient = (0..HOSTS).map(|host| options(host, host).map(Load::resume));
-        let impatient = impatient.collect::<anyhow::Result<_>>()?;
-        patient.advance(ROWS, WITHIN).await?;
+        let reconnecting = (0..HOSTS).map(|host| options(host, host).map(Load::resume));
+        let reconnecting = reconnecting.collect::<anyhow::Result<_>>()?;
+        long_lived.advance(ROWS, TIMEOUT).await?;
         Ok(Self {
-            timeline: patient.rows().first().and_then(|row| row.timeline),
-            impatient,
-            patient,
+            timeline: long_lived.rows().first().and_then(|row| row.timeline),
+            reconnecting,
+            long_lived,
         })
     }
 
     /// All acknowledged rows with their times.
     fn rows(&self) -> Vec<(Instant, Attempt)> {
-        let all = self.impatient.iter().chain([&self.patient]);
+        let all = self.reconnecting.iter().chain([&self.long_lived]);
         all.flat_map(|load| {
             let timed = |row: Attempt| (load.origin() + row.ended, row);
             load.rows().into_iter().map(timed)
@@ -117,41 +117,41 @@ impl Clients {
     /// Waits for a write on a later timeline. Returns true if none came in time.
     async fn failover_times_out(&self) -> bool {
         let promoted = || self.rows().iter().any(|row| row.1.timeline > self.timeline);
-        wait::until_true("a failover", LASTING_MAX, promoted)
+        wait::until_true("a failover", FAILOVER_TIMEOUT, promoted)
             .await
             .is_err()
     }
 
     async fn await_writes(&self) -> anyhow::Result<()> {
         let goal = self.rows().len() + ROWS;
-        wait::until_true("writes", WITHIN, || self.rows().len() >= goal).await
+        wait::until_true("writes", TIMEOUT, || self.rows().len() >= goal).await
     }
 
     /// Waits until the long-lived session has written again or was terminated. Returns true if it
     /// was terminated.
     async fn session_ended(&self) -> anyhow::Result<bool> {
-        let (load, before) = (&self.patient, self.patient.acknowledged());
+        let (load, before) = (&self.long_lived, self.long_lived.acknowledged());
         let is_known = || load.failed() > 0 || load.acknowledged() > before;
-        wait::until_true("the long-lived session", WITHIN, is_known).await?;
+        wait::until_true("the long-lived session", TIMEOUT, is_known).await?;
         Ok(load.failed() > 0)
     }
 }
 
 /// Runs one round. Each round on a cluster needs a distinct `number`.
-pub(super) async fn play<S: System>(
+pub(super) async fn run<S: System>(
     system: &mut S,
     scenario: Scenario,
     number: i32,
 ) -> anyhow::Result<Sample> {
-    let before = server(system, None).await?;
+    let before = wait_for_primary(system, None).await?;
     let clients = Clients::start(system, before.host, number).await?;
     sleep(S::PERIOD.mul_f64(rand::random())).await;
     let (began, fault) = (Instant::now(), scenario.fault(before.host));
     let timed_out = inject(system, fault, before, &clients).await?;
     let must_change = matches!(fault, Fault::Crash | Fault::Switchover);
-    server(system, must_change.then_some(before)).await?;
-    sleep(SETTLE).await;
-    let after = server(system, None).await?;
+    wait_for_primary(system, must_change.then_some(before)).await?;
+    sleep(SETTLE_DELAY).await;
+    let after = wait_for_primary(system, None).await?;
     clients.await_writes().await?;
     let session_ended = after != before || clients.session_ended().await?;
     let rows = clients.rows();
@@ -188,8 +188,8 @@ async fn inject(
             Ok(())
         }
         Fault::Switchover => system.switchover(primary.host).await,
-        Fault::For(hiccup, ms) => hiccup.run(hosts, Duration::from_millis(ms)).await,
-        Fault::Lasting(hiccup) => {
+        Fault::Timed(hiccup, ms) => hiccup.run(hosts, Duration::from_millis(ms)).await,
+        Fault::UntilFailover(hiccup) => {
             let active = hiccup.begin(hosts).await?;
             timed_out = clients.failover_times_out().await;
             active.end(hosts)
@@ -198,7 +198,7 @@ async fn inject(
             let mut active = None;
             if let Some(condition) = condition {
                 active = Some(condition.begin(hosts).await?);
-                sleep(SETTLE).await;
+                sleep(SETTLE_DELAY).await;
             }
             // The cut comes first, because a host without power closes no connection.
             hosts.network.cut(Cut::Host(primary.host))?;

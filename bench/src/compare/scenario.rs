@@ -44,9 +44,9 @@ pub(super) enum Fault {
     HostLoss(Option<Hiccup>),
     Switchover,
     /// A hiccup of that many milliseconds.
-    For(Hiccup, u64),
+    Timed(Hiccup, u64),
     /// A fault that lasts until another member accepts writes.
-    Lasting(Hiccup),
+    UntilFailover(Hiccup),
 }
 
 impl Scenario {
@@ -76,19 +76,19 @@ impl Scenario {
             Self::Crash => Fault::Crash,
             Self::HostLoss => Fault::HostLoss(None),
             Self::PlannedSwitchover => Fault::Switchover,
-            Self::Blip1 => Fault::For(Hiccup::Blip, 1_000),
-            Self::Blip5 => Fault::For(Hiccup::Blip, 5_000),
-            Self::Blip20 => Fault::For(Hiccup::Blip, 20_000),
-            Self::Pause1 => Fault::For(Hiccup::Pause, 1_000),
-            Self::Pause5 => Fault::For(Hiccup::Pause, 5_000),
-            Self::Pause20 => Fault::For(Hiccup::Pause, 20_000),
-            Self::ShortCut => Fault::For(Hiccup::Isolated(primary), 900),
-            Self::LastingCut => Fault::Lasting(Hiccup::Isolated(primary)),
-            Self::SlowFsync => Fault::For(SLOW_FSYNC, 10_000),
+            Self::Blip1 => Fault::Timed(Hiccup::Blip, 1_000),
+            Self::Blip5 => Fault::Timed(Hiccup::Blip, 5_000),
+            Self::Blip20 => Fault::Timed(Hiccup::Blip, 20_000),
+            Self::Pause1 => Fault::Timed(Hiccup::Pause, 1_000),
+            Self::Pause5 => Fault::Timed(Hiccup::Pause, 5_000),
+            Self::Pause20 => Fault::Timed(Hiccup::Pause, 20_000),
+            Self::ShortCut => Fault::Timed(Hiccup::Isolated(primary), 900),
+            Self::LastingCut => Fault::UntilFailover(Hiccup::Isolated(primary)),
+            Self::SlowFsync => Fault::Timed(SLOW_FSYNC, 10_000),
             Self::SlowFsyncHostLoss => Fault::HostLoss(Some(SLOW_FSYNC)),
-            Self::Latency => Fault::For(LATENCY, 10_000),
+            Self::Latency => Fault::Timed(LATENCY, 10_000),
             Self::LatencyHostLoss => Fault::HostLoss(Some(LATENCY)),
-            Self::HungDisk => Fault::Lasting(Hiccup::HungDisk(Some(primary))),
+            Self::HungDisk => Fault::UntilFailover(Hiccup::HungDisk(Some(primary))),
         }
     }
 

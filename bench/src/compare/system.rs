@@ -83,8 +83,8 @@ impl System for Pgha {
 
     async fn healthy_primary(&self) -> anyhow::Result<usize> {
         let status = self.0.status().await?;
-        if let Some(ailment) = status.ailment(&self.0.names()) {
-            anyhow::bail!(ailment);
+        if let Some(problem) = status.ailment(&self.0.names()) {
+            anyhow::bail!(problem);
         }
         self.0.index(&status.primary.context("no primary")?)
     }
