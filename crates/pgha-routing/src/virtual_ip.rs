@@ -16,18 +16,18 @@ use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
 
 /// How soon an address follows a change of role.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Keeps child processes from inheriting the capabilities needed for virtual addresses, and warns
 /// if the sidecar lacks them. Call this before a second thread does anything.
-pub fn keep_rights(mut config: Config) -> Config {
-    let are_there = rights::are_there();
+pub fn restrict_capabilities(mut config: Config) -> Config {
+    let has_capabilities = rights::are_there();
     if let Err(error) = rights::keep()
-        && are_there
+        && has_capabilities
     {
         tracing::warn!(%error, "PostgreSQL and scripts inherit CAP_NET_ADMIN and CAP_NET_RAW");
     }
-    if config.virtual_ip.is_given() && !are_there {
+    if config.virtual_ip.is_given() && !has_capabilities {
         tracing::warn!("{}", Warning::NoRights);
         config.warnings.push(Warning::NoRights);
     }
@@ -35,21 +35,21 @@ pub fn keep_rights(mut config: Config) -> Config {
 }
 
 /// The thread that manages the virtual addresses. Dropping it releases them.
-pub struct Following {
-    end: Option<oneshot::Sender<()>>,
+pub struct VirtualIpThread {
+    stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Drop for Following {
+impl Drop for VirtualIpThread {
     fn drop(&mut self) {
-        drop(self.end.take());
+        drop(self.stop.take());
         let _ended = self.thread.take().map(JoinHandle::join);
     }
 }
 
 /// Manages the configured addresses, if any, on a dedicated thread, because the kernel drops an
 /// address that is not renewed in time.
-pub fn start(routing: &Arc<Routing>) -> anyhow::Result<Option<Following>> {
+pub fn start(routing: &Arc<Routing>) -> anyhow::Result<Option<VirtualIpThread>> {
     if !routing.node.config.virtual_ip.is_given() || !rights::are_there() {
         return Ok(None);
     }
@@ -62,8 +62,8 @@ pub fn start(routing: &Arc<Routing>) -> anyhow::Result<Option<Following>> {
         .name("virtual-ip".to_owned())
         .spawn(move || runtime.block_on(follow(&routing, ended)))
         .context("no thread for the virtual address")?;
-    Ok(Some(Following {
-        end: Some(end),
+    Ok(Some(VirtualIpThread {
+        stop: Some(end),
         thread: Some(thread),
     }))
 }
@@ -71,14 +71,17 @@ pub fn start(routing: &Arc<Routing>) -> anyhow::Result<Option<Following>> {
 async fn follow(routing: &Routing, mut ended: oneshot::Receiver<()>) {
     let config = &routing.node.config.virtual_ip;
     let both = [
-        (config.primary, holds_writes as fn(&Routing) -> bool),
-        (config.read_only, holds_reads),
+        (
+            config.primary,
+            should_hold_primary_address as fn(&Routing) -> bool,
+        ),
+        (config.read_only, should_hold_read_only_address),
     ];
-    let mut followers = Vec::new();
+    let mut addresses = Vec::new();
     for (address, is_holder) in both {
         let Some(address) = address else { continue };
         match VirtualAddress::new(address, config.interface.clone()) {
-            Ok(held) => followers.push(Follower {
+            Ok(held) => addresses.push(ManagedAddress {
                 address,
                 is_holder,
                 held,
@@ -87,16 +90,16 @@ async fn follow(routing: &Routing, mut ended: oneshot::Receiver<()>) {
             Err(error) => tracing::error!("virtual address {}: {error}", address.addr()),
         }
     }
-    let mut looks = tokio::time::interval(LOOK);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticker = tokio::time::interval(POLL_INTERVAL);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let is_over = tokio::select! {
             _ = &mut ended => true,
-            _ = looks.tick() => false,
+            _ = ticker.tick() => false,
         };
-        for follower in &mut followers {
-            let holds = !is_over && (follower.is_holder)(routing);
-            follower.follow(holds).await;
+        for managed in &mut addresses {
+            let holds = !is_over && (managed.is_holder)(routing);
+            managed.reconcile(holds).await;
         }
         if is_over {
             return;
@@ -104,7 +107,7 @@ async fn follow(routing: &Routing, mut ended: oneshot::Receiver<()>) {
     }
 }
 
-struct Follower {
+struct ManagedAddress {
     address: IpNet,
     is_holder: fn(&Routing) -> bool,
     held: VirtualAddress,
@@ -112,8 +115,8 @@ struct Follower {
     failure: Option<String>,
 }
 
-impl Follower {
-    async fn follow(&mut self, holds: bool) {
+impl ManagedAddress {
+    async fn reconcile(&mut self, holds: bool) {
         let change = match holds {
             true => self.held.hold().await,
             false => self.held.give_back().await,
@@ -142,26 +145,26 @@ impl Follower {
 }
 
 /// The gate closes before the lease expires, so the next primary never waits for the address.
-fn holds_writes(routing: &Routing) -> bool {
+fn should_hold_primary_address(routing: &Routing) -> bool {
     routing.gate.is_open()
 }
 
 /// Each member decides from the reports that it has received. If two disagree, the newer
 /// announcement wins.
-fn holds_reads(routing: &Routing) -> bool {
+fn should_hold_read_only_address(routing: &Routing) -> bool {
     let Some(joined) = routing.node.joined() else {
         return false;
     };
     let view = joined.raft.state().borrow().clone();
-    let seen = joined.latest();
-    match reader(view.state.members.keys(), |name| seen.report(name)) {
+    let latest = joined.latest();
+    match first_readable_replica(view.state.members.keys(), |name| latest.report(name)) {
         Some(name) => *name == routing.node.config.name,
         None => routing.gate.is_open() && routing.routes.borrow().fallback_to_primary,
     }
 }
 
 /// The first member by name whose replica may be read.
-fn reader<'a, 'b>(
+fn first_readable_replica<'a, 'b>(
     mut members: impl Iterator<Item = &'a MemberName>,
     report: impl Fn(&MemberName) -> Option<&'b MemberReport>,
 ) -> Option<&'a MemberName> {
@@ -194,7 +197,7 @@ mod tests {
         let names = ["n1", "n2", "n3", "n4", "n5"].map(MemberName::from);
         let holder = |reports: &[MemberReport]| {
             let found = |name: &MemberName| reports.iter().find(|report| report.name == *name);
-            reader(names.iter(), found).cloned()
+            first_readable_replica(names.iter(), found).cloned()
         };
         assert_eq!(holder(&reports), Some("n4".into()));
         reports.truncate(2);

@@ -9,8 +9,8 @@ use pgha_postgres::session::{SessionError, within};
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 /// How long to wait for server logins in progress before interrupting them.
-const LOGINS_MAX: Duration = Duration::from_secs(1);
-const POLL: Duration = Duration::from_millis(5);
+const LOGIN_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How busy a pooler is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub(crate) struct PoolerLoad {
 pub(crate) struct PoolerConsole {
     client: Client,
     /// Timeout for every command except `PAUSE`.
-    limit: Duration,
+    timeout: Duration,
 }
 
 impl PoolerConsole {
@@ -37,7 +37,7 @@ impl PoolerConsole {
     pub(crate) async fn open(
         directory: &Path,
         port: u16,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Self, SessionError> {
         // The directory's own path may be too long for a socket address.
         let directory =
@@ -54,41 +54,41 @@ impl PoolerConsole {
                 .await
                 .map_err(SessionError::of_connect)
         };
-        let (client, connection) = within(limit, opened).await?;
+        let (client, connection) = within(timeout, opened).await?;
         tokio::spawn(connection);
-        Ok(Self { client, limit })
+        Ok(Self { client, timeout })
     }
 
     /// Pauses all clients. Returns once their transactions have finished, however long that takes.
     pub(crate) async fn pause(&self) -> Result<(), SessionError> {
-        self.end_logins().await?;
-        self.ask("PAUSE").await.map(drop)
+        self.drain_logins().await?;
+        self.query("PAUSE").await.map(drop)
     }
 
     /// Resumes clients, with `size` server connections per user and database.
     pub(crate) async fn resume(&self, size: u32) -> Result<(), SessionError> {
-        self.limit_sessions(size).await?;
+        self.set_pool_size(size).await?;
         // It may not have been paused yet.
-        self.try_to("RESUME").await
+        self.execute_ignoring_refusal("RESUME").await
     }
 
     /// Reloads PgBouncer's configuration and sets the pool size per user and database. If PgBouncer
     /// rejects the files, it keeps its old configuration and logs why.
     pub(crate) async fn reload(&self, size: u32) -> Result<(), SessionError> {
-        self.end_logins().await?;
+        self.drain_logins().await?;
         // Since 1.25, `RELOAD` returns an error if the files are rejected.
-        self.try_to("RELOAD").await?;
-        self.limit_sessions(size).await
+        self.execute_ignoring_refusal("RELOAD").await?;
+        self.set_pool_size(size).await
     }
 
-    async fn limit_sessions(&self, size: u32) -> Result<(), SessionError> {
+    async fn set_pool_size(&self, size: u32) -> Result<(), SessionError> {
         let size = format!("SET default_pool_size = {size}");
-        self.answer(&size).await.map(drop)
+        self.query_with_timeout(&size).await.map(drop)
     }
 
     /// Runs a command and treats an error response as success.
-    async fn try_to(&self, command: &str) -> Result<(), SessionError> {
-        match self.answer(command).await {
+    async fn execute_ignoring_refusal(&self, command: &str) -> Result<(), SessionError> {
+        match self.query_with_timeout(command).await {
             Ok(_) | Err(SessionError::Server { .. }) => Ok(()),
             Err(error) => Err(error),
         }
@@ -97,29 +97,32 @@ impl PoolerConsole {
     /// Waits until no server login is in progress, and prevents new ones in pools that already have
     /// a connection. `PAUSE` and `RELOAD` interrupt such logins; PgBouncer mistakes that for a
     /// refusal by PostgreSQL and rejects the next client.
-    async fn end_logins(&self) -> Result<(), SessionError> {
-        self.limit_sessions(1).await?;
-        let until = Instant::now() + LOGINS_MAX;
+    async fn drain_logins(&self) -> Result<(), SessionError> {
+        self.set_pool_size(1).await?;
+        let until = Instant::now() + LOGIN_DRAIN_TIMEOUT;
         while self.load().await?.logins > 0 && Instant::now() < until {
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    async fn ask(&self, command: &str) -> Result<Vec<SimpleQueryMessage>, SessionError> {
+    async fn query(&self, command: &str) -> Result<Vec<SimpleQueryMessage>, SessionError> {
         let answer = self.client.simple_query(command).await;
         answer.map_err(|error| SessionError::of_query(error, self.client.is_closed()))
     }
 
     /// Runs a command with a timeout, so that a hung PgBouncer cannot block its member forever.
-    async fn answer(&self, command: &str) -> Result<Vec<SimpleQueryMessage>, SessionError> {
-        within(self.limit, self.ask(command)).await
+    async fn query_with_timeout(
+        &self,
+        command: &str,
+    ) -> Result<Vec<SimpleQueryMessage>, SessionError> {
+        within(self.timeout, self.query(command)).await
     }
 
     /// Returns the pooler's connection counts.
     pub(crate) async fn load(&self) -> Result<PoolerLoad, SessionError> {
         let mut load = PoolerLoad::default();
-        for message in self.answer("SHOW POOLS").await? {
+        for message in self.query_with_timeout("SHOW POOLS").await? {
             let SimpleQueryMessage::Row(row) = message else {
                 continue;
             };

@@ -9,7 +9,7 @@ use pgha_config::PoolMode;
 use pgha_data::config::ClientAuth;
 use pgha_data::files::{FileError, write_atomically};
 
-use super::{KEEPS_STATEMENTS, PoolerClients};
+use super::{PREPARED_STATEMENTS_SINCE, PoolerClients};
 
 /// The database name of PgBouncer's admin console.
 const CONSOLE: &str = "pgbouncer";
@@ -39,7 +39,7 @@ pub(crate) struct PoolerFiles {
     /// Additional user-supplied settings.
     pub parameters: BTreeMap<String, String>,
     /// How long a port of pgha holds a connection while there is no primary.
-    pub held: Duration,
+    pub hold_timeout: Duration,
     /// The PgBouncer version, if known.
     pub version: Option<(u32, u32)>,
 }
@@ -69,9 +69,9 @@ impl PoolerFiles {
     }
 
     /// Whether this PgBouncer version supports prepared statements.
-    pub(crate) fn keeps_statements(&self) -> bool {
+    pub(crate) fn supports_prepared_statements(&self) -> bool {
         self.version
-            .is_some_and(|version| version >= KEEPS_STATEMENTS)
+            .is_some_and(|version| version >= PREPARED_STATEMENTS_SINCE)
     }
 
     /// Writes the files that changed. Returns true if any did, in which case a running PgBouncer
@@ -79,17 +79,17 @@ impl PoolerFiles {
     pub(crate) fn write(&self, clients: &PoolerClients) -> Result<bool, FileError> {
         let users = self.users_text(clients);
         let settings = self.settings_text(clients);
-        let users = write_if_new(&self.users(), &users)?;
+        let users = write_if_changed(&self.users(), &users)?;
         let rules = clients.rules.text(self.version);
-        let rules = write_if_new(&self.rules(), &rules)?;
-        Ok(write_if_new(&self.ini(), &settings)? || users || rules)
+        let rules = write_if_changed(&self.rules(), &rules)?;
+        Ok(write_if_changed(&self.ini(), &settings)? || users || rules)
     }
 
     fn settings_text(&self, clients: &PoolerClients) -> String {
         // The proxy may hold the connection, and applies its own timeout.
-        let patience = self.held.as_secs() + 5;
+        let timeout = self.hold_timeout.as_secs() + 5;
         let mut settings: BTreeMap<&str, String> = [
-            ("server_connect_timeout", patience.to_string()),
+            ("server_connect_timeout", timeout.to_string()),
             ("server_login_retry", "1".to_owned()),
             ("server_tls_sslmode", "prefer".to_owned()),
             ("ignore_startup_parameters", "extra_float_digits".to_owned()),
@@ -98,7 +98,7 @@ impl PoolerFiles {
             ("log_stats", "0".to_owned()),
         ]
         .into();
-        if self.keeps_statements() {
+        if self.supports_prepared_statements() {
             settings.insert("max_prepared_statements", "200".to_owned());
         }
         let file = |path: &Path| path.display().to_string();
@@ -107,7 +107,7 @@ impl PoolerFiles {
             settings.insert("client_tls_sslmode", "allow".to_owned());
             settings.insert("client_tls_cert_file", file(&files.certificate));
             settings.insert("client_tls_key_file", file(&files.key));
-            renewed = changed_at(&files.certificate);
+            renewed = mtime_comment(&files.certificate);
         }
         let given = self.parameters.iter();
         settings.extend(given.map(|(key, value)| (key.as_str(), value.clone())));
@@ -136,22 +136,22 @@ impl PoolerFiles {
         // PgBouncer exits if its console's name is listed here. Clients cannot reach a database of
         // that name.
         let databases = databases.filter(|name| name.chars().all(is_plain) && *name != CONSOLE);
-        let place = format!("host={} port={}\n", self.target.ip(), self.target.port());
-        let databases: String = databases.map(|name| format!("{name} = {place}")).collect();
+        let target = format!("host={} port={}\n", self.target.ip(), self.target.port());
+        let databases: String = databases.map(|name| format!("{name} = {target}")).collect();
         format!(
-            "; Written by pgha, which replaces it.{renewed}\n[databases]\n{databases}* = {place}\n[pgbouncer]\n{lines}"
+            "; Written by pgha, which replaces it.{renewed}\n[databases]\n{databases}* = {target}\n[pgbouncer]\n{lines}"
         )
     }
 
     fn users_text(&self, clients: &PoolerClients) -> String {
         // PgBouncer would accept an empty password for a role that has none.
-        let may = |name: &str, password: &str| {
+        let can_log_in = |name: &str, password: &str| {
             !name.contains(char::is_control)
                 && (!password.is_empty() || self.auth == ClientAuth::Trust)
         };
         let logins = clients.logins.iter();
         logins
-            .filter(|(name, password)| may(name, password))
+            .filter(|(name, password)| can_log_in(name, password))
             .map(|(name, password)| format!("{} {}\n", quoted(name), quoted(password)))
             .collect()
     }
@@ -163,7 +163,7 @@ fn quoted(text: &str) -> String {
 
 /// Returns a note with the certificate's mtime, so that renewing it in place changes the
 /// configuration text.
-fn changed_at(file: &Path) -> String {
+fn mtime_comment(file: &Path) -> String {
     let changed = std::fs::metadata(file).and_then(|file| file.modified());
     let since = changed.map(|at| {
         at.duration_since(SystemTime::UNIX_EPOCH)
@@ -175,7 +175,7 @@ fn changed_at(file: &Path) -> String {
     )
 }
 
-fn write_if_new(path: &Path, text: &str) -> Result<bool, FileError> {
+fn write_if_changed(path: &Path, text: &str) -> Result<bool, FileError> {
     if std::fs::read_to_string(path).is_ok_and(|before| before == text) {
         return Ok(false);
     }
@@ -197,7 +197,7 @@ mod tests {
             clients: 1000,
             auth: ClientAuth::Scram,
             parameters: [("server_login_retry".to_owned(), "3".to_owned())].into(),
-            held: Duration::from_secs(10),
+            hold_timeout: Duration::from_secs(10),
             version: None,
         }
     }
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_settings_of_users_stay_what_they_are() {
+    fn user_supplied_names_and_settings_are_preserved() {
         let directory = tempfile::tempdir().expect("a directory");
         let files = files(directory.path());
         let clients = PoolerClients {
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewed_certificate_is_news() {
+    fn renewed_certificate_counts_as_change() {
         let directory = tempfile::tempdir().expect("a directory");
         let files = files(directory.path());
         let certificate = directory.path().join("server.crt");

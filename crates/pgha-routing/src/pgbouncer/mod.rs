@@ -16,37 +16,37 @@ pub(crate) use console::PoolerConsole;
 pub(crate) use files::{INI_FILE, PID_FILE, PoolerFiles};
 
 /// Where to find the binary if it is not on `PATH`, as is common for a daemon.
-const PLACES: [&str; 2] = ["/usr/sbin/pgbouncer", "/usr/local/sbin/pgbouncer"];
+const FALLBACK_PATHS: [&str; 2] = ["/usr/sbin/pgbouncer", "/usr/local/sbin/pgbouncer"];
 
-const VERSION_WITHIN: Duration = Duration::from_secs(5);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Finds the PgBouncer binary on this host.
-pub(crate) fn find_program() -> Option<PathBuf> {
+pub(crate) fn find_binary() -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let on_path = std::env::split_paths(&path).map(|directory| directory.join("pgbouncer"));
-    let mut places = on_path.chain(PLACES.map(PathBuf::from));
-    places.find(|place| place.is_file())
+    let mut candidates = on_path.chain(FALLBACK_PATHS.map(PathBuf::from));
+    candidates.find(|candidate| candidate.is_file())
 }
 
 /// The first PgBouncer version that supports prepared statements in transaction and statement
 /// pooling.
-pub(crate) const KEEPS_STATEMENTS: (u32, u32) = (1, 21);
+pub(crate) const PREPARED_STATEMENTS_SINCE: (u32, u32) = (1, 21);
 
 /// Returns the version of a PgBouncer binary.
-pub(crate) async fn version_of(program: &Path) -> Option<(u32, u32)> {
-    let said = Command::new(program)
+pub(crate) async fn version_of(binary: &Path) -> Option<(u32, u32)> {
+    let output = Command::new(binary)
         .arg("--version")
         .kill_on_drop(true)
         .output();
-    let said = tokio::time::timeout(VERSION_WITHIN, said)
+    let output = tokio::time::timeout(VERSION_TIMEOUT, output)
         .await
         .ok()?
         .ok()?;
-    version_in(&String::from_utf8_lossy(&said.stdout))
+    parse_version(&String::from_utf8_lossy(&output.stdout))
 }
 
-fn version_in(said: &str) -> Option<(u32, u32)> {
-    let number = said
+fn parse_version(output: &str) -> Option<(u32, u32)> {
+    let number = output
         .split_whitespace()
         .find(|word| word.starts_with(|c: char| c.is_ascii_digit()))?;
     let mut parts = number.split('.').map(str::parse);
@@ -114,14 +114,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_found_in_what_the_program_says() {
-        for (said, expected) in [
+    fn parses_version_output() {
+        for (output, expected) in [
             ("PgBouncer 1.18.0\nlibevent 2.1.12-stable\n", Some((1, 18))),
             ("PgBouncer version 1.7.2 (debian)", Some((1, 7))),
             ("PgBouncer 1.25.0\n", Some((1, 25))),
             ("", None),
         ] {
-            assert_eq!(version_in(said), expected, "{said}");
+            assert_eq!(parse_version(output), expected, "{output}");
         }
     }
 }

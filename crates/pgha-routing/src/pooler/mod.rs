@@ -22,18 +22,18 @@ use pgha_runtime::net::reachable;
 use tokio::sync::watch;
 
 use crate::pgbouncer::{
-    self, INI_FILE, PID_FILE, PoolerConsole, PoolerFiles, find_program, version_of,
+    self, INI_FILE, PID_FILE, PoolerConsole, PoolerFiles, find_binary, version_of,
 };
 use failover::FailoverWatch;
-use process::Process;
+use process::PoolerProcess;
 
 /// How often the logins and the pooler's load are polled.
-const LOOK: Duration = Duration::from_secs(2);
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// From the start until the console answers.
-const STARTS_MAX: Duration = Duration::from_secs(10);
-const AGAIN_FIRST: Duration = Duration::from_millis(500);
-const AGAIN_MAX: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// Stops the poolers that a previous sidecar left running, even if this one will start none.
 pub async fn stop_orphans(config: &Config) {
@@ -97,7 +97,7 @@ fn files(
         clients: config.clients,
         auth: routing.node.config.postgres.client_auth,
         parameters: config.parameters.clone(),
-        held: Duration::ZERO,
+        hold_timeout: Duration::ZERO,
         version: None,
     }
 }
@@ -112,49 +112,49 @@ struct Pooler {
 
 impl Pooler {
     async fn run(mut self) {
-        let mut pause = AGAIN_FIRST;
+        let mut pause = RETRY_DELAY_MIN;
         loop {
             let began = tokio::time::Instant::now();
             if let Err(error) = self.serve().await {
                 let port = self.files.listen;
-                self.note(Some(Finding {
+                self.set_finding(Some(Finding {
                     text: format!("the pooler on {port} does not run: {error:#}"),
                     hint: "mend what it names; pgha starts it again by itself".to_owned(),
                 }));
             }
-            self.tell(Event::PoolEnded {
+            self.send_event(Event::PoolEnded {
                 read_only: self.is_read_only(),
             });
-            if began.elapsed() > AGAIN_MAX {
-                pause = AGAIN_FIRST;
+            if began.elapsed() > RETRY_DELAY_MAX {
+                pause = RETRY_DELAY_MIN;
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(AGAIN_MAX);
+            pause = (pause * 2).min(RETRY_DELAY_MAX);
         }
     }
 
     /// Runs PgBouncer until it exits.
     async fn serve(&mut self) -> anyhow::Result<()> {
-        let program = find_program().context(
+        let binary = find_binary().context(
             "pgbouncer is not installed: install the package pgbouncer, or take pooler.listen out",
         )?;
-        self.files.version = version_of(&program).await;
-        if !self.files.keeps_statements() && self.files.mode != PoolMode::Session {
+        self.files.version = version_of(&binary).await;
+        if !self.files.supports_prepared_statements() && self.files.mode != PoolMode::Session {
             tracing::info!(
                 "this pgbouncer loses prepared statements between transactions: turn them off in drivers, or install 1.21 or later"
             );
         }
         std::fs::create_dir_all(&self.files.directory)?;
-        while let Err(error) = self.take_clients().await {
+        while let Err(error) = self.refresh_files().await {
             // PostgreSQL is starting or being cloned, so no client could log in yet.
             tracing::debug!(%error, "the users are not known yet");
-            tokio::time::sleep(AGAIN_FIRST).await;
+            tokio::time::sleep(RETRY_DELAY_MIN).await;
         }
         let (fence, port) = (Arc::clone(&self.fence), self.port);
         loop {
             let failovers = FailoverWatch::new(&self.routing)
                 .context("this member has not joined a cluster")?;
-            let mut process = Process::start(&program, &self.files).await?;
+            let mut process = PoolerProcess::start(&binary, &self.files).await?;
             tokio::select! {
                 Err(error) = self.supervise(&mut process) => return Err(error),
                 () = failovers.until_loss(&fence, port) => {}
@@ -169,25 +169,25 @@ impl Pooler {
     }
 
     /// Keeps a running PgBouncer's files current, and pauses it for switchovers.
-    async fn supervise(&mut self, process: &mut Process) -> anyhow::Result<Infallible> {
+    async fn supervise(&mut self, process: &mut PoolerProcess) -> anyhow::Result<Infallible> {
         let console = tokio::select! {
             console = self.console() => console?,
-            why = process.ended() => bail!("{why}"),
+            why = process.wait_for_exit() => bail!("{why}"),
         };
         tracing::info!(listen = %self.files.listen, "the pooler of the {} port is up", self.port);
-        self.note_refused(process);
-        let mut looks = tokio::time::interval(LOOK);
+        self.report_config_errors(process);
+        let mut ticker = tokio::time::interval(POLL_INTERVAL);
         loop {
             tokio::select! {
-                why = process.ended() => bail!("{why}"),
-                _ = looks.tick() => {
+                why = process.wait_for_exit() => bail!("{why}"),
+                _ = ticker.tick() => {
                     // A PostgreSQL that does not answer has no new users either.
-                    if self.take_clients().await.unwrap_or(false) {
-                        process.refused();
+                    if self.refresh_files().await.unwrap_or(false) {
+                        process.take_config_errors();
                         console.reload(self.files.size).await?;
-                        self.note_refused(process);
+                        self.report_config_errors(process);
                     }
-                    self.look(&console, None).await?;
+                    self.report_load(&console, None).await?;
                 }
                 Ok(()) = self.paused.changed() => {
                     let handover = *self.paused.borrow_and_update();
@@ -199,19 +199,19 @@ impl Pooler {
         }
     }
 
-    fn note(&self, trouble: Option<Finding>) {
+    fn set_finding(&self, finding: Option<Finding>) {
         let name = match self.is_read_only() {
             true => "read-only pooler",
             false => "pooler",
         };
-        self.routing.node.troubles.note(name, trouble);
+        self.routing.node.troubles.note(name, finding);
     }
 
     /// PgBouncer keeps running without the configuration that it rejects, so new users or databases
     /// may be missing.
-    fn note_refused(&self, process: &mut Process) {
+    fn report_config_errors(&self, process: &mut PoolerProcess) {
         let port = self.files.listen;
-        self.note(process.refused().map(|why| Finding {
+        self.set_finding(process.take_config_errors().map(|why| Finding {
             text: format!("the pooler on {port} runs, and has refused a part of its files: {why}"),
             hint: "rename what it names, or reach it through the port without a pooler".to_owned(),
         }));
@@ -230,9 +230,9 @@ impl Pooler {
         let is_over = async { drop(paused.wait_for(|now| *now != Some(handover)).await) };
         tokio::pin!(is_over);
         if self.files.mode == PoolMode::Session {
-            self.look(console, Some(handover)).await?;
+            self.report_load(console, Some(handover)).await?;
             is_over.await;
-            return self.look(console, None).await;
+            return self.report_load(console, None).await;
         }
         // The console session that sends `PAUSE` accepts no other command until all transactions
         // have ended.
@@ -240,7 +240,7 @@ impl Pooler {
         tokio::select! {
             done = pausing.pause() => {
                 done?;
-                self.look(console, Some(handover)).await?;
+                self.report_load(console, Some(handover)).await?;
                 is_over.await;
             }
             _ = &mut is_over => tracing::warn!(
@@ -248,39 +248,40 @@ impl Pooler {
             ),
         }
         self.console().await?.resume(self.files.size).await?;
-        self.look(console, None).await
+        self.report_load(console, None).await
     }
 
     async fn console(&self) -> anyhow::Result<PoolerConsole> {
         let (directory, port) = (&self.files.directory, self.files.listen.port());
         let opens = async {
             loop {
-                match PoolerConsole::open(directory, port, ANSWER_MAX).await {
+                match PoolerConsole::open(directory, port, QUERY_TIMEOUT).await {
                     Ok(console) => return console,
                     Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
                 }
             }
         };
-        let opened = tokio::time::timeout(STARTS_MAX, opens).await;
+        let opened = tokio::time::timeout(START_TIMEOUT, opens).await;
         let log = self.files.log();
         opened.with_context(|| format!("its console does not answer: see {}", log.display()))
     }
 
     /// Updates PgBouncer's files with the current users and databases. Returns true if anything
     /// changed.
-    async fn take_clients(&mut self) -> anyhow::Result<bool> {
+    async fn refresh_files(&mut self) -> anyhow::Result<bool> {
         if let Some(joined) = self.routing.node.joined() {
             let hold = joined.raft.state().borrow().state.hold_ms();
-            self.files.held = Duration::from_millis(hold);
+            self.files.hold_timeout = Duration::from_millis(hold);
         }
         let server = self.routing.node.server.as_ref();
         let server = server.context("a witness has no users")?;
-        let session = Session::connect(&server.session_options(), ANSWER_MAX).await?;
+        let session = Session::connect(&server.session_options(), QUERY_TIMEOUT).await?;
         let joined = self.routing.node.joined();
         let state = joined.map(|joined| joined.raft.state().borrow().state.clone());
         let rules = state.and_then(|state| server.pooler_rules(&state));
         let seen_at = reachable(server.config.postgres.listen).ip();
-        let mut clients = pgbouncer::pooler_clients(&session, rules, seen_at, ANSWER_MAX).await?;
+        let mut clients =
+            pgbouncer::pooler_clients(&session, rules, seen_at, QUERY_TIMEOUT).await?;
         // The replication user gets a new verifier at each change of primary, which would cause
         // needless reloads.
         let own = &self.routing.node.config.postgres.replication_user;
@@ -288,9 +289,13 @@ impl Pooler {
         Ok(self.files.write(&clients)?)
     }
 
-    async fn look(&self, console: &PoolerConsole, paused: Option<u64>) -> anyhow::Result<()> {
+    async fn report_load(
+        &self,
+        console: &PoolerConsole,
+        paused: Option<u64>,
+    ) -> anyhow::Result<()> {
         let load = console.load().await?;
-        self.tell(Event::Pool(PoolReport {
+        self.send_event(Event::Pool(PoolReport {
             port: self.files.listen.port(),
             read_only: self.is_read_only(),
             paused,
@@ -301,7 +306,7 @@ impl Pooler {
         Ok(())
     }
 
-    fn tell(&self, event: Event) {
+    fn send_event(&self, event: Event) {
         self.routing.node.send(event);
     }
 }

@@ -13,15 +13,15 @@ use crate::pgbouncer::PoolerFiles;
 const TAIL_LINES: usize = 3;
 
 /// A running PgBouncer. Dropping it kills the process.
-pub(super) struct Process {
+pub(super) struct PoolerProcess {
     child: Child,
     log: std::path::PathBuf,
     /// How many bytes of the log have been read.
-    seen: usize,
+    log_offset: usize,
 }
 
-impl Process {
-    pub(super) async fn start(program: &Path, files: &PoolerFiles) -> anyhow::Result<Self> {
+impl PoolerProcess {
+    pub(super) async fn start(binary: &Path, files: &PoolerFiles) -> anyhow::Result<Self> {
         // A stray PgBouncer would still hold the port.
         end_stray(&files.pid(), &files.ini()).await?;
         // PgBouncer itself would keep running if it could not bind the port.
@@ -35,7 +35,7 @@ impl Process {
         let log = files.log();
         let stderr = std::fs::File::create(&log);
         let stderr = stderr.with_context(|| format!("{} cannot be written", log.display()))?;
-        let child = Command::new(program)
+        let child = Command::new(binary)
             .arg(files.ini())
             .current_dir(&files.directory)
             .env_clear()
@@ -45,9 +45,9 @@ impl Process {
             .kill_on_drop(true)
             .spawn();
         Ok(Self {
-            child: child.with_context(|| format!("{} does not start", program.display()))?,
+            child: child.with_context(|| format!("{} does not start", binary.display()))?,
             log,
-            seen: 0,
+            log_offset: 0,
         })
     }
 
@@ -57,32 +57,32 @@ impl Process {
     }
 
     /// The configuration errors that PgBouncer has logged since the last call.
-    pub(super) fn refused(&mut self) -> Option<String> {
+    pub(super) fn take_config_errors(&mut self) -> Option<String> {
         let log = std::fs::read(&self.log).unwrap_or_default();
-        let news = log.get(self.seen..).unwrap_or_default();
-        self.seen = log.len();
-        refusals(&String::from_utf8_lossy(news))
+        let unread = log.get(self.log_offset..).unwrap_or_default();
+        self.log_offset = log.len();
+        config_errors(&String::from_utf8_lossy(unread))
     }
 
     /// Waits for the process to exit, and returns the reason.
-    pub(super) async fn ended(&mut self) -> String {
+    pub(super) async fn wait_for_exit(&mut self) -> String {
         let status = self.child.wait().await;
         let status = status.map_or_else(|error| error.to_string(), |status| status.to_string());
         let log = std::fs::read(&self.log).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
-        let lines: Vec<&str> = log.lines().map(said).collect();
+        let lines: Vec<&str> = log.lines().map(strip_log_prefix).collect();
         let tail = lines[lines.len().saturating_sub(TAIL_LINES)..].join("; ");
         format!("pgbouncer ended ({status}): {tail}")
     }
 }
 
 /// Strips the timestamp and process id from a log line.
-fn said(line: &str) -> &str {
+fn strip_log_prefix(line: &str) -> &str {
     line.split_once("] ").map_or(line, |(_, text)| text)
 }
 
 /// Errors that are not about a client or a server, and warnings about files.
-fn refusals(log: &str) -> Option<String> {
+fn config_errors(log: &str) -> Option<String> {
     let of_files = ["config", "hba", "auth file"];
     let is_refusal = |line: &&str| {
         line.starts_with("ERROR ")
@@ -90,7 +90,7 @@ fn refusals(log: &str) -> Option<String> {
             || line.starts_with("WARNING ") && of_files.iter().any(|word| line.contains(word))
     };
     let of_connection = |line: &&str| line.contains(" C-0x") || line.contains(" S-0x");
-    let lines = log.lines().map(said);
+    let lines = log.lines().map(strip_log_prefix);
     let lines = lines.filter(|line| is_refusal(line) && !of_connection(line));
     let lines: Vec<&str> = lines.take(TAIL_LINES).collect();
     (!lines.is_empty()).then(|| lines.join("; "))
@@ -101,14 +101,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_refused_is_told_apart_from_clients() {
+    fn config_errors_are_distinguished_from_client_errors() {
         let log = "2026-12-24 09:34:04.123 UTC [7] LOG RELOAD command issued\n\
                    2026-12-24 09:34:04.124 UTC [7] ERROR database name \"pgbouncer\" is reserved\n\
                    2026-12-24 09:34:04.124 UTC [7] WARNING C-0x5581: (nodb)/(nouser)@127.0.0.1:5 pooler error: config\n\
                    2026-12-24 09:34:04.124 UTC [7] WARNING config file loading failed\n";
         let expected =
             "ERROR database name \"pgbouncer\" is reserved; WARNING config file loading failed";
-        assert_eq!(refusals(log).as_deref(), Some(expected));
-        assert_eq!(refusals("2026 UTC [7] LOG stats: 1\n"), None);
+        assert_eq!(config_errors(log).as_deref(), Some(expected));
+        assert_eq!(config_errors("2026 UTC [7] LOG stats: 1\n"), None);
     }
 }

@@ -45,7 +45,7 @@ use ports::Front;
 
 /// Runs the sidecar until shutdown or a fatal error.
 pub(crate) fn run(config: Config) -> ExitCode {
-    let config = virtual_ip::keep_rights(config);
+    let config = virtual_ip::restrict_capabilities(config);
     // Abort on any panic: a half-alive sidecar is worse than a dead one, which its guard handles.
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
