@@ -16,7 +16,7 @@ const PARAMETER: &str = "postgres.parameters.";
 
 /// The change of primary that a step is expected to cause.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Ordered {
+pub(super) enum ExpectedChange {
     /// No change. Any change would indicate a lost lease.
     Nothing,
     /// A handover without data loss, to the named member if there is one.
@@ -35,15 +35,15 @@ pub(super) enum Ordered {
     NoQuorum,
 }
 
-impl Ordered {
+impl ExpectedChange {
     /// Returns true if the step may lose acknowledged commits.
-    pub(super) const fn may_lose(&self) -> bool {
+    pub(super) const fn may_lose_commits(&self) -> bool {
         matches!(self, Self::Death { .. } | Self::NoQuorum)
     }
 
     /// Fails unless the changes of primary are the expected ones.
-    pub(super) fn judge(&self, changes: &[HistoryEntry]) -> anyhow::Result<()> {
-        let as_ordered = match (self, changes) {
+    pub(super) fn check(&self, changes: &[HistoryEntry]) -> anyhow::Result<()> {
+        let as_expected = match (self, changes) {
             (Self::NoQuorum, _) | (Self::Nothing, []) => true,
             (Self::Handover { from, to }, [change]) => {
                 change.cause == "switchover"
@@ -55,15 +55,15 @@ impl Ordered {
             _ => false,
         };
         anyhow::ensure!(
-            as_ordered,
+            as_expected,
             "ordered of the primary: {self:?}, but the journal has {}",
-            told(changes)
+            describe_changes(changes)
         );
         Ok(())
     }
 }
 
-fn told(changes: &[HistoryEntry]) -> String {
+fn describe_changes(changes: &[HistoryEntry]) -> String {
     if changes.is_empty() {
         return "no change".to_owned();
     }
@@ -113,14 +113,14 @@ pub(super) struct Settings {
 
 /// Returns the settings. Fails unless all these members agree on them and have applied them to
 /// PostgreSQL.
-pub(super) async fn the_same(
+pub(super) async fn agreed_settings(
     cluster: &Cluster,
     names: &BTreeSet<String>,
 ) -> anyhow::Result<Settings> {
     let mut first: Option<(&String, Settings)> = None;
     for name in names {
         let known: Settings = cluster.ctl_of(name)?.json(&["settings", "show"]).await?;
-        in_force(cluster, name, &known).await?;
+        check_parameters_applied(cluster, name, &known).await?;
         let (other, expected) = first.get_or_insert_with(|| (name, known.clone()));
         anyhow::ensure!(
             known == *expected,
@@ -132,7 +132,11 @@ pub(super) async fn the_same(
 
 /// Checks that PostgreSQL uses the parameters. Works only for those that need no restart and are
 /// shown as they were set.
-async fn in_force(cluster: &Cluster, name: &str, settings: &Settings) -> anyhow::Result<()> {
+async fn check_parameters_applied(
+    cluster: &Cluster,
+    name: &str,
+    settings: &Settings,
+) -> anyhow::Result<()> {
     let server = cluster.direct(name)?;
     for (key, expected) in &settings.values {
         let Some(parameter) = key.strip_prefix(PARAMETER) else {
@@ -159,25 +163,25 @@ mod tests {
         }
     }
 
-    fn handover(from: &str, to: Option<&str>) -> Ordered {
-        Ordered::Handover {
+    fn handover(from: &str, to: Option<&str>) -> ExpectedChange {
+        ExpectedChange::Handover {
             from: from.to_owned(),
             to: to.map(str::to_owned),
         }
     }
 
     #[test]
-    fn a_change_that_no_step_ordered_is_a_failure() {
-        assert!(Ordered::Nothing.judge(&[]).is_ok());
-        let found = Ordered::Nothing.judge(&[change("lease_expired")]);
+    fn an_unexpected_change_of_primary_fails() {
+        assert!(ExpectedChange::Nothing.check(&[]).is_ok());
+        let found = ExpectedChange::Nothing.check(&[change("lease_expired")]);
         let found = found.map_err(|error| error.to_string());
         assert!(found.is_err_and(|text| text.contains("from n1 to n2, cause lease_expired")));
     }
 
     #[test]
-    fn a_handover_is_one_change_by_switchover_to_whom_it_was_ordered() {
+    fn a_handover_is_one_switchover_to_the_requested_member() {
         let planned = || vec![change("switchover")];
-        for (from, to, changes, is_ordered) in [
+        for (from, to, changes, is_expected) in [
             ("n1", None, planned(), true),
             ("n1", Some("n2"), planned(), true),
             ("n1", Some("n3"), planned(), false),
@@ -186,16 +190,16 @@ mod tests {
             ("n1", None, vec![change("released")], false),
             ("n1", None, [planned(), planned()].concat(), false),
         ] {
-            let judged = handover(from, to).judge(&changes);
-            assert_eq!(judged.is_ok(), is_ordered, "{from} {to:?} {changes:?}");
+            let result = handover(from, to).check(&changes);
+            assert_eq!(result.is_ok(), is_expected, "{from} {to:?} {changes:?}");
         }
     }
 
     #[test]
     fn only_a_primary_that_was_killed_may_be_replaced() {
-        let death = |of: &str| Ordered::Death { of: of.to_owned() };
-        assert!(death("n1").judge(&[change("lease_expired")]).is_ok());
-        assert!(death("n3").judge(&[change("lease_expired")]).is_err());
+        let death = |of: &str| ExpectedChange::Death { of: of.to_owned() };
+        assert!(death("n1").check(&[change("lease_expired")]).is_ok());
+        assert!(death("n3").check(&[change("lease_expired")]).is_err());
     }
 
     #[test]

@@ -17,18 +17,18 @@ use clap::{Parser, ValueEnum};
 
 use pgha_harness::binaries::Binaries;
 use pgha_harness::wait::unless_interrupted;
-use rollout::{Rollout, Seen};
+use rollout::{Rollout, Totals};
 use scenarios::{
     PRIMARY_FIRST, PRIMARY_FIRST_REVERSED, PRIMARY_LAST, PRIMARY_SECOND, PRIMARY_SECOND_REVERSED,
     REPLICAS_FIRST,
 };
 
 /// Timeout for anything that a step waits for, even on a busy machine.
-const WITHIN: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// What can be played.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Play {
+pub(crate) enum Scenario {
     /// The documented order: the replicas, a handover, the last member.
     ReplicasFirst,
     /// The primary, then the replicas.
@@ -65,37 +65,39 @@ struct Plan {
         value_delimiter = ',',
         hide_default_value = true
     )]
-    #[arg(value_enum, default_values_t = Play::value_variants().to_vec())]
-    pub plays: Vec<Play>,
+    #[arg(value_enum, default_values_t = Scenario::value_variants().to_vec())]
+    pub plays: Vec<Scenario>,
 }
 
 /// The results of all scenarios.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
-    seen: Seen,
-    plays: usize,
+    totals: Totals,
+    scenarios: usize,
     failures: Vec<String>,
     seconds: f64,
 }
 
-impl Play {
+impl Scenario {
     /// The scenario's name on the command line.
     fn name(self) -> String {
         let value = self.to_possible_value();
         value.map_or_else(String::new, |value| value.get_name().to_owned())
     }
 
-    async fn on(self, rollout: &mut Rollout) -> anyhow::Result<()> {
+    async fn run_on(self, rollout: &mut Rollout) -> anyhow::Result<()> {
         match self {
             Self::OneAhead => rollout.one_ahead().await,
             Self::OneLate => rollout.one_late().await,
-            Self::Closed => rollout.closed().await,
-            Self::ReplicasFirst => rollout.in_order(REPLICAS_FIRST, true).await,
-            Self::PrimaryFirst => rollout.in_order(PRIMARY_FIRST, false).await,
-            Self::PrimaryFirstReversed => rollout.in_order(PRIMARY_FIRST_REVERSED, false).await,
-            Self::PrimarySecond => rollout.in_order(PRIMARY_SECOND, false).await,
-            Self::PrimarySecondReversed => rollout.in_order(PRIMARY_SECOND_REVERSED, false).await,
-            Self::PrimaryLast => rollout.in_order(PRIMARY_LAST, false).await,
+            Self::Closed => rollout.upgrade_and_require_secret().await,
+            Self::ReplicasFirst => rollout.upgrade_all(REPLICAS_FIRST, true).await,
+            Self::PrimaryFirst => rollout.upgrade_all(PRIMARY_FIRST, false).await,
+            Self::PrimaryFirstReversed => rollout.upgrade_all(PRIMARY_FIRST_REVERSED, false).await,
+            Self::PrimarySecond => rollout.upgrade_all(PRIMARY_SECOND, false).await,
+            Self::PrimarySecondReversed => {
+                rollout.upgrade_all(PRIMARY_SECOND_REVERSED, false).await
+            }
+            Self::PrimaryLast => rollout.upgrade_all(PRIMARY_LAST, false).await,
         }
     }
 }
@@ -112,31 +114,31 @@ pub(crate) async fn run(plan: &Plan) -> anyhow::Result<Report> {
     let started = Instant::now();
     let old = Binaries::within(&plan.from)?;
     let mut report = Report::default();
-    for play in &plan.plays {
-        let name = play.name();
+    for scenario in &plan.plays {
+        let name = scenario.name();
         println!("{name}");
-        if let Err(error) = report.play(*play, &old).await {
+        if let Err(error) = report.run_scenario(*scenario, &old).await {
             println!("  FAILED: {error:#}");
             report.failures.push(format!("{name}: {error:#}"));
         }
-        report.plays += 1;
+        report.scenarios += 1;
     }
     report.seconds = started.elapsed().as_secs_f64();
     Ok(report)
 }
 
 impl Report {
-    async fn play(&mut self, play: Play, old: &Binaries) -> anyhow::Result<()> {
+    async fn run_scenario(&mut self, scenario: Scenario, old: &Binaries) -> anyhow::Result<()> {
         let mut rollout = Rollout::begin(old).await?;
-        let played = play.on(&mut rollout).await;
-        self.seen.add(rollout.seen);
+        let result = scenario.run_on(&mut rollout).await;
+        self.totals.add(rollout.totals);
         let logs = rollout.cluster.scratch.path().to_owned();
-        if played.is_ok() {
+        if result.is_ok() {
             rollout.cluster.finish();
         } else {
             rollout.cluster.give_up();
         }
-        played.map_err(|error| error.context(format!("the logs are {}/n?.log", logs.display())))
+        result.map_err(|error| error.context(format!("the logs are {}/n?.log", logs.display())))
     }
 
     /// Returns true if every scenario passed.
@@ -146,16 +148,16 @@ impl Report {
 
     /// Formats the final summary.
     pub(crate) fn summary(&self) -> String {
-        let Seen {
+        let Totals {
             steps,
             acknowledged,
             lost,
             gap,
-        } = self.seen;
+        } = self.totals;
         let mut lines = vec![format!(
             "{} plays, {steps} steps, {:.0} s; {acknowledged} acknowledged rows; {lost} of them lost where the primary was \
              killed or had no quorum, 0 elsewhere; elsewhere at most {:.1} s without a write",
-            self.plays,
+            self.scenarios,
             self.seconds,
             gap.as_secs_f64()
         )];

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
-use super::WITHIN;
-use super::checks::{self, Logs, Ordered};
+use super::TIMEOUT;
+use super::checks::{self, ExpectedChange, Logs};
 use super::versions::{Version, Versions};
 use pgha_harness::binaries::Binaries;
 use pgha_harness::checker;
@@ -27,7 +27,7 @@ pub(super) struct Rollout {
     pub(super) cluster: Cluster,
     /// The binaries that the members run.
     pub(super) versions: Versions,
-    away: BTreeSet<String>,
+    stopped: BTreeSet<String>,
     epoch: u64,
     rows: BTreeSet<(i32, i64)>,
     logs: Logs,
@@ -37,12 +37,12 @@ pub(super) struct Rollout {
     /// The feature level of a cluster in which all members run the old binary.
     pub(super) old_level: u64,
     /// The totals of all steps.
-    pub(super) seen: Seen,
+    pub(super) totals: Totals,
 }
 
 /// Sums of all steps.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Seen {
+pub(super) struct Totals {
     /// Steps that were run and checked.
     pub(super) steps: usize,
     /// Rows acknowledged to clients.
@@ -54,7 +54,7 @@ pub(super) struct Seen {
     pub(super) gap: Duration,
 }
 
-impl Seen {
+impl Totals {
     /// Adds the totals of another cluster.
     pub(super) fn add(&mut self, other: Self) {
         self.steps += other.steps;
@@ -85,14 +85,14 @@ impl Rollout {
         let mut rollout = Self {
             cluster,
             versions,
-            away: BTreeSet::new(),
+            stopped: BTreeSet::new(),
             epoch: 0,
             rows: BTreeSet::new(),
             logs: Logs::default(),
             writer: 0,
             changes: 0,
             old_level: 1,
-            seen: Seen::default(),
+            totals: Totals::default(),
         };
         rollout.epoch = rollout.newest_epoch().await?;
         let level = rollout.cluster.status().await?.feature_level;
@@ -108,17 +108,20 @@ impl Rollout {
     pub(super) async fn step(
         &mut self,
         what: &str,
-        ordered: Ordered,
-        deed: impl AsyncFnOnce(&mut Self) -> anyhow::Result<()>,
+        expected: ExpectedChange,
+        action: impl AsyncFnOnce(&mut Self) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let started = Instant::now();
-        let gap = self.play(&ordered, deed).await.with_context(|| {
-            println!(
-                "  {:5.1} s  {what}: FAILED",
-                started.elapsed().as_secs_f64()
-            );
-            what.to_owned()
-        })?;
+        let gap = self
+            .run_and_check(&expected, action)
+            .await
+            .with_context(|| {
+                println!(
+                    "  {:5.1} s  {what}: FAILED",
+                    started.elapsed().as_secs_f64()
+                );
+                what.to_owned()
+            })?;
         println!(
             "  {:5.1} s  {what} (no write for {:.1} s)",
             started.elapsed().as_secs_f64(),
@@ -127,56 +130,56 @@ impl Rollout {
         Ok(())
     }
 
-    async fn play(
+    async fn run_and_check(
         &mut self,
-        ordered: &Ordered,
-        deed: impl AsyncFnOnce(&mut Self) -> anyhow::Result<()>,
+        expected: &ExpectedChange,
+        action: impl AsyncFnOnce(&mut Self) -> anyhow::Result<()>,
     ) -> anyhow::Result<Duration> {
         self.writer += 1;
         let load = Load::start(LoadOptions::new(self.writer, self.ports()?)).await?;
-        load.advance(ROWS, WITHIN).await?;
-        deed(self).await?;
-        load.advance(ROWS, WITHIN).await?;
+        load.advance(ROWS, TIMEOUT).await?;
+        action(self).await?;
+        load.advance(ROWS, TIMEOUT).await?;
         self.wait_healthy().await?;
         let record = load.stop().await?;
-        let present = self.present();
+        let running = self.running_members();
         let primary = self
             .cluster
-            .these_end_in_one_primary_and_all_streaming(&present, WITHIN)
+            .these_end_in_one_primary_and_all_streaming(&running, TIMEOUT)
             .await?;
         let gap = record.longest_gap(Duration::ZERO);
         let gap = gap.map_or(Duration::ZERO, |gap| gap.length());
         let acknowledged = record.acknowledged().map(|row| (row.writer, row.number));
         let acknowledged: Vec<_> = acknowledged.collect();
-        trial::judge(&self.cluster, record, !ordered.may_lose()).await?;
-        self.rows_stay(&primary).await?;
-        self.judge_changes(ordered).await?;
-        wait::until("the same settings everywhere", WITHIN, || {
-            checks::the_same(&self.cluster, &present)
+        trial::judge(&self.cluster, record, !expected.may_lose_commits()).await?;
+        self.check_rows_kept(&primary).await?;
+        self.check_primary_changes(expected).await?;
+        wait::until("the same settings everywhere", TIMEOUT, || {
+            checks::agreed_settings(&self.cluster, &running)
         })
         .await?;
         let errors = self.logs.new_errors(&self.cluster).join("\n");
         // A lapsed lease may be logged as an error. Print the errors, so that a new kind is
         // noticed.
-        if *ordered == Ordered::NoQuorum && !errors.is_empty() {
+        if *expected == ExpectedChange::NoQuorum && !errors.is_empty() {
             println!("           logged without a quorum: {errors}");
         } else {
             anyhow::ensure!(errors.is_empty(), "logged as errors:\n{errors}");
         }
-        self.seen.steps += 1;
-        self.seen.acknowledged += acknowledged.len();
+        self.totals.steps += 1;
+        self.totals.acknowledged += acknowledged.len();
         let lost = acknowledged.iter().filter(|row| !self.rows.contains(row));
-        self.seen.lost += lost.count();
-        if !ordered.may_lose() {
-            self.seen.gap = self.seen.gap.max(gap);
+        self.totals.lost += lost.count();
+        if !expected.may_lose_commits() {
+            self.totals.gap = self.totals.gap.max(gap);
         }
         Ok(gap)
     }
 
     /// Returns the running members' ports, rotated so that each step starts at a different one.
     fn ports(&self) -> anyhow::Result<Vec<pgha_harness::sql::Target>> {
-        let away: Vec<&str> = self.away.iter().map(String::as_str).collect();
-        let mut ports = self.cluster.read_write_except(&away)?;
+        let stopped: Vec<&str> = self.stopped.iter().map(String::as_str).collect();
+        let mut ports = self.cluster.read_write_except(&stopped)?;
         let first = self.writer.unsigned_abs() as usize % ports.len().max(1);
         ports.rotate_left(first);
         Ok(ports)
@@ -194,27 +197,27 @@ impl Rollout {
     }
 
     /// The members that run.
-    pub(super) fn present(&self) -> BTreeSet<String> {
+    pub(super) fn running_members(&self) -> BTreeSet<String> {
         let names = self.cluster.names().into_iter();
-        names.filter(|name| !self.away.contains(name)).collect()
+        names.filter(|name| !self.stopped.contains(name)).collect()
     }
 
     /// Waits until all running members are healthy.
     pub(super) async fn wait_healthy(&self) -> anyhow::Result<()> {
-        if self.away.is_empty() {
-            self.cluster.wait_healthy(WITHIN).await?;
+        if self.stopped.is_empty() {
+            self.cluster.wait_healthy(TIMEOUT).await?;
             return Ok(());
         }
-        let present = self.present();
-        wait::until("the members that run", WITHIN, || async {
-            let ailment = self.cluster.status().await?.ailment_of(&present);
-            ailment.map_or(Ok(()), |ailment| anyhow::bail!(ailment))
+        let running = self.running_members();
+        wait::until("the members that run", TIMEOUT, || async {
+            let problem = self.cluster.status().await?.ailment_of(&running);
+            problem.map_or(Ok(()), |problem| anyhow::bail!(problem))
         })
         .await
     }
 
     /// Checks that no row of an earlier step is missing. Those had reached every member.
-    async fn rows_stay(&mut self, primary: &str) -> anyhow::Result<()> {
+    async fn check_rows_kept(&mut self, primary: &str) -> anyhow::Result<()> {
         let rows = checker::read_rows(&self.cluster.direct(primary)?).await?;
         let gone = self.rows.difference(&rows).count();
         anyhow::ensure!(gone == 0, "{gone} rows of earlier steps are gone");
@@ -222,10 +225,13 @@ impl Rollout {
         Ok(())
     }
 
-    pub(super) async fn judge_changes(&mut self, ordered: &Ordered) -> anyhow::Result<()> {
+    pub(super) async fn check_primary_changes(
+        &mut self,
+        expected: &ExpectedChange,
+    ) -> anyhow::Result<()> {
         let mut changes = self.cluster.history().await?;
         changes.retain(|change| change.epoch > self.epoch);
-        ordered.judge(&changes)?;
+        expected.check(&changes)?;
         self.epoch = self.newest_epoch().await?;
         Ok(())
     }
@@ -239,22 +245,22 @@ impl Rollout {
     /// `pgha-ctl` of a version, with one member as endpoint.
     pub(super) fn ctl(&self, version: Version, member: &str) -> anyhow::Result<Ctl> {
         Ok(Ctl {
-            program: self.versions.programs(version).pgha_ctl.clone(),
+            program: self.versions.binaries(version).pgha_ctl.clone(),
             ..self.cluster.ctl_of(member)?
         })
     }
 
     /// Stops a member's sidecar as a service manager does.
     pub(super) async fn stop(&mut self, name: &str) -> anyhow::Result<()> {
-        let ended = self.cluster.member_mut(name)?.stop(WITHIN).await?;
-        anyhow::ensure!(ended.success(), "{name} ended with {ended}");
-        self.away.insert(name.to_owned());
+        let status = self.cluster.member_mut(name)?.stop(TIMEOUT).await?;
+        anyhow::ensure!(status.success(), "{name} ended with {status}");
+        self.stopped.insert(name.to_owned());
         Ok(())
     }
 
     /// Starts a member that was stopped or killed.
     pub(super) fn start(&mut self, name: &str) -> anyhow::Result<()> {
-        self.away.remove(name);
+        self.stopped.remove(name);
         self.cluster.member_mut(name)?.start()
     }
 
@@ -272,14 +278,14 @@ impl Rollout {
         version: Version,
     ) -> anyhow::Result<()> {
         let primary = self.cluster.primary().await?;
-        let (ordered, role) = if primary == name {
+        let (expected, role) = if primary == name {
             let from = primary.clone();
-            (Ordered::Handover { from, to: None }, "the primary")
+            (ExpectedChange::Handover { from, to: None }, "the primary")
         } else {
-            (Ordered::Nothing, "a replica")
+            (ExpectedChange::Nothing, "a replica")
         };
         let what = format!("{name}, {role}, gets the {version} program");
-        self.step(&what, ordered, async |rollout| {
+        self.step(&what, expected, async |rollout| {
             rollout.replace(name, version).await
         })
         .await
@@ -290,11 +296,11 @@ impl Rollout {
         let from = self.cluster.primary().await?;
         let version = self.versions.of(to).context("a member without a program")?;
         let what = format!("{from} hands over to {to}, which runs the {version} program");
-        let ordered = Ordered::Handover {
+        let expected = ExpectedChange::Handover {
             from,
             to: Some(to.to_owned()),
         };
-        self.step(&what, ordered, async |_| {
+        self.step(&what, expected, async |_| {
             ctl.done(&["switchover", "--to", to, "--yes"]).await?;
             Ok(())
         })

@@ -11,8 +11,8 @@ use anyhow::Context;
 use pgha_core::Level;
 use serde::Deserialize;
 
-use super::WITHIN;
-use super::checks::{self, Ordered};
+use super::TIMEOUT;
+use super::checks::{self, ExpectedChange};
 use super::rollout::Rollout;
 use super::versions::Version;
 use pgha_harness::member::Part;
@@ -24,15 +24,15 @@ use InitialRole::{OneReplica, OtherReplica, Primary};
 use Version::{New, Old};
 
 /// The level that a cluster reaches automatically once all members run this checkout's version.
-const EXPECTED: u64 = Level::KNOWN.0 as u64;
+const EXPECTED_LEVEL: u64 = Level::KNOWN.0 as u64;
 /// The level of a version whose status reports none.
-const FIRST: u64 = 1;
-pub(super) const REPLICAS_FIRST: Order = [OneReplica, OtherReplica, Primary];
-pub(super) const PRIMARY_LAST: Order = [OtherReplica, OneReplica, Primary];
-pub(super) const PRIMARY_FIRST: Order = [Primary, OneReplica, OtherReplica];
-pub(super) const PRIMARY_FIRST_REVERSED: Order = [Primary, OtherReplica, OneReplica];
-pub(super) const PRIMARY_SECOND: Order = [OneReplica, Primary, OtherReplica];
-pub(super) const PRIMARY_SECOND_REVERSED: Order = [OtherReplica, Primary, OneReplica];
+const FIRST_LEVEL: u64 = 1;
+pub(super) const REPLICAS_FIRST: UpgradeSequence = [OneReplica, OtherReplica, Primary];
+pub(super) const PRIMARY_LAST: UpgradeSequence = [OtherReplica, OneReplica, Primary];
+pub(super) const PRIMARY_FIRST: UpgradeSequence = [Primary, OneReplica, OtherReplica];
+pub(super) const PRIMARY_FIRST_REVERSED: UpgradeSequence = [Primary, OtherReplica, OneReplica];
+pub(super) const PRIMARY_SECOND: UpgradeSequence = [OneReplica, Primary, OtherReplica];
+pub(super) const PRIMARY_SECOND_REVERSED: UpgradeSequence = [OtherReplica, Primary, OneReplica];
 
 impl Rollout {
     /// Upgrades one member, runs settings changes, switchovers and failovers, then downgrades it.
@@ -43,16 +43,16 @@ impl Rollout {
         let by_old = self.ctl(Old, &other)?;
         self.switchover_step(&ahead, &by_old).await?;
         self.settings_step(&[&other, &ahead]).await?;
-        self.death_step(&ahead).await?;
+        self.kill_primary_step(&ahead).await?;
         let primary = self.cluster.primary().await?;
-        self.death_step(&primary).await?;
+        self.kill_primary_step(&primary).await?;
         if self.cluster.primary().await? != ahead {
             let by_old = self.ctl(Old, &ahead)?;
             self.switchover_step(&ahead, &by_old).await?;
         }
         let by_new = self.ctl(New, &ahead)?;
         self.switchover_step(&other, &by_new).await?;
-        self.level_is(self.old_level).await?;
+        self.wait_for_level(self.old_level).await?;
         self.replace_step(&ahead, Old).await?;
         self.settings_step(&[&ahead]).await
     }
@@ -62,23 +62,23 @@ impl Rollout {
     pub(super) async fn one_late(&mut self) -> anyhow::Result<()> {
         let [primary, other, late] = self.by_role().await?;
         let what = format!("{late} stops while all run the old program");
-        self.step(&what, Ordered::Nothing, async |rollout| {
+        self.step(&what, ExpectedChange::Nothing, async |rollout| {
             rollout.stop(&late).await
         })
         .await?;
         for name in [&other, &primary] {
             let what = format!("{name} gets the new program, without a quorum meanwhile");
-            self.step(&what, Ordered::NoQuorum, async |rollout| {
+            self.step(&what, ExpectedChange::NoQuorum, async |rollout| {
                 rollout.replace(name, New).await
             })
             .await?;
         }
-        self.level_is(self.old_level).await?;
+        self.wait_for_level(self.old_level).await?;
         // With one member down, the primary needs the grant of the one that has just started, which
         // waits at first, so the primary may change again. Query each member directly: the other
         // may still have a report from its previous process.
         let both = [primary.clone(), other.clone()];
-        wait::until("two members that support the primary", WITHIN, || async {
+        wait::until("two members that support the primary", TIMEOUT, || async {
             for name in &both {
                 let status: Status = self.cluster.ctl_of(name)?.json(&["status"]).await?;
                 let member = status.member(name).context("no such member")?;
@@ -88,33 +88,34 @@ impl Rollout {
             Ok(())
         })
         .await?;
-        self.judge_changes(&Ordered::NoQuorum).await?;
+        self.check_primary_changes(&ExpectedChange::NoQuorum)
+            .await?;
         let from = self.cluster.primary().await?;
         let to = if from == other { &primary } else { &other };
         let by_old = self.ctl(Old, to)?;
         self.switchover_step(to, &by_old).await?;
         self.snapshot_step(to).await?;
         let what = format!("{late} comes back with the old program");
-        self.step(&what, Ordered::Nothing, async |rollout| {
+        self.step(&what, ExpectedChange::Nothing, async |rollout| {
             rollout.start(&late)
         })
         .await?;
         self.settings_step(&[&late, to]).await?;
-        self.level_is(self.old_level).await?;
+        self.wait_for_level(self.old_level).await?;
         self.replace_step(&late, New).await?;
-        self.level_rises().await?;
+        self.check_level_rises().await?;
         // Compact away the entry that raised the level, so that the old binary learns it only from
         // the snapshot.
         self.snapshot_step(to).await?;
-        self.old_program_refuses().await
+        self.check_old_binary_refuses().await
     }
 
     /// Changes the settings until a snapshot replaces the Raft log.
     async fn snapshot_step(&mut self, through: &str) -> anyhow::Result<()> {
         let member = self.cluster.orders(through)?;
         let what = "the settings change so often that a snapshot replaces the Raft log";
-        self.step(what, Ordered::Nothing, async |_| {
-            ctl::until_a_snapshot_is_due(&member, WITHIN).await
+        self.step(what, ExpectedChange::Nothing, async |_| {
+            ctl::until_a_snapshot_is_due(&member, TIMEOUT).await
         })
         .await
     }
@@ -125,7 +126,7 @@ impl Rollout {
             "the settings change through {}, by the old and the new pgha-ctl",
             through.join(" and ")
         );
-        self.step(&what, Ordered::Nothing, async |rollout| {
+        self.step(&what, ExpectedChange::Nothing, async |rollout| {
             for name in through {
                 for version in [Old, New] {
                     rollout.change_settings(version, name).await?;
@@ -159,9 +160,9 @@ impl Rollout {
                 break;
             }
         }
-        let names = self.present();
-        wait::until("the change on every member", WITHIN, || async {
-            let known = checks::the_same(&self.cluster, &names).await?;
+        let names = self.running_members();
+        wait::until("the change on every member", TIMEOUT, || async {
+            let known = checks::agreed_settings(&self.cluster, &names).await?;
             for (key, value) in &wanted {
                 let seen = known.values.get(*key);
                 anyhow::ensure!(seen == Some(value), "{key} is {seen:?}, not {value}");
@@ -172,15 +173,15 @@ impl Rollout {
     }
 
     /// Kills the primary's whole node, waits for the failover, and restarts the node.
-    async fn death_step(&mut self, primary: &str) -> anyhow::Result<()> {
+    async fn kill_primary_step(&mut self, primary: &str) -> anyhow::Result<()> {
         let version = self.versions.of(primary);
         let version = version.context("a member without a program")?;
         let what =
             format!("{primary}, primary with the {version} program, is killed and comes back");
         let of = primary.to_owned();
-        self.step(&what, Ordered::Death { of }, async |rollout| {
+        self.step(&what, ExpectedChange::Death { of }, async |rollout| {
             rollout.cluster.member_mut(primary)?.kill(Part::Node)?;
-            let next = rollout.cluster.wait_primary_other_than(primary, WITHIN);
+            let next = rollout.cluster.wait_primary_other_than(primary, TIMEOUT);
             next.await?;
             rollout.start(primary)
         })
@@ -197,20 +198,24 @@ pub(super) enum InitialRole {
 }
 
 /// The sequence in which the members are upgraded.
-type Order = [InitialRole; 3];
+type UpgradeSequence = [InitialRole; 3];
 
 impl Rollout {
     /// Upgrades every member. With `handover` an operator switches over before the primary's turn;
     /// otherwise it hands over automatically when it is stopped.
-    pub(super) async fn in_order(&mut self, order: Order, handover: bool) -> anyhow::Result<()> {
+    pub(super) async fn upgrade_all(
+        &mut self,
+        sequence: UpgradeSequence,
+        handover: bool,
+    ) -> anyhow::Result<()> {
         let [primary, one, other] = self.by_role().await?;
-        for (turn, part) in order.into_iter().enumerate() {
+        for (turn, part) in sequence.into_iter().enumerate() {
             let name = match part {
                 Primary => &primary,
                 OneReplica => &one,
                 OtherReplica => &other,
             };
-            self.advice_fits().await?;
+            self.check_advice().await?;
             if handover && part == Primary {
                 let ctl = self.ctl(New, &one)?;
                 self.switchover_step(&one, &ctl).await?;
@@ -218,36 +223,38 @@ impl Rollout {
             self.replace_step(name, New).await?;
             // Scripts continue with the next member only if `doctor` passes.
             let ctl = self.ctl(New, name)?;
-            wait::until("`doctor` to pass", WITHIN, || ctl.done(&["doctor"])).await?;
-            if turn + 1 < order.len() {
-                self.level_is(self.old_level).await?;
+            wait::until("`doctor` to pass", TIMEOUT, || ctl.done(&["doctor"])).await?;
+            if turn + 1 < sequence.len() {
+                self.wait_for_level(self.old_level).await?;
             }
         }
-        self.advice_fits().await?;
-        self.level_rises().await
+        self.check_advice().await?;
+        self.check_level_rises().await
     }
 }
 
 impl Rollout {
     /// Gives each member the secret along with the new binary, then makes the cluster require it.
-    pub(super) async fn closed(&mut self) -> anyhow::Result<()> {
-        let pgha = &self.versions.programs(New).pgha;
-        let drawn = Command::new(pgha).args(["secret", "new"]).output()?;
-        anyhow::ensure!(drawn.status.success(), "{drawn:?}");
+    pub(super) async fn upgrade_and_require_secret(&mut self) -> anyhow::Result<()> {
+        let pgha = &self.versions.binaries(New).pgha;
+        let generated = Command::new(pgha).args(["secret", "new"]).output()?;
+        anyhow::ensure!(generated.status.success(), "{generated:?}");
         let secret = self.cluster.scratch.path().join("secret");
-        self.cluster.account.file(&secret, &drawn.stdout, 0o600)?;
+        self.cluster
+            .account
+            .file(&secret, &generated.stdout, 0o600)?;
         for member in &mut self.cluster.members {
             // Use a variable, because the old binary would reject an unknown flag.
             let file = ("PGHA_SECRET_FILE".to_owned(), secret.display().to_string());
             member.environment.push(file);
         }
-        self.in_order(REPLICAS_FIRST, true).await?;
+        self.upgrade_all(REPLICAS_FIRST, true).await?;
         let primary = self.cluster.primary().await?;
         let ctl = self.ctl(New, &primary)?;
         let close = ["settings", "set", "--yes", "require_secret=true"];
         self.step(
             "the cluster asks for its secret",
-            Ordered::Nothing,
+            ExpectedChange::Nothing,
             async |_| ctl.done(&close).await.map(drop),
         )
         .await
@@ -264,7 +271,7 @@ struct Advice {
 impl Rollout {
     /// Waits until `upgrade --check` names a member with the old binary, and the primary only if no
     /// other is left. Skipped if both binaries have the same version number.
-    async fn advice_fits(&self) -> anyhow::Result<()> {
+    async fn check_advice(&self) -> anyhow::Result<()> {
         if !self.versions.differ {
             return Ok(());
         }
@@ -273,7 +280,7 @@ impl Rollout {
         let old: Vec<String> = names
             .filter(|name| self.versions.of(name) == Some(Old))
             .collect();
-        wait::until("advice on the next member", WITHIN, || async {
+        wait::until("advice on the next member", TIMEOUT, || async {
             let ctl = self.cluster.ctl();
             let advice: Advice = ctl.json(&["upgrade", "--check"]).await?;
             let fits = match &advice.next {
@@ -294,12 +301,12 @@ impl Rollout {
 impl Rollout {
     /// Waits until every running member reports this level. Members with the old binary know no
     /// level above their own.
-    pub(super) async fn level_is(&self, expected: u64) -> anyhow::Result<()> {
-        for name in self.present() {
+    pub(super) async fn wait_for_level(&self, expected: u64) -> anyhow::Result<()> {
+        for name in self.running_members() {
             let ctl = self.ctl(New, &name)?;
-            wait::until(&format!("level {expected} on {name}"), WITHIN, || async {
+            wait::until(&format!("level {expected} on {name}"), TIMEOUT, || async {
                 let status: Status = ctl.json(&["status"]).await?;
-                let level = status.feature_level.unwrap_or(FIRST);
+                let level = status.feature_level.unwrap_or(FIRST_LEVEL);
                 anyhow::ensure!(level == expected, "{name} tells level {level}");
                 Ok(())
             })
@@ -310,34 +317,37 @@ impl Rollout {
 
     /// Checks that the level rises once all members are upgraded, and that the old binary then
     /// refuses to start.
-    pub(super) async fn level_rises(&mut self) -> anyhow::Result<()> {
-        self.level_is(EXPECTED).await?;
-        self.old_program_refuses().await
+    pub(super) async fn check_level_rises(&mut self) -> anyhow::Result<()> {
+        self.wait_for_level(EXPECTED_LEVEL).await?;
+        self.check_old_binary_refuses().await
     }
 
     /// If the level has risen, starts the old binary on a replica's directory and checks that it
     /// refuses.
-    pub(super) async fn old_program_refuses(&mut self) -> anyhow::Result<()> {
-        if EXPECTED <= self.old_level {
+    pub(super) async fn check_old_binary_refuses(&mut self) -> anyhow::Result<()> {
+        if EXPECTED_LEVEL <= self.old_level {
             return Ok(());
         }
         let primary = self.cluster.primary().await?;
-        let mut replicas = self.present().into_iter().filter(|name| *name != primary);
+        let mut replicas = self
+            .running_members()
+            .into_iter()
+            .filter(|name| *name != primary);
         let name = replicas.next().context("no replica")?;
         let what = format!("{name} refuses the old program, and starts with the new one");
         let member = self.cluster.member(&name)?;
-        let places = [
+        let paths = [
             member.raft_directory().join("store"),
             member.postgres_directory(),
         ];
-        let first = places.each_ref().map(fs::metadata);
-        self.step(&what, Ordered::Nothing, async |rollout| {
+        let first = paths.each_ref().map(fs::metadata);
+        self.step(&what, ExpectedChange::Nothing, async |rollout| {
             rollout.stop(&name).await?;
             let member = rollout.cluster.member(&name)?;
             let directories = [member.raft_directory(), member.postgres_directory()];
             let before = files(&directories)?;
             let arguments = [&["run".to_owned()], &member.flags[..]].concat();
-            let old = &rollout.versions.programs(Old).pgha;
+            let old = &rollout.versions.binaries(Old).pgha;
             let refused = startup_failure::run(&rollout.cluster.account, old, &arguments).await?;
             refused.ends_with(1, &["newer version of pgha", "Nothing was changed"])?;
             before.is_still(&files(&directories)?)?;
@@ -346,9 +356,9 @@ impl Rollout {
         .await?;
         // A store or data directory that the new binary could not use would have been moved aside
         // and recreated.
-        for (place, first) in places.iter().zip(first) {
-            let same = first?.ino() == fs::metadata(place)?.ino();
-            anyhow::ensure!(same, "{} was made anew", place.display());
+        for (path, first) in paths.iter().zip(first) {
+            let same = first?.ino() == fs::metadata(path)?.ino();
+            anyhow::ensure!(same, "{} was made anew", path.display());
         }
         Ok(())
     }
@@ -373,8 +383,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn these_are_all_orders_of_three_members() {
-        let orders = BTreeSet::from([
+    fn the_sequences_cover_all_permutations() {
+        let sequences = BTreeSet::from([
             REPLICAS_FIRST,
             PRIMARY_LAST,
             PRIMARY_FIRST,
@@ -382,15 +392,15 @@ mod tests {
             PRIMARY_SECOND,
             PRIMARY_SECOND_REVERSED,
         ]);
-        assert_eq!(orders.len(), 6);
-        for mut order in orders {
-            order.sort_unstable();
-            assert_eq!(order, [Primary, OneReplica, OtherReplica]);
+        assert_eq!(sequences.len(), 6);
+        for mut sequence in sequences {
+            sequence.sort_unstable();
+            assert_eq!(sequence, [Primary, OneReplica, OtherReplica]);
         }
     }
 
     #[test]
-    fn a_file_that_changed_came_or_went_is_seen() -> anyhow::Result<()> {
+    fn changed_added_and_removed_files_are_detected() -> anyhow::Result<()> {
         let directory = tempfile::tempdir()?;
         let path = directory.path().to_owned();
         fs::create_dir_all(path.join("raft/store/log"))?;

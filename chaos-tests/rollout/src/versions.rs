@@ -48,10 +48,10 @@ impl Versions {
         let copy = |from: &Binaries, name: &str| -> anyhow::Result<Binaries> {
             let to = scratch.join(name);
             account.directory(&to, 0o755)?;
-            for program in [&from.pgha, &from.pgha_ctl] {
-                let file = program.file_name().context("a program without a name")?;
-                fs::copy(program, to.join(file))
-                    .with_context(|| format!("cannot copy {}", program.display()))?;
+            for binary in [&from.pgha, &from.pgha_ctl] {
+                let file = binary.file_name().context("a program without a name")?;
+                fs::copy(binary, to.join(file))
+                    .with_context(|| format!("cannot copy {}", binary.display()))?;
             }
             Binaries::within(&to)
         };
@@ -59,21 +59,21 @@ impl Versions {
         account.directory(&installed, 0o755)?;
         let (old, new) = (copy(old, "old")?, copy(&cluster.binaries, "new")?);
         let mut versions = Self {
-            differ: number(&old)? != number(&new)?,
+            differ: version_output(&old)? != version_output(&new)?,
             old,
             new,
             installed,
             of: BTreeMap::new(),
         };
         for member in &mut cluster.members {
-            let program = versions.install(&member.name, Version::Old)?;
-            member.set_program(&program);
+            let binary = versions.install(&member.name, Version::Old)?;
+            member.set_program(&binary);
         }
         Ok(versions)
     }
 
     /// The binaries of a version.
-    pub(super) const fn programs(&self, version: Version) -> &Binaries {
+    pub(super) const fn binaries(&self, version: Version) -> &Binaries {
         match version {
             Version::Old => &self.old,
             Version::New => &self.new,
@@ -87,27 +87,27 @@ impl Versions {
 
     /// Replaces a member's binary for its next start, and returns its path.
     pub(super) fn install(&mut self, member: &str, version: Version) -> anyhow::Result<PathBuf> {
-        let program = self.installed.join(format!("pgha-of-{member}"));
+        let binary = self.installed.join(format!("pgha-of-{member}"));
         // Renaming one hard link over another to the same file has no effect.
         if self.of(member) != Some(version) {
-            replace(&self.programs(version).pgha, &program)?;
+            replace(&self.binaries(version).pgha, &binary)?;
             self.of.insert(member.to_owned(), version);
         }
-        Ok(program)
+        Ok(binary)
     }
 }
 
 /// What `pgha --version` prints.
-fn number(programs: &Binaries) -> anyhow::Result<Vec<u8>> {
-    let program = &programs.pgha;
-    let answer = Command::new(program).arg("--version").output();
-    let answer = answer.with_context(|| format!("cannot run {}", program.display()))?;
+fn version_output(binaries: &Binaries) -> anyhow::Result<Vec<u8>> {
+    let binary = &binaries.pgha;
+    let answer = Command::new(binary).arg("--version").output();
+    let answer = answer.with_context(|| format!("cannot run {}", binary.display()))?;
     Ok(answer.stdout)
 }
 
-fn replace(from: &Path, program: &Path) -> anyhow::Result<()> {
-    let unfinished = program.with_extension("unfinished");
+fn replace(from: &Path, binary: &Path) -> anyhow::Result<()> {
+    let unfinished = binary.with_extension("unfinished");
     fs::hard_link(from, &unfinished)
-        .and_then(|()| fs::rename(&unfinished, program))
-        .with_context(|| format!("cannot install {}", program.display()))
+        .and_then(|()| fs::rename(&unfinished, binary))
+        .with_context(|| format!("cannot install {}", binary.display()))
 }
